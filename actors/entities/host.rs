@@ -19,7 +19,7 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::time::Instant;
 use tumen_core::call_chain::CallChain;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::requests::{CALL, Envelope, RESTORE, WAITERS};
+use tumen_core::entities::requests::{CALL, Envelope, QUERY, RESTORE, WAITERS};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::{Moment, UnixMillis};
 
@@ -30,7 +30,7 @@ use super::records::Records;
 use super::store::{encode_reply, malformed};
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::codec;
-use crate::partitions::delivery::Delivery;
+use crate::partitions::delivery::{AttemptOutcome, Delivery};
 use crate::partitions::replication::WorkerLog;
 use crate::partitions::request_counters::BatchCounters;
 use crate::partitions::worker_table::WorkerSlot;
@@ -133,6 +133,9 @@ impl EntityHost {
         self.read_clocks();
         self.services.waiting.fetch_sub(batch.len(), Ordering::Relaxed);
         let mut counters = BatchCounters::accept(Arc::clone(self.services.slot.counters()), batch.len());
+        if batch.iter().all(|delivery| delivery.message == QUERY && self.admit(delivery).is_ok()) {
+            return self.handle_queries(batch, counters);
+        }
         let mut reads = Vec::new();
         for mut delivery in batch {
             delivery.count_with(counters.detach_request());
@@ -155,6 +158,21 @@ impl EntityHost {
         }
         self.services.log.finish_reads(reads);
         self.end_event();
+    }
+
+    /// Answers a batch that only has queries.
+    fn handle_queries(&self, mut batch: Vec<Delivery>, mut counters: BatchCounters) {
+        let (replies, log) = (self.records.query_all(&batch), &self.services.log);
+        let Some(position) = log.confirm_reads() else {
+            batch.iter_mut().for_each(|delivery| delivery.count_with(counters.detach_request()));
+            log.finish_reads(batch.into_iter().zip(replies).collect());
+            return log.flush();
+        };
+        for (delivery, reply) in batch.iter_mut().zip(replies) {
+            let outcome = AttemptOutcome::with_position(reply, position);
+            counters.record_ended(outcome.ending());
+            delivery.send_outcome_in_place(outcome);
+        }
     }
 
     /// A handler can continue, or a reminder or a timer may be due.

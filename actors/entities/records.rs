@@ -19,6 +19,8 @@ use crate::partitions::replication::WorkerLog;
 
 /// Maximum length of a partition's records, in bytes. They must fit into a state snapshot beside the other workers.
 const PARTITION_LEN_MAX: usize = STATE_LEN_MAX / 2;
+/// Number of queries whose records are looked up together.
+const LOOKUPS_TOGETHER: usize = 8;
 
 pub(super) struct Records {
     /// Its sorted table is empty until a listing needs it, because it costs each change about twenty memory accesses.
@@ -52,6 +54,21 @@ impl Records {
 
     pub(super) fn get(&self, id: &str) -> Option<&EntityRecord> {
         self.by_id.get(id.as_bytes())
+    }
+
+    /// Answers queries. Their lookups run back to back, so that the processor waits for their memory at the same time.
+    pub(super) fn query_all(&self, batch: &[Delivery]) -> Vec<Reply> {
+        let mut replies = Vec::with_capacity(batch.len());
+        for group in batch.chunks(LOOKUPS_TOGETHER) {
+            let queries: [_; LOOKUPS_TOGETHER] =
+                std::array::from_fn(|at| Envelope::decode(&group.get(at)?.body));
+            let stored = queries.each_ref().map(|query| self.get(query.as_ref()?.id));
+            let found = queries.iter().zip(stored).take(group.len());
+            replies.extend(
+                found.map(|(query, stored)| self.store.answer(query.as_ref().ok_or_else(malformed)?, stored)),
+            );
+        }
+        replies
     }
 
     /// Answers a request that only reads.

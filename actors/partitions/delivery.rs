@@ -247,7 +247,8 @@ impl Delivery {
         self.send_outcome_in_place(outcome);
     }
 
-    fn send_outcome_in_place(&mut self, outcome: AttemptOutcome) {
+    /// Like [`Self::send_outcome`], for a delivery that stays in its batch.
+    pub(crate) fn send_outcome_in_place(&mut self, outcome: AttemptOutcome) {
         if let Some(counters) = self.counters.take() {
             counters.record_ended(outcome.ending());
         }

@@ -66,7 +66,7 @@ pub struct Config {
     /// older, and each write costs one message less.
     pub sends_commit_index_at_once: bool,
     /// Number of entries that a replica keeps before its newest state snapshot, so that others can catch up from the
-    /// log. Default 4,096.
+    /// log. Default 4,096. A primary without a disk keeps only those that a replica lacks.
     pub keep_entries: u64,
     /// Number of entries after which the next state snapshot is due. Default 65,536.
     pub snapshot_every_entries: u64,

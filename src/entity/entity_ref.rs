@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
@@ -19,7 +20,8 @@ use crate::worker::{Message, encode_named_after};
 /// See the [module](crate::entity) for an example.
 pub struct EntityRef<E> {
     node: Node,
-    key: String,
+    /// UTF-8. A short key is inline, which saves each call a cache miss.
+    key: SmallVec<[u8; 24]>,
     entity: PhantomData<fn() -> E>,
 }
 
@@ -27,14 +29,14 @@ impl Node {
     /// Returns a reference to an entity. This sends nothing: the entity starts with its first message. A key has 1 to
     /// [`KEY_LEN_MAX`](super::KEY_LEN_MAX) bytes, which calls check.
     pub fn entity<E: Entity>(&self, key: impl Into<String>) -> EntityRef<E> {
-        EntityRef { node: self.clone(), key: key.into(), entity: PhantomData }
+        EntityRef { node: self.clone(), key: key.into().as_bytes().into(), entity: PhantomData }
     }
 }
 
 impl<E: Entity> EntityRef<E> {
     /// Returns the key.
     pub fn key(&self) -> &str {
-        &self.key
+        std::str::from_utf8(&self.key).unwrap_or_default()
     }
 
     /// Sends a message and waits for the reply. The node repeats the call through moves and failovers, within
@@ -89,12 +91,7 @@ impl<E: Entity> EntityRef<E> {
         E: EntityQuery<M>,
     {
         let (body, within) = (self.envelope(&message)?, self.node.config().call_deadline);
-        let read = self
-            .node
-            .runtime()
-            .replica_reads()
-            .read(self.key.as_bytes(), QUERY, body, max_age, within)
-            .await?;
+        let read = self.node.runtime().replica_reads().read(&self.key, QUERY, body, max_age, within).await?;
         let value = EncodedMessage::reply(Encoding::Named, Ok(read.body)).decode::<M>()?;
         Ok(ReplicaRead { value, epoch: read.position.epoch, sequence: read.position.sequence, age: read.age })
     }
@@ -109,7 +106,7 @@ impl<E: Entity> EntityRef<E> {
         let body = self.envelope(&message);
         drop(message);
         async move {
-            let (node, key, body) = (&self.node, self.key.as_bytes(), body?);
+            let (node, key, body) = (&self.node, &*self.key, body?);
             node.check_not_lost(|| node.partition_of(key))?;
             let reply = node.runtime().router().call(key, request, body, options).await;
             node.check_cause(&reply, || node.partition_of(key))?;
@@ -118,9 +115,10 @@ impl<E: Entity> EntityRef<E> {
     }
 
     fn envelope<M: Message>(&self, message: &M) -> Result<Bytes> {
-        self.node.check_entity(E::KIND, &self.key)?;
+        let key = self.key();
+        self.node.check_entity(E::KIND, key)?;
         let id = MessageId::of(M::name()).in_encoding(Encoding::Named);
-        encode_named_after(|buffer| Envelope::begin(E::KIND, &self.key, id, buffer), message)
+        encode_named_after(|buffer| Envelope::begin(E::KIND, key, id, buffer), message)
             .map_err(|why| Error::rejected(format!("the message {:?} cannot be encoded: {why}", M::name())))
     }
 }
@@ -133,6 +131,6 @@ impl<E> Clone for EntityRef<E> {
 
 impl<E: Entity> fmt::Debug for EntityRef<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "EntityRef({}, {:?})", E::KIND, self.key)
+        write!(f, "EntityRef({}, {:?})", E::KIND, self.key())
     }
 }

@@ -309,6 +309,14 @@ impl WorkerLog {
         }
     }
 
+    /// Returns the position of values that were just read, if they may leave now: they are committed and in the journal, and
+    /// the lease is still valid. Otherwise they need [`Self::finish_reads`].
+    pub(crate) fn confirm_reads(&self) -> Option<LogPosition> {
+        let end = self.replica.committed_end(&self.fence, self.kind)?;
+        (self.replication.write_journal([&self.replica]) && self.replication.may_reply(&self.replica))
+            .then_some(end)
+    }
+
     fn set_current_request(&self, request: CurrentRequest) -> CurrentRequest {
         let mut current = self.current_request.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut *current, request)

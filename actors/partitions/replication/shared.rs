@@ -189,12 +189,8 @@ impl Replication {
             return;
         }
         // The values were taken first, and the lease is checked afterwards. All of them were committed while it was
-        // valid, so one check is enough, however long sending takes. Names and children don't make clients rely on this
-        // cluster, because a node that joins another one claims its names again.
-        let is_user_partition = replica.partition.group == GroupId::Users;
-        if self.shared.lease_guard.is_open()
-            && (!is_user_partition || self.shared.lease_guard.mark_relied_on())
-        {
+        // valid, so one check is enough, however long sending takes.
+        if self.may_reply(replica) {
             for held_reply in replies {
                 held_reply
                     .delivery
@@ -205,6 +201,13 @@ impl Replication {
                 held_reply.delivery.reply(Err(CallError::Timeout { maybe_applied: held_reply.changed }));
             }
         }
+    }
+
+    /// Checks the lease before replies leave. Names and children don't make clients rely on this cluster, because a node
+    /// that joins another one claims its names again.
+    pub(super) fn may_reply(&self, replica: &LocalReplica) -> bool {
+        let lease_guard = &self.shared.lease_guard;
+        lease_guard.is_open() && (replica.partition.group != GroupId::Users || lease_guard.mark_relied_on())
     }
 
     fn peer_queue(&self, node: &NodeName) -> Arc<PeerQueue> {

@@ -302,34 +302,33 @@ impl Replication {
         }
     }
 
-    /// Writes the changes of all replicas for as long as the node runs.
+    /// Writes the changes of all replicas for as long as the node runs. Each batch waits for further changes, also under
+    /// load, because it costs an fsync and a new file of the journal.
     pub(super) async fn run_disk_writer(&self, disk: Arc<Disk>) {
         let stopping = self.shared.stopping.clone();
         let _writing = disk.write_lock.lock().await;
         while stopping.run_until_cancelled(disk.wait_for_changes()).await.is_some() {
-            loop {
-                let Ok(permit) = Arc::clone(&disk.batches).acquire_owned().await else { return };
-                let PreparedBatch { batch, writes, rotation } = match disk.take_batch() {
-                    Ok(prepared) => prepared,
-                    Err(error) => return self.handle_disk_failed(&disk, &error),
-                };
-                if batch.is_empty() {
-                    break;
-                }
-                let written = disk.store.submit(batch).await;
-                let (this, disk) = (self.clone(), Arc::clone(&disk));
-                task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
-                    let result = written.done().await;
-                    drop(permit);
-                    match result {
-                        Ok(()) => {
-                            disk.trim_journal(rotation);
-                            this.handle_written(writes);
-                        }
-                        Err(error) => this.handle_disk_failed(&disk, &error),
-                    }
-                }));
+            let Ok(permit) = Arc::clone(&disk.batches).acquire_owned().await else { return };
+            let PreparedBatch { batch, writes, rotation } = match disk.take_batch() {
+                Ok(prepared) => prepared,
+                Err(error) => return self.handle_disk_failed(&disk, &error),
+            };
+            if batch.is_empty() {
+                continue;
             }
+            let written = disk.store.submit(batch).await;
+            let (this, disk) = (self.clone(), Arc::clone(&disk));
+            task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
+                let result = written.done().await;
+                drop(permit);
+                match result {
+                    Ok(()) => {
+                        disk.trim_journal(rotation);
+                        this.handle_written(writes);
+                    }
+                    Err(error) => this.handle_disk_failed(&disk, &error),
+                }
+            }));
         }
     }
 

@@ -404,3 +404,16 @@ fn a_replica_with_given_up_entries_is_discarded_and_writes_nothing() {
     assert_eq!(primary.handle_reply(NOW, tail), [Effect::DiscardReplica]);
     assert_released(&mut primary);
 }
+
+#[test]
+fn a_primary_without_a_disk_keeps_the_entries_that_its_slowest_replica_lacks() {
+    let mut primary = serving(Config::default());
+    primary.handle_reply(NOW, sealed(id("c", 1), &[], 1, LogPosition::ZERO));
+    let last = (0..9).map(|_| primary.append(&fence(1), data()).unwrap()).max().unwrap();
+    for (node, end) in [("b", 10), ("c", 4)] {
+        assert!(primary.take_batch(NOW, &name(node), 100, 1 << 20).is_some());
+        primary.handle_reply(NOW, acked(id(node, 1), 1, end));
+    }
+    primary.handle_state_snapshot_saved(NOW, last).unwrap();
+    assert_eq!(primary.own_replica().start().sequence, 4);
+}

@@ -9,7 +9,7 @@ use crate::partitions::replication::log::{Body, Entry, Payload};
 use crate::partitions::replication::peer::{Peer, Stage};
 use crate::partitions::replication::replica_log::ReplicaLog;
 use crate::partitions::replication::wire::Request;
-use crate::partitions::replication::{LogPosition, Record, ReplicaId};
+use crate::partitions::replication::{AckPolicy, LogPosition, Record, ReplicaId};
 use crate::time::Moment;
 
 /// Reason why an append was rejected. Nothing changed.
@@ -104,7 +104,13 @@ impl<E: Payload> Primary<E> {
         now: Moment,
         position: LogPosition,
     ) -> Result<Vec<Effect<E>>, StateSnapshotRejected> {
-        if !self.own.handle_state_snapshot_saved(position, self.config.keep_entries) {
+        let mut keep = self.config.keep_entries;
+        // A replica without a disk has all entries that it acknowledged, or none. So it never needs them again.
+        if self.own.acks() == AckPolicy::WithoutDisk {
+            let lag = self.progress().map(|(_, acked)| position.sequence.saturating_sub(acked)).max();
+            keep = keep.min(lag.unwrap_or(0));
+        }
+        if !self.own.handle_state_snapshot_saved(position, keep) {
             return Err(StateSnapshotRejected);
         }
         Ok(self.handle_timer(now))

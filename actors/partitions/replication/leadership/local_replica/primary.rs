@@ -196,6 +196,14 @@ impl LocalReplica {
         Ok(())
     }
 
+    /// Returns the end of the log if replies that depend on it need not wait for other replicas.
+    pub(crate) fn committed_end(&self, fence: &Fence, kind: KindIndex) -> Option<LogPosition> {
+        let inner = self.lock();
+        let logic = &inner.serving(fence).ok()?.logic;
+        let end = logic.own_replica().last();
+        (end.sequence <= logic.commit_index() || inner.replies_immediately(kind)).then_some(end)
+    }
+
     /// Holds replies that changed nothing until the present end of the log is committed. See [`Self::finish_request`].
     pub(crate) fn finish_reads(&self, (fence, kind): (&Fence, KindIndex), reads: Vec<(Delivery, Reply)>) {
         let mut inner = self.lock();
