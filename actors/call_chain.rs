@@ -1,27 +1,41 @@
-//! The call chain of the handler that is running. Calls read it, so that no handler has to pass it on. A task that a
-//! handler spawns has none.
+//! The call chain of the handler that is running, with its trace. Calls read it, so that no handler has to pass it on. A
+//! task that a handler spawns has none.
 
 use futures_util::future::BoxFuture;
+use tracing::{Instrument, Span};
 use tumen_core::call_chain::{ActorLabel, CallChain};
+use tumen_core::trace_context::TraceContext;
+
+use crate::trace::{self, Step};
 
 tokio::task_local! {
-    /// The actor whose handler is running, and the chain of the call that it handles.
-    static HANDLER: (ActorLabel, CallChain);
+    /// The actor whose handler is running, if any, and the chain of the call that it handles.
+    static HANDLER: (Option<ActorLabel>, CallChain);
 }
 
 /// Returns the chain for a call that is made now.
 #[inline]
 pub fn current() -> CallChain {
-    HANDLER.try_with(|(actor, callers)| callers.then(actor)).unwrap_or_default()
+    let chain = HANDLER.try_with(|(actor, callers)| match actor {
+        Some(actor) => callers.then(actor),
+        None => callers.clone(),
+    });
+    chain.unwrap_or_default()
 }
 
 /// Runs a handler of `actor` for which `callers` wait.
 pub(crate) fn scope<F: Future>(
     actor: ActorLabel,
-    callers: CallChain,
+    mut callers: CallChain,
     handler: F,
 ) -> impl Future<Output = F::Output> {
-    HANDLER.scope((actor, callers), handler)
+    let mut span = Span::none();
+    if callers.trace().is_some() && trace::is_enabled() {
+        let context;
+        (span, context) = trace::begin(Step::Handle, &actor, callers.trace());
+        callers = callers.with_trace(context);
+    }
+    HANDLER.scope((Some(actor), callers), handler).instrument(span)
 }
 
 /// Runs a handler of the present scope's actor for which `callers` wait. Without callers this costs nothing.
@@ -31,7 +45,24 @@ pub(crate) fn called_by<'a, T: 'a>(callers: &CallChain, handler: BoxFuture<'a, T
         return handler;
     }
     match HANDLER.try_with(|(actor, _)| actor.clone()) {
-        Ok(actor) => Box::pin(scope(actor, callers.clone(), handler)),
-        Err(_) => handler,
+        Ok(Some(actor)) => Box::pin(scope(actor, callers.clone(), handler)),
+        _ => handler,
     }
+}
+
+/// Runs `work` in a new span whose context its calls carry. Its parent is `remote`, or else the present span.
+pub fn traced<'a, T: 'a>(
+    (step, name): (Step, &str),
+    remote: Option<TraceContext>,
+    work: impl Future<Output = T> + Send + 'a,
+    outcome: fn(&T) -> &'static str,
+) -> BoxFuture<'a, T> {
+    let (actor, callers) = HANDLER.try_with(Clone::clone).unwrap_or_default();
+    let (span, context) = trace::begin(step, name, remote.or(callers.trace()));
+    let callers = callers.with_trace(context);
+    Box::pin(async move {
+        let result = HANDLER.scope((actor, callers), work).instrument(span.clone()).await;
+        span.record("outcome", outcome(&result));
+        result
+    })
 }

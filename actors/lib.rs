@@ -40,4 +40,5 @@ pub mod private_files;
 pub mod store;
 pub mod subscription;
 mod task;
+pub mod trace;
 pub mod transport;

@@ -8,6 +8,7 @@
 //!
 //! The tables belong to the node, not to the actors that write them, so they survive the restart of an actor.
 
+pub mod call_durations;
 pub mod delivery;
 pub mod histogram;
 pub mod invariant_monitor;

@@ -36,6 +36,7 @@ mod memory;
 mod record;
 mod replacement;
 
+pub use self::disk::COMMIT_DURATIONS;
 use disk::CommitMode;
 pub use error::StoreError;
 pub use record::{Batch, ScannedRecord, Space};

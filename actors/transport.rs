@@ -40,6 +40,7 @@ mod session;
 pub mod settings;
 pub mod simulated;
 mod socket;
+pub mod tls;
 
 use std::fmt;
 use std::sync::Arc;
@@ -115,6 +116,8 @@ pub trait Backend: Send + Sync + 'static {
     fn forget(&self, node: &NodeName);
     /// See [`Transport::disconnect`].
     fn disconnect(&self, peer: &NodeBoot);
+    /// See [`Transport::cut_off`].
+    fn cut_off(&self, _is_cut_off: bool) {}
     /// See [`Transport::unreached`].
     fn unreached(&self) -> Vec<UnreachableAddress>;
     /// See [`Transport::probe`].
@@ -282,6 +285,12 @@ impl Transport {
     /// Ends the session with this boot of a node, if there is one.
     pub fn disconnect(&self, peer: &NodeBoot) {
         self.backend.disconnect(peer);
+    }
+
+    /// Ends all sessions on the real network and allows no new ones, or allows them again. It serves demonstrations; the
+    /// simulated network has faults of its own.
+    pub fn cut_off(&self, is_cut_off: bool) {
+        self.backend.cut_off(is_cut_off);
     }
 
     /// Returns the addresses whose last dial, to find other nodes, reached none. Each has the reason; they are sorted.

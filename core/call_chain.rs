@@ -11,12 +11,17 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crate::ids::{Kind, PartitionId};
 use crate::names::Name;
 use crate::partitions::request::{CallError, MessageId};
+use crate::trace_context::TraceContext;
 
 /// Number of handlers that a chain keeps. A longer cycle ends at the deadline of its calls.
 pub const CHAIN_LEN_MAX: usize = 64;
 
 /// Type of a message that contains another one together with its chain. The value is arbitrary, but must never change.
 pub const CHAINED: MessageId = MessageId(0x7475_6d65_6e2e_6363);
+
+/// On the wire a trace context is one more label, with this prefix. No actor has such a label, so a node that doesn't know
+/// it passes it on.
+const TRACE_PREFIX: &str = "trace ";
 
 /// Readable name of an actor that runs one handler at a time. The label of an entity is its id.
 pub type ActorLabel = Arc<str>;
@@ -31,9 +36,9 @@ pub fn child_label(name: &Name) -> ActorLabel {
     format!("child {}", name.as_bytes().escape_ascii()).into()
 }
 
-/// The actors whose handlers wait for a call, the outermost first. Cheap to clone.
+/// The actors whose handlers wait for a call, the outermost first, and the call's trace. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CallChain(Option<Arc<Vec<ActorLabel>>>);
+pub struct CallChain(Option<Arc<(Vec<ActorLabel>, Option<TraceContext>)>>);
 
 impl CallChain {
     /// The chain of a call from outside any handler.
@@ -41,10 +46,22 @@ impl CallChain {
 
     /// The waiting actors.
     pub fn actors(&self) -> &[ActorLabel] {
-        self.0.as_ref().map_or(&[], |actors| actors)
+        self.0.as_ref().map_or(&[], |chain| &chain.0)
     }
 
-    /// True if no handler waits.
+    /// The span that made the call, if it is traced.
+    #[inline]
+    pub fn trace(&self) -> Option<TraceContext> {
+        self.0.as_ref()?.1
+    }
+
+    /// Returns the same actors with another span.
+    #[must_use]
+    pub fn with_trace(&self, trace: TraceContext) -> Self {
+        Self(Some(Arc::new((self.actors().to_vec(), Some(trace)))))
+    }
+
+    /// True if no handler waits and the call isn't traced.
     pub const fn is_empty(&self) -> bool {
         self.0.is_none()
     }
@@ -53,7 +70,7 @@ impl CallChain {
     #[must_use]
     pub fn then(&self, actor: &ActorLabel) -> Self {
         let kept = &self.actors()[self.actors().len().saturating_sub(CHAIN_LEN_MAX - 1)..];
-        Self(Some(Arc::new(kept.iter().chain([actor]).cloned().collect())))
+        Self(Some(Arc::new((kept.iter().chain([actor]).cloned().collect(), self.trace()))))
     }
 
     /// Checks that `target` can answer a call with this chain.
@@ -71,8 +88,9 @@ impl CallChain {
     pub fn wrap(&self, message: MessageId, body: &[u8]) -> Bytes {
         let mut into = BytesMut::with_capacity(body.len() + 128);
         into.put_u64_le(message.0);
-        into.put_u8(self.actors().len() as u8);
-        for actor in self.actors() {
+        let trace = self.trace().map(|trace| ActorLabel::from(format!("{TRACE_PREFIX}{trace}")));
+        into.put_u8((trace.iter().len() + self.actors().len()) as u8);
+        for actor in trace.iter().chain(self.actors()) {
             into.put_u32_le(actor.len() as u32);
             into.put_slice(actor.as_bytes());
         }
@@ -83,13 +101,17 @@ impl CallChain {
     /// Removes what [`Self::wrap`] added from `body`. `None`: it is malformed.
     pub fn unwrap(body: &mut Bytes) -> Option<(MessageId, Self)> {
         let (message, count) = (MessageId(body.try_get_u64_le().ok()?), body.try_get_u8().ok()?);
-        let mut actors = Vec::new();
+        let (mut actors, mut trace) = (Vec::new(), None);
         for _ in 0..count {
             let len = body.try_get_u32_le().ok()? as usize;
-            actors.push(std::str::from_utf8(body.get(..len)?).ok()?.into());
+            let label = std::str::from_utf8(body.get(..len)?).ok()?;
+            match label.strip_prefix(TRACE_PREFIX) {
+                Some(context) => trace = TraceContext::parse(context),
+                None => actors.push(label.into()),
+            }
             body.advance(len);
         }
-        Some((message, Self((count > 0).then(|| Arc::new(actors)))))
+        Some((message, Self((count > 0).then(|| Arc::new((actors, trace))))))
     }
 }
 
@@ -120,8 +142,9 @@ mod tests {
 
     #[test]
     fn a_chain_is_bounded_and_reads_back_unless_it_is_truncated() {
-        for len in [0, 1, 300] {
-            let chain = chain(len);
+        let trace = TraceContext { trace_id: 1, span_id: 2, is_sampled: true };
+        let both = |len| [(len, chain(len)), (len, chain(len).with_trace(trace))];
+        for (len, chain) in [0, 1, 300].into_iter().flat_map(both) {
             assert_eq!(chain.actors().len(), len.min(CHAIN_LEN_MAX));
             let mut bytes = chain.wrap(MessageId(7), &[]);
             assert!((0..bytes.len()).all(|end| CallChain::unwrap(&mut bytes.slice(..end)).is_none()));

@@ -33,6 +33,7 @@ pub mod partitions;
 pub mod supervision;
 mod text;
 pub mod time;
+pub mod trace_context;
 pub mod wire;
 
 pub use ids::{

@@ -90,6 +90,8 @@ impl EntityHandler<Add> for Cart {
         // If the stock refuses, the change above is rolled back.
         cx.entity::<Stock>(add.item).call(Reserve { user: cx.key().into(), total: *total }).await?;
         cx.remind("abandoned", Duration::from_secs(add.hold_seconds.unwrap_or(900)))?;
+        #[cfg(feature = "metrics")]
+        tumen::telemetry::metrics::counter!("cart_additions_total").increment(1);
         Ok(*total)
     }
 }
@@ -133,6 +135,8 @@ impl EntityQuery<Available> for Stock {
 #[tokio::main]
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
+    #[cfg(feature = "metrics")]
+    tumen::telemetry::install_metrics()?;
     let node = Node::builder("shop", "node-1")
         .mode(Mode::Sync)
         .env()

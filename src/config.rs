@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
+use tumen_actors::private_files;
+use tumen_actors::transport::tls::{Credentials, TlsFiles};
 use tumen_core::cluster::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
 use tumen_core::cluster::member::Zone;
 use tumen_core::cluster::sides::SplitPolicy;
@@ -39,7 +41,8 @@ use setting::settings_table;
 pub use address::{Address, Http, HttpSeed, Listen, Seed};
 pub use layer::{Layer, Source};
 pub use setting::Setting;
-pub use value::{LogFormat, Secret, Value};
+pub use tumen_actors::transport::tls::TlsMode;
+pub use value::{HttpTls, LogFormat, Secret, Value};
 pub use warning::Warning;
 
 settings_table! {
@@ -209,6 +212,29 @@ settings_table! {
         /// File with the token, as an alternative to `http_token`. It may contain several tokens, one per line; the node
         /// accepts each of them. SIGHUP or `tumen reload` reads the file again.
         maybe http_token_file: PathBuf;
+        /// File with tokens of the role `read`, one per line. They permit every GET request. It requires `http_token` or
+        /// `http_token_file`, whose tokens have the role `operate` and permit everything.
+        maybe http_read_token_file: PathBuf;
+        /// File with tokens of the role `write`, one per line. They also permit writing keys and sending messages, but no
+        /// changes to the cluster or its configuration.
+        maybe http_write_token_file: PathBuf;
+    }
+    "Encryption" {
+        /// PEM file with the authorities that sign the certificates of nodes. `tumen certs init` creates one. TLS needs this
+        /// file and the next two. SIGHUP or `tumen reload` reads them again.
+        maybe tls_ca_file: PathBuf;
+        /// PEM file with this node's certificate, for both ports. It must contain the URI `urn:tumen:node:NAME`, as those
+        /// of `tumen certs issue` do.
+        maybe tls_cert_file: PathBuf;
+        /// PEM file with the private key of this node's certificate.
+        maybe tls_key_file: PathBuf;
+        /// Connections that use TLS if the node has a certificate. `require`: all. `prefer`: those that the node opens.
+        /// `accept`: those that others open with it. A running cluster changes to `accept`, `prefer` and `require` in three
+        /// rolling restarts.
+        plain tls_mode: TlsMode = "require";
+        /// `optional` also serves plain HTTP if `tls_mode` is `require`, for a proxy that terminates TLS. `GET /health` and
+        /// `GET /ready` never need TLS.
+        plain http_tls: HttpTls = "required";
     }
     "Health checks and logs" {
         /// Interval between two health checks. The node also checks its health after each new snapshot and each loss. A
@@ -257,14 +283,15 @@ impl Config {
         self.origins.get(name).is_some_and(|origin| origin.source != Source::Preset)
     }
 
-    /// Reads the secrets again that came from files. Returns them with the warnings about them.
+    /// Reads the files with secrets and certificates. Returns their contents with the warnings about them. At the start the
+    /// cookie and the token of the role `operate` are left out, because [`Self::resolve`] has read them, perhaps from a pipe.
     ///
     /// # Errors
     /// All problems of the files together.
-    pub(crate) fn reload_secrets(&self) -> Result<(FileSecrets, Vec<Warning>), ConfigErrors> {
+    pub(crate) fn read_secrets(&self, is_start: bool) -> Result<(FileSecrets, Vec<Warning>), ConfigErrors> {
         let (mut problems, mut warnings) = (Vec::new(), Vec::new());
-        let mut read = |name: &'static str, file_name: &str, path: &Option<PathBuf>| {
-            let path = path.as_ref().filter(|_| rules::is_file_used(&self.origins, name, file_name))?;
+        let mut read = |name: &'static str, path: Option<&PathBuf>| {
+            let path = path?;
             match secret_file::read(path) {
                 Ok((secret, open_to_others)) => {
                     warnings.extend(open_to_others.then(|| Warning::ReadableSecret { path: path.clone() }));
@@ -277,13 +304,48 @@ impl Config {
                 }
             }
         };
-        let cookie = read("cookie", "cookie_file", &self.cookie_file);
-        let http_token = read("http_token", "http_token_file", &self.http_token_file);
+        let is_used = |name, file_name| !is_start && rules::is_file_used(&self.origins, name, file_name);
+        let cookie = read("cookie", self.cookie_file.as_ref().filter(|_| is_used("cookie", "cookie_file")));
+        let operate = self.http_token_file.as_ref().filter(|_| is_used("http_token", "http_token_file"));
+        let tokens = [self.http_read_token_file.as_ref(), self.http_write_token_file.as_ref(), operate];
+        let tokens = tokens.map(|path| read("http_token", path));
+        let tls = self.tls_files().and_then(|files| {
+            let read = Credentials::read(&files, &self.name);
+            let is_open = private_files::is_open_to_others(&files.key);
+            warnings.extend(is_open.then_some(Warning::ReadableSecret { path: files.key }));
+            read.map_err(|why| problems.push(Problem::new(why))).ok()
+        });
         if problems.is_empty() {
-            Ok((FileSecrets { cookie, http_token }, warnings))
+            Ok((FileSecrets { cookie, tokens, tls }, warnings))
         } else {
             Err(ConfigErrors(problems))
         }
+    }
+
+    /// Checks the certificates and the files with tokens of lower roles, which a node reads when it starts. Returns the
+    /// warnings about them.
+    ///
+    /// # Errors
+    /// All problems of these files together.
+    pub fn check_files(&self) -> Result<Vec<Warning>, ConfigErrors> {
+        self.read_secrets(true).map(|(_, warnings)| warnings)
+    }
+
+    fn tls_files(&self) -> Option<TlsFiles> {
+        let (ca, cert) = (self.tls_ca_file.clone()?, self.tls_cert_file.clone()?);
+        Some(TlsFiles { ca, cert, key: self.tls_key_file.clone()? })
+    }
+
+    /// Returns `https` if this node opens its connections with TLS, and otherwise `http`.
+    pub fn http_scheme(&self) -> &'static str {
+        if self.tls_cert_file.is_some() && self.tls_mode != TlsMode::Accept { "https" } else { "http" }
+    }
+
+    /// True if the HTTP interface answers only probes without TLS.
+    pub(crate) fn requires_https(&self) -> bool {
+        self.tls_cert_file.is_some()
+            && self.tls_mode == TlsMode::Require
+            && self.http_tls == HttpTls::Required
     }
 
     /// Returns all settings with their effective values, except secrets, as shown by `GET /config`. The result does not
@@ -326,10 +388,11 @@ impl Config {
 }
 
 /// Secrets that a node reads from files. `None` if there is none, or if it comes from another source.
-#[derive(Clone, Debug)]
 pub(crate) struct FileSecrets {
     pub(crate) cookie: Option<Secret>,
-    pub(crate) http_token: Option<Secret>,
+    /// Tokens of the roles `read`, `write` and `operate`.
+    pub(crate) tokens: [Option<Secret>; 3],
+    pub(crate) tls: Option<Credentials>,
 }
 
 /// The value that `GET /config` returns. See [`Config::effective`].

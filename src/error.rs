@@ -113,7 +113,7 @@ pub enum Error {
     #[error(transparent)]
     Config(#[from] ConfigErrors),
     /// A file with a secret cannot be read again. Nothing changed.
-    #[error("{0}; nothing was changed: the node keeps its present cookies and HTTP tokens")]
+    #[error("{0}; nothing was changed: the node keeps its present cookies, HTTP tokens and certificates")]
     Secrets(String),
     /// A worker cannot be registered. Nothing was started.
     #[error("{0}; nothing was started")]

@@ -14,6 +14,7 @@ mod backup;
 mod children;
 mod cluster_config;
 mod condition;
+mod console;
 mod content;
 mod draining;
 mod entities;
@@ -26,6 +27,7 @@ mod guard;
 mod head_timer;
 mod health;
 mod kv;
+mod measuring;
 mod messages;
 mod meta;
 mod metrics;
@@ -51,6 +53,9 @@ use std::io;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+/// Only for the package `tumen-cli`; they may change in every version.
+#[doc(hidden)]
+pub use self::{console::files::console_file, guard::is_foreign};
 pub(crate) use server::Server;
 
 use crate::node::Node;
@@ -64,5 +69,5 @@ pub(crate) fn serve(node: &Node, listener: TcpListener) -> io::Result<Server> {
     let stopping = CancellationToken::new();
     let routes = routes::routes(node.clone(), stopping.clone());
     let limits = Limits { idle_within: node.config().http_idle, ..Limits::default() };
-    Server::start(listener, routes, limits, stopping)
+    Server::start(listener, routes, limits, node.secrets().tls().cloned(), stopping)
 }

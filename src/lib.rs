@@ -71,6 +71,9 @@ pub mod config;
 pub mod entity;
 pub mod error;
 pub mod http;
+/// Only for the package `tumen-cli`; it may change in every version.
+#[doc(hidden)]
+pub mod https;
 mod json;
 pub mod kv;
 pub mod logs;
@@ -79,6 +82,7 @@ pub mod node;
 mod old_names;
 pub mod prelude;
 pub mod state;
+pub mod telemetry;
 #[cfg(feature = "testing")]
 pub mod testing;
 /// Only for the package `tumen-cli`; it may change in every version.

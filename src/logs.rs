@@ -58,12 +58,18 @@ pub enum LogError {
 }
 
 /// Sends the log lines of this process to stderr. `filter` has the syntax of `RUST_LOG`: a level, or directives such as
-/// `info,tumen_actors::transport=debug`.
+/// `info,tumen_actors::transport=debug`. With the feature `otlp` it also exports spans, if `OTEL_EXPORTER_OTLP_ENDPOINT` is set.
 ///
 /// # Errors
 /// The filter is invalid, or the process already has a `tracing` subscriber.
 pub fn init(format: LogFormat, filter: &str) -> Result<(), LogError> {
-    let directives = Directives::read(filter);
+    #[cfg(feature = "otlp")]
+    let exporter = crate::telemetry::otlp_layer().map_err(|why| why.to_string());
+    #[cfg(not(feature = "otlp"))]
+    let exporter = Ok::<Option<tracing_subscriber::layer::Identity>, String>(None);
+    let (exporter, export_error) = exporter.map_or_else(|why| (None, Some(why)), |layer| (layer, None));
+    let spans = if exporter.is_some() { "tumen::trace=trace," } else { "" };
+    let directives = Directives::read(&format!("{spans}{filter}"));
     let parsed = directives.parse().map_err(LogError::Filter)?;
     let (levels, handle) = reload::Layer::new(parsed);
     let repeats = RepeatFilter::default();
@@ -76,8 +82,11 @@ pub fn init(format: LogFormat, filter: &str) -> Result<(), LogError> {
             lines.with_ansi(colours).boxed()
         }
     };
-    let subscriber = tracing_subscriber::registry().with(levels).with(repeats).with(lines);
+    let subscriber = tracing_subscriber::registry().with(levels).with(repeats).with(lines).with(exporter);
     subscriber.try_init().map_err(|_| LogError::NotOurs)?;
+    if let Some(error) = export_error {
+        tracing::error!(error, "traces are not exported");
+    }
     let levels = Levels {
         handle,
         current: Mutex::new(directives.clone()),

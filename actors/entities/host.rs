@@ -334,7 +334,7 @@ impl EntityHost {
         };
         self.queued_count += 1;
         let call = self.queued_count;
-        if !delivery.callers.is_empty() {
+        if !delivery.callers.actors().is_empty() {
             let delay = tokio::time::sleep(deadlock::delay(&id, &delivery.callers));
             self.searches.push(delay.map(move |()| DeadlockSearch { id, call, result: None }).boxed());
         }
@@ -516,7 +516,7 @@ impl EntityHost {
     fn waiters(&self, id: &[u8]) -> Reply {
         let activation = std::str::from_utf8(id).ok().and_then(|id| self.active.get(id));
         let calls = activation.iter().flat_map(|activation| &activation.queue).map(|(_, call)| call);
-        let calls = calls.filter(|call| !call.callers.is_empty() && call.deadline > self.now.0);
+        let calls = calls.filter(|call| !call.callers.actors().is_empty() && call.deadline > self.now.0);
         encode_reply(&calls.map(|call| call.callers.actors()).collect::<Vec<_>>())
     }
 

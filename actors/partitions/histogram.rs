@@ -25,8 +25,8 @@ pub struct Histogram {
 
 impl Histogram {
     /// Creates a histogram with these upper bounds in microseconds, in ascending order.
-    pub fn new(bounds_us: &'static [u64; BUCKETS]) -> Self {
-        Self { bounds_us, counts: Default::default(), sum_us: AtomicU64::new(0) }
+    pub const fn new(bounds_us: &'static [u64; BUCKETS]) -> Self {
+        Self { bounds_us, counts: [const { AtomicU64::new(0) }; BUCKETS + 1], sum_us: AtomicU64::new(0) }
     }
 
     /// Counts one duration.

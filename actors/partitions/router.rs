@@ -41,11 +41,13 @@ use self::client_session::ClientSessions;
 use self::retry::RetryPolicy;
 pub use self::state_transfer::StateTransferReport;
 use self::state_transfer::StateTransfers;
+use super::call_durations::{CallDurations, Outcome};
 use super::delivery::{self, AttemptOutcome, Delivery};
 use super::lease_guard::LeaseGuard;
 use super::request_counters::BatchCounters;
 use super::worker::{DuplicateHandling, KindsByGroup};
 use super::worker_table::{Mailbox, WorkerSlot, WorkerTable};
+use crate::trace::{self, Step};
 use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, Service, Transport};
 use crate::{call_chain, codec};
 
@@ -123,6 +125,7 @@ struct Shared {
     transport: Transport,
     client_sessions: ClientSessions,
     state_transfers: StateTransfers,
+    durations: CallDurations,
 }
 
 impl Router {
@@ -144,6 +147,7 @@ impl Router {
             transport,
             client_sessions: ClientSessions::default(),
             state_transfers: StateTransfers::default(),
+            durations: CallDurations::default(),
         };
         let router = Self { shared: Arc::new(shared) };
         router.shared.transport.serve(Service::Partition, Arc::new(router.clone()));
@@ -248,33 +252,62 @@ impl Router {
         })
     }
 
+    /// Durations of the calls that the application has made on this node.
+    pub fn durations(&self) -> &CallDurations {
+        &self.shared.durations
+    }
+
+    fn execute<'a>(&'a self, call: Call<'a>) -> impl Future<Output = Reply> + Send + use<'a> {
+        let needs_span = trace::is_enabled() && call.is_from_application();
+        self.run_call(call, needs_span)
+    }
+
+    fn run_call_in_span<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Reply> {
+        let partition = self.partition_of_target(&call.target).map(|id| id.to_string()).unwrap_or_default();
+        let outcome = |reply: &Reply| Outcome::of(reply.as_ref().err()).name();
+        call_chain::traced((Step::Call, &partition), None, self.run_call(call, false), outcome)
+    }
+
     /// Sends a call until it ends. A thousand concurrent calls must fit into a core's cache, so their future is kept
     /// small: this is no `async fn`, which would store its arguments twice, and the rare paths are boxed.
     #[expect(clippy::manual_async_fn, reason = "see above: it makes the future smaller")]
-    fn execute<'a>(&'a self, call: Call<'a>) -> impl Future<Output = Reply> + Send + use<'a> {
+    fn run_call<'a>(
+        &'a self,
+        call: Call<'a>,
+        needs_span: bool,
+    ) -> impl Future<Output = Reply> + Send + use<'a> {
         async move {
+            if needs_span {
+                return self.run_call_in_span(call).await;
+            }
             if call.body.len() > BODY_LEN_MAX {
                 let len = call.body.len();
                 return Err(CallError::Rejected(format!(
                     "a message has at most {BODY_LEN_MAX} bytes, this one has {len}"
                 )));
             }
-            if self.duplicate_handling(&call) == DuplicateHandling::AppliedOnce {
-                return self.execute_exactly_once(call).await;
-            }
-            if call.options.idempotency_key.is_some() {
-                return Err(no_deduplication_error());
-            }
             let deadline = Deadline::after(call.options.within);
-            let (version, pending) = self.send_attempt(&call, None, deadline);
-            let failure = match pending {
-                Ok(pending) => match call.finish(pending.wait(deadline).await) {
-                    Ok(reply) => return Ok(reply),
+            let reply = 'reply: {
+                if self.duplicate_handling(&call) == DuplicateHandling::AppliedOnce {
+                    break 'reply self.execute_exactly_once(&call, deadline).await;
+                }
+                if call.options.idempotency_key.is_some() {
+                    break 'reply Err(no_deduplication_error());
+                }
+                let (version, pending) = self.send_attempt(&call, None, deadline);
+                let failure = match pending {
+                    Ok(pending) => match call.finish(pending.wait(deadline).await) {
+                        Ok(reply) => break 'reply Ok(reply),
+                        Err(failure) => failure,
+                    },
                     Err(failure) => failure,
-                },
-                Err(failure) => failure,
+                };
+                Box::pin(self.retry(&call, deadline.instant(), version, failure)).await
             };
-            Box::pin(self.retry(&call, deadline.instant(), version, failure)).await
+            if call.is_from_application() {
+                self.durations().record(Outcome::of(reply.as_ref().err()), deadline.elapsed());
+            }
+            reply
         }
     }
 
@@ -503,6 +536,15 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
+    fn is_from_application(&self) -> bool {
+        match self.target {
+            Target::Key(_) => true,
+            Target::Partition(partition) => {
+                partition.group == GroupId::Users && self.message != SessionControl::message()
+            }
+        }
+    }
+
     fn record_position(&self, outcome: &AttemptOutcome) {
         if let Some((position, newest)) = self.position.zip(outcome.position()) {
             *position.lock().unwrap_or_else(PoisonError::into_inner) = newest;

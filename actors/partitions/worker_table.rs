@@ -209,6 +209,14 @@ impl WorkerTable {
         slot.workers.iter().find(|worker| worker.kind == *kind).cloned()
     }
 
+    /// Number of messages that wait in all mailboxes together, and in the fullest one.
+    pub fn waiting(&self) -> (usize, usize) {
+        let add = |(sum, most): (usize, usize), waiting| (sum + waiting, most.max(waiting));
+        self.slots
+            .iter()
+            .fold((0, 0), |counts, slot| slot.workers.iter().map(Mailbox::waiting).fold(counts, add))
+    }
+
     /// Partition, epoch and kind of each worker in an open slot, sorted.
     pub fn entries(&self) -> Vec<(PartitionId, Epoch, Kind)> {
         let mut entries: Vec<_> = (self.slots.iter())

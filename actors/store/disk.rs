@@ -26,6 +26,8 @@ use tumen_core::ids::Boot;
 use super::error::{StoreError, io_error};
 use super::file_creation::{self, Unfinished};
 use super::record::{self, Batch, Change, ScannedRecord, Space};
+use crate::partitions::call_durations::BUCKET_BOUNDS_US;
+use crate::partitions::histogram::Histogram;
 use crate::private_files;
 
 /// The most batches that wait for the thread. Further callers wait for room.
@@ -387,8 +389,14 @@ fn commit<'a>(
         }
     }
     drop(tables);
-    transaction.commit().map_err(|e| Fault::Failed(e.to_string()))
+    let begun = std::time::Instant::now();
+    let committed = transaction.commit().map_err(|e| Fault::Failed(e.to_string()));
+    COMMIT_DURATIONS.record(begun.elapsed());
+    committed
 }
+
+/// Durations of the commits of all stores in this process, with their fsyncs.
+pub static COMMIT_DURATIONS: Histogram = Histogram::new(&BUCKET_BOUNDS_US);
 
 /// Opens the file, if anything was ever committed in it.
 fn open_existing(path: &Path, commit_mode: CommitMode) -> Result<Option<(Database, bool)>, StoreError> {

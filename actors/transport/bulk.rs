@@ -138,7 +138,7 @@ pub(super) async fn receive(network: Arc<Network>, link: Arc<Link>, mut socket: 
     link.bulk_transfers.fetch_add(1, Ordering::Relaxed);
     if let Err(failure) = receive_chunks(&network, &link, &mut socket).await {
         // The sender may be gone.
-        drop(socket.write_all(&[FAILED, failure as u8]).await);
+        drop(socket.send(&[FAILED, failure as u8]).await);
     }
     socket.shut_writing();
     link.bulk_transfers.fetch_sub(1, Ordering::Relaxed);
@@ -174,7 +174,7 @@ async fn receive_chunks(network: &Network, link: &Link, socket: &mut Socket) -> 
             acknowledged = total;
             let mut ack = [ACK; 9];
             ack[1..].copy_from_slice(&total.to_le_bytes());
-            socket.write_all(&ack).await.map_err(dropped)?;
+            socket.send(&ack).await.map_err(dropped)?;
         }
     }
     let reply = reply.await.map_err(|_| ServeError::Dropped)?;
@@ -190,7 +190,7 @@ async fn write_frame(socket: &mut Socket, kind: u8, bytes: &[u8]) -> io::Result<
         tokio::task::yield_now().await;
         socket.write_all(part).await?;
     }
-    Ok(())
+    socket.flush().await
 }
 
 async fn read_bytes(socket: &mut Socket) -> io::Result<Bytes> {

@@ -67,10 +67,12 @@ pub enum Service {
     Configuration = 10,
     /// The users' own topics and groups: announcements and messages.
     Exchange = 11,
+    /// A node's load, for the dashboard.
+    Load = 12,
 }
 
 /// One more than the largest number of a service.
-pub(crate) const SERVICES: usize = 12;
+pub(crate) const SERVICES: usize = 13;
 
 impl Service {
     pub(crate) const fn from_wire(byte: u8) -> Option<Self> {
@@ -86,6 +88,7 @@ impl Service {
             9 => Self::Replica,
             10 => Self::Configuration,
             11 => Self::Exchange,
+            12 => Self::Load,
             _ => return None,
         })
     }

@@ -28,7 +28,6 @@ use ractor_cluster::node::{NodeConnectionMode, NodeServerSessionInformation};
 use ractor_cluster::{
     BoxRead, BoxWrite, ClusterBidiStream, NodeEventSubscription, NodeServer, NodeServerMessage,
 };
-use tokio::io::AsyncWriteExt;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tumen_core::ids::{NodeBoot, NodeName};
@@ -379,7 +378,7 @@ pub(super) async fn send(link: Arc<Link>) {
         while let Some(batch) = link.outbox.next() {
             let is_sent = match &mut bypass {
                 Some(socket) => {
-                    socket.write_all(&[&(batch.len() as u32).to_le_bytes(), &*batch].concat()).await.is_ok()
+                    socket.send(&[&(batch.len() as u32).to_le_bytes(), &*batch].concat()).await.is_ok()
                 }
                 None => cast(batch),
             };

@@ -22,7 +22,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tumen_core::Moment;
@@ -196,7 +196,7 @@ impl DataLane {
                 if full.is_empty() {
                     break;
                 }
-                if socket.write_all(&full).await.is_err() {
+                if socket.send(&full).await.is_err() {
                     return DownReason::Closed;
                 }
                 if full.capacity() > BUFFER_KEPT {

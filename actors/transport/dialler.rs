@@ -96,7 +96,8 @@ async fn dial_one(network: Arc<Network>, dial: Dial) {
         }
         Ok(Err(error)) => {
             tracing::debug!(address = dial.address, %error, "handshake failed");
-            let cause = match error {
+            let cause = match &error {
+                HandshakeError::Tls(why) => why,
                 HandshakeError::Io(_) => {
                     "the connection was closed without an answer, a proxy or another program may listen there"
                 }
@@ -104,6 +105,9 @@ async fn dial_one(network: Arc<Network>, dial: Dial) {
                     "the address is no cluster port of tumen, write http://HOST:PORT if it is a node's HTTP port"
                 }
             };
+            if matches!((&error, &dial.target), (HandshakeError::Tls(_), Target::Node(_))) {
+                record_cause(&network, &dial.target, cause);
+            }
             handle_failed(&network, dial, DialError { probe: Probe::Accepted, cause: cause.to_owned() });
         }
         Err(error) => handle_failed(&network, dial, error),
@@ -131,6 +135,9 @@ async fn handshake_with(
     network: &Arc<Network>,
     dial: &Dial,
 ) -> Result<Result<NodeName, HandshakeError>, DialError> {
+    if network.is_cut_off() {
+        return Err(DialError { probe: Probe::Silent, cause: "this node is cut off on purpose".to_owned() });
+    }
     let (cookies, within) = (network.cookies.accepted(), network.settings.handshake_within);
     let mut tried = 0;
     loop {
@@ -173,7 +180,7 @@ async fn handshake(
     dial: &Dial,
     cookie: &Cookie,
 ) -> Result<NodeName, HandshakeError> {
-    let mut socket = Socket::new(stream)?;
+    let mut socket = Socket::dial(stream, network.settings.tls.as_ref()).await?;
     let greeting = Box::new((network.greet)());
     let nonce = random_secret();
     let opening = Opening { protocol: greeting.protocol, lane: Lane::Control, pass: 0, secret: nonce };
@@ -197,6 +204,7 @@ async fn handshake(
         }
         Verdict::Welcome { greeting, current } => (greeting, current),
     };
+    socket.check_peer(&peer.info.id.node)?;
     let judged = match greeting.check_peer(&peer) {
         Ok(()) => network.check_name(&peer.info.id).await,
         refused => refused,

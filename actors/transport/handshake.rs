@@ -24,12 +24,12 @@ use hmac::{Hmac, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use subtle::ConstantTimeEq;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tumen_core::cluster::greeting::{Greeting, PeerRefusal};
 use tumen_core::cluster::transport::Connection;
 
-use super::Cookie;
 use super::socket::Socket;
+use super::{Cookie, tls};
 use crate::codec;
 
 const MAGIC: [u8; 6] = *b"tumen\n";
@@ -98,13 +98,22 @@ pub(super) enum Decision {
 pub(super) enum HandshakeError {
     /// The other side closed the connection, or the connection broke.
     #[error("the connection ended: {0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
+    /// TLS failed, or only one side uses it.
+    #[error("{0}")]
+    Tls(String),
     /// The received data is no valid handshake.
     #[error("{0}")]
     Hostile(String),
     /// One of the two nodes refuses the other.
     #[error("{refusal}")]
     Refused { refusal: PeerRefusal, by_us: bool },
+}
+
+impl From<io::Error> for HandshakeError {
+    fn from(error: io::Error) -> Self {
+        tls::describe_failure(&error).map_or(Self::Io(error), Self::Tls)
+    }
 }
 
 impl HandshakeError {
@@ -121,13 +130,17 @@ impl Opening {
         bytes[8] = self.lane as u8;
         bytes[10..18].copy_from_slice(&self.pass.to_le_bytes());
         bytes[18..].copy_from_slice(&self.secret);
-        socket.write_all(&bytes).await
+        socket.send(&bytes).await
     }
 
     pub(super) async fn read(socket: &mut Socket) -> Result<Self, HandshakeError> {
         let mut bytes = [0; OPENING_LEN];
         // The first bytes show whether the caller is a tumen node. Other callers need not send a whole opening.
         socket.read_exact(&mut bytes[..6]).await?;
+        if bytes[..6] == tls::TLS_REQUIRED[..6] || bytes[..2] == [tls::TLS_HANDSHAKE, 3] {
+            let why = "it uses TLS and this node does not, check --tls-cert-file and --tls-mode on both";
+            return Err(HandshakeError::Tls(why.to_owned()));
+        }
         if bytes[..6] != MAGIC {
             return Err(HandshakeError::hostile("not a connection of tumen"));
         }
@@ -211,7 +224,7 @@ impl Proofs {
         frame.extend_from_slice(&len.to_le_bytes());
         frame.extend_from_slice(&self.proof(role, &body));
         frame.extend_from_slice(&body);
-        Ok(socket.write_all(&frame).await?)
+        Ok(socket.send(&frame).await?)
     }
 
     /// Receives a message. Returns true with it if its proof is valid.
@@ -283,7 +296,7 @@ fn keyed(key: &[u8]) -> Hmac<Sha256> {
 
 /// Accepts a further connection of a session.
 pub(super) async fn write_welcome(socket: &mut Socket) -> io::Result<()> {
-    socket.write_all(&[WELCOME]).await
+    socket.send(&[WELCOME]).await
 }
 
 /// Waits until the other side has accepted a further connection.

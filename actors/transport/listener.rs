@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -36,6 +35,7 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
     let refused_connections = Arc::new(RefusedConnections::new());
     loop {
         let (stream, address) = match listener.accept().await {
+            Ok(_) if network.is_cut_off() => continue,
             Ok(accepted) => accepted,
             Err(error) => {
                 // The usual cause is a lack of file descriptors. It passes, or the log informs the operator.
@@ -98,30 +98,18 @@ async fn reject(
     permit: OwnedSemaphorePermit,
 ) {
     let sending = async {
-        let mut socket = Socket::new(stream)?;
+        let mut socket = Socket::accept(stream, network.settings.tls.as_ref()).await?;
         let protocol = (network.greet)().protocol;
         let opening = Opening { protocol, lane: Lane::Control, pass: 0, secret: random_secret() };
         opening.write(&mut socket).await?;
         let proofs = Proofs::new(&network.cookies.accepted()[0], &[0; 32], &opening.secret);
         proofs.send(&mut socket, Role::Acceptor, &Verdict::Refused(refusal)).await?;
-        linger(socket).await;
+        socket.linger().await;
         Ok::<(), HandshakeError>(())
     };
     // The caller is rejected even if it does not read this.
     drop(tokio::time::timeout(Duration::from_secs(1), sending).await);
     drop(permit);
-}
-
-/// Closes a connection so that the peer can read what was written. Unread bytes of the peer would cause a reset instead.
-async fn linger(mut socket: Socket) {
-    socket.shut_writing();
-    let mut rest = [0; 4096];
-    for _ in 0..32 {
-        match socket.read(&mut rest).await {
-            Ok(0) | Err(_) => return,
-            Ok(_) => {}
-        }
-    }
 }
 
 /// The acceptor's part of the handshake.
@@ -130,7 +118,7 @@ async fn accept_connection(
     stream: TcpStream,
     permit: OwnedSemaphorePermit,
 ) -> Result<(), HandshakeError> {
-    let mut socket = Socket::new(stream)?;
+    let mut socket = Socket::accept(stream, network.settings.tls.as_ref()).await?;
     let opening = Opening::read(&mut socket).await?;
     match opening.lane {
         Lane::Control => accept_peer(network, socket, &opening).await,
@@ -138,6 +126,7 @@ async fn accept_connection(
             let Some(link) = network.take_pass(&opening) else {
                 return Err(HandshakeError::Hostile("a data connection without a valid pass".to_owned()));
             };
+            socket.check_peer(&link.session.peer.node)?;
             // From here on the caller is known.
             drop(permit);
             if opening.lane == Lane::Data {
@@ -166,7 +155,7 @@ async fn accept_peer(
     opening.write(&mut socket).await?;
     if theirs.protocol != greeting.protocol {
         let refusal = PeerRefusal::Protocol { ours: greeting.protocol, theirs: theirs.protocol };
-        linger(socket).await;
+        socket.linger().await;
         return Err(HandshakeError::Refused { refusal, by_us: true });
     }
     let statement = AuthenticatedMessage::read(&mut socket).await?;
@@ -178,6 +167,7 @@ async fn accept_peer(
     };
     let proofs = proofs(cookie);
     let Introduction { number, greeting: peer } = decode_message(&statement.body)?;
+    socket.check_peer(&peer.info.id.node)?;
     let judged = match greeting.check_peer(&peer) {
         Ok(()) if network.stopping.is_cancelled() => Err(PeerRefusal::Stopping),
         Ok(()) => network.check_name(&peer.info.id).await,
@@ -216,7 +206,7 @@ async fn accept_peer(
 
 async fn refuse(proofs: &Proofs, mut socket: Socket, refusal: PeerRefusal) -> Result<(), HandshakeError> {
     proofs.send(&mut socket, Role::Acceptor, &Verdict::Refused(refusal.clone())).await?;
-    linger(socket).await;
+    socket.linger().await;
     Err(HandshakeError::Refused { refusal, by_us: true })
 }
 

@@ -82,6 +82,7 @@ fn open_with(
         listener.set_nonblocking(true)?;
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let local = greet().info.id;
+        crate::trace::NODE.get_or_init(|| local.node.clone());
         let dial_schedule = DialSchedule::new(local.node.clone(), settings.backoff, settings.dial_delay);
         let network = Arc::new(Network {
             local,
@@ -148,6 +149,8 @@ struct Links {
     /// The last session of each name, until it is gone. The next one waits for that.
     last: BTreeMap<NodeName, Arc<Link>>,
     last_number: u64,
+    /// True while no session may begin.
+    is_cut_off: bool,
 }
 
 /// Passes that were issued and not used yet.
@@ -211,6 +214,10 @@ impl Network {
 
     // Sessions.
 
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.links().is_cut_off
+    }
+
     pub(super) fn holder(&self, peer: &NodeBoot) -> Holder {
         match self.links().by_name.get(&peer.node) {
             None => Holder::Nobody,
@@ -237,7 +244,10 @@ impl Network {
                 return None;
             }
         }
-        if links.by_connection.contains_key(&connection.id) || self.stopping.is_cancelled() {
+        if links.by_connection.contains_key(&connection.id)
+            || links.is_cut_off
+            || self.stopping.is_cancelled()
+        {
             return None;
         }
         links.last_number += 1;
@@ -361,7 +371,9 @@ impl Network {
         let Admission { greeting, key, dialled, .. } = &link.admission;
         let address = dialled.as_ref().unwrap_or(&greeting.info.address);
         let dial = async {
-            let mut socket = Socket::new(tokio::net::TcpStream::connect(address).await?)?;
+            let stream = tokio::net::TcpStream::connect(address).await?;
+            let mut socket = Socket::dial(stream, self.settings.tls.as_ref()).await?;
+            socket.check_peer(&link.session.peer.node)?;
             let secret = pass_proof(key, lane, pass, token);
             let protocol = greeting.protocol;
             Opening { protocol, lane, pass, secret }.write(&mut socket).await?;

@@ -36,6 +36,11 @@ impl Deadline {
         Self { at, within: at.saturating_duration_since(Instant::now()) }
     }
 
+    /// Returns the time since [`Self::after`] created this value.
+    pub fn elapsed(self) -> Duration {
+        (self.at - self.within).elapsed()
+    }
+
     /// Returns the time at which the wait ends.
     pub const fn instant(self) -> Instant {
         self.at

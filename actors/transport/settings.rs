@@ -5,6 +5,7 @@ use std::time::Duration;
 use tumen_core::cluster::transport::Backoff;
 
 use super::channels::{CHUNK_LEN_MAX, CONTROL_LEN_MAX, DATA_LEN_MAX};
+use super::tls::Tls;
 
 /// The transport's settings.
 #[derive(Clone, Debug)]
@@ -37,6 +38,8 @@ pub struct Settings {
     pub bulk_window: usize,
     /// The most bulk transfers at a time from one peer. Default 8.
     pub bulks_max: usize,
+    /// The node's certificates. Default: none, so nothing is encrypted.
+    pub tls: Option<Tls>,
 }
 
 impl Default for Settings {
@@ -54,6 +57,7 @@ impl Default for Settings {
             data_window: 32 << 20,
             bulk_window: 1 << 20,
             bulks_max: 8,
+            tls: None,
         }
     }
 }

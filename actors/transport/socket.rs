@@ -2,17 +2,28 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
 use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tumen_core::ids::NodeName;
 
-/// A TCP connection. Clones are the same connection.
+use super::tls::{self, TLS_HANDSHAKE, TLS_REQUIRED, Tls, TlsMode};
+
+/// Size of a read below TLS, in bytes. rustls alone would make a system call for every 4 KiB.
+const TLS_READ_LEN: usize = 32 << 10;
+
+/// TLS above a plain clone of the same socket.
+type Encrypted = TlsStream<BufReader<Socket>>;
+
+/// A TCP connection, with or without TLS. Clones are the same connection. Written bytes may wait for a flush.
 #[derive(Clone, Debug)]
 pub(super) struct Socket {
     tcp: Arc<TcpStream>,
+    tls: Option<Arc<Mutex<Encrypted>>>,
     /// Number of reads with data. Each is a sign of life, whatever the data means.
     read_count: Arc<AtomicU64>,
 }
@@ -21,7 +32,82 @@ impl Socket {
     pub(super) fn new(tcp: TcpStream) -> io::Result<Self> {
         // Messages are batched before each write, so Nagle's algorithm would only add delay.
         tcp.set_nodelay(true)?;
-        Ok(Self { tcp: Arc::new(tcp), read_count: Arc::default() })
+        Ok(Self { tcp: Arc::new(tcp), tls: None, read_count: Arc::default() })
+    }
+
+    /// Takes a connection that this node has opened.
+    pub(super) async fn dial(tcp: TcpStream, tls: Option<&Tls>) -> io::Result<Self> {
+        let plain = Self::new(tcp)?;
+        let Some(tls) = tls.filter(|tls| tls.mode != TlsMode::Accept) else { return Ok(plain) };
+        let connector = TlsConnector::from(Arc::clone(&tls.credentials().dialler));
+        match Box::pin(connector.connect(plain.tcp.peer_addr()?.ip().into(), plain.buffered())).await {
+            Ok(stream) => Ok(plain.with_tls(stream.into())),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(error),
+            Err(_) => {
+                Err(tls::refusal("it closed the connection during the TLS handshake, it may run without TLS"))
+            }
+        }
+    }
+
+    /// Takes a connection that another node has opened.
+    pub(super) async fn accept(tcp: TcpStream, tls: Option<&Tls>) -> io::Result<Self> {
+        let mut plain = Self::new(tcp)?;
+        let (Some(tls), mut first) = (tls, [0]) else { return Ok(plain) };
+        if plain.tcp.peek(&mut first).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let error = if first == [TLS_HANDSHAKE] {
+            let acceptor = TlsAcceptor::from(Arc::clone(&tls.credentials().acceptor));
+            match Box::pin(acceptor.accept(plain.buffered())).await {
+                Ok(stream) => return Ok(plain.with_tls(stream.into())),
+                Err(error) => error,
+            }
+        } else if tls.mode == TlsMode::Require {
+            plain.send(&TLS_REQUIRED).await?;
+            tls::refusal("it connects without TLS, which this node requires")
+        } else {
+            return Ok(plain);
+        };
+        plain.linger().await;
+        Err(error)
+    }
+
+    fn buffered(&self) -> BufReader<Self> {
+        BufReader::with_capacity(TLS_READ_LEN, self.clone())
+    }
+
+    fn with_tls(self, stream: Encrypted) -> Self {
+        Self { tls: Some(Arc::new(Mutex::new(stream))), ..self }
+    }
+
+    fn encrypted(&self) -> Option<Pin<MutexGuard<'_, Encrypted>>> {
+        Some(Pin::new(self.tls.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner)))
+    }
+
+    /// Checks that the peer's certificate names this node, if the connection uses TLS.
+    pub(super) fn check_peer(&self, node: &NodeName) -> io::Result<()> {
+        let Some(stream) = self.encrypted() else { return Ok(()) };
+        let leaf = TlsStream::get_ref(&stream).1.peer_certificates().and_then(<[_]>::first);
+        let checked = leaf.map_or_else(|| Err("is missing".to_owned()), |leaf| tls::check_name(leaf, node));
+        checked.map_err(|why| tls::refusal(format!("its certificate {why}")))
+    }
+
+    /// Writes all bytes and flushes them.
+    pub(super) async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.write_all(bytes).await?;
+        self.flush().await
+    }
+
+    /// Closes a connection so that the peer can read what was written. Unread bytes of the peer would cause a reset instead.
+    pub(super) async fn linger(mut self) {
+        self.shut_writing();
+        let mut rest = [0; 4096];
+        for _ in 0..32 {
+            match self.read(&mut rest).await {
+                Ok(0) | Err(_) => return,
+                Ok(_) => {}
+            }
+        }
     }
 
     /// Returns the number of reads with data so far.
@@ -43,12 +129,15 @@ impl Socket {
 
     /// Returns true if another clone exists.
     pub(super) fn in_use(&self) -> bool {
-        Arc::strong_count(&self.tcp) > 1
+        self.tls.as_ref().map_or(Arc::strong_count(&self.tcp), Arc::strong_count) > 1
     }
 }
 
 impl AsyncRead for Socket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if let Some(mut stream) = self.encrypted() {
+            return stream.as_mut().poll_read(cx, buf);
+        }
         loop {
             ready!(self.tcp.poll_read_ready(cx))?;
             match self.tcp.try_read_buf(buf) {
@@ -67,6 +156,9 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if let Some(mut stream) = self.encrypted() {
+            return stream.as_mut().poll_write(cx, bytes);
+        }
         loop {
             ready!(self.tcp.poll_write_ready(cx))?;
             match self.tcp.try_write(bytes) {
@@ -81,6 +173,9 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let Some(mut stream) = self.encrypted() {
+            return stream.as_mut().poll_write_vectored(cx, parts);
+        }
         loop {
             ready!(self.tcp.poll_write_ready(cx))?;
             match self.tcp.try_write_vectored(parts) {
@@ -94,8 +189,8 @@ impl AsyncWrite for Socket {
         true
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.encrypted().map_or(Poll::Ready(Ok(())), |mut stream| stream.as_mut().poll_flush(cx))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -11,6 +11,7 @@
 //! names    registrations, lookups, time until other nodes see a name, memory per name
 //! children starts, and from a node's death to the first reply of its children
 //! pubsub   messages to eight subscribers in other processes, compared with the groups of ractor_cluster
+//! tls      calls and writes with and without TLS
 //! write    kv puts by mode and replicas, compared with a bare RPC over as many hops and with fsync; memory over millions
 //! ```
 //!
@@ -31,4 +32,5 @@ mod processes;
 pub(crate) mod protocol;
 pub(crate) mod pubsub;
 pub(crate) mod route;
+pub(crate) mod tls;
 pub(crate) mod write;

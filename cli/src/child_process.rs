@@ -8,7 +8,16 @@
 
 use std::io::{self, Read};
 use std::process::{ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
+use std::sync::OnceLock;
 use std::time::Instant;
+
+use tumen_actors::transport::Transport;
+
+/// Bytes on a node's standard input that cut it off from the other nodes, and connect it again.
+pub(crate) const CUT_OFF: u8 = 1;
+pub(crate) const RECONNECT: u8 = 2;
+/// The transport to which they apply.
+pub(crate) static TRANSPORT: OnceLock<Transport> = OnceLock::new();
 
 /// A process that ends when this value is dropped or when this process ends.
 #[derive(Debug)]
@@ -94,12 +103,16 @@ impl Drop for ChildProcess {
 /// for a stop in good order. Child processes call this function.
 pub(crate) fn end_with_stdin() -> io::Result<()> {
     let watch = || {
-        let mut ignored = [0; 64];
+        let mut byte = [0];
         loop {
-            match io::stdin().lock().read(&mut ignored) {
+            match io::stdin().lock().read(&mut byte) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Ok(0) | Err(_) => std::process::exit(0),
-                Ok(_) => {}
+                Ok(_) => {
+                    if let ([CUT_OFF | RECONNECT], Some(transport)) = (byte, TRANSPORT.get()) {
+                        transport.cut_off(byte == [CUT_OFF]);
+                    }
+                }
             }
         }
     };

@@ -1,7 +1,7 @@
 //! The command `tumen`: runs a node, a demonstration or a benchmark, or queries and controls a running cluster.
 //!
 //! ```text
-//! tumen node | demo | bench           run here
+//! tumen node | demo | bench | certs   run here
 //! tumen status | nodes | ...  ──HTTP──▶ any node of a running cluster
 //! ```
 //!
@@ -11,6 +11,7 @@
 mod archive;
 mod backup;
 mod bench;
+mod certs;
 mod check;
 mod client;
 mod cluster;
@@ -62,7 +63,9 @@ enum Command {
     #[command(hide = true)]
     BenchChild(bench::ChildArgs),
     #[command(flatten)]
-    Operator(operator::OperatorCommand),
+    Operator(Box<operator::OperatorCommand>),
+    /// Create certificates for TLS.
+    Certs(certs::CertsArgs),
     /// Print a completion script for a shell.
     Completions(completions::CompletionsArgs),
 }
@@ -81,6 +84,7 @@ pub(crate) fn main(allocations: fn() -> u64) -> ExitCode {
         Command::Demo(args) => run_async(demo::run_demo(args)),
         Command::Bench(args) => bench::run_bench(&args, allocations),
         Command::BenchChild(args) => bench::run_child(args),
+        Command::Certs(args) => certs::run(args),
         Command::Operator(command) => exit_code(command.run()),
         Command::Completions(args) => exit_code(completions::run(&args, &Cli::command())),
     }

@@ -5,12 +5,15 @@
 //!                         └────────── clients send requests all the time ─────────────────────────┘
 //! ```
 //!
-//! The demonstration uses only the command line and the HTTP interface, as an external user would.
+//! These steps use only the command line and the HTTP interface, as an external user would. Afterwards the cluster keeps
+//! running, with a dashboard whose buttons cause further faults.
 
 pub(crate) mod change;
+mod dashboard;
 pub(crate) mod fleet;
 pub(crate) mod http_client;
 pub(crate) mod load;
+mod playground;
 pub(crate) mod probes;
 mod screen;
 mod summary;
@@ -18,10 +21,11 @@ mod summary;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::{ExitCode, ExitStatus};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tumen_core::partitioner::Partitioner;
 
@@ -29,6 +33,7 @@ use self::change::{Change, ObservedCluster};
 use self::fleet::Fleet;
 use self::http_client::HttpClient;
 use self::load::LoadGenerator;
+use self::playground::Playground;
 use self::probes::Probes;
 use self::screen::Screen;
 use self::summary::Summary;
@@ -36,7 +41,9 @@ use self::summary::Summary;
 /// Duration of each step with `--once`, which needs no time for people to watch.
 const STEP_ONCE: Duration = Duration::from_millis(700);
 /// Duration of each step for people.
-const STEP: Duration = Duration::from_secs(4);
+const STEP: Duration = Duration::from_secs(2);
+/// Maximum number of nodes.
+pub(crate) const NODES_MAX: u32 = 16;
 /// Number of replicas per partition, limited by the number of nodes.
 const REPLICATION: u32 = 3;
 /// Maximum time until the demonstration reacts to an interrupt.
@@ -83,6 +90,9 @@ pub(crate) enum DemoError {
     /// A node returned inconsistent data.
     #[error("unexpected result: {0}")]
     Unexpected(String),
+    /// The action of a button isn't possible now.
+    #[error("{0}")]
+    Refused(String),
     /// The summary cannot be written.
     #[error("cannot write the summary: {0}")]
     Output(io::Error),
@@ -98,7 +108,7 @@ pub(crate) enum DemoError {
 pub(crate) async fn run(options: Options) -> ExitCode {
     let interrupted = Arc::new(AtomicBool::new(false));
     let (result_sender, mut result) = oneshot::channel();
-    let demo = Demo { options, interrupted: Arc::clone(&interrupted) };
+    let demo = Demo { options, runtime: Handle::current(), interrupted: Arc::clone(&interrupted) };
     // The process does not wait for this thread at its exit. The nodes end with the process.
     let thread = std::thread::Builder::new().name("demo".into()).spawn(move || {
         // If the receiver is gone, the process is about to exit.
@@ -152,6 +162,7 @@ fn exit_code(outcome: Result<bool, DemoError>) -> ExitCode {
 /// The steps of the demonstration.
 struct Demo {
     options: Options,
+    runtime: Handle,
     interrupted: Arc<AtomicBool>,
 }
 
@@ -162,6 +173,10 @@ impl Demo {
         let mut screen = Screen::new(json);
         screen.print(&format!("starting {nodes} nodes with {partitions} partitions"));
         let mut fleet = Fleet::new(nodes, self.node_flags(), Arc::clone(&self.interrupted))?;
+        if !once {
+            // The buttons can kill all nodes, and the data then comes back with them.
+            fleet = fleet.with_disks();
+        }
         let logs = fleet.dir().to_owned();
         let outcome = fleet.start().and_then(|boot| {
             let fleet = Arc::new(fleet);
@@ -169,7 +184,7 @@ impl Demo {
             screen.end();
             print_line(&if json { to_json(&summary)? } else { summary.to_string() })?;
             if !once {
-                run_until_interrupted(&fleet)?;
+                self.run_until_interrupted(Arc::into_inner(fleet).expect("the screen has ended"))?;
             }
             Ok(summary.is_success())
         });
@@ -179,6 +194,30 @@ impl Demo {
             Ok(false) | Err(_) => screen.print(&format!("the logs of the nodes are in {}", logs.display())),
         }
         outcome
+    }
+
+    /// Starts three singletons to watch, and serves the dashboard until the demonstration is interrupted.
+    fn run_until_interrupted(&self, fleet: Fleet) -> Result<(), DemoError> {
+        let node = fleet.nodes()[0].http.clone();
+        for name in ["billing", "mailer", "scheduler"] {
+            let singleton = format!(r#"{{"name": "{name}", "kind": "echo"}}"#);
+            HttpClient::new()
+                .order("POST", &node, "/singletons", &singleton)
+                .map_err(DemoError::Unexpected)?;
+        }
+        let playground = Arc::new(Mutex::new(Some(Playground::new(fleet))));
+        let page = dashboard::serve(&self.runtime, Arc::clone(&playground)).map_err(DemoError::Ports)?;
+        print_line(&format!(
+            "\nthe cluster runs until you press Ctrl-C; try:\n  tumen status --http http://{node}\n  tumen watch --http http://{node}\n  \
+             curl -X PUT -d hello http://{node}/kv/greeting; curl http://{node}/kv/greeting\n\n\
+             kill, freeze and add nodes on the dashboard: http://{page}/"
+        ))?;
+        while !self.interrupted.load(Ordering::Relaxed) {
+            std::thread::sleep(END_WITHIN / 20);
+        }
+        // This kills the nodes. A frozen one would not notice the end of its standard input.
+        drop(playground.lock().unwrap_or_else(PoisonError::into_inner).take());
+        Ok(())
     }
 
     fn node_flags(&self) -> Vec<String> {
@@ -357,22 +396,6 @@ pub(crate) fn keys_of(observed: &ObservedCluster, node: &str) -> Vec<String> {
 
 fn leader(observed: &ObservedCluster) -> &str {
     observed.cluster.leader.as_deref().unwrap_or("none")
-}
-
-/// Keeps the cluster running until it is interrupted.
-fn run_until_interrupted(fleet: &Fleet) -> Result<(), DemoError> {
-    let node = &fleet.nodes()[0].http;
-    print_line(&format!(
-        "\nthe cluster runs until you press Ctrl-C; try:\n  tumen status --http http://{node}\n  tumen watch --http http://{node}\n  \
-         curl -X PUT -d hello http://{node}/kv/greeting; curl http://{node}/kv/greeting"
-    ))?;
-    loop {
-        match fleet.wait(Duration::from_secs(1)) {
-            Ok(()) => {}
-            Err(DemoError::Interrupted) => return Ok(()),
-            Err(error) => return Err(error),
-        }
-    }
 }
 
 fn to_json(summary: &Summary) -> Result<String, DemoError> {

@@ -144,7 +144,7 @@ impl Value for Seed {
     const SHAPE: &'static str = "HOST:PORT";
 
     fn parse(text: &str) -> Result<Self, String> {
-        match text.strip_prefix("http://") {
+        match without_scheme(text) {
             Some(rest) => Address::parse(rest.trim_end_matches('/')).map(Self::Http),
             None => Address::parse(text).map(Self::Cluster),
         }
@@ -166,13 +166,18 @@ impl Value for HttpSeed {
     const SHAPE: &'static str = "HOST:PORT";
 
     fn parse(text: &str) -> Result<Self, String> {
-        let rest = text.strip_prefix("http://").unwrap_or(text);
+        let rest = without_scheme(text).unwrap_or(text);
         Address::parse(rest.trim_end_matches('/')).map(Self)
     }
 
     fn show(&self) -> String {
         self.0.to_string()
     }
+}
+
+/// A node's own settings decide whether it uses TLS.
+fn without_scheme(text: &str) -> Option<&str> {
+    text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"))
 }
 
 #[cfg(test)]

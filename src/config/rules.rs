@@ -38,6 +38,7 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     validator.check_consistency(&config);
     validator.check_disk_and_log(&config);
     validator.check_expected_nodes(&config);
+    validator.check_security(&config);
     if validator.problems.is_empty() {
         config.warnings = validator.warnings;
         Ok(config)
@@ -298,6 +299,37 @@ impl Validator {
         if let Err(why) = EnvFilter::builder().parse(&config.log_filter) {
             let subject = self.subject("log_filter", None);
             self.add_problem("log_filter", format!("{subject} is not a valid log filter: {why}"));
+        }
+    }
+
+    /// Rejects half a configuration, with which a node would be less protected than its operator believes.
+    fn check_security(&mut self, config: &Config) {
+        const FILES: [&str; 3] = ["tls_ca_file", "tls_cert_file", "tls_key_file"];
+        if let Some(given) =
+            FILES.into_iter().chain(["tls_mode", "http_tls"]).find(|name| config.is_given(name))
+        {
+            for missing in FILES.into_iter().filter(|name| !config.is_given(name)) {
+                self.add_problem(
+                    missing,
+                    format!("{} requires {}", self.subject(given, None), self.spelling(missing, given)),
+                );
+            }
+        }
+        for name in ["http_read_token_file", "http_write_token_file"] {
+            if config.is_given(name) && config.http_token.is_none() && !self.invalid.contains(&"http_token") {
+                let (subject, other) = (self.subject(name, None), self.spelling("http_token_file", name));
+                self.add_problem(name, format!("{subject} requires {other} for the role operate"));
+            }
+        }
+        for name in ["join", "known_nodes"] {
+            let subject = self.subject(name, None);
+            if subject.contains("https://") && config.http_scheme() != "https" {
+                let other = self.spelling("tls_cert_file", name);
+                self.add_problem(
+                    name,
+                    format!("{subject} requires {other}, and the TLS mode prefer or require"),
+                );
+            }
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value as Json;
+use tumen_actors::transport::tls::TlsMode;
 use tumen_core::cluster::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
 use tumen_core::cluster::member::Zone;
 use tumen_core::cluster::sides::SplitPolicy;
@@ -190,6 +191,17 @@ words! {
     ConflictPolicy, "oldest|newest" { Oldest = "oldest", Newest = "newest", }
     Mode, "async|sync|strong" { Async = "async", Sync = "sync", Strong = "strong", }
     LogFormat, "text|json" { Text = "text", Json = "json", }
+    TlsMode, "accept|prefer|require" { Accept = "accept", Prefer = "prefer", Require = "require", }
+    HttpTls, "required|optional" { Required = "required", Optional = "optional", }
+}
+
+/// Need for TLS on the HTTP port of a node that requires it between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HttpTls {
+    /// Only probes are answered without TLS.
+    Required,
+    /// The port serves HTTP and HTTPS.
+    Optional,
 }
 
 /// Format of log lines.

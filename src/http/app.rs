@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tumen_actors::partitions::call_durations::CallDurations;
 use tumen_core::NodeName;
 use tumen_core::partitions::routing::RouteError;
 
@@ -22,7 +24,12 @@ pub(super) struct AppState {
     pub(super) listeners: Arc<Semaphore>,
     /// Permits for the memory of request bodies, in KiB.
     pub(super) bodies: Arc<Semaphore>,
+    pub(super) durations: Arc<CallDurations>,
+    pub(super) loads: Arc<Mutex<Option<Loads>>>,
 }
+
+/// The loads of the members as JSON, with the time at which they were requested.
+type Loads = (Instant, Arc<str>);
 
 pub(super) fn node_name(name: &str) -> Result<NodeName, ErrorResponse> {
     NodeName::new(name).map_err(|_| no_member(name))

@@ -9,6 +9,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 
 use crate::audit;
+use crate::node::Role;
 
 /// Identity of a client, as far as it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +35,10 @@ impl fmt::Display for ClientIdentity {
 /// Address of the client that sent a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClientAddress(pub(super) SocketAddr);
+
+/// Marks a request that arrived over TLS.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Encrypted;
 
 /// Error code of a response.
 #[derive(Clone, Debug)]
@@ -69,11 +74,26 @@ pub(super) fn status_text(response: &Response) -> String {
 
 /// Returns whether a request changes how the cluster or the node runs. Requests that transfer data or messages do not count.
 fn is_admin_request(method: &Method, path: &str) -> bool {
-    let is_read = matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS);
-    let is_data = ["/backup", "/entities", "/kv", "/topics", "/workers"]
-        .iter()
-        .any(|root| path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')));
-    !is_read && !is_data && !path.ends_with("/echo")
+    required_role(method, path) == Role::Operate && !path.starts_with("/backup/")
+}
+
+/// Returns the least role that permits a request.
+pub(super) fn required_role(method: &Method, path: &str) -> Role {
+    match *method {
+        Method::GET | Method::HEAD | Method::OPTIONS => Role::Read,
+        _ if is_data_path(path) => Role::Write,
+        _ => Role::Operate,
+    }
+}
+
+/// Returns whether a path leads to keys, or takes messages.
+pub(super) fn is_data_path(path: &str) -> bool {
+    let mut segments = path.split('/').skip(1);
+    matches!(
+        [(); 4].map(|()| segments.next()),
+        [Some("entities" | "kv" | "topics" | "workers"), ..]
+            | [Some("children" | "singletons"), _, Some("echo"), None]
+    )
 }
 
 #[cfg(test)]
@@ -89,6 +109,8 @@ mod tests {
             (Method::POST, "/nodes/node-1/drain", true),
             (Method::POST, "/singletons", true),
             (Method::POST, "/singletons/a/echo", false),
+            (Method::PUT, "/config/a/echo", true),
+            (Method::DELETE, "/singletons/echo", true),
             (Method::PUT, "/kv/a", false),
             (Method::PUT, "/kv", false),
             (Method::PUT, "/kvass", true),

@@ -10,16 +10,18 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use serde::de::DeserializeOwned;
 use tumen_core::NodeName;
+use tumen_core::Term;
 use tumen_core::cluster::coordinator::Departure;
 use tumen_core::cluster::departures::Departures;
 use tumen_core::cluster::drains::{Progress, Stage};
+use tumen_core::cluster::local_view::LocalView;
 use tumen_core::cluster::member::{Member, NodeInfo, Status};
 use tumen_core::cluster::snapshot::Snapshot;
 
 use super::app::{AppState, JSON_LEN_MAX, node_name};
 use super::error_response::ErrorResponse;
 use super::kv;
-use super::responses;
+use super::responses::{self, ClusterInput};
 use super::shapes;
 use crate::node::Node;
 
@@ -123,11 +125,7 @@ async fn progress_of(node: &Node, name: &NodeName) -> Result<shapes::DrainProgre
 }
 
 /// Removes the nodes that have left the cluster from `seen` and returns them. They are no members, but still run.
-pub(super) fn remove_departed(
-    node: &Node,
-    snapshot: Option<&Snapshot>,
-    reachable: &mut Vec<NodeInfo>,
-) -> Vec<NodeInfo> {
+fn remove_departed(node: &Node, snapshot: Option<&Snapshot>, reachable: &mut Vec<NodeInfo>) -> Vec<NodeInfo> {
     let Some(snapshot) = snapshot else { return Vec::new() };
     let departures = Departures::of(node.runtime().configuration().view().configuration());
     let has_left = |info: &mut NodeInfo| {
@@ -162,4 +160,25 @@ pub(super) async fn departed_shape(
     }
     let left = left.iter().map(|info| responses::node(info, Stage::Left.name(), false)).collect();
     shapes::Departed { drains, left }
+}
+
+/// Returns the cluster without the nodes that have left it, and these nodes.
+pub(super) fn cluster_and_departed(
+    node: &Node,
+    view: Option<LocalView<'_>>,
+) -> (shapes::Cluster, Vec<NodeInfo>) {
+    let runtime = node.runtime();
+    let snapshot = view.map(|view| view.snapshot());
+    let mut reachable = node.live_node_infos();
+    let left = remove_departed(node, snapshot, &mut reachable);
+    let input = ClusterInput {
+        name: node.config().cluster.as_str(),
+        view,
+        reachable: &reachable,
+        leader: node.leader(),
+        term: snapshot.map_or(Term::ZERO, |snapshot| snapshot.term).max(runtime.term()),
+        voting: &runtime.voters(),
+        mode: node.replication_mode(),
+    };
+    (responses::cluster(&input), left)
 }

@@ -3,38 +3,40 @@
 //! ```text
 //!  invariants · request ledger · replicas and their phases · snapshot · lease · consensus · names ─▶ Page ─▶ text
 //! ```
-//!
-//! Each request reads the counters that the components maintain anyway. No component counts for this page alone.
+
+mod page;
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
 use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use tumen_actors::entities::EntityCounters;
-use tumen_actors::partitions::histogram::{BUCKETS, HistogramCounts};
+use tumen_actors::partitions::call_durations::BUCKET_BOUNDS_US;
 use tumen_actors::partitions::promotions;
 use tumen_actors::partitions::replication::phases::{self, MODES, ReplicationStats};
+use tumen_actors::store::COMMIT_DURATIONS;
 use tumen_core::GroupId;
 use tumen_core::cluster::health::Status;
 use tumen_core::cluster::local_view::LocalView;
 use tumen_core::cluster::member::{self, Member};
 use tumen_core::partitions::request_stats::Reason;
 
+use self::page::{Kind, Page, Seconds};
 use super::app::AppState;
 use crate::node::{Node, PartitionStats};
+use crate::telemetry::process;
 
 /// Content type of the response.
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub(super) async fn metrics(State(app): State<AppState>) -> Response {
-    ([(CONTENT_TYPE, TEXT), (CACHE_CONTROL, "no-store")], page(&app.node)).into_response()
+    ([(CONTENT_TYPE, TEXT), (CACHE_CONTROL, "no-store")], page(&app)).into_response()
 }
 
-fn page(node: &Node) -> String {
-    let mut page = Page::default();
+fn page(app: &AppState) -> String {
+    let (mut page, node) = (Page::default(), &app.node);
     put_node(&mut page, node);
     put_cluster(&mut page, node);
     put_health(&mut page, node);
@@ -46,7 +48,64 @@ fn page(node: &Node) -> String {
     put_names(&mut page, node);
     put_exchange(&mut page, node);
     put_entities(&mut page, node);
+    put_durations(&mut page, app);
+    put_queues(&mut page, node);
+    put_process(&mut page, node);
+    #[cfg(feature = "metrics")]
+    page.text.push_str(&crate::telemetry::recorder::render());
     page.text
+}
+
+fn put_durations(page: &mut Page, app: &AppState) {
+    let calls = "Calls from this node to workers, entities and names, with their retries.";
+    for (name, help, durations) in [
+        ("tumen_call_seconds", calls, app.node.runtime().router().durations()),
+        ("tumen_http_request_seconds", "HTTP requests, until the head of the response.", &app.durations),
+    ] {
+        page.family(name, Kind::Histogram, help);
+        for (outcome, counts) in durations.read() {
+            page.histogram(&[("outcome", outcome.name())], &counts, &BUCKET_BOUNDS_US);
+        }
+    }
+    page.family("tumen_fsync_seconds", Kind::Histogram, "Commits to the data directory, with their fsyncs.");
+    page.histogram(&[], &COMMIT_DURATIONS.read(), &BUCKET_BOUNDS_US);
+}
+
+fn put_queues(page: &mut Page, node: &Node) {
+    let (all, most) = node.runtime().worker_table().waiting();
+    page.gauge("tumen_mailbox_messages", "Messages that wait for workers and entities.", to_u64(all));
+    page.gauge("tumen_mailbox_messages_max", "Messages in the fullest mailbox.", to_u64(most));
+    let counts = node.runtime().transport().counts();
+    let help = "Messages that were not sent because the queue for their node was full.";
+    page.counter("tumen_send_queue_full_total", help, counts.overloaded);
+    let help = "Connections to the cluster port that were refused, or closed because of invalid data or certificates.";
+    page.counter("tumen_connections_rejected_total", help, counts.refused + counts.hostile);
+    let tokio = tokio::runtime::Handle::current().metrics();
+    page.gauge("tumen_tasks", "Tasks of the tokio runtime.", to_u64(tokio.num_alive_tasks()));
+    page.gauge(
+        "tumen_tasks_queued",
+        "Tasks in the runtime's global queue.",
+        to_u64(tokio.global_queue_depth()),
+    );
+}
+
+fn put_process(page: &mut Page, node: &Node) {
+    page.family("process_cpu_seconds_total", Kind::Counter, "Processor time, user and system.");
+    page.sample(&[], process::cpu_seconds());
+    let expires_at = node.secrets().tls().map(|tls| tls.credentials().expires_at);
+    for (name, help, value) in [
+        ("process_resident_memory_bytes", "Resident memory.", process::resident_bytes()),
+        ("process_threads", "Threads.", process::threads()),
+        ("process_open_fds", "Open file descriptors.", process::open_files()),
+        ("process_max_fds", "Limit of open file descriptors.", process::open_files_max()),
+        (
+            "tumen_certificate_expiry_timestamp_seconds",
+            "End of the validity of this node's certificate.",
+            expires_at,
+        ),
+    ] {
+        value.into_iter().for_each(|value| page.gauge(name, help, value));
+    }
 }
 
 fn put_entities(page: &mut Page, node: &Node) {
@@ -370,102 +429,11 @@ fn to_u64(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
-/// Microseconds that are formatted as seconds.
-struct Seconds(u64);
-
-impl Display for Seconds {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (whole, rest) = (self.0 / 1_000_000, self.0 % 1_000_000);
-        if rest == 0 {
-            return write!(f, "{whole}");
-        }
-        let rest = format!("{rest:06}");
-        write!(f, "{whole}.{}", rest.trim_end_matches('0'))
-    }
-}
-
-#[derive(Clone, Copy)]
-enum Kind {
-    Counter,
-    Gauge,
-    Histogram,
-}
-
-/// The text of the response. It consists of metric families, each followed by its samples.
-#[derive(Default)]
-struct Page {
-    text: String,
-    name: &'static str,
-}
-
-impl Page {
-    /// Begins a metric family. All following samples belong to it until the next family begins.
-    fn family(&mut self, name: &'static str, kind: Kind, help: &str) {
-        let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
-        };
-        self.name = name;
-        self.text.push_str(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
-    }
-
-    fn sample(&mut self, labels: &[(&str, &str)], value: impl Display) {
-        self.sample_with_suffix("", labels, value);
-    }
-
-    /// Adds a sample whose name is the family's name with a suffix.
-    fn sample_with_suffix(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
-        self.text.push_str(self.name);
-        self.text.push_str(suffix);
-        for (at, (label, is)) in labels.iter().enumerate() {
-            self.text.push(if at == 0 { '{' } else { ',' });
-            self.text.push_str(label);
-            self.text.push_str("=\"");
-            for character in is.chars() {
-                match character {
-                    '\\' => self.text.push_str("\\\\"),
-                    '"' => self.text.push_str("\\\""),
-                    '\n' => self.text.push_str("\\n"),
-                    other => self.text.push(other),
-                }
-            }
-            self.text.push('"');
-        }
-        let end = if labels.is_empty() { "" } else { "}" };
-        // Writing to a string cannot fail.
-        let _ = writeln!(self.text, "{end} {value}");
-    }
-
-    /// Adds the samples of a histogram with these labels, in seconds.
-    fn histogram(&mut self, labels: &[(&str, &str)], measured: &HistogramCounts, up_to_us: &[u64; BUCKETS]) {
-        let bounds = up_to_us.iter().map(|most| Seconds(*most).to_string()).chain(["+Inf".to_owned()]);
-        let mut cumulative = 0;
-        for (count, le) in measured.counts.iter().zip(bounds) {
-            cumulative += count;
-            let labels: Vec<_> = labels.iter().copied().chain([("le", &*le)]).collect();
-            self.sample_with_suffix("_bucket", &labels, cumulative);
-        }
-        self.sample_with_suffix("_sum", labels, Seconds(measured.sum_us));
-        self.sample_with_suffix("_count", labels, cumulative);
-    }
-
-    fn gauge(&mut self, name: &'static str, help: &str, value: u64) {
-        self.family(name, Kind::Gauge, help);
-        self.sample(&[], value);
-    }
-
-    fn counter(&mut self, name: &'static str, help: &str, value: u64) {
-        self.family(name, Kind::Counter, help);
-        self.sample(&[], value);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use tumen_actors::partitions::histogram::Histogram;
+    use tumen_actors::partitions::histogram::{BUCKETS, Histogram};
 
     use super::*;
 

@@ -12,13 +12,14 @@ use axum::{Json, Router};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
+use tumen_core::GroupId;
 use tumen_core::partitions::replication::State as PartitionState;
-use tumen_core::{GroupId, Term};
 
 use super::app::{AppState, no_member, no_snapshot, node_name};
 use super::backup;
 use super::children;
 use super::cluster_config;
+use super::console;
 use super::content;
 use super::draining;
 use super::entities;
@@ -29,6 +30,7 @@ use super::founding;
 use super::guard::{Guard, guard};
 use super::health;
 use super::kv;
+use super::measuring;
 use super::messages;
 use super::meta;
 use super::metrics;
@@ -36,7 +38,7 @@ use super::openapi;
 use super::process;
 use super::recovery;
 use super::registry;
-use super::responses::{self, ClusterInput, count, tagged_by_content, tagged_by_view};
+use super::responses::{self, count, tagged_by_content, tagged_by_view};
 use super::seeds;
 use super::settings;
 use super::shapes;
@@ -50,7 +52,8 @@ const BODIES_KIB_MAX: usize = 64 << 10;
 
 /// Creates the router of a node.
 pub(super) fn routes(node: Node, stopping: CancellationToken) -> Router {
-    let access_guard = Guard::new(node.secrets().clone());
+    let access_guard = Guard::new(node.secrets().clone(), node.config().requires_https());
+    let durations = Arc::default();
     let listeners = Arc::new(Semaphore::new(LISTENERS_MAX));
     let bodies = Arc::new(Semaphore::new(BODIES_KIB_MAX));
     let kv = || get(kv::get).put(kv::put).delete(kv::delete);
@@ -101,6 +104,7 @@ pub(super) fn routes(node: Node, stopping: CancellationToken) -> Router {
         .route("/backup/kinds/{kind}/{partition}", get(backup::read_kind))
         .route("/backup/{subject}", get(backup::read_subject).post(backup::restore_subject))
         .route("/events", get(events::events))
+        .route("/console/stream", get(console::stream))
         .route("/topics", get(exchange::topics))
         .route("/topics/{name}", post(exchange::publish))
         .route("/groups", get(exchange::groups))
@@ -130,8 +134,10 @@ pub(super) fn routes(node: Node, stopping: CancellationToken) -> Router {
         .fallback(unknown_route)
         .method_not_allowed_fallback(wrong_method)
         .layer(from_fn(content::check))
+        .layer(from_fn(measuring::trace))
         .layer(from_fn_with_state(access_guard, guard))
-        .with_state(AppState { node, stopping, listeners, bodies })
+        .layer(from_fn_with_state(Arc::clone(&durations), measuring::time))
+        .with_state(AppState { node, stopping, listeners, bodies, durations, loads: Arc::default() })
 }
 
 async fn alive(State(app): State<AppState>) -> Json<shapes::Health> {
@@ -156,21 +162,10 @@ async fn cluster(State(app): State<AppState>, headers: HeaderMap) -> Response {
         #[serde(flatten)]
         departed: shapes::Departed,
     }
-    let (runtime, known) = (app.node.runtime(), app.node.cluster_view());
+    let known = app.node.cluster_view();
     let view = known.as_ref().map(|known| known.view());
+    let (cluster, left) = draining::cluster_and_departed(&app.node, view);
     let snapshot = view.map(|view| view.snapshot());
-    let mut reachable = app.node.live_node_infos();
-    let left = draining::remove_departed(&app.node, snapshot, &mut reachable);
-    let input = ClusterInput {
-        name: app.node.config().cluster.as_str(),
-        view,
-        reachable: &reachable,
-        leader: app.node.leader(),
-        term: snapshot.map_or(Term::ZERO, |snapshot| snapshot.term).max(runtime.term()),
-        voting: &runtime.voters(),
-        mode: app.node.replication_mode(),
-    };
-    let cluster = responses::cluster(&input);
     let departed = draining::departed_shape(&app.node, snapshot, &left).await;
     tagged_by_content(&headers, &ClusterResponse { cluster, departed })
 }

@@ -22,13 +22,15 @@ use hyper_util::service::TowerToHyperService;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tumen_actors::transport::tls::{TLS_HANDSHAKE, Tls};
 
-use super::audit_layer::ClientAddress;
+use super::audit_layer::{ClientAddress, Encrypted};
 use super::head_timer::HeadTimer;
 use super::shapes::ErrorBody;
-use super::socket::{self, Socket};
+use super::socket::{self, Socket, Stream};
 
 /// Delay before the next connection is accepted after an error, for example if the process has too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -80,6 +82,7 @@ impl Server {
         listener: TcpListener,
         routes: Router,
         limits: Limits,
+        tls: Option<Tls>,
         stopping: CancellationToken,
     ) -> io::Result<Self> {
         let address = listener.local_addr()?;
@@ -87,6 +90,7 @@ impl Server {
         let acceptor = Acceptor {
             routes,
             limits,
+            tls,
             slots: Arc::new(Semaphore::new(limits.connections_max)),
             rejections: Arc::new(Semaphore::new(REJECTIONS_MAX)),
             stopping: server.stopping.clone(),
@@ -125,6 +129,7 @@ impl Drop for Server {
 struct Acceptor {
     routes: Router,
     limits: Limits,
+    tls: Option<Tls>,
     slots: Arc<Semaphore>,
     rejections: Arc<Semaphore>,
     stopping: CancellationToken,
@@ -166,15 +171,36 @@ impl Acceptor {
         drop(slot);
     }
 
+    /// Performs the TLS handshake if the node has a certificate and the client begins one.
+    async fn negotiate(&self, stream: TcpStream) -> Option<Stream> {
+        let Some(tls) = &self.tls else { return Some(Stream::Left(stream)) };
+        let handshake = Box::pin(tokio::time::timeout(self.limits.head_within, async {
+            let mut first = [0];
+            stream.peek(&mut first).await?;
+            if first != [TLS_HANDSHAKE] {
+                return Ok(Stream::Left(stream));
+            }
+            let acceptor = TlsAcceptor::from(Arc::clone(&tls.credentials().http));
+            acceptor.accept(stream).await.map(|stream| Stream::Right(Box::new(stream)))
+        }));
+        let result = self.stopping.run_until_cancelled(handshake).await?.ok()?;
+        result.inspect_err(|error| tracing::debug!(%error, "TLS handshake of an HTTP client failed")).ok()
+    }
+
     async fn serve_requests(self, stream: TcpStream, client: ClientAddress) {
         // Responses are small. Nagle's algorithm would only delay them.
         drop(stream.set_nodelay(true));
+        let Some(stream) = self.negotiate(stream).await else { return };
+        let is_encrypted = matches!(stream, Stream::Right(_));
         let socket = Socket::new(stream, self.limits.stalled_after);
         let timer = HeadTimer { limits: self.limits, received: socket.received(), slots: self.slots };
         let io = TokioIo::new(socket);
         let routes = TowerToHyperService::new(self.routes);
         let service = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(client);
+            if is_encrypted {
+                request.extensions_mut().insert(Encrypted);
+            }
             routes.call(request)
         });
         let mut connection = http1::Builder::new()
@@ -207,15 +233,16 @@ impl Acceptor {
 
     /// Rejects a connection because there is no free slot. The client receives a response if one of a few additional slots
     /// is free.
-    fn reject(&self, mut stream: TcpStream) {
+    fn reject(&self, stream: TcpStream) {
         let Ok(slot) = Arc::clone(&self.rejections).try_acquire_owned() else { return };
-        let stalled_after = self.limits.stalled_after;
+        let this = self.clone();
         self.tasks.spawn(async move {
+            let Some(mut stream) = this.negotiate(stream).await else { return };
             let error = ErrorBody::unchanged("overloaded", "too many connections; retry later");
             let response =
                 socket::format_response("HTTP/1.1 503 Service Unavailable\r\nretry-after: 1", &error);
             if stream.write_all(&response).await.is_ok() {
-                Socket::new(stream, stalled_after).linger().await;
+                Socket::new(stream, this.limits.stalled_after).linger().await;
             }
             drop(slot);
         });

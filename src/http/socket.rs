@@ -15,8 +15,13 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
+use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 
 use super::shapes::ErrorBody;
+
+/// A connection without TLS, or with it.
+pub(super) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// Number of bytes that are read from a rejected client, so that it receives the response before the connection ends.
 const LINGER_LEN_MAX: usize = 16 << 20;
@@ -24,7 +29,7 @@ const LINGER_LEN_MAX: usize = 16 << 20;
 const LINGER_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Socket {
-    stream: TcpStream,
+    stream: Stream,
     stalled_after: Duration,
     stall: Option<Pin<Box<Sleep>>>,
     /// Bytes of the response that replaces the library's bare answer, as far as they are not written yet.
@@ -33,7 +38,7 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    pub(super) fn new(stream: TcpStream, stalled_after: Duration) -> Self {
+    pub(super) fn new(stream: Stream, stalled_after: Duration) -> Self {
         Self { stream, stalled_after, stall: None, error_response: Bytes::new(), received: Arc::default() }
     }
 
@@ -69,6 +74,11 @@ impl Socket {
             self.stall.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(Instant::now() + after)));
         ready!(stall.as_mut().poll(cx));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read the response")))
+    }
+
+    /// Only TLS has bytes to flush. A plain flush succeeds immediately, which is no sign that the client reads.
+    fn check_flush(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<()>>) -> Poll<io::Result<()>> {
+        if matches!(self.stream, Either::Left(_)) { polled } else { self.check_stall(cx, polled) }
     }
 
     fn poll_error_response(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -107,12 +117,14 @@ impl AsyncWrite for Socket {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_error_response(cx))?;
-        Pin::new(&mut self.stream).poll_flush(cx)
+        let polled = Pin::new(&mut self.stream).poll_flush(cx);
+        self.check_flush(cx, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_error_response(cx))?;
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let polled = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.check_flush(cx, polled)
     }
 }
 

@@ -142,6 +142,17 @@ impl Builder {
         self.set_text("http_token", secret.into())
     }
 
+    /// Encrypts both ports with these PEM files. See [`Config::tls_ca_file`].
+    ///
+    /// ```
+    /// let builder = tumen::Node::builder("shop", "node-1").tls("certs/ca.crt", "certs/node-1.crt", "certs/node-1.key");
+    /// ```
+    pub fn tls(self, ca: impl AsRef<Path>, cert: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
+        let files =
+            [("tls_ca_file", ca.as_ref()), ("tls_cert_file", cert.as_ref()), ("tls_key_file", key.as_ref())];
+        files.into_iter().fold(self, |builder, (name, path)| builder.set(name, path.to_string_lossy()))
+    }
+
     /// Sets the failure domain of the node. See [`Config::zone`].
     pub fn zone(self, zone: impl Into<String>) -> Self {
         self.set_text("zone", zone.into())

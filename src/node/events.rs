@@ -22,11 +22,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tumen_actors::clock::Clock;
 use tumen_actors::node::Event as NodeEvent;
 use tumen_core::cluster::health::{Assessment, Change};
 use tumen_core::cluster::local_view::Connectivity;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::{GroupId, NodeName, PartitionId, Term};
+use tumen_core::{GroupId, NodeName, PartitionId, Term, UnixMillis};
 
 use self::rebalancing::RebalanceTracker;
 use self::snapshot_diff::{AbsentNodes, differences, snapshot_event};
@@ -61,7 +62,7 @@ struct SharedLog {
 struct EventBuffer {
     /// Number of events so far, which is also the number of the newest.
     count: u64,
-    events: VecDeque<EventKind>,
+    events: VecDeque<(UnixMillis, EventKind)>,
     snapshot: Option<Arc<Snapshot>>,
     leader: Option<(Option<NodeName>, Term)>,
     absent: AbsentNodes,
@@ -152,7 +153,8 @@ impl EventLog {
 
     fn append(&self, mut buffer: MutexGuard<'_, EventBuffer>, events: Vec<EventKind>, stored_max: usize) {
         buffer.count += events.len() as u64;
-        buffer.events.extend(events);
+        let now = Clock::system().unix();
+        buffer.events.extend(events.into_iter().map(|event| (now, event)));
         let excess = buffer.events.len().saturating_sub(stored_max);
         buffer.events.drain(..excess);
         self.shared.newest.send_replace(buffer.count);
@@ -160,6 +162,13 @@ impl EventLog {
 
     fn lock(&self) -> MutexGuard<'_, EventBuffer> {
         self.shared.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the newest number, and the last `count_max` events after the number `after`, each with its time.
+    pub(crate) fn since(&self, after: u64, count_max: usize) -> (u64, Vec<(UnixMillis, EventKind)>) {
+        let buffer = self.lock();
+        let count = buffer.count.saturating_sub(after).min(count_max as u64) as usize;
+        (buffer.count, buffer.events.range(buffer.events.len().saturating_sub(count)..).cloned().collect())
     }
 
     /// Returns the number of the newest event. 0 if there was none.
@@ -223,7 +232,7 @@ impl Listener {
             self.at = dropped;
             return Some((self.at, EventKind::Missed { count }));
         }
-        let event = buffer.events.get(usize::try_from(self.at - dropped).ok()?).cloned()?;
+        let (_, event) = buffer.events.get(usize::try_from(self.at - dropped).ok()?).cloned()?;
         self.at += 1;
         Some((self.at, event))
     }

@@ -233,6 +233,8 @@ impl Node {
             http.stop(left.max(HTTP_STOP_MIN)).await;
         }
         drop(self.inner.listener.lock().unwrap_or_else(PoisonError::into_inner).take());
+        #[cfg(feature = "otlp")]
+        crate::telemetry::otlp::flush().await;
     }
 
     /// Waits until the node has ended. It ends because it was stopped, or because one of its actors failed repeatedly.
@@ -243,7 +245,7 @@ impl Node {
         self.runtime().ended().await.map_or(Ok(()), |why| Err(Error::Ended(why)))
     }
 
-    /// Reads the files with the cookie and the HTTP token again. Each file may contain several secrets, one per line. The
+    /// Reads the files with cookies, HTTP tokens and certificates again. A file may contain several secrets, one per line. The
     /// node presents the first and accepts all of them. This allows you to replace a secret on one node after the other
     /// while the old one is still valid. Existing sessions between nodes stay open, even if their cookie is no longer valid.
     ///
@@ -251,7 +253,7 @@ impl Node {
     /// [`Error::Secrets`]: a file is invalid. The node keeps all of its present secrets.
     pub async fn reload_secrets(&self) -> Result<SecretsReloaded> {
         let node = self.clone();
-        let reading = tokio::task::spawn_blocking(move || node.config().reload_secrets());
+        let reading = tokio::task::spawn_blocking(move || node.config().read_secrets(false));
         let read = reading.await.map_err(|why| Error::Secrets(why.to_string()))?;
         let (secrets, warnings) = read.map_err(|why| {
             Error::Secrets(why.problems().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))

@@ -19,9 +19,10 @@ use tumen_core::cluster::transport::reachability::{DialAttempts, UnreachableAddr
 use ureq::Agent;
 use ureq::http::{Response, StatusCode};
 
-use super::secrets::Secrets;
+use super::secrets::{Role, Secrets};
 use crate::config::{Address, Config, Value};
 use crate::http::shapes::{Cluster, ErrorBody};
+use crate::https;
 
 /// Timeout of a request to one interface.
 const RESPONSE_WITHIN: Duration = Duration::from_secs(2);
@@ -48,7 +49,7 @@ pub(super) struct HttpDiscovery {
 /// State that all requests share.
 #[derive(Debug)]
 struct RequestContext {
-    agent: Agent,
+    scheme: &'static str,
     secrets: Secrets,
     cluster: ClusterName,
     slots: Arc<Semaphore>,
@@ -80,15 +81,8 @@ impl HttpDiscovery {
         let interface =
             |address: &Address| Arc::new(HttpInterface { address: address.clone(), state: Mutex::default() });
         let interfaces: Arc<[_]> = known.filter(|seed| !is_own(seed)).map(interface).collect();
-        let agent = Agent::config_builder()
-            .proxy(None)
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .max_redirects_will_error(false)
-            .timeout_global(Some(RESPONSE_WITHIN))
-            .build();
         let requests = RequestContext {
-            agent: Agent::new_with_config(agent),
+            scheme: config.http_scheme(),
             secrets: secrets.clone(),
             cluster: config.cluster.clone(),
             slots: Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX)),
@@ -109,7 +103,11 @@ impl HttpDiscovery {
     pub(super) fn unreached(&self, next_try: Duration) -> Vec<UnreachableAddress> {
         let failing = self.interfaces.iter().filter_map(|interface| {
             let cause = interface.lock().tries.cause()?.to_owned();
-            Some(UnreachableAddress { address: format!("http://{}", interface.address), cause, next_try })
+            Some(UnreachableAddress {
+                address: format!("{}://{}", self.requests.scheme, interface.address),
+                cause,
+                next_try,
+            })
         });
         let mut all: Vec<UnreachableAddress> = failing.collect();
         all.sort_by(|one, other| one.address.cmp(&other.address));
@@ -184,12 +182,22 @@ impl HttpInterface {
 impl RequestContext {
     /// Returns the tokens to present, in order. While a token is being replaced, another node may know only one of them.
     fn tokens(&self) -> Vec<String> {
-        let token = self.secrets.http_token();
+        let token = self.secrets.tokens(Role::Operate);
         token.iter().flat_map(|token| token.accepted()).map(|token| format!("Bearer {token}")).collect()
     }
 
     fn get(&self, interface: &Address, token: Option<String>) -> Result<Response<ureq::Body>, String> {
-        let mut request = self.agent.get(format!("http://{interface}/cluster"));
+        // Each request trusts the authorities of the last reload.
+        let credentials = self.secrets.tls().map(|tls| tls.credentials());
+        let agent = Agent::config_builder()
+            .proxy(None)
+            .http_status_as_error(false)
+            .max_redirects(0)
+            .max_redirects_will_error(false)
+            .timeout_global(Some(RESPONSE_WITHIN))
+            .tls_config(https::trusting(credentials.as_ref().map_or(&[], |it| &it.authorities)))
+            .build();
+        let mut request = Agent::new_with_config(agent).get(format!("{}://{interface}/cluster", self.scheme));
         if let Some(token) = token {
             request = request.header("authorization", token);
         }

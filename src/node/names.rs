@@ -4,13 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::call_chain;
 use tumen_actors::names::{NameEntry, NameFailure, NameHolder, Names};
+use tumen_actors::partitions::call_durations::Outcome;
+use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::trace::{self, Step};
 use tumen_core::call_chain::{CHAINED, child_label};
 use tumen_core::names::directory::Refused;
 use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Spec};
-use tumen_core::partitions::request::{BODY_LEN_MAX, CallError};
+use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Reply};
 use tumen_core::{Kind, NodeBoot};
 
 use super::calls::{EncodedMessage, with_idempotence};
@@ -301,16 +305,42 @@ impl Node {
     }
 
     pub(crate) async fn call_named<M: Message>(&self, name: &Name, message: M) -> Result<M::Reply> {
-        let mut encoded = EncodedMessage::new(self, &message)?;
+        let encoded = EncodedMessage::new(self, &message)?;
         drop(message);
-        self.add_call_chain(name, &mut encoded)?;
         let (options, encoding) = (with_idempotence::<M>(self.call_options()), encoded.encoding());
-        let reply = match self.names().call_with(name, encoded.id, encoded.body, options).await {
-            Ok(body) => Ok(body),
-            Err(NameFailure::Call(failure)) if !matches!(failure, CallError::NoPartition(_)) => Err(failure),
-            Err(failure) => return Err(call_error(failure)),
+        EncodedMessage::reply(encoding, self.call_name_encoded(name, encoded, options).await?).decode::<M>()
+    }
+
+    fn call_name_encoded<'a>(
+        &'a self,
+        name: &'a Name,
+        mut encoded: EncodedMessage,
+        options: CallOptions,
+    ) -> BoxFuture<'a, Result<Reply>> {
+        fn outcome(result: &Result<Reply>) -> Outcome {
+            match result {
+                Ok(reply) => Outcome::of(reply.as_ref().err()),
+                Err(Error::Name(NameFailure::QueueFull(_))) => Outcome::Unavailable,
+                Err(_) => Outcome::Rejected,
+            }
+        }
+        let call = async move {
+            let begun = Instant::now();
+            self.add_call_chain(name, &mut encoded)?;
+            let result = match self.names().call_with(name, encoded.id, encoded.body, options).await {
+                Ok(body) => Ok(Ok(body)),
+                Err(NameFailure::Call(failure)) if !matches!(failure, CallError::NoPartition(_)) => {
+                    Ok(Err(failure))
+                }
+                Err(failure) => Err(call_error(failure)),
+            };
+            self.runtime().router().durations().record(outcome(&result), begun.elapsed());
+            result
         };
-        EncodedMessage::reply(encoding, reply).decode::<M>()
+        if !trace::is_enabled() {
+            return Box::pin(call);
+        }
+        call_chain::traced((Step::Call, &child_label(name)), None, call, |result| outcome(result).name())
     }
 
     /// Rejects a call to a child that waits for it. Any other call from a handler gets its chain, if there is room for it.

@@ -1,4 +1,4 @@
-//! The cookies and HTTP tokens of a node. They can be read again from their files while the node runs.
+//! The cookies, HTTP tokens and certificates of a node. They can be read again from their files while the node runs.
 //!
 //! ```text
 //!  SIGHUP, `tumen reload`, POST /reload ─▶ files ─ all valid ─▶ cookies · tokens      for new connections and requests
@@ -8,15 +8,35 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use tumen_actors::transport::tls::Tls;
 use tumen_actors::transport::{Cookie, Cookies};
 
-use crate::config::{Config, FileSecrets, Secret};
+use crate::config::{Config, ConfigErrors, FileSecrets, Secret};
 
 /// The secrets that a node accepts at present. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Secrets {
     cookies: Cookies,
-    http_token: Arc<ArcSwapOption<Secret>>,
+    tokens: Arc<[ArcSwapOption<Secret>; 3]>,
+    tls: Option<Tls>,
+}
+
+/// The permissions of an HTTP token. Each role includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Role {
+    Read,
+    Write,
+    Operate,
+}
+
+impl Role {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Operate => "operate",
+        }
+    }
 }
 
 /// Result of [`Node::reload_secrets`](crate::Node::reload_secrets).
@@ -27,46 +47,57 @@ pub struct SecretsReloaded {
     pub cookies: usize,
     /// Number of HTTP tokens that the node accepts. 0 if it has none, or none from a file.
     pub http_tokens: usize,
-    /// `true` if any secret has changed.
+    /// `true` if any secret or certificate has changed.
     pub changed: bool,
 }
 
 impl Secrets {
-    pub(super) fn new(config: &Config) -> Self {
-        let cookies =
-            config.cookie.as_ref().map_or_else(|| Cookie::none().into(), |all| Cookies::new(cookies(all)));
-        let http_token = Arc::new(ArcSwapOption::from_pointee(config.http_token.clone()));
-        Self { cookies, http_token }
+    pub(super) fn new(config: &Config) -> Result<Self, ConfigErrors> {
+        let (FileSecrets { mut tokens, tls, .. }, warnings) = config.read_secrets(true)?;
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        tokens[Role::Operate as usize].clone_from(&config.http_token);
+        Ok(Self {
+            cookies: Cookies::new(config.cookie.as_ref().map(cookies).unwrap_or_default()),
+            tokens: Arc::new(tokens.map(ArcSwapOption::from_pointee)),
+            tls: tls.map(|credentials| Tls::new(config.tls_mode, credentials)),
+        })
     }
 
     #[cfg(test)]
     pub(crate) fn with_token(token: Option<Secret>) -> Self {
-        Self { cookies: Cookie::none().into(), http_token: Arc::new(ArcSwapOption::from_pointee(token)) }
+        let tokens = Arc::new([None, None, token].map(ArcSwapOption::from_pointee));
+        Self { cookies: Cookie::none().into(), tokens, tls: None }
     }
 
     /// Replaces the secrets that come from files.
-    pub(super) fn replace(&self, FileSecrets { cookie, http_token }: FileSecrets) -> SecretsReloaded {
+    pub(super) fn replace(&self, FileSecrets { cookie, tokens, tls }: FileSecrets) -> SecretsReloaded {
         let count = |secret: &Option<Secret>| secret.as_ref().map_or(0, |secret| secret.accepted().count());
-        let (cookies_count, http_tokens) = (count(&cookie), count(&http_token));
+        let (cookies_count, http_tokens) = (count(&cookie), tokens.iter().map(count).sum());
         let mut changed = false;
         if let Some(cookie) = cookie {
             changed |= self.cookies.replace(cookies(&cookie));
         }
-        if let Some(token) = http_token {
-            let token = Some(Arc::new(token));
-            changed |= self.http_token.swap(token.clone()) != token;
+        for (present, token) in self.tokens.iter().zip(tokens).filter(|(_, token)| token.is_some()) {
+            let token = token.map(Arc::new);
+            changed |= present.swap(token.clone()) != token;
+        }
+        if let Some((present, credentials)) = self.tls.as_ref().zip(tls) {
+            changed |= present.replace(credentials);
         }
         SecretsReloaded { cookies: cookies_count, http_tokens, changed }
+    }
+
+    pub(crate) const fn tls(&self) -> Option<&Tls> {
+        self.tls.as_ref()
     }
 
     pub(super) fn cookies(&self) -> Cookies {
         self.cookies.clone()
     }
 
-    /// Returns the token that HTTP requests must present, and that this node presents to others. `None` if there is no
-    /// token.
-    pub(crate) fn http_token(&self) -> Option<Arc<Secret>> {
-        self.http_token.load_full()
+    /// Returns the HTTP tokens of a role. This node presents those of [`Role::Operate`] to others.
+    pub(crate) fn tokens(&self, role: Role) -> Option<Arc<Secret>> {
+        self.tokens[role as usize].load_full()
     }
 }
 

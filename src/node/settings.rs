@@ -12,6 +12,7 @@ use tumen_actors::cluster::consensus;
 use tumen_actors::names::child::ChildKinds;
 use tumen_actors::names::conflicts::Resolver;
 use tumen_actors::node::{SeedDiscovery, Settings, TransportFactory};
+use tumen_actors::transport::tls::Tls;
 use tumen_actors::transport::{self, Cookies, loopback};
 use tumen_core::GroupId;
 use tumen_core::assignment::{AssignError, Layout, Problem, Strategy};
@@ -186,10 +187,10 @@ fn groups(config: &Config, founds: bool, replicated: bool) -> Vec<(GroupId, Grou
     vec![(GroupId::Users, users), (GroupId::Names, names::group_spec(config.mode))]
 }
 
-pub(super) fn connect(cookies: Cookies, listener: TcpListener) -> TransportFactory {
+pub(super) fn connect(cookies: Cookies, tls: Option<Tls>, listener: TcpListener) -> TransportFactory {
     Box::new(move |greet| {
         Box::pin(async move {
-            let settings = transport::Settings::default();
+            let settings = transport::Settings { tls, ..transport::Settings::default() };
             transport::network::open(&listener, greet, cookies, settings).await.map_err(|why| why.to_string())
         })
     })

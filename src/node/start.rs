@@ -79,7 +79,7 @@ async fn start_node(
     let child_kinds = ChildKinds::new(child_types.into_iter().map(|one| (one.kind, one.start)).collect())
         .map_err(ChildError::from)?;
     let placements = placements(children.placements)?;
-    let secrets = Secrets::new(&config);
+    let secrets = Secrets::new(&config)?;
     let Surroundings { ports, adapt } = match hooks.surroundings.take() {
         Some(create) => create(),
         None => {
@@ -116,6 +116,7 @@ async fn start_node(
     };
     let node = Node { inner: Arc::new(inner) };
     node_cell.set(&node);
+    node.serve_load();
     node.event_log().record_events(&node, stopping.clone());
     delivery::start(&node, listeners, &stopping);
     for singleton in singletons {
@@ -156,7 +157,7 @@ async fn open_ports(config: &Config, secrets: &Secrets) -> Result<Ports> {
     let listener_copy = listener.try_clone().map_err(system_error("cannot keep the cluster port open"))?;
     Ok(Ports {
         addresses,
-        connect: connect(secrets.cookies(), listener),
+        connect: connect(secrets.cookies(), secrets.tls().cloned(), listener),
         listener: Some(listener_copy),
         http,
     })

@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 use crate::harness::node::bare;
 use crate::harness::{Cluster, Http, Options, PATIENCE, check, example, wait_until};
 
-fn start(name: &str, count: usize, disks: bool, envs: &[(&str, &str)]) -> (Cluster, Client) {
+pub(crate) fn start(name: &str, count: usize, disks: bool, envs: &[(&str, &str)]) -> (Cluster, Client) {
     let mut cluster = Cluster::prepare(count, Options::default().alone());
     let first = cluster.node(0).listen.clone();
     for number in 0..count {
@@ -39,7 +39,7 @@ fn wait_until_whole(cluster: &Cluster) {
     });
 }
 
-struct Client {
+pub(crate) struct Client {
     http: Http,
     nodes: Vec<String>,
     sent: AtomicUsize,
@@ -52,7 +52,7 @@ impl Client {
 
     /// Sends a message until it has taken effect once. An unknown outcome is retried with the same idempotency key. After
     /// an error of the handler, which is rolled back, the next try is a new request.
-    fn send(&self, path: &str, message: &Json) -> Json {
+    pub(crate) fn send(&self, path: &str, message: &Json) -> Json {
         let mut key = None;
         wait_until(path, PATIENCE, || {
             let node = self.next_node();

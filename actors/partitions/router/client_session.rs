@@ -67,22 +67,25 @@ enum CallOutcome {
 impl Router {
     /// Sends a message to a replicated worker that may change its state. The rare paths are boxed, which keeps the
     /// future of a call small.
-    pub(super) fn execute_exactly_once<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Reply> {
+    pub(super) fn execute_exactly_once<'a>(
+        &'a self,
+        call: &'a Call<'a>,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
-            let deadline = Deadline::after(call.options.within);
             if let Some(key) = call.options.idempotency_key {
                 let tracked =
                     TrackedIdentity::Keyed(Keyed::with_digest(key.digest(), call.message, &call.body));
-                return match self.send_until_known(&call, tracked, deadline).await {
+                return match self.send_until_known(call, tracked, deadline).await {
                     CallOutcome::Reply(reply) => reply,
                     CallOutcome::RetryInNewSession => Err(CallError::NotReady),
                 };
             }
-            let partition = self.partition_of(&call, deadline).await?;
+            let partition = self.partition_of(call, deadline).await?;
             loop {
                 let (slot, numbered) = self.acquire_slot(partition, deadline).await?;
                 let remaining = Deadline::at(deadline.instant());
-                match self.send_until_known(&call, TrackedIdentity::Numbered(slot, numbered), remaining).await
+                match self.send_until_known(call, TrackedIdentity::Numbered(slot, numbered), remaining).await
                 {
                     CallOutcome::Reply(reply) => return reply,
                     CallOutcome::RetryInNewSession => {}

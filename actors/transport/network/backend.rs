@@ -150,6 +150,13 @@ impl Backend for Arc<Network> {
         }
     }
 
+    fn cut_off(&self, is_cut_off: bool) {
+        self.links().is_cut_off = is_cut_off;
+        if is_cut_off {
+            self.close_all();
+        }
+    }
+
     fn unreached(&self) -> Vec<UnreachableAddress> {
         self.dial_schedule().unreached(self.now())
     }

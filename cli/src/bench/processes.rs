@@ -1,5 +1,6 @@
 //! Handles to the child processes. Each order is one line, and so is its result.
 
+use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Write};
 use std::process::{ChildStdout, Command, Stdio};
 
@@ -30,6 +31,15 @@ pub(super) struct ProcessPair {
 impl ProcessPair {
     /// Starts both processes and waits until calls succeed.
     pub(super) fn start(contestant: Contestant, threads: usize) -> Result<Self, ProcessError> {
+        Self::start_with(contestant, threads, &[])
+    }
+
+    /// Does the same with environment variables for both.
+    pub(super) fn start_with(
+        contestant: Contestant,
+        threads: usize,
+        variables: &[(&str, OsString)],
+    ) -> Result<Self, ProcessError> {
         // tumen's caller founds the cluster and leads it, so that the cluster continues when the other node is frozen.
         let (first, second) = match contestant {
             Contestant::Tumen | Contestant::Entities => (Role::Caller, Role::Echo),
@@ -42,9 +52,9 @@ impl ProcessPair {
             | Contestant::Pg
             | Contestant::Handover => (Role::Echo, Role::Caller),
         };
-        let mut first = BenchProcess::start(contestant, first, threads, None)?;
+        let mut first = BenchProcess::start_with(contestant, first, threads, None, variables)?;
         let address: String = first.read_result()?;
-        let mut second = BenchProcess::start(contestant, second, threads, Some(&address))?;
+        let mut second = BenchProcess::start_with(contestant, second, threads, Some(&address), variables)?;
         let _: String = second.read_result()?;
         let (mut caller, echo) = if first.role == Role::Caller { (first, second) } else { (second, first) };
         caller.execute::<()>(&BenchCommand::Connect)?;
@@ -68,6 +78,17 @@ impl BenchProcess {
         threads: usize,
         to: Option<&str>,
     ) -> Result<Self, ProcessError> {
+        Self::start_with(contestant, role, threads, to, &[])
+    }
+
+    /// Does the same with environment variables.
+    pub(super) fn start_with(
+        contestant: Contestant,
+        role: Role,
+        threads: usize,
+        to: Option<&str>,
+        variables: &[(&str, OsString)],
+    ) -> Result<Self, ProcessError> {
         let start = || {
             let mut command = Command::new(std::env::current_exe()?);
             // Environment variables for the user's own nodes must not affect the benchmark.
@@ -75,7 +96,7 @@ impl BenchProcess {
                 command.env_remove(setting.variable());
                 setting.also.map(|also| command.env_remove(also));
             }
-            command.env_remove("TUMEN_CONFIG");
+            command.env_remove("TUMEN_CONFIG").envs(variables.to_vec());
             let (contestant, part) = (contestant.to_string(), role.to_string());
             command.args(["bench-child", &contestant, &part, "--threads", &threads.to_string()]);
             if let Some(to) = to {

@@ -14,6 +14,7 @@ mod bare_rpc;
 pub(in crate::bench) mod client;
 mod steady;
 
+use std::ffi::OsString;
 use std::fmt;
 use std::fs;
 use std::io::Write;
@@ -176,7 +177,7 @@ fn settings(mode: Option<Mode>) -> Vec<ReplicationSettings> {
 fn row(setting: ReplicationSettings, rounds: usize, bare: &mut BareRpc) -> Result<Row, WriteError> {
     print_step(&format!("{setting}: {rounds} rounds"));
     let fsync_per_s = if setting.disks { Some(fsyncs()?) } else { None };
-    let mut cluster = Cluster::start(setting.clone())?;
+    let mut cluster = Cluster::start(setting.clone(), &[])?;
     let mut row = Row { setting, fsync_per_s, rss_mb_before: cluster.memory(), ..Row::default() };
     let middle =
         |runs: &[LoadResult], of: fn(&LoadResult) -> f64| round_to_hundredths(median(runs.iter().map(of)));
@@ -208,7 +209,7 @@ fn row(setting: ReplicationSettings, rounds: usize, bare: &mut BareRpc) -> Resul
 }
 
 /// Measures both contestants in turns, round by round.
-fn compare(
+pub(super) fn compare(
     ours: &mut BenchProcess,
     theirs: &mut BenchProcess,
     outstanding: usize,
@@ -235,14 +236,17 @@ fn compare(
 }
 
 /// Three nodes and a client connected to them.
-struct Cluster {
+pub(super) struct Cluster {
     fleet: Fleet,
-    client: BenchProcess,
+    pub(super) client: BenchProcess,
     disks: bool,
 }
 
 impl Cluster {
-    fn start(setting: ReplicationSettings) -> Result<Self, WriteError> {
+    pub(super) fn start(
+        setting: ReplicationSettings,
+        variables: &[(&'static str, OsString)],
+    ) -> Result<Self, WriteError> {
         let ReplicationSettings { mode, copies, disks } = setting;
         let (copies, nodes, partitions) = (copies.to_string(), NODES.to_string(), PARTITIONS.to_string());
         let flags = [
@@ -253,13 +257,14 @@ impl Cluster {
             ["--mode", &mode],
         ];
         let flags = flags.into_iter().flatten().map(str::to_owned).collect();
-        let mut fleet = Fleet::new(NODES, flags, Arc::default())?.with_threads(THREADS);
+        let mut fleet =
+            Fleet::new(NODES, flags, Arc::default())?.with_threads(THREADS).with_variables(variables);
         if disks {
             fleet = fleet.with_disks();
         }
         fleet.start()?;
         let to = Some(fleet.nodes()[0].cluster.as_str());
-        let mut client = BenchProcess::start(Contestant::Kv, Role::Caller, THREADS, to)?;
+        let mut client = BenchProcess::start_with(Contestant::Kv, Role::Caller, THREADS, to, variables)?;
         let _: String = client.read_result()?;
         client.execute::<()>(&BenchCommand::Connect)?;
         // After this load every partition has a client session, and every replica is valid.
@@ -283,7 +288,7 @@ impl Cluster {
         nodes.map(|node| self.fleet.dir().join(&node.name))
     }
 
-    fn forget(self) {
+    pub(super) fn forget(self) {
         drop(self.client);
         self.fleet.destroy();
     }

@@ -13,7 +13,7 @@ use super::output::print_error;
 use crate::bench::measuring::default_threads;
 use crate::bench::protocol::{Contestant, Role};
 use crate::bench::{
-    assign, calls, child, children, config, entities, failover, handover, names, pubsub, route, write,
+    assign, calls, child, children, config, entities, failover, handover, names, pubsub, route, tls, write,
 };
 
 /// Options of `tumen bench`.
@@ -27,7 +27,7 @@ pub(super) struct BenchArgs {
     /// For `failover`: how long to watch for unnecessary elections under load.
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = <Duration as Value>::parse)]
     pub(super) load: Duration,
-    /// For `calls`, `entities`, `pubsub` and `write`: number of measurements per contestant; the median counts. Default: 9,
+    /// For `calls`, `entities`, `pubsub`, `tls` and `write`: number of measurements per contestant; the median counts. Default: 9,
     /// and 5 for `pubsub` and `write`.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(super) rounds: Option<u32>,
@@ -170,6 +170,23 @@ pub(super) enum Bench {
     /// Writes of 64 bytes on three nodes, by mode and number of replicas, compared with a bare RPC over as many hops and
     /// with fsync.
     Write,
+    /// The loads of `calls` and `write` with and without TLS.
+    Tls,
+}
+
+/// Runs a benchmark that takes the numbers of rounds and of threads.
+fn run_rounds<T: Serialize + ToString, E: ToString>(
+    args: &BenchArgs,
+    measure: fn(usize, usize) -> Result<T, E>,
+) -> ExitCode {
+    let threads = args.threads.map_or_else(default_threads, |threads| threads as usize);
+    match measure(args.rounds.unwrap_or(9) as usize, threads) {
+        Ok(figures) => print_figures(args.json, &figures, || figures.to_string()),
+        Err(error) => {
+            print_error(&error.to_string());
+            ExitCode::FAILURE
+        }
+    }
 }
 
 /// Runs one benchmark. `allocations` returns the number of allocations that the current thread has made.
@@ -206,16 +223,8 @@ pub(super) fn run_bench(args: &BenchArgs, allocations: fn() -> u64) -> ExitCode 
                 }
             }
         }
-        Bench::Entities => {
-            let threads = args.threads.map_or_else(default_threads, |threads| threads as usize);
-            match entities::measure(args.rounds.unwrap_or(9) as usize, threads) {
-                Ok(figures) => print_figures(args.json, &figures, || figures.to_string()),
-                Err(error) => {
-                    print_error(&error.to_string());
-                    ExitCode::FAILURE
-                }
-            }
-        }
+        Bench::Entities => run_rounds(args, entities::measure),
+        Bench::Tls => run_rounds(args, tls::measure),
         Bench::Write => match write::measure(args.rounds.unwrap_or(5) as usize, args.mode, args.steady) {
             Ok(figures) => print_figures(args.json, &figures, || format_writes(&figures)),
             Err(error) => {

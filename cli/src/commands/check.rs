@@ -26,11 +26,15 @@ pub(super) struct CheckArgs {
 pub(super) fn run(args: &CheckArgs) -> Result<ExitCode, CliError> {
     let mut preset = preset();
     preset.say("name", &["node-1".to_owned()]);
-    let (mut problems, warnings): (Vec<String>, Vec<String>) =
-        match Config::resolve([preset, Layer::file(&args.file)]) {
-            Ok(config) => (Vec::new(), config.warnings().iter().map(ToString::to_string).collect()),
-            Err(errors) => (errors.problems().iter().map(ToString::to_string).collect(), Vec::new()),
-        };
+    let checked = Config::resolve([preset, Layer::file(&args.file)]).and_then(|mut config| {
+        // A certificate can't be checked without the name of its node.
+        config.tls_cert_file = config.tls_cert_file.clone().filter(|_| config.is_given("name"));
+        Ok([config.warnings(), &config.check_files()?].concat())
+    });
+    let (mut problems, warnings): (Vec<String>, Vec<String>) = match checked {
+        Ok(warnings) => (Vec::new(), warnings.iter().map(ToString::to_string).collect()),
+        Err(errors) => (errors.problems().iter().map(ToString::to_string).collect(), Vec::new()),
+    };
     problems.sort_by_key(|problem| line_of(problem, &args.file));
     let is_valid = problems.is_empty();
     if args.json {

@@ -9,7 +9,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen::config::{Address, Value};
 use tumen::http::shapes;
-use tumen::text;
+use tumen::{https, text};
+use tumen_actors::transport::tls;
 use ureq::Agent;
 use ureq::http::{Response, StatusCode};
 
@@ -40,16 +41,19 @@ pub(super) struct CommonArgs {
     /// File with the HTTP token, if the node requires one. TUMEN_HTTP_TOKEN can hold the token itself instead.
     #[arg(long, value_name = "PATH", env = "TUMEN_HTTP_TOKEN_FILE")]
     http_token_file: Option<PathBuf>,
+    /// PEM file with the authority that signed the node's certificate, for an https address.
+    #[arg(long, value_name = "PATH", env = "TUMEN_TLS_CA_FILE")]
+    tls_ca_file: Option<PathBuf>,
 }
 
-/// Parses `http://HOST:PORT`. The prefix `http://` is optional.
+/// Parses `http://HOST:PORT` or `https://HOST:PORT`. The prefix `http://` is optional.
 fn base_url(text: &str) -> Result<String, String> {
-    let rest = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
-    if rest.contains("://") {
-        return Err("nodes support only http".into());
+    let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
+    if !["http", "https"].contains(&scheme) {
+        return Err("nodes support only http and https".into());
     }
-    let address = Address::parse(rest).map_err(|why| format!("the address {why}"))?;
-    Ok(format!("http://{address}"))
+    let address = Address::parse(rest.trim_end_matches('/')).map_err(|why| format!("the address {why}"))?;
+    Ok(format!("{scheme}://{address}"))
 }
 
 /// Reason why a request failed.
@@ -75,6 +79,9 @@ pub(super) enum CliError {
     /// The token file could not be read.
     #[error("--http-token-file {} {why}", path.display())]
     Token { path: PathBuf, why: String },
+    /// No encrypted connection was established.
+    #[error("{0}; nothing was sent")]
+    Tls(String),
     /// A file could not be read or written.
     #[error("{}: {why}", path.display())]
     File { path: PathBuf, why: String },
@@ -121,7 +128,16 @@ pub(super) struct Client {
 impl Client {
     /// Creates a client. It connects to the node only to choose one of several tokens.
     pub(super) fn new(args: &CommonArgs) -> Result<Self, CliError> {
+        let authorities = match &args.tls_ca_file {
+            _ if args.http.starts_with("http://") => Ok(Vec::new()),
+            Some(path) => tls::read_certificates(path),
+            None => {
+                Err("https needs the authority's certificate; set --tls-ca-file or TUMEN_TLS_CA_FILE"
+                    .to_owned())
+            }
+        };
         let config = Agent::config_builder()
+            .tls_config(https::trusting(&authorities.map_err(CliError::Tls)?))
             .http_status_as_error(false)
             .max_redirects(0)
             .max_redirects_will_error(false)
@@ -352,6 +368,9 @@ impl Client {
             ureq::Error::Io(io) if io.kind() == io::ErrorKind::ConnectionRefused => {
                 unreachable("connection refused, no process listens on this port")
             }
+            ureq::Error::Io(io) if io.to_string().starts_with("invalid peer certificate") => {
+                CliError::Tls(format!("{url}: {io}; check --tls-ca-file, and --host of `tumen certs issue`"))
+            }
             ureq::Error::HostNotFound => unreachable("the host name has no address"),
             ureq::Error::ConnectionFailed => unreachable("the connection failed"),
             ureq::Error::Timeout(ureq::Timeout::Connect | ureq::Timeout::Resolve) => {
@@ -469,7 +488,7 @@ mod tests {
     fn urls_may_be_short() {
         assert_eq!(base_url("127.0.0.1:8101").as_deref(), Ok("http://127.0.0.1:8101"));
         assert_eq!(base_url("http://[::1]:80/").as_deref(), Ok("http://[::1]:80"));
-        assert!(base_url("https://a:1").is_err() && base_url("a").is_err() && base_url("a:1/x").is_err());
+        assert!(base_url("ftp://a:1").is_err() && base_url("a").is_err() && base_url("a:1/x").is_err());
     }
 
     #[test]

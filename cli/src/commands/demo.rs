@@ -10,12 +10,12 @@ use crate::demo::{self, Options};
 #[derive(Clone, Debug, Args)]
 pub(super) struct DemoArgs {
     /// Number of nodes to start.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=16))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=i64::from(demo::NODES_MAX)))]
     pub(super) nodes: u32,
     /// Number of partitions.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(super) partitions: u32,
-    /// Exit after the demonstration, with exit code 0 on success, instead of keeping the cluster running until Ctrl-C.
+    /// Exit after the demonstration, with exit code 0 on success, instead of keeping the cluster and its dashboard running until Ctrl-C.
     #[arg(long)]
     pub(super) once: bool,
     /// Print the summary as JSON.

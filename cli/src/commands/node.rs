@@ -92,6 +92,7 @@ pub(super) async fn run_node(config: Config) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    child_process::TRANSPORT.get_or_init(|| node.runtime().transport().clone());
     let starting_node = node.clone();
     let ready = tokio::spawn(async move {
         if starting_node.ready().await.is_ok() {
@@ -143,7 +144,8 @@ async fn end_while_starting(mut signals: Signals) {
 
 /// Prints the only line on stdout, for people and for programs that wait for it.
 fn print_ready(node: &Node) {
-    let http = node.http_address().map(|address| format!(", http://{address}")).unwrap_or_default();
+    let scheme = node.config().http_scheme();
+    let http = node.http_address().map(|address| format!(", {scheme}://{address}")).unwrap_or_default();
     let (name, cluster, address) = (node.name(), &node.config().cluster, node.address());
     // The node continues even if nobody reads stdout.
     drop(print_line(format_args!("{name} is ready: cluster {cluster}, {address}{http}")));

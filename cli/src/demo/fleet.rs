@@ -1,7 +1,9 @@
 //! The nodes of the demonstration: child processes of this executable on free local ports.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs::{self, File};
+use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -15,7 +17,7 @@ use tumen::http::shapes::{Cluster, Ready};
 
 use super::DemoError;
 use super::http_client::HttpClient;
-use crate::child_process::ChildProcess;
+use crate::child_process::{CUT_OFF, ChildProcess, RECONNECT};
 
 /// Range in which ports are chosen. It lies below the usual range of ephemeral ports, so that no outgoing connection takes
 /// the port of a stopped node before its restart.
@@ -33,6 +35,9 @@ const TAIL_LINES: usize = 15;
 #[derive(Debug)]
 pub(crate) struct Fleet {
     flags: Vec<String>,
+    variables: Vec<(&'static str, OsString)>,
+    /// Number of nodes that found the cluster.
+    founders: u32,
     dir: PathBuf,
     disks: bool,
     /// Worker threads per node. `None`: one per core.
@@ -63,10 +68,21 @@ impl Fleet {
         flags: Vec<String>,
         interrupted: Arc<AtomicBool>,
     ) -> Result<Self, DemoError> {
-        let dir = std::env::temp_dir().join(format!("tumen-{}", std::process::id()));
+        let dir =
+            std::env::temp_dir().join(format!("tumen-{}-{:x}", std::process::id(), rand::random::<u32>()));
         fs::create_dir_all(&dir).map_err(|why| DemoError::Logs { path: dir.clone(), why })?;
         let nodes = choose_addresses(count)?;
-        Ok(Self { flags, dir, disks: false, threads: None, nodes, running: Mutex::default(), interrupted })
+        Ok(Self {
+            flags,
+            variables: Vec::new(),
+            founders: count,
+            dir,
+            disks: false,
+            threads: None,
+            nodes,
+            running: Mutex::default(),
+            interrupted,
+        })
     }
 
     /// Gives each node a data directory, so that its state survives a restart.
@@ -81,6 +97,36 @@ impl Fleet {
     pub(crate) fn with_threads(mut self, threads: usize) -> Self {
         self.threads = Some(threads);
         self
+    }
+
+    /// Gives each node these environment variables.
+    #[must_use]
+    pub(crate) fn with_variables(mut self, variables: &[(&'static str, OsString)]) -> Self {
+        self.variables = variables.to_vec();
+        self
+    }
+
+    /// Prepares one more node, without starting it. Returns its index.
+    ///
+    /// # Errors
+    /// There is no free port.
+    pub(crate) fn add(&mut self) -> Result<usize, DemoError> {
+        let node = self.nodes.len();
+        self.nodes
+            .push(NodeAddresses { name: format!("node-{}", node + 1), ..choose_addresses(1)?.remove(0) });
+        Ok(node)
+    }
+
+    /// Cuts a node off from the other nodes, or connects it again. Its HTTP interface stays open.
+    ///
+    /// # Errors
+    /// The node does not run.
+    pub(crate) fn cut_off(&self, node: usize, is_cut_off: bool) -> Result<(), DemoError> {
+        let mut running = self.lock();
+        let input = running.get_mut(node).and_then(|child| child.as_mut()?.input());
+        let sent =
+            input.and_then(|input| input.write_all(&[if is_cut_off { CUT_OFF } else { RECONNECT }]).ok());
+        sent.ok_or_else(|| DemoError::Refused(format!("{} does not run", self.nodes[node].name)))
     }
 
     /// Starts all nodes, waits until all serve, and returns the duration. If another process takes a port in the meantime,
@@ -131,13 +177,13 @@ impl Fleet {
             command.env_remove(setting.variable());
             setting.also.map(|also| command.env_remove(also));
         }
-        command.env_remove("TUMEN_CONFIG");
+        command.env_remove("TUMEN_CONFIG").envs(self.variables.clone());
         command.args(["node", "--end-with-stdin", "--name", name, "--listen", cluster, "--http", http]);
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != node);
         others.for_each(|(_, other)| {
             command.args(["--join", &other.cluster]);
         });
-        command.args(["--bootstrap-expect", &self.nodes.len().to_string()]).args(&self.flags);
+        command.args(["--bootstrap-expect", &self.founders.to_string()]).args(&self.flags);
         // The node's state is deleted with the fleet.
         command.arg("--state-dir").arg(&self.dir);
         if self.disks {

@@ -67,8 +67,19 @@ impl HttpClient {
     /// # Errors
     /// The reason for the failure, as text for people.
     pub(crate) fn post(&self, node: &str, path: &str) -> Result<(), String> {
+        self.order("POST", node, path, "")
+    }
+
+    /// Sends a request whose response doesn't matter if it is a success.
+    ///
+    /// # Errors
+    /// As [`Self::post`].
+    pub(crate) fn order(&self, method: &str, node: &str, path: &str, body: &str) -> Result<(), String> {
         let url = format!("http://{node}{path}");
-        let mut response = self.agent.post(&url).send_empty().map_err(|error| format!("{url}: {error}"))?;
+        let request =
+            ureq::http::Request::builder().method(method).uri(&url).body(body).map_err(ureq::Error::from);
+        let mut response =
+            request.and_then(|request| self.agent.run(request)).map_err(|error| format!("{url}: {error}"))?;
         let (status, body) = (response.status(), response.body_mut().read_to_string());
         let body = body.map_err(|error| format!("{url}: {error}"))?;
         if status.is_success() { Ok(()) } else { Err(format!("{url}: {status} {body}")) }

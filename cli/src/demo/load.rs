@@ -108,6 +108,11 @@ impl LoadGenerator {
         self.counts()
     }
 
+    /// Stops the clients. Their requests in flight end by themselves.
+    pub(crate) fn stop_without_waiting(self) {
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
     fn stop_clients(&self) {
         self.shared.stopping.store(true, Ordering::Relaxed);
         let clients = std::mem::take(&mut *self.clients.lock().unwrap_or_else(PoisonError::into_inner));

@@ -107,7 +107,7 @@ pub(in crate::bench) async fn run_calling_node(
 }
 
 async fn start_node(builder: tumen::node::Builder) -> Result<Node, String> {
-    let builder = builder.listen("127.0.0.1:0").partitions(64).replication(1).min_nodes(2);
+    let builder = builder.listen("127.0.0.1:0").partitions(64).replication(1).min_nodes(2).env();
     let builder = builder.worker::<EchoWorker>(|w| w.handles::<Echo>().handles::<Discard>());
     builder.start().await.map_err(|why| why.to_string())
 }

@@ -28,7 +28,7 @@ pub(in crate::bench) async fn run_commands(
     to: &str,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,
 ) -> Result<(), String> {
-    let node = Node::builder("bench", "client").listen("127.0.0.1:0").join([to]).weight(0).kv();
+    let node = Node::builder("bench", "client").listen("127.0.0.1:0").join([to]).weight(0).env().kv();
     let node = node.start().await.map_err(|why| why.to_string())?;
     let keys = (0..KEYS).map(|number| Bytes::from(format!("user:{number:05}"))).collect();
     let writer = Writer { node, keys };

@@ -52,7 +52,7 @@ pub(super) fn measure(
 }
 
 fn measure_cluster(writes: u64, setting: ReplicationSettings) -> Result<MemoryRun, WriteError> {
-    let mut cluster = Cluster::start(setting.clone())?;
+    let mut cluster = Cluster::start(setting.clone(), &[])?;
     let (mut seen, mut seconds) = (vec![take_sample(&cluster, 0)], 0.0);
     let part = writes.div_ceil(PARTS);
     for at in 1..=PARTS {

@@ -1,0 +1,69 @@
+//! Spans that follow a call across nodes. They have the target `tumen::trace` and the level trace.
+//!
+//! ```text
+//!  http ─▶ call ══ context in the call chain ══▶ handle ─▶ call ══▶ handle
+//! ```
+//!
+//! A node without these spans passes the context on unchanged.
+
+use std::sync::OnceLock;
+
+use tracing::field::Empty;
+use tracing::{Level, Span};
+use tumen_core::ids::NodeName;
+use tumen_core::trace_context::TraceContext;
+
+use crate::clock::random_u64;
+
+/// Gives a new span its parent in another process, if it has one, and returns the ids under which it is exported.
+pub type Exporter = fn(&Span, Option<TraceContext>) -> Option<TraceContext>;
+
+/// The exporter of this process. Without one, spans get random ids, and each logs its beginning.
+pub static EXPORTER: OnceLock<Exporter> = OnceLock::new();
+/// Name of the node that this process has on the network.
+pub(crate) static NODE: OnceLock<NodeName> = OnceLock::new();
+
+/// The work that a span covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// An HTTP request, until the head of its response.
+    Http,
+    /// A call with all its retries, at the caller.
+    Call,
+    /// A handler.
+    Handle,
+}
+
+/// True if a subscriber wants the spans.
+#[inline]
+pub fn is_enabled() -> bool {
+    tracing::span_enabled!(target: "tumen::trace", Level::TRACE)
+}
+
+/// Creates a span. Returns it with the context for the calls within it.
+pub(crate) fn begin(step: Step, name: &str, parent: Option<TraceContext>) -> (Span, TraceContext) {
+    let node = NODE.get().map(NodeName::as_str);
+    let span = match step {
+        Step::Http => {
+            tracing::trace_span!(target: "tumen::trace", parent: None, "http", route = name, node, trace_id = Empty, outcome = Empty)
+        }
+        Step::Call => {
+            tracing::trace_span!(target: "tumen::trace", "call", to = name, node, trace_id = Empty, outcome = Empty)
+        }
+        Step::Handle => {
+            tracing::trace_span!(target: "tumen::trace", parent: None, "handle", actor = name, node, trace_id = Empty)
+        }
+    };
+    // The parent of a call is the present span, which may be one of the application.
+    let exported = EXPORTER.get().and_then(|exporter| exporter(&span, parent.filter(|_| step != Step::Call)));
+    let context = exported.unwrap_or_else(|| {
+        let span_id = random_u64().max(1);
+        let trace_id = u128::from(random_u64()) << 64 | u128::from(span_id);
+        TraceContext { span_id, ..parent.unwrap_or(TraceContext { trace_id, span_id, is_sampled: true }) }
+    });
+    span.record("trace_id", format_args!("{:032x}", context.trace_id));
+    if exported.is_none() {
+        span.in_scope(|| tracing::trace!(target: "tumen::trace", "span begun"));
+    }
+    (span, context)
+}

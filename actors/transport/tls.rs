@@ -1,0 +1,293 @@
+//! Mutual TLS between nodes, and the certificate of the HTTP interface.
+//!
+//! ```text
+//!  TCP ─▶ TLS 1.3: an authority signed both certificates ─▶ handshake: cookie and name ─▶ is the name in the certificate?
+//! ```
+//!
+//! A certificate names its node by the URI `urn:tumen:node:NAME`. Host names play no part between nodes, because a node's
+//! address may change and a seed's name is unknown before the handshake.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use arc_swap::ArcSwap;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
+use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::version::TLS13;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
+};
+use tumen_core::ids::NodeName;
+
+/// First byte that a TLS client sends. Neither tumen's handshake nor an HTTP request begins with it.
+pub const TLS_HANDSHAKE: u8 = 0x16;
+/// The fatal alert `certificate_required`, as the answer to a caller without TLS.
+pub(super) const TLS_REQUIRED: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 116];
+/// Maximum length of a PEM file, in bytes.
+const FILE_LEN_MAX: u64 = 1 << 20;
+
+/// Use of TLS by a node that has a certificate. A running cluster passes through all three, one rolling restart each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsMode {
+    /// The node connects without TLS, and accepts both.
+    Accept,
+    /// The node connects with TLS, and accepts both.
+    Prefer,
+    /// The node connects with TLS, and accepts nothing else.
+    Require,
+}
+
+/// The PEM files of one node.
+#[derive(Clone, Debug)]
+pub struct TlsFiles {
+    /// Certificates of the trusted authorities.
+    pub ca: PathBuf,
+    /// The node's certificate, followed by any intermediate ones.
+    pub cert: PathBuf,
+    /// The node's private key.
+    pub key: PathBuf,
+}
+
+/// The checked contents of [`TlsFiles`].
+pub struct Credentials {
+    /// The trusted authorities.
+    pub authorities: Vec<CertificateDer<'static>>,
+    /// Configuration of the HTTP port, which asks for no certificate.
+    pub http: Arc<ServerConfig>,
+    /// End of the certificate's validity, in seconds since 1970.
+    pub expires_at: u64,
+    chain: Vec<CertificateDer<'static>>,
+    pub(super) dialler: Arc<ClientConfig>,
+    pub(super) acceptor: Arc<ServerConfig>,
+}
+
+impl Credentials {
+    /// Reads the files, and checks the certificate as other nodes will.
+    ///
+    /// # Errors
+    /// The file and its fault, as text for people.
+    pub fn read(files: &TlsFiles, node: &NodeName) -> Result<Self, String> {
+        let (authorities, chain) = (read_certificates(&files.ca)?, read_certificates(&files.cert)?);
+        let [ca, cert, key_file] = [&files.ca, &files.cert, &files.key].map(|path| path.display());
+        // The parser's error may quote a line of the key.
+        let key = PrivateKeyDer::from_pem_slice(&read_file(&files.key)?)
+            .map_err(|_| format!("{key_file} contains no unencrypted private key in PEM format"))?;
+        let mut roots = RootCertStore::empty();
+        for authority in &authorities {
+            roots
+                .add(authority.clone())
+                .map_err(|why| format!("{ca} contains an invalid certificate: {why}"))?;
+        }
+        let (roots, provider) = (Arc::new(roots), provider());
+        let diallers = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
+        let diallers = diallers.build().map_err(|why| format!("{ca} cannot be used: {why}"))?;
+        let acceptors = AcceptorVerifier { roots, algorithms: provider.signature_verification_algorithms };
+        let (leaf, intermediates, now) = (&chain[0], &chain[1..], UnixTime::now());
+        (acceptors.verify(leaf, intermediates, now))
+            .and_then(|()| diallers.verify_client_cert(leaf, intermediates, now))
+            .map_err(|why| format!("{cert} {}", describe_certificate(&why)))?;
+        check_name(leaf, node).map_err(|why| format!("{cert} {why}"))?;
+        // The library returns the end of the validity only in the error for a later time.
+        let end_of_time = UnixTime::since_unix_epoch(Duration::MAX);
+        let expires_at = match acceptors.verify(leaf, intermediates, end_of_time) {
+            Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
+                not_after, ..
+            })) => not_after,
+            _ => end_of_time,
+        };
+        let configure = || {
+            let server = || ServerConfig::builder_with_provider(Arc::clone(&provider));
+            let http = server().with_safe_default_protocol_versions()?.with_no_client_auth();
+            let http = Arc::new(http.with_single_cert(chain.clone(), key.clone_key())?);
+            let acceptor = server().with_protocol_versions(&[&TLS13])?.with_client_cert_verifier(diallers);
+            let mut acceptor = acceptor.with_single_cert(chain.clone(), key.clone_key())?;
+            let dialler = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
+            let dialler = dialler.dangerous().with_custom_certificate_verifier(Arc::new(acceptors));
+            let mut dialler = dialler.with_client_auth_cert(chain.clone(), key)?;
+            // A resumed connection would skip the check of the certificates.
+            (acceptor.send_tls13_tickets, dialler.resumption) = (0, Resumption::disabled());
+            let (dialler, acceptor) = (Arc::new(dialler), Arc::new(acceptor));
+            Ok(Self { authorities, http, expires_at: expires_at.as_secs(), chain, dialler, acceptor })
+        };
+        configure().map_err(|why: rustls::Error| format!("{key_file} is not the key of {cert} ({why})"))
+    }
+}
+
+/// A node's present credentials. Clones share them.
+#[derive(Clone)]
+pub struct Tls {
+    /// Connections that use TLS.
+    pub mode: TlsMode,
+    credentials: Arc<ArcSwap<Credentials>>,
+}
+
+impl Tls {
+    /// Starts with these credentials.
+    pub fn new(mode: TlsMode, credentials: Credentials) -> Self {
+        Self { mode, credentials: Arc::new(ArcSwap::from_pointee(credentials)) }
+    }
+
+    /// The credentials for a new connection.
+    pub fn credentials(&self) -> Arc<Credentials> {
+        self.credentials.load_full()
+    }
+
+    /// Replaces the credentials for new connections. Returns true if any certificate differs.
+    pub fn replace(&self, credentials: Credentials) -> bool {
+        let new = Arc::new(credentials);
+        let old = self.credentials.swap(Arc::clone(&new));
+        old.chain != new.chain || old.authorities != new.authorities
+    }
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Tls({:?})", self.mode)
+    }
+}
+
+/// The cryptography. It is always passed explicitly, because the process's default belongs to the application.
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(crypto::aws_lc_rs::default_provider())
+}
+
+/// The subject alternative name that binds a certificate to a node.
+pub fn node_uri(node: &NodeName) -> String {
+    format!("urn:tumen:node:{node}")
+}
+
+/// Reads all certificates of a PEM file.
+///
+/// # Errors
+/// The file is unreadable or damaged, or has no certificate.
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_file(path)?).collect();
+    let all = all.ok().filter(|all| !all.is_empty());
+    all.ok_or_else(|| format!("{} contains no certificates in PEM format, or a damaged one", path.display()))
+}
+
+fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+    use io::Read;
+    let mut bytes = Vec::new();
+    match std::fs::File::open(path).and_then(|file| file.take(FILE_LEN_MAX + 1).read_to_end(&mut bytes)) {
+        Ok(len) if len as u64 > FILE_LEN_MAX => {
+            Err(format!("{} has more than {FILE_LEN_MAX} bytes", path.display()))
+        }
+        Ok(_) => Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec()),
+        Err(why) => Err(format!("{} cannot be read: {why}", path.display())),
+    }
+}
+
+/// Checks that a certificate names this node. The error continues a sentence about the certificate.
+pub(super) fn check_name(certificate: &CertificateDer<'_>, node: &NodeName) -> Result<(), String> {
+    let parsed = webpki::EndEntityCert::try_from(certificate).map_err(|why| format!("is invalid ({why})"))?;
+    let (wanted, names) = (node_uri(node), parsed.valid_uri_names().collect::<Vec<_>>());
+    if names.contains(&&*wanted) {
+        return Ok(());
+    }
+    Err(format!(
+        "is not for the node {node}: it has the URIs {names:?} and needs {wanted}; run `tumen certs issue {node}`"
+    ))
+}
+
+/// A reason of this crate to end a connection. It travels in an [`io::Error`], as those of the library do.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct TlsRefusal(String);
+
+pub(super) fn refusal(why: impl Into<String>) -> io::Error {
+    io::Error::other(TlsRefusal(why.into()))
+}
+
+/// Describes the failure of a connection, if TLS caused it.
+pub(super) fn describe_failure(error: &io::Error) -> Option<String> {
+    if let Some(TlsRefusal(why)) = error.get_ref()?.downcast_ref() {
+        return Some(why.clone());
+    }
+    Some(match error.get_ref()?.downcast_ref::<rustls::Error>()? {
+        rustls::Error::NoCertificatesPresented => "it presented no certificate".to_owned(),
+        why @ rustls::Error::InvalidCertificate(_) => {
+            format!("its certificate {}", describe_certificate(why))
+        }
+        rustls::Error::AlertReceived(alert) => {
+            format!(
+                "it refuses this node's certificate ({alert:?}), check --tls-ca-file there and the expiry here"
+            )
+        }
+        why => format!("TLS failed, {why}"),
+    })
+}
+
+/// Continues a sentence about a certificate.
+fn describe_certificate(error: &rustls::Error) -> String {
+    use CertificateError::{BadSignature, ExpiredContext, NotValidYetContext, UnknownIssuer};
+    use rustls::Error::InvalidCertificate;
+    match error {
+        InvalidCertificate(UnknownIssuer | BadSignature) => {
+            "is not signed by an authority in --tls-ca-file".into()
+        }
+        InvalidCertificate(ExpiredContext { .. }) => "has expired, issue a new one".into(),
+        InvalidCertificate(NotValidYetContext { .. }) => "is not valid yet, check the clocks".into(),
+        other => format!("cannot be used, {other}"),
+    }
+}
+
+/// Checks everything of an acceptor's certificate except its name, which the handshake checks.
+#[derive(Debug)]
+struct AcceptorVerifier {
+    roots: Arc<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl AcceptorVerifier {
+    fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let leaf = ParsedCertificate::try_from(leaf)?;
+        verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, intermediates, now, self.algorithms.all)
+    }
+}
+
+impl ServerCertVerifier for AcceptorVerifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        self.verify(leaf, intermediates, now).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        crypto::verify_tls12_signature(message, leaf, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        crypto::verify_tls13_signature(message, leaf, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,118 @@
+//! A certificate authority in a directory: `ca.crt` and `ca.key`, and `NAME.crt` and `NAME.key` for each node.
+
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
+use sha2::{Digest, Sha256};
+use tumen_actors::private_files;
+use tumen_actors::transport::tls::{Credentials, TlsFiles, node_uri};
+use tumen_core::NodeName;
+
+/// A certificate is valid this long before it was issued, because clocks differ.
+const BACKDATED: Duration = Duration::from_secs(3600);
+
+/// Reason why no certificate was written.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AuthorityError {
+    #[error("{} exists; nothing was changed; {advice}", path.display())]
+    Exists { path: PathBuf, advice: &'static str },
+    #[error("{} {why}; nothing was changed; run `tumen certs init` first, or set --dir", path.display())]
+    NoAuthority { path: PathBuf, why: String },
+    #[error("{0}; nothing was changed; ca.crt and ca.key must come from one `tumen certs init`")]
+    Mismatch(String),
+    #[error("cannot create the certificate: {0}; nothing was changed")]
+    Invalid(#[from] rcgen::Error),
+    #[error("cannot write {}: {why}", path.display())]
+    Write { path: PathBuf, why: std::io::Error },
+}
+
+/// Creates an authority that is valid for `days`.
+pub(crate) fn init(dir: &Path, days: u32) -> Result<TlsFiles, AuthorityError> {
+    let files = files_of(dir, "ca", "");
+    check_absent(&files, "choose another --dir for a new authority")?;
+    let key = KeyPair::generate()?;
+    let certificate = valid_for(days, authority_params(&key)).self_signed(&key)?;
+    private_files::create_dir_all(dir).map_err(write_error(dir))?;
+    write(&files.key, &key.serialize_pem())?;
+    write(&files.cert, &certificate.pem())?;
+    Ok(files)
+}
+
+/// Issues one certificate for these nodes, in files that are named after the first. `hosts` are for HTTPS clients.
+pub(crate) fn issue(
+    dir: &Path,
+    nodes: &[NodeName],
+    hosts: &[String],
+    days: u32,
+    replaces: bool,
+) -> Result<TlsFiles, AuthorityError> {
+    let (name, path) = (nodes[0].as_str(), dir.join("ca.key"));
+    let authority_key =
+        tumen::text::read_file(&path).map_err(|why| AuthorityError::NoAuthority { path, why })?;
+    let authority_key = KeyPair::from_pem(&authority_key)?;
+    let (files, staged) = (files_of(dir, name, ""), files_of(dir, name, ".new"));
+    if name.eq_ignore_ascii_case("ca") {
+        return Err(AuthorityError::Exists { path: files.ca, advice: "give the node another name" });
+    }
+    if !replaces {
+        check_absent(&files, "add --force to renew it")?;
+    }
+    let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+    let mut params = valid_for(days, CertificateParams::new([hosts, &local].concat())?);
+    for node in nodes {
+        params.subject_alt_names.push(SanType::URI(node_uri(node).try_into()?));
+    }
+    params.distinguished_name.push(DnType::CommonName, &name[..name.len().min(64)]);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ServerAuth, ClientAuth];
+    (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);
+    let key = KeyPair::generate()?;
+    let certificate =
+        params.signed_by(&key, &Issuer::new(authority_params(&authority_key), authority_key))?;
+    write(&staged.key, &key.serialize_pem())?;
+    write(&staged.cert, &certificate.pem())?;
+    let checked = Credentials::read(&staged, &nodes[0]);
+    for (from, to) in [(&staged.key, &files.key), (&staged.cert, &files.cert)] {
+        if checked.is_ok() { fs::rename(from, to) } else { fs::remove_file(from) }
+            .map_err(write_error(to))?;
+    }
+    checked.map(|_| files).map_err(AuthorityError::Mismatch)
+}
+
+/// The authority's name follows from its key, so issuing needs no parser for `ca.crt`. It must never change.
+fn authority_params(key: &KeyPair) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    let fingerprint = format!("{:x}", Sha256::digest(key.public_key_raw()));
+    params.distinguished_name.push(DnType::CommonName, format!("tumen authority {}", &fingerprint[..12]));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+fn valid_for(days: u32, mut params: CertificateParams) -> CertificateParams {
+    let now = rcgen::date_time_ymd(1970, 1, 1) + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    (params.not_before, params.not_after) = (now - BACKDATED, now + Duration::from_secs(86_400) * days);
+    params
+}
+
+fn files_of(dir: &Path, name: &str, suffix: &str) -> TlsFiles {
+    let [cert, key] = ["crt", "key"].map(|extension| dir.join(format!("{name}.{extension}{suffix}")));
+    TlsFiles { ca: dir.join("ca.crt"), cert, key }
+}
+
+fn check_absent(files: &TlsFiles, advice: &'static str) -> Result<(), AuthorityError> {
+    let existing = [&files.cert, &files.key].into_iter().find(|path| path.exists());
+    existing.map_or(Ok(()), |path| Err(AuthorityError::Exists { path: path.clone(), advice }))
+}
+
+fn write(path: &Path, pem: &str) -> Result<(), AuthorityError> {
+    private_files::create(path).and_then(|mut file| file.write_all(pem.as_bytes())).map_err(write_error(path))
+}
+
+fn write_error(path: &Path) -> impl Fn(std::io::Error) -> AuthorityError {
+    |why| AuthorityError::Write { path: path.to_owned(), why }
+}

@@ -1,0 +1,123 @@
+//! The faults that the buttons of the demonstration's dashboard cause and heal.
+
+use serde::{Deserialize, Serialize};
+
+use super::fleet::Fleet;
+use super::http_client::HttpClient;
+use super::load::LoadGenerator;
+use super::{DemoError, NODES_MAX};
+
+/// A button.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Action {
+    Kill,
+    Freeze,
+    CutOff,
+    Drain,
+    Heal,
+    Add,
+    StartLoad,
+    StopLoad,
+}
+
+/// The fault that a button has caused on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Fault {
+    Killed,
+    Frozen,
+    CutOff,
+    Drained,
+}
+
+pub(super) struct Playground {
+    fleet: Fleet,
+    faults: Vec<Option<Fault>>,
+    load: Option<LoadGenerator>,
+}
+
+impl Playground {
+    pub(super) fn new(fleet: Fleet) -> Self {
+        Self { faults: vec![None; fleet.nodes().len()], fleet, load: None }
+    }
+
+    /// The data from which the page chooses its buttons.
+    pub(super) fn state(&self) -> serde_json::Value {
+        let nodes = self.fleet.nodes().iter().zip(&self.faults);
+        let nodes = nodes
+            .map(|(node, fault)| serde_json::json!({ "name": node.name, "http": node.http, "fault": fault }));
+        serde_json::json!({ "nodes": nodes.collect::<Vec<_>>(), "has_load": self.load.is_some() })
+    }
+
+    /// HTTP addresses of the nodes that can serve. If there is none, those of the nodes that are cut off.
+    pub(super) fn sources(&self) -> Vec<String> {
+        let with = |wanted: &[Option<Fault>]| -> Vec<String> {
+            let nodes = self.fleet.nodes().iter().zip(&self.faults);
+            nodes.filter(|(_, fault)| wanted.contains(fault)).map(|(node, _)| node.http.clone()).collect()
+        };
+        let serving = with(&[None, Some(Fault::Drained)]);
+        if serving.is_empty() { with(&[Some(Fault::CutOff)]) } else { serving }
+    }
+
+    /// Carries out a button's action. `name` is its node, if it has one.
+    pub(super) fn act(&mut self, action: Action, name: &str) -> Result<(), DemoError> {
+        let mut has_load = self.load.is_some();
+        let node = self.fleet.nodes().iter().position(|node| node.name == name);
+        let node = node.ok_or_else(|| DemoError::Refused(format!("no node is named {name:?}")));
+        match action {
+            Action::Kill => self.set_fault(node?, Some(Fault::Killed))?,
+            Action::Freeze => self.set_fault(node?, Some(Fault::Frozen))?,
+            Action::CutOff => self.set_fault(node?, Some(Fault::CutOff))?,
+            Action::Drain => self.set_fault(node?, Some(Fault::Drained))?,
+            Action::Heal => self.set_fault(node?, None)?,
+            Action::Add if self.faults.len() >= NODES_MAX as usize => {
+                return Err(DemoError::Refused(format!("the demonstration has at most {NODES_MAX} nodes")));
+            }
+            Action::Add => {
+                let node = self.fleet.add()?;
+                self.faults.push(Some(Fault::Killed));
+                self.set_fault(node, None)?;
+            }
+            Action::StartLoad => has_load = true,
+            Action::StopLoad => has_load = false,
+        }
+        // As behind a load balancer, the clients use only nodes that can serve.
+        if let Some(former) = self.load.take() {
+            former.stop_without_waiting();
+        }
+        let sources = self.sources();
+        self.load = (has_load && !sources.is_empty()).then(|| LoadGenerator::start(sources)).transpose()?;
+        Ok(())
+    }
+
+    fn set_fault(&mut self, node: usize, wanted: Option<Fault>) -> Result<(), DemoError> {
+        let addresses = &self.fleet.nodes()[node];
+        let (fault, begins) = match (self.faults[node], wanted) {
+            (None, None) => return Ok(()),
+            (None, Some(fault)) => (fault, true),
+            (Some(fault), None) => (fault, false),
+            (Some(_), Some(_)) => return Err(DemoError::Refused(format!("heal {} first", addresses.name))),
+        };
+        match fault {
+            Fault::Killed if begins => drop(self.fleet.kill(node)),
+            Fault::Killed => {
+                self.fleet.launch(node)?;
+                let client = HttpClient::new();
+                let probe = || client.get_json::<serde_json::Value>(&addresses.http, "/health");
+                self.fleet.wait_until("the node answers", probe)?;
+            }
+            Fault::Frozen => self.fleet.freeze(node, begins)?,
+            Fault::CutOff => self.fleet.cut_off(node, begins)?,
+            Fault::Drained => {
+                let (path, method) =
+                    (format!("/nodes/{}/drain", addresses.name), if begins { "POST" } else { "DELETE" });
+                HttpClient::new()
+                    .order(method, &addresses.http, &path, r#"{"wait":false}"#)
+                    .map_err(DemoError::Refused)?;
+            }
+        }
+        self.faults[node] = wanted;
+        Ok(())
+    }
+}

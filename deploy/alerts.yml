@@ -1,0 +1,49 @@
+# Alert rules for Prometheus. They expect the job name tumen, as in prometheus.yml.
+groups:
+  - name: tumen
+    rules:
+      - alert: TumenPartitionsUnserved
+        expr: tumen_partitions_unserved > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations: { summary: "Requests for {{ $value }} partitions fail. Run tumen doctor." }
+      - alert: TumenLeaseMissing
+        expr: tumen_lease_held == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations: { summary: "The node serves nothing. Start or reconnect a majority of the voters." }
+      - alert: TumenInvariantViolated
+        expr: tumen_invariant_violations > 0
+        for: 0s
+        labels: { severity: critical }
+        annotations: { summary: "This is a bug in tumen. Save GET /invariants and the logs, and report it." }
+      - alert: TumenDiskFailed
+        expr: tumen_disk_failed == 1
+        for: 0s
+        labels: { severity: critical }
+        annotations: { summary: "The node cannot write to its disk." }
+      - alert: TumenNodeDown
+        expr: up{job="tumen"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations: { summary: "The node does not answer scrapes." }
+      - alert: TumenDegraded
+        expr: tumen_health > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "Something is missing. tumen health names it." }
+      - alert: TumenCallsFail
+        expr: sum without (outcome) (rate(tumen_call_seconds_count{outcome!~"ok|rejected"}[5m])) / sum without (outcome) (rate(tumen_call_seconds_count[5m])) > 0.01
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "More than 1 % of the calls fail." }
+      - alert: TumenDiskSlow
+        expr: histogram_quantile(0.99, rate(tumen_fsync_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "Commits take longer than 250 ms, which delays failovers." }
+      - alert: TumenCertificateExpires
+        expr: tumen_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 1h
+        labels: { severity: warning }
+        annotations: { summary: "The certificate expires within 14 days. Issue a new one and run tumen reload." }

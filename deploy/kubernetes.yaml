@@ -1,0 +1,92 @@
+# Three nodes with disks and TLS. Build the image with the Dockerfile, and create the secret first:
+#   tumen certs init; for n in 0 1 2; do tumen certs issue tumen-$n --host tumen; done
+#   mv certs/ca.key .
+#   openssl rand -hex 32 > certs/cookie; openssl rand -hex 32 > certs/token
+#   kubectl create secret generic tumen --from-file=certs
+# Each pod can read the keys of the others. Before you scale down, run `tumen drain NODE --leave`.
+apiVersion: v1
+kind: Service
+metadata: { name: tumen-nodes }
+spec:
+  clusterIP: None
+  # A node becomes ready only after it has found the others.
+  publishNotReadyAddresses: true
+  selector: { app: tumen }
+  ports: [{ name: cluster, port: 7100 }]
+---
+apiVersion: v1
+kind: Service
+metadata: { name: tumen }
+spec:
+  selector: { app: tumen }
+  ports: [{ name: https, port: 8080 }]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: { name: tumen }
+spec:
+  maxUnavailable: 1
+  selector: { matchLabels: { app: tumen } }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: { name: tumen }
+spec:
+  serviceName: tumen-nodes
+  replicas: 3
+  # The first pod would otherwise wait for a majority forever.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector: { matchLabels: { app: tumen } }
+  template:
+    metadata: { labels: { app: tumen } }
+    spec:
+      # The service would add variables such as TUMEN_PORT.
+      enableServiceLinks: false
+      # The drain (90 s), the stop delay (5 s) and the stop deadline (10 s).
+      terminationGracePeriodSeconds: 120
+      securityContext: { runAsNonRoot: true, fsGroup: 10001 }
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: { matchLabels: { app: tumen } }
+      containers:
+        - name: tumen
+          image: tumen
+          imagePullPolicy: IfNotPresent
+          # The drain ends when the node starts again. Without it a restart moves only the primaries, and no data.
+          lifecycle:
+            preStop: { exec: { command: [sh, -c, 'timeout 90 tumen drain "$TUMEN_NAME"'] } }
+          env:
+            - { name: TUMEN_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: TUMEN_LISTEN, value: ":7100" }
+            - { name: TUMEN_ADVERTISE, value: "$(TUMEN_NAME).tumen-nodes:7100" }
+            - { name: TUMEN_HTTP_ADDR, value: ":8080" }
+            - { name: TUMEN_HTTP, value: "https://127.0.0.1:8080" }
+            - { name: TUMEN_JOIN, value: "tumen-0.tumen-nodes:7100,tumen-1.tumen-nodes:7100,tumen-2.tumen-nodes:7100" }
+            - { name: TUMEN_BOOTSTRAP_EXPECT, value: "3" }
+            - { name: TUMEN_MODE, value: sync }
+            - { name: TUMEN_STOP_DELAY, value: 5s }
+            - { name: TUMEN_LOG, value: json }
+            - { name: TUMEN_COOKIE_FILE, value: /etc/tumen/cookie }
+            - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
+            - { name: TUMEN_TLS_CA_FILE, value: /etc/tumen/ca.crt }
+            - { name: TUMEN_TLS_CERT_FILE, value: "/etc/tumen/$(TUMEN_NAME).crt" }
+            - { name: TUMEN_TLS_KEY_FILE, value: "/etc/tumen/$(TUMEN_NAME).key" }
+          ports: [{ name: cluster, containerPort: 7100 }, { name: https, containerPort: 8080 }]
+          # Reading a large data directory may take minutes.
+          startupProbe: { httpGet: { path: /health, port: 8080 }, periodSeconds: 2, failureThreshold: 300 }
+          readinessProbe: { httpGet: { path: /ready, port: 8080 }, periodSeconds: 2 }
+          livenessProbe: { httpGet: { path: /health, port: 8080 }, timeoutSeconds: 5, failureThreshold: 6 }
+          # There is no CPU limit, because a throttled node loses its lease.
+          resources: { requests: { cpu: 500m, memory: 256Mi } }
+          securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/tumen }
+            - { name: secrets, mountPath: /etc/tumen, readOnly: true }
+      volumes:
+        - { name: secrets, secret: { secretName: tumen, defaultMode: 0440 } }
+  volumeClaimTemplates:
+    - metadata: { name: data }
+      spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 10Gi } } }

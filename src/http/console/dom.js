@@ -1,0 +1,45 @@
+// Builds elements. Data only ever becomes text, never markup.
+
+export const byId = (id) => document.getElementById(id);
+export const number = (value) => (Number.isFinite(value) ? Math.round(value).toLocaleString("en") : "–");
+export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+export function element(tag, attributes, ...children) {
+  const namespace = ["svg", "path"].includes(tag) ? "2000/svg" : "1999/xhtml";
+  const made = document.createElementNS(`http://www.w3.org/${namespace}`, tag);
+  for (const [name, value] of Object.entries(attributes)) made.setAttribute(name, value);
+  made.append(...children);
+  return made;
+}
+
+/** A large value with its label. */
+export const figure = (value, label, style = "") => element("span", { class: style }, element("b", {}, value), ` ${label} `);
+
+/** Sets the children of an element. Equal ones stay, and with them the focus, a selection and a screen reader's place. */
+export function show(id, ...children) {
+  patch(byId(id), element("div", {}, ...children));
+}
+
+function patch(present, wanted) {
+  const children = [...wanted.childNodes];
+  while (present.childNodes.length > children.length) present.lastChild.remove();
+  children.forEach((child, at) => {
+    const old = present.childNodes[at];
+    if (!old) return present.append(child);
+    if (old.isEqualNode(child)) return;
+    if (!child.tagName || old.tagName !== child.tagName) return old.replaceWith(child);
+    for (const { name } of [...old.attributes]) if (!child.hasAttribute(name)) old.removeAttribute(name);
+    for (const { name, value } of child.attributes) old.setAttribute(name, value);
+    patch(old, child);
+  });
+}
+
+/** Fills a table. The first cell of a row is its heading. */
+export function showTable(id, headings, rows) {
+  if (rows.length === 0) return show(id);
+  const head = element("tr", {}, ...headings.map((text) => element("th", { scope: "col" }, text)));
+  const row = ([first, ...rest]) =>
+    element("tr", {}, element("th", { scope: "row" }, first), ...rest.map((cell) => element("td", {}, cell ?? "–")));
+  show(id, element("thead", {}, head), element("tbody", {}, ...rows.map(row)));
+}

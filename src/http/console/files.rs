@@ -1,0 +1,41 @@
+//! The files of the dashboard. They contain no data, so they need no token.
+
+use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::response::{IntoResponse, Response};
+
+/// The page loads nothing from other hosts, runs no inline script, and appears in no frame.
+const POLICY: &str =
+    "default-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+macro_rules! script {
+    ($name:literal) => {
+        (concat!("/console/", $name), "text/javascript; charset=utf-8", include_str!($name))
+    };
+}
+
+const FILES: [(&str, &str, &str); 12] = [
+    ("/", "text/html; charset=utf-8", include_str!("index.html")),
+    ("/console/style.css", "text/css; charset=utf-8", include_str!("style.css")),
+    script!("api.js"),
+    script!("dom.js"),
+    script!("health.js"),
+    script!("load.js"),
+    script!("main.js"),
+    script!("map.js"),
+    script!("nodes.js"),
+    script!("playground.js"),
+    script!("search.js"),
+    script!("timeline.js"),
+];
+
+/// Returns the file of the dashboard at this path.
+pub fn console_file(path: &str) -> Option<Response> {
+    let (_, content_type, text) = FILES.into_iter().find(|(known, ..)| *known == path)?;
+    let headers = [
+        (CONTENT_TYPE, content_type),
+        (CACHE_CONTROL, "no-cache"),
+        (CONTENT_SECURITY_POLICY, POLICY),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    Some((headers, text).into_response())
+}

@@ -1,0 +1,60 @@
+// The reasons why the cluster isn't healthy, each with what to do, and the invariants.
+
+import { byId, counted, element, figure, number, show, showTable } from "./dom.js";
+
+/** Advice by the code of a reason. Text between backticks is a command or a flag. */
+const ADVICE = {
+  no_plan: "Start the other nodes. `tumen doctor` names what this one waits for.",
+  not_member: "Wait for the leader to admit this node. If it doesn't, run `tumen doctor`.",
+  no_leader: "Start or reconnect a majority of the voters.",
+  no_lease: "Start or reconnect a majority of the voters. If they are gone for good, run `tumen cluster recover`.",
+  two_clusters: "Save the data of the cluster that you give up with `tumen backup` first.",
+  node_lost: "Start it again, or check its network. After `--rebuild-after` other nodes replace its replicas.",
+  node_away: "Start it within `--rejoin-grace`, and no data moves.",
+  node_unreachable: "Check its process, and the network to it.",
+  partitions_lost: "Start the nodes that have the data. If they are gone for good, run `tumen partition accept-loss`.",
+  partitions_unserved: "Start a node that has a replica of these partitions.",
+  partitions_stalled: "Start the missing replicas. `tumen partition show` lists them.",
+  partitions_opening: "`tumen partition show` lists the nodes that they wait for.",
+  copies_missing: "Bring missing nodes back, or add nodes.",
+  copies_joining: "Wait. `tumen partitions --moves` shows the progress.",
+  copies_behind: "Check the processor, disk and network of the slow replica.",
+  writes_refused: "Lower the rate of writes, and check the replicas of this partition.",
+  primaries_uneven: "Run `tumen rebalance`.",
+  copies_uneven: "Run `tumen rebalance`.",
+  zones_shared: "Run `tumen rebalance`, or add nodes in other zones.",
+};
+
+const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? element("code", {}, part) : part));
+const reason = (status, message, advice) =>
+  element("li", {}, element("p", { class: status }, message), element("p", { class: "muted" }, ...withCode(advice)));
+const violators = (loads) => Object.keys(loads).filter((name) => loads[name].violations > 0);
+
+export function showHealth({ cluster, health, loads }) {
+  const up = cluster.nodes.filter((node) => node.state === "up").length;
+  const { total, critical } = health.partitions;
+  show("summary", figure(`${up}/${cluster.nodes.length}`, "nodes up"), figure(`${number(total - critical)}/${number(total)}`, "partitions served"));
+  const report = "This is a bug in tumen. Save `GET /invariants` of that node and the logs, and report it.";
+  // A missing node is the cause of most other reasons.
+  const rank = ({ status, node }) => (status === "critical" ? 0 : node ? 1 : 2);
+  const sorted = health.reasons.toSorted((a, b) => rank(a) - rank(b));
+  const reasons = [
+    ...violators(loads).map((name) => reason("critical", `${name} has seen a violated invariant`, report)),
+    ...sorted.map(({ status, message, code }) => reason(status, message, ADVICE[code] ?? "Run `tumen doctor`.")),
+  ];
+  if (reasons.length === 0) reasons.push(reason("healthy", "Everything is served.", "There is nothing to do."));
+  show("reasons", ...reasons);
+}
+
+export function showInvariants({ invariants, loads, source }) {
+  const total = Object.values(loads).reduce((sum, load) => sum + load.violations, 0);
+  show("invariants-summary", `Invariants: ${counted(total, "violation")} on ${counted(Object.keys(loads).length, "node")}`);
+  byId("invariants-summary").className = total > 0 ? "critical" : "";
+  const rows = Object.entries(invariants.invariants).map(([name, { observations, violations }]) => [
+    name.replaceAll("_", " "),
+    number(observations),
+    number(violations),
+  ]);
+  showTable("invariants", ["Invariant", `Checks by ${source.name}`, "Violations"], rows);
+  show("violations", ...invariants.seen.map(({ invariant, seen }) => `${invariant}: ${seen}\n`));
+}

@@ -1,0 +1,53 @@
+//! Duration and span of each request.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::{Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::Response;
+use tumen_actors::call_chain;
+use tumen_actors::partitions::call_durations::{CallDurations, Outcome};
+use tumen_actors::trace::{self, Step};
+use tumen_core::trace_context::TraceContext;
+
+use super::audit_layer::is_data_path;
+
+/// Middleware that counts the time until the head of the response.
+pub(super) async fn time(
+    State(durations): State<Arc<CallDurations>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let begun = Instant::now();
+    let response = next.run(request).await;
+    durations.record(outcome(&response), begun.elapsed());
+    response
+}
+
+/// Middleware that continues the trace in the header `traceparent`, or begins one. Probes and scrapes begin none.
+pub(super) async fn trace(request: Request, next: Next) -> Response {
+    if !trace::is_enabled() {
+        return next.run(request).await;
+    }
+    let parent =
+        request.headers().get("traceparent").and_then(|value| TraceContext::parse(value.to_str().ok()?));
+    if parent.is_none() && request.method() == Method::GET && !is_data_path(request.uri().path()) {
+        return next.run(request).await;
+    }
+    let route = request.extensions().get().map_or("", MatchedPath::as_str);
+    let name = format!("{} {route}", request.method());
+    call_chain::traced((Step::Http, &name), parent, next.run(request), |response| outcome(response).name())
+        .await
+}
+
+fn outcome(response: &Response) -> Outcome {
+    match response.status() {
+        StatusCode::SERVICE_UNAVAILABLE => Outcome::Unavailable,
+        StatusCode::GATEWAY_TIMEOUT => Outcome::Timeout,
+        status if status.is_server_error() => Outcome::Failed,
+        status if status.is_client_error() => Outcome::Rejected,
+        _ => Outcome::Ok,
+    }
+}

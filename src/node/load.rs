@@ -1,0 +1,72 @@
+//! The load of each member, for the dashboard. Nodes exchange it only while a page is open.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tumen_actors::partitions::call_durations::Outcome;
+use tumen_actors::partitions::histogram::BUCKETS;
+use tumen_actors::transport::{IncomingRequest, Service};
+
+use super::handle::Node;
+use crate::telemetry::process;
+
+/// Maximum wait for another node's load.
+const LOAD_WITHIN: Duration = Duration::from_millis(400);
+
+impl Node {
+    /// Answers the requests of other nodes for this node's load.
+    pub(super) fn serve_load(&self) {
+        let inner = Arc::downgrade(&self.inner);
+        let serve = move |batch: &mut Vec<IncomingRequest>| {
+            let Some(inner) = inner.upgrade() else { return };
+            let load = Self { inner }.own_load().to_string();
+            batch.drain(..).for_each(|request| request.reply.send(load.as_bytes()));
+        };
+        self.runtime().transport().serve(Service::Load, Arc::new(serve));
+    }
+
+    /// The loads of the live nodes that answer. Nodes of the first release don't.
+    pub(crate) async fn loads(&self) -> BTreeMap<String, Value> {
+        let requests = self.live_nodes().into_iter().map(|name| async move {
+            if name == *self.name() {
+                return Some((name.to_string(), self.own_load()));
+            }
+            let reply = self.runtime().transport().call(&name, Service::Load, LOAD_WITHIN, |_| {}).await;
+            Some((name.to_string(), serde_json::from_slice(&reply.ok()?).ok()?))
+        });
+        join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    /// Totals since the start, from which the page computes rates. Fields may be added, but not removed.
+    fn own_load(&self) -> Value {
+        let runtime = self.runtime();
+        let (mut buckets, mut errors) = ([0; BUCKETS + 1], 0);
+        for (outcome, durations) in runtime.router().durations().read() {
+            buckets.iter_mut().zip(durations.counts).for_each(|(sum, count)| *sum += count);
+            if !matches!(outcome, Outcome::Ok | Outcome::Rejected) {
+                errors += durations.counts.iter().sum::<u64>();
+            }
+        }
+        let requests = runtime.worker_table().request_counters().counts();
+        let transfers = runtime.replication().local_transfers().into_iter().map(|transfer| transfer.handover);
+        let snapshot = self.snapshot();
+        let receiving = transfers.filter(|handover| handover.to == *self.name());
+        let receiving = receiving.filter_map(|handover| Some(snapshot.as_ref()?.name_of(handover.partition)));
+        json!({
+            "boot": format!("{:x}", self.id().boot.0),
+            "seconds": runtime.lease_guard().now().since(tumen_core::Moment::ZERO).as_secs_f64(),
+            "buckets": buckets,
+            "errors": errors,
+            "requests": requests.iter().map(|(_, counts)| counts.sent()).sum::<u64>(),
+            "lag": runtime.replication().stats().iter().map(|stats| stats.lag).sum::<u64>(),
+            "waiting": runtime.worker_table().waiting().0,
+            "cpu_seconds": process::cpu_seconds(),
+            "resident_bytes": process::resident_bytes(),
+            "violations": self.invariants().violations,
+            "receiving": receiving.collect::<Vec<_>>(),
+        })
+    }
+}

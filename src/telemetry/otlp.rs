@@ -1,0 +1,106 @@
+//! Export of spans to an OpenTelemetry collector, as protobuf over HTTP.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use bytes::Bytes;
+use opentelemetry::Context;
+use opentelemetry::trace::{SpanContext, TraceContextExt, TraceFlags, TraceState, TracerProvider};
+use opentelemetry_http::{HttpClient, HttpError, Request, Response};
+use opentelemetry_otlp::{SpanExporter, WithHttpConfig};
+use opentelemetry_sdk::trace::SdkTracerProvider;
+use tracing::{Span, Subscriber};
+use tracing_opentelemetry::OpenTelemetrySpanExt;
+use tracing_subscriber::Layer;
+use tracing_subscriber::registry::LookupSpan;
+use tumen_actors::trace;
+use tumen_actors::transport::tls::read_certificates;
+use tumen_core::trace_context::TraceContext;
+
+use crate::error::{Error, Result};
+use crate::https;
+
+/// Timeout of one request to the collector.
+const EXPORT_WITHIN: Duration = Duration::from_secs(5);
+
+static PROVIDER: OnceLock<SdkTracerProvider> = OnceLock::new();
+
+/// Returns a layer that exports spans, for a program with its own `tracing` subscriber. Its filter must include
+/// `tumen::trace=trace`. [`logs::init`](crate::logs::init) adds the layer by itself.
+///
+/// The standard variables configure it, such as `OTEL_EXPORTER_OTLP_ENDPOINT`, `OTEL_SERVICE_NAME` and
+/// `OTEL_TRACES_SAMPLER`. `None`: no endpoint is set. At most 2,048 spans wait for the collector; further ones are dropped.
+///
+/// ```
+/// use tracing_subscriber::prelude::*;
+///
+/// let filter = tracing_subscriber::EnvFilter::new("info,tumen::trace=trace");
+/// tracing_subscriber::registry().with(filter).with(tumen::telemetry::otlp_layer()?).init();
+/// # tumen::Result::Ok(())
+/// ```
+///
+/// # Errors
+/// A variable is invalid, or an `https` endpoint has no `OTEL_EXPORTER_OTLP_CERTIFICATE`. Nothing is exported.
+pub fn otlp_layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> Result<Option<impl Layer<S>>> {
+    let variable =
+        |name| std::env::var(format!("OTEL_EXPORTER_OTLP_{name}")).ok().filter(|value| !value.is_empty());
+    let Some(endpoint) = variable("TRACES_ENDPOINT").or_else(|| variable("ENDPOINT")) else {
+        return Ok(None);
+    };
+    let authorities = match variable("CERTIFICATE") {
+        Some(path) => read_certificates(path.as_ref()).map_err(Error::rejected)?,
+        None if endpoint.starts_with("https://") => {
+            return Err(Error::rejected(
+                "an https endpoint needs its authority in OTEL_EXPORTER_OTLP_CERTIFICATE",
+            ));
+        }
+        None => Vec::new(),
+    };
+    let agent = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(EXPORT_WITHIN));
+    let collector = Collector(agent.proxy(None).tls_config(https::trusting(&authorities)).build().into());
+    let exporter =
+        SpanExporter::builder().with_http().with_http_client(collector).build().map_err(Error::rejected)?;
+    let provider =
+        PROVIDER.get_or_init(|| SdkTracerProvider::builder().with_batch_exporter(exporter).build());
+    trace::EXPORTER.get_or_init(|| link);
+    Ok(Some(tracing_opentelemetry::layer().with_tracer(provider.tracer("tumen")).with_location(false)))
+}
+
+/// Sends the waiting spans, within five seconds.
+pub(crate) async fn flush() {
+    if let Some(provider) = PROVIDER.get() {
+        // The collector's client has logged any failure.
+        drop(tokio::task::spawn_blocking(|| provider.force_flush()).await);
+    }
+}
+
+/// See [`trace::Exporter`].
+fn link(span: &Span, parent: Option<TraceContext>) -> Option<TraceContext> {
+    if let Some(TraceContext { trace_id, span_id, is_sampled }) = parent {
+        let flags = TraceFlags::default().with_sampled(is_sampled);
+        let parent = SpanContext::new(trace_id.into(), span_id.into(), flags, true, TraceState::NONE);
+        span.set_parent(Context::new().with_remote_span_context(parent)).ok()?;
+    }
+    let own = span.context().span().span_context().clone();
+    own.is_valid().then(|| TraceContext {
+        trace_id: u128::from_be_bytes(own.trace_id().to_bytes()),
+        span_id: u64::from_be_bytes(own.span_id().to_bytes()),
+        is_sampled: own.is_sampled(),
+    })
+}
+
+/// The exporter has a thread of its own, so its client may block.
+#[derive(Debug)]
+struct Collector(ureq::Agent);
+
+#[async_trait::async_trait]
+impl HttpClient for Collector {
+    async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let warn = |error: &dyn std::fmt::Display| tracing::warn!(%error, "spans not exported");
+        let (head, mut body) = self.0.run(request.map(Vec::from)).inspect_err(|why| warn(why))?.into_parts();
+        if !head.status.is_success() {
+            warn(&head.status);
+        }
+        Ok(Response::from_parts(head, body.read_to_vec()?.into()))
+    }
+}

@@ -1,0 +1,164 @@
+// The dashboard in a browser. Run it with `.ci/console`.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { createServer } from "node:http";
+import { test } from "node:test";
+
+import { checkViews, eventually, open, shows, start } from "./support.js";
+
+const get = async (url) => (await fetch(url)).json();
+const source = (path) => readFileSync(new URL(`../../${path}`, import.meta.url), "utf8");
+
+async function listen(handler) {
+  const server = createServer(handler).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  return [server, `127.0.0.1:${server.address().port}`];
+}
+
+/** Waits until table and map equal what a node's own routes return. `condition` checks the numbers of primaries. */
+function matchesApi(page, node, condition = () => {}) {
+  return eventually(async () => {
+    const [{ nodes }, { partitions }] = [await get(`http://${node}/cluster`), await get(`http://${node}/partitions`)];
+    const { rows, primaries } = await page.evaluate(() => {
+      const cells = document.querySelector("#cells .primary").getAttribute("d").matchAll(/M\d+ (\d+)/g);
+      return {
+        rows: [...document.querySelectorAll("#nodes tbody tr")].map(({ cells }) => [0, 1, 4].map((at) => cells[at].innerText)),
+        primaries: [...cells].map(([, row]) => document.getElementById("map-nodes").children[row].innerText),
+      };
+    });
+    assert.deepEqual(primaries, partitions.map((partition) => partition.primary_node));
+    const led = (name) => primaries.filter((primary) => primary === name).length;
+    assert.deepEqual(rows.sort(), nodes.map(({ name, state }) => [name, state, `${led(name)}`]));
+    condition(led);
+  });
+}
+
+test("the buttons of the demonstration break and heal a cluster, and the page follows the API", async (t) => {
+  const demo = start(t, "tumen", ["demo"]);
+  const url = await eventually(() => demo.output.match(/dashboard: (\S+)\n/)[1]);
+  const [page, witness] = [await open(t, url), (await get(`${url}demo`)).nodes[1].http];
+  const press = (name) => page.getByRole("button", { name, exact: true }).click();
+  const healed = async (node) => {
+    await matchesApi(page, witness, (led) => assert.ok(led(node) >= 16));
+    await shows(page, "status", /healthy/);
+    await shows(page, "legend", /64 primary\s+128 replica\s+0 joining\s+0 moving\s+0 lost/);
+  };
+  await press("Start load");
+  await shows(page, "rate", /[1-9][\d,]* in all/);
+  await shows(page, "latency", /\d ms p50/);
+
+  // The page follows the stream of node-1.
+  await Promise.all([page.locator("#moves path").first().waitFor({ state: "attached" }), press("Kill node-1")]);
+  await matchesApi(page, witness, (led) => assert.equal(led("node-1"), 0));
+  await shows(page, "reasons", /node-1 is lost\s+Start it again/);
+  await shows(page, "timeline", /Failover of \d+ partitions from node-1/);
+  await shows(page, "results", /(running\s+node-[23].*){3}/s);
+  await checkViews(page, "3-nodes");
+  await press("Heal node-1");
+  await healed("node-1");
+  await press("Stop load");
+
+  for (const [button, node] of [["Freeze", "node-1"], ["Cut off", "node-3"], ["Drain", "node-3"]]) {
+    await press(`${button} ${node}`);
+    await matchesApi(page, witness, (led) => assert.equal(led(node), 0));
+    await press(`Heal ${node}`);
+    await healed(node);
+  }
+  await press("Add node");
+  await healed("node-4");
+
+  await page.locator("#map").focus();
+  for (const key of ["End", "ArrowLeft"]) await page.keyboard.press(key);
+  assert.match(await page.getAttribute("#map", "aria-valuetext"), /^partition-62, epoch \d+: primary on node-/);
+  const foreign = await fetch(`${url}demo?action=kill&node=node-1`, { method: "POST", headers: { origin: "http://other.example" } });
+  assert.equal(foreign.status, 403);
+  await shows(page, "invariants-summary", /0 violations on 4 nodes/);
+  assert.deepEqual(page.faults, []);
+});
+
+test("a node's own page asks for the token, searches, and survives a freeze", async (t) => {
+  const [probe, address] = await listen();
+  probe.close();
+  const [url, token, markup] = [`http://${address}/`, "a-token-for-the-test", "<img src=x onerror=alert(1)>"];
+  const node = start(t, "examples/cart", [], { HTTP_ADDR: address, TUMEN_LISTEN: "127.0.0.1:0", TUMEN_HTTP_TOKEN: token });
+  const send = (method, path, body) =>
+    eventually(async () => assert.ok((await fetch(url + path, { method, body, headers: { authorization: `Bearer ${token}` } })).ok));
+  await send("GET", "ready");
+  for (const key of ["tea", markup]) await send("POST", `entities/stock/${encodeURIComponent(key)}/supply`, '{"count": 7}');
+  const page = await open(t, url);
+  for (const [typed, id, pattern] of [["wrong", "connection", /does not accept/], [token, "nodes", /node-1/]]) {
+    await page.getByLabel("HTTP token").fill(typed);
+    await page.keyboard.press("Enter");
+    await shows(page, id, pattern);
+  }
+  assert.ok(await page.isHidden("#playground"));
+  await page.selectOption("#subject", "Configuration");
+  await send("PUT", "config/limit", "18446744073709551615");
+  await shows(page, "results", /limit\s+18446744073709551615/);
+  await page.selectOption("#subject", "Settings of this node");
+  await shows(page, "results", /http_token\s+redacted/);
+  await page.selectOption("#subject", "Entities: stock");
+  await shows(page, "found", /^2 results/);
+  await page.fill("#prefix", "<img ");
+  await shows(page, "found", /^1 result/);
+  await page.getByRole("button", { name: markup }).click();
+  await shows(page, "entity", /"supplied": 7/);
+  assert.equal(await page.locator("img").count(), 0);
+
+  node.kill("SIGSTOP");
+  await shows(page, "connection", /the node is silent/);
+  node.kill("SIGCONT");
+  await shows(page, "status", /healthy|degraded/);
+  assert.deepEqual(page.faults, []);
+});
+
+/** A made-up frame. A hundred processes would need more than a small machine has. */
+function frameOf100Nodes(seconds) {
+  const name = (at) => `node-${(at % 100) + 1}`;
+  const nodes = Array.from({ length: 100 }, (_, at) => ({ name: name(at), state: at === 41 ? "lost" : "up", votes: at < 5, zone: `zone-${at % 3}` }));
+  const roleOn = (node, rank) => ({ "node-42": "lost", "node-100": "joining" })[node] ?? (rank === 0 ? "primary" : "replica");
+  const roles = (at) => [0, 1, 2].map((rank) => name(at * 37 + rank * (1 + (at % 31)))).map((node, rank) => [node, roleOn(node, rank)]);
+  const totals = { seconds, buckets: [900 * seconds, 100 * seconds, 0], requests: 1000 * seconds, cpu_seconds: seconds / 10 };
+  const load = { ...totals, boot: "1", errors: 0, lag: 3, waiting: 0, resident_bytes: 9e7, violations: 0, receiving: [] };
+  return {
+    now: Date.now(),
+    events: seconds === 0 ? [[Date.now(), { event: "node_down", node: "node-42", reason: "lost" }]] : [],
+    source: { name: "node-1", bounds_us: [900, 1900], kinds: [] },
+    cluster: { name: "large", mode: "sync", version: 7, term: 1, leader: "node-1", nodes },
+    map: Array.from({ length: 512 }, (_, at) => [`partition-${at}`, 1, roles(at)]),
+    health: { status: "degraded", reasons: [{ code: "node_lost", status: "degraded", message: "node-42 is lost" }], partitions: { critical: 0, total: 512 } },
+    invariants: { invariants: {}, seen: [] },
+    loads: Object.fromEntries(nodes.filter(({ state }) => state === "up").map((node) => [node.name, load])),
+  };
+}
+
+test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => {
+  const refusals = [410, 503];
+  const [server, address] = await listen(({ url }, response) => {
+    if (url.startsWith("/singletons")) return response.end('{"children": []}');
+    if (url !== "/console/stream") {
+      const file = url === "/" ? "/console/index.html" : url;
+      return response.setHeader("content-type", `text/${file.split(".")[1].replace("js", "javascript")}`).end(source(`src/http${file}`));
+    }
+    if (refusals.length > 0) return response.writeHead(refusals.shift()).end();
+    let seconds = 0;
+    const timer = setInterval(() => response.write(`data: ${JSON.stringify(frameOf100Nodes(seconds++))}\n\n`), 1000);
+    response.on("close", () => clearInterval(timer));
+  });
+  t.after(() => server.close().closeAllConnections());
+  const page = await open(t, `http://${address}/`);
+  await shows(page, "rate", /99,000 in all/);
+  await shows(page, "latency", /0.5 ms p50\s+0.9 ms p90\s+1.8 ms p99/);
+  assert.match(await page.innerText("#nodes tbody tr"), /^node-42\s+lost/);
+  await checkViews(page, "100-nodes");
+  await page.getByLabel("Filter nodes").fill("zone-0");
+  assert.equal(await page.locator("#nodes tbody tr").count(), 34);
+  assert.deepEqual(page.faults, []);
+});
+
+test("every health reason has advice", () => {
+  const codes = source("core/cluster/health/reason.rs").match(/fn code\(.*?\n {4}}/s)[0].match(/(?<=")\w+(?=")/g);
+  assert.deepEqual(codes.filter((code) => !source("src/http/console/health.js").includes(` ${code}: "`)), []);
+});

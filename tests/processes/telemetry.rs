@@ -1,0 +1,111 @@
+//! Traces at a collector and in logs, and the metrics that the files in `deploy` rely on.
+
+use std::sync::mpsc;
+
+use bytes::Bytes;
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::common::v1::any_value::Value;
+use opentelemetry_proto::tonic::trace::v1::Span;
+use prost::Message;
+
+use crate::example_applications::start;
+use crate::harness::{Cluster, Http, Options, PATIENCE, ports};
+
+const TRACE_ID: u128 = 0x7e57;
+const TRACEPARENT: (&str, &str) = ("traceparent", "00-00000000000000000000000000007e57-0000000000000001-01");
+
+fn attribute<'a>(span: &'a Span, names: &[&str]) -> &'a str {
+    let found = span.attributes.iter().find(|attribute| names.contains(&&*attribute.key));
+    match found.and_then(|attribute| attribute.value.as_ref()?.value.as_ref()) {
+        Some(Value::StringValue(text)) => text,
+        _ => panic!("no {names:?} in {span:?}"),
+    }
+}
+
+#[test]
+fn one_call_over_three_nodes_is_one_trace() {
+    let (runtime, address, (sender, exported)) =
+        (tokio::runtime::Runtime::new().unwrap(), ports::take(), mpsc::channel());
+    let collect = move |body: Bytes| async move {
+        let resources = ExportTraceServiceRequest::decode(body).unwrap().resource_spans.into_iter();
+        let spans = resources.flat_map(|resource| resource.scope_spans).flat_map(|scope| scope.spans);
+        spans.filter(|span| span.trace_id == TRACE_ID.to_be_bytes()).for_each(|span| drop(sender.send(span)));
+    };
+    let listener = runtime.block_on(tokio::net::TcpListener::bind(&address)).unwrap();
+    runtime.spawn(
+        axum::serve(listener, axum::Router::new().route("/v1/traces", axum::routing::post(collect)))
+            .into_future(),
+    );
+    let endpoint = format!("http://{address}");
+    let variables = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", &*endpoint),
+        ("OTEL_BSP_SCHEDULE_DELAY", "100"),
+        ("TUMEN_MIN_NODES", "3"),
+        ("TUMEN_PARTITIONS", "12"),
+    ];
+    let (cluster, client) = start("cart", 3, false, &variables);
+    let (user, item) = (cluster.key_of(1), cluster.key_of(2));
+    client.send(&format!("/entities/stock/{item}/supply"), &serde_json::json!({ "count": 5 }));
+    let (path, body) = (format!("/entities/cart/{user}/add"), format!(r#"{{"item": "{item}", "count": 2}}"#));
+    assert_eq!(
+        Http::new().ask_with("POST", &cluster.node(0).http, &path, TRACEPARENT, &body).unwrap().text(),
+        "2"
+    );
+
+    let spans: Vec<Span> = (0..5).map(|_| exported.recv_timeout(PATIENCE).unwrap()).collect();
+    let mut parent = &1_u64.to_be_bytes()[..];
+    let expected = [
+        ("node-1", "http"),
+        ("node-1", "call"),
+        ("node-2", "handle"),
+        ("node-2", "call"),
+        ("node-3", "handle"),
+    ];
+    for (depth, (node, name)) in expected.into_iter().enumerate() {
+        let span =
+            spans.iter().find(|span| span.parent_span_id == parent).unwrap_or_else(|| panic!("{spans:#?}"));
+        assert_eq!((attribute(span, &["node"]), &*span.name), (node, name));
+        let ms = (span.end_time_unix_nano - span.start_time_unix_nano) as f64 / 1e6;
+        eprintln!(
+            "{node} {ms:5.1} ms  {}{name} {}",
+            "  ".repeat(depth),
+            attribute(span, &["route", "to", "actor"])
+        );
+        parent = &span.span_id;
+    }
+    assert_eq!(cluster.counted(1, "cart_additions_total"), 1, "the application's own metric");
+}
+
+#[test]
+fn calls_are_timed_by_outcome_and_traced_in_the_logs() {
+    let (cluster, http) =
+        (Cluster::start(2, Options::default().disks().flags(&["--partitions", "4"])), Http::new());
+    cluster.wait_until_balanced();
+    for number in 0..2 {
+        http.put(&cluster.node(number).http, "/log-level", r#"{"filter": "tumen::trace=trace"}"#).unwrap();
+    }
+    let send = |method, path: &str, body| {
+        http.ask_with(method, &cluster.node(0).http, path, TRACEPARENT, body).unwrap()
+    };
+    assert!(send("PUT", &format!("/kv/{}", cluster.key_of(1)), "a").status < 300);
+    let child = send("POST", "/singletons", r#"{"name": "a", "kind": "echo"}"#).json();
+    assert_eq!(send("POST", "/singletons/a/echo", "hello").status, 200);
+    assert_eq!(send("GET", "/nothing", "").status, 404);
+    for (number, actor) in [(1, "worker kv"), (cluster.number_of(child["node"].as_str().unwrap()), "child a")]
+    {
+        let log = cluster.node(number).log();
+        assert!(log.lines().any(|line| line.contains(actor) && line.contains("00007e57")), "{actor}");
+    }
+    assert_eq!(cluster.counted(0, "tumen_call_seconds_count{outcome=\"ok\"}"), 2);
+    assert_eq!(cluster.counted(0, "tumen_http_request_seconds_count{outcome=\"rejected\"}"), 1);
+    assert!(cluster.counted(0, "tumen_fsync_seconds_count") > 0);
+
+    let page = send("GET", "/metrics", "").text();
+    let files = concat!(include_str!("../../deploy/alerts.yml"), include_str!("../../deploy/grafana.json"));
+    let words = files.split(|c: char| !c.is_ascii_lowercase() && c != '_');
+    for name in words.filter(|word| word.starts_with("tumen_") || word.starts_with("process_")) {
+        // Only nodes with entities or with TLS have these.
+        let is_optional = name.starts_with("tumen_entities") || name.starts_with("tumen_certificate");
+        assert!(is_optional || page.split(['\n', ' ', '{']).any(|word| word == name), "{name}");
+    }
+}
