@@ -225,7 +225,7 @@ fn every_command_in_the_readme_and_the_docs_is_valid() {
     let root = root();
     let docs = fs::read_dir(root.join("docs")).unwrap().map(|page| page.unwrap().path());
     let mut count = 0;
-    for page in docs.chain([root.join("README.md")]) {
+    for page in docs.filter(|page| page.is_file()).chain([root.join("README.md")]) {
         let text = fs::read_to_string(&page).unwrap();
         for command in commands_of(&text) {
             let mut tumen = Command::new(env!("CARGO_BIN_EXE_tumen"));
@@ -427,7 +427,7 @@ fn wrong_usage_is_exit_code_2() {
         "nodez",
         "nodes --jsn",
         "route",
-        "nodes --http https://x:1",
+        "nodes --http ftp://x:1",
         "nodes --timeout 5",
         "plan --add many",
         "demo --nodes 0",

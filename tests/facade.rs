@@ -316,7 +316,7 @@ fn bad_input_gets_a_clear_error() {
         (get("/plan?add=-1"), 400, "bad_request"),
         (get("/plan?remove=node-9"), 404, "not_found"),
         (get("/nowhere"), 404, "not_found"),
-        (get("/"), 404, "not_found"),
+        (get("/console/nothing.js"), 404, "not_found"),
         (ask("PUT", "/kv/big", "content-length: 4194305\r\n", b""), 413, "too_large"),
         (
             ask("PUT", "/kv/typed", &format!("content-type: {}\r\n", "t".repeat(257)), b"x"),

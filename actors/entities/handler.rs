@@ -57,7 +57,8 @@ impl HandlerRun {
     /// Runs the handler within its time limit. Returns the entity's id with the result.
     pub(super) async fn run(self, id: Arc<str>, callers: CallChain) -> (Arc<str>, HandlerResult) {
         let within = self.kind.handle_within;
-        let handler = call_chain::scope(Arc::clone(&id), callers, self.handle());
+        let handler = pin!(self.handle());
+        let handler = call_chain::scope(Arc::clone(&id), callers, handler);
         let mut handler = pin!(AssertUnwindSafe(handler).catch_unwind());
         // Most handlers never wait, and need no timer.
         let ended = match futures_util::poll!(&mut handler) {

@@ -31,10 +31,15 @@ impl Histogram {
 
     /// Counts one duration.
     pub fn record(&self, duration: Duration) {
+        self.record_times(duration, 1);
+    }
+
+    /// Counts a duration that stands for several.
+    pub fn record_times(&self, duration: Duration, times: u64) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let bucket = self.bounds_us.partition_point(|bound| *bound < us);
-        self.counts[bucket].fetch_add(1, Ordering::Relaxed);
-        self.sum_us.fetch_add(us, Ordering::Relaxed);
+        self.counts[bucket].fetch_add(times, Ordering::Relaxed);
+        self.sum_us.fetch_add(us.saturating_mul(times), Ordering::Relaxed);
     }
 
     /// Contents so far.

@@ -7,6 +7,7 @@
 mod merging;
 
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
@@ -425,7 +426,9 @@ impl Actor for PartitionWorker {
         message: Self::Msg,
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        call_chain::scope(state.label.clone(), CallChain::EMPTY, self.handle_message(message, state)).await?;
+        // The future is large. Pinned here, it isn't copied into each wrapper.
+        call_chain::scope(state.label.clone(), CallChain::EMPTY, pin!(self.handle_message(message, state)))
+            .await?;
         state.alarm.set_for_timer(state.worker.next_timer(), &self.lease_guard);
         Ok(())
     }

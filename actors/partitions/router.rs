@@ -17,12 +17,12 @@ mod client_session;
 mod retry;
 mod state_transfer;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use foldhash::HashMapExt;
 use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use serde::{Deserialize, Serialize};
@@ -53,6 +53,9 @@ use crate::{call_chain, codec};
 
 /// Interval at which client sessions are acknowledged and expired.
 const TICK_EVERY: Duration = Duration::from_secs(1);
+
+/// Number of workers for which the lists of one read are sized at first.
+const WORKERS_USUAL: usize = 64;
 
 /// Type of the request for a partition's [`RunningWorkers`]. The value is arbitrary, but must never change.
 const LIST_WORKERS: MessageId = MessageId(0x7475_6d65_6e2e_6c77);
@@ -191,6 +194,7 @@ impl Router {
     ///
     /// # Errors
     /// See [`CallError`]: each variant says what to do next, and whether anything may have changed.
+    #[inline]
     pub fn call<'a>(
         &'a self,
         key: &'a [u8],
@@ -257,6 +261,7 @@ impl Router {
         &self.shared.durations
     }
 
+    #[inline]
     fn execute<'a>(&'a self, call: Call<'a>) -> impl Future<Output = Reply> + Send + use<'a> {
         let needs_span = trace::is_enabled() && call.is_from_application();
         self.run_call(call, needs_span)
@@ -271,6 +276,7 @@ impl Router {
     /// Sends a call until it ends. A thousand concurrent calls must fit into a core's cache, so their future is kept
     /// small: this is no `async fn`, which would store its arguments twice, and the rare paths are boxed.
     #[expect(clippy::manual_async_fn, reason = "see above: it makes the future smaller")]
+    #[inline]
     fn run_call<'a>(
         &'a self,
         call: Call<'a>,
@@ -305,7 +311,7 @@ impl Router {
                 Box::pin(self.retry(&call, deadline.instant(), version, failure)).await
             };
             if call.is_from_application() {
-                self.durations().record(Outcome::of(reply.as_ref().err()), deadline.elapsed());
+                self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
             }
             reply
         }
@@ -624,9 +630,9 @@ impl Serve for Router {
     /// step, and the fence check has the same result for all of them. The worker checks lease and slot again after the
     /// handler.
     fn serve(&self, batch: &mut Vec<IncomingRequest>) {
-        // The number comes first in the key, because comparing fences is expensive. So they are compared only if the
-        // number is equal, and then they most likely are too.
-        let mut groups: BTreeMap<(u64, Fence), WorkerBatch> = BTreeMap::new();
+        let expected = batch.len().min(WORKERS_USUAL);
+        let (mut groups, share) = (Vec::with_capacity(expected), batch.len() / WORKERS_USUAL);
+        let mut positions = foldhash::HashMap::with_capacity(expected);
         for IncomingRequest { mut body, deadline, reply } in batch.drain(..) {
             let reject = |to, failure| delivery::send_remote(to, &AttemptOutcome::Reply(Err(failure)));
             let Some(Header { fence, message, identity }) = Header::decode(&mut body) else {
@@ -643,16 +649,18 @@ impl Serve for Router {
                     continue;
                 }
             };
-            let batch_of_worker =
-                groups.entry((u64::from(fence.partition.index) << 32 | kind as u64, fence)).or_insert_with(
-                    || WorkerBatch { mailbox: self.admit_kind(fence, kind), deliveries: Vec::new() },
-                );
+            let at = *positions.entry((fence, kind)).or_insert_with(|| {
+                let deliveries = Vec::with_capacity(if groups.len() < WORKERS_USUAL { 2 * share } else { 0 });
+                groups.push(WorkerBatch { mailbox: self.admit_kind(fence, kind), deliveries });
+                groups.len() - 1
+            });
+            let batch_of_worker = &mut groups[at];
             match &batch_of_worker.mailbox {
                 Ok(_) => batch_of_worker.deliveries.push(delivery),
                 Err(failure) => delivery.reply(Err(failure.clone())),
             }
         }
-        for WorkerBatch { mailbox, deliveries } in groups.into_values() {
+        for WorkerBatch { mailbox, deliveries } in groups {
             if let Ok(mailbox) = mailbox {
                 mailbox.deliver(deliveries).into_iter().for_each(reject_overloaded);
             }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tumen_core::ids::NodeName;
@@ -92,6 +92,18 @@ impl Socket {
         checked.map_err(|why| tls::refusal(format!("its certificate {why}")))
     }
 
+    /// Reads without waiting. A read that leaves room has emptied the socket, so it clears the readiness, as tokio's own
+    /// reads do with epoll and kqueue. That saves the system call that would only find nothing.
+    fn try_read(&self, into: &mut ReadBuf<'_>) -> io::Result<usize> {
+        let mut result = Err(io::ErrorKind::WouldBlock.into());
+        drop(self.tcp.try_io(Interest::READABLE, || {
+            result = self.tcp.try_read_buf(into);
+            let is_empty = matches!(result, Ok(1..)) && into.remaining() > 0;
+            if is_empty { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+        }));
+        result
+    }
+
     /// Writes all bytes and flushes them.
     pub(super) async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.write_all(bytes).await?;
@@ -140,7 +152,7 @@ impl AsyncRead for Socket {
         }
         loop {
             ready!(self.tcp.poll_read_ready(cx))?;
-            match self.tcp.try_read_buf(buf) {
+            match self.try_read(buf) {
                 Ok(len) => {
                     if len > 0 {
                         self.read_count.fetch_add(1, Ordering::Relaxed);

@@ -9,6 +9,7 @@
 //! ```
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::encoding::Encoding;
 use crate::partitions::identity::{LogPosition, RequestIdentity, SessionId};
@@ -46,7 +47,7 @@ pub struct Change {
 /// Changes of one entry, within the entry's limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Changes {
-    list: Vec<Change>,
+    list: SmallVec<[Change; 1]>,
     bytes_len: usize,
 }
 
@@ -81,7 +82,7 @@ impl Changes {
     }
 
     /// True if the entry has room for another change of this length.
-    pub const fn has_room(&self, len: usize) -> bool {
+    pub fn has_room(&self, len: usize) -> bool {
         self.list.len() < CHANGES_MAX && len <= CHANGES_LEN_MAX - self.bytes_len
     }
 
@@ -91,7 +92,7 @@ impl Changes {
     }
 
     /// True if there are no changes.
-    pub const fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 

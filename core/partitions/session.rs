@@ -24,11 +24,13 @@ use crate::partitions::identity::{
 use crate::partitions::request::{CallError, Reply};
 use crate::wire::{StableHasher, stable_hash};
 use results::RecordedResults;
+use stored_reply::StoredReply;
 
 pub mod client;
 pub mod control;
 pub mod open_requests;
 mod results;
+mod stored_reply;
 
 /// Limits of one partition's sessions and keys. Only the primary checks them, before a request runs. Every replica
 /// applies logged entries independently of its own limits.
@@ -123,7 +125,7 @@ enum RecordedResult {
     /// The log contains steps, but no reply.
     InDoubt,
     /// The reply, and the position of the entry that contains it.
-    Replied { at: LogPosition, reply: Reply },
+    Replied { at: LogPosition, reply: StoredReply },
 }
 
 impl RecordedResult {
@@ -132,17 +134,8 @@ impl RecordedResult {
 
     fn bytes_len(&self) -> usize {
         let reply = match self {
-            Self::Replied { reply: Ok(bytes), .. } => bytes.len(),
-            Self::Replied {
-                reply:
-                    Err(
-                        CallError::Rejected(text)
-                        | CallError::WorkerFailed(text)
-                        | CallError::NoPartition(text),
-                    ),
-                ..
-            } => text.len(),
-            Self::Replied { reply: Err(_), .. } | Self::InDoubt => 0,
+            Self::Replied { reply, .. } => reply.len(),
+            Self::InDoubt => 0,
         };
         reply + Self::OVERHEAD
     }
@@ -152,7 +145,7 @@ impl RecordedResult {
         match self {
             Self::InDoubt => RequestVerdict::InDoubt,
             Self::Replied { at, .. } if *at > commit_position => RequestVerdict::Running,
-            Self::Replied { at, reply } => RequestVerdict::Answered { at: *at, reply: reply.clone() },
+            Self::Replied { at, reply } => RequestVerdict::Answered { at: *at, reply: reply.clone().into() },
         }
     }
 }
@@ -266,7 +259,7 @@ impl Sessions {
                 self.record_result(
                     position,
                     identity,
-                    RecordedResult::Replied { at: position, reply: reply.clone() },
+                    RecordedResult::Replied { at: position, reply: StoredReply::copy_of(reply) },
                 );
             }
             Entry::Changes(_) => {}
@@ -446,7 +439,7 @@ impl Sessions {
                 hash.write_u64(1);
                 position(hash, *at);
                 scratch.clear();
-                put_reply(&mut scratch, reply);
+                put_reply(&mut scratch, &reply.clone().into());
                 hash.write_u64(stable_hash(&scratch));
             }
         };

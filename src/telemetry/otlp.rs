@@ -36,7 +36,7 @@ static PROVIDER: OnceLock<SdkTracerProvider> = OnceLock::new();
 ///
 /// let filter = tracing_subscriber::EnvFilter::new("info,tumen::trace=trace");
 /// tracing_subscriber::registry().with(filter).with(tumen::telemetry::otlp_layer()?).init();
-/// # tumen::Result::Ok(())
+/// # Ok::<(), tumen::Error>(())
 /// ```
 ///
 /// # Errors

@@ -21,7 +21,7 @@ static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
 ///
 /// install_metrics()?;
 /// metrics::counter!("orders_total", "country" => "mn").increment(1);
-/// # tumen::Result::Ok(())
+/// # Ok::<(), tumen::Error>(())
 /// ```
 ///
 /// # Errors

@@ -12,15 +12,13 @@ use tumen_core::partitions::routing::KEY_LEN_MAX;
 
 use crate::error::{self, Error};
 
-/// Initial buffer size in bytes, which is enough for most messages and replies.
-const BODY_LEN_USUAL: usize = 64;
-
 /// A longer message keeps the buffer in which it was written. A shorter one is copied, so that the thread can use the same
 /// buffer again.
 const COPIED_LEN_MAX: usize = 4096;
 
 thread_local! {
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    static POSITIONAL_BUFFER: Cell<Option<BytesMut>> = const { Cell::new(None) };
 }
 
 /// A request to a worker, and the type of its reply.
@@ -76,9 +74,15 @@ pub(crate) fn encode<T: Serialize>(value: &T, encoding: Encoding) -> Result<Byte
     let body = match encoding {
         Encoding::Named => encode_named_after(|_| {}, value).map_err(|why| unwritable(&why))?,
         Encoding::Positional => {
-            let mut body = BytesMut::with_capacity(BODY_LEN_USUAL);
-            codec::encode_body_into(value, &mut body).map_err(|why| unwritable(&why))?;
-            body.freeze()
+            let mut buffer = POSITIONAL_BUFFER.take().unwrap_or_default();
+            buffer.clear();
+            codec::encode_body_into(value, &mut buffer).map_err(|why| unwritable(&why))?;
+            if buffer.len() <= COPIED_LEN_MAX {
+                let body = Bytes::copy_from_slice(&buffer);
+                POSITIONAL_BUFFER.set(Some(buffer));
+                return Ok(body);
+            }
+            buffer.freeze()
         }
     };
     if body.len() > BODY_LEN_MAX {

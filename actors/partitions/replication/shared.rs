@@ -128,6 +128,7 @@ impl Replication {
             in_sync_updates,
             ready_nodes,
             replies,
+            are_replies_written,
             committed_waiters,
             disk_write,
             needs_state_write,
@@ -154,12 +155,13 @@ impl Replication {
         if let Some((fence, boot)) = new_primary {
             self.shared.invariant_monitor.record_remote_serving(fence, &boot);
         }
-        let is_local = requests.is_empty()
+        let sends_messages = !(requests.is_empty()
             && state_snapshots.is_empty()
             && in_sync_updates.is_empty()
-            && replies.is_empty()
-            && committed_waiters.is_empty();
-        if !is_local && !self.write_journal([replica]) {
+            && committed_waiters.is_empty());
+        // Replies need no later entries in the journal. They still wait for a write that is under way, and fail with it.
+        let unwritten = (sends_messages || !are_replies_written).then_some(replica);
+        if (sends_messages || !replies.is_empty()) && !self.write_journal(unwritten) {
             for held_reply in replies {
                 held_reply.delivery.reply(Err(CallError::Timeout { maybe_applied: held_reply.changed }));
             }

@@ -1,6 +1,7 @@
 //! `bench tls`: the loads of `bench calls` and `bench write`, in turns with and without TLS.
 
 use std::path::Path;
+use std::time::Duration;
 
 use serde::Serialize;
 use tumen_core::NodeName;
@@ -11,6 +12,11 @@ use super::processes::{BenchProcess, ProcessPair};
 use super::protocol::Contestant;
 use super::write::{Cluster, ReplicationSettings, compare};
 use crate::authority;
+
+/// Turns of each contestant in a round, and their duration. They are short, because a shared machine changes its speed
+/// within a second by more than TLS costs.
+const TURNS: usize = 5;
+const TURN: Duration = Duration::from_millis(100);
 
 type Error = Box<dyn std::error::Error>;
 
@@ -55,7 +61,7 @@ fn measure_in(dir: &Path, rounds: usize, threads: usize) -> Result<Figures, Erro
     let mut add = |load, tls: &mut BenchProcess, plain: &mut BenchProcess| {
         for at_once in [64, 1024] {
             print_step(&format!("{load}, {at_once} at once: {rounds} rounds"));
-            let (tls, plain) = compare(tls, plain, at_once, rounds)?;
+            let (tls, plain) = compare(tls, plain, at_once, (TURNS * rounds, TURN))?;
             let [tls_per_s, plain_per_s] =
                 [&tls, &plain].map(|runs| median(runs.iter().map(LoadResult::rate)).round());
             figures.loads.push(Row {

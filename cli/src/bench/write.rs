@@ -183,7 +183,7 @@ fn row(setting: ReplicationSettings, rounds: usize, bare: &mut BareRpc) -> Resul
         |runs: &[LoadResult], of: fn(&LoadResult) -> f64| round_to_hundredths(median(runs.iter().map(of)));
     let rate = |runs: &[LoadResult]| median(runs.iter().map(LoadResult::rate)).round();
     for outstanding in [1, 64, 1024] {
-        let (ours, theirs) = compare(&mut cluster.client, &mut bare.caller, outstanding, rounds)?;
+        let (ours, theirs) = compare(&mut cluster.client, &mut bare.caller, outstanding, (rounds, TURN))?;
         match outstanding {
             1 => {
                 row.p50_us_1 = middle(&ours, |run| run.p50_us);
@@ -213,7 +213,7 @@ pub(super) fn compare(
     ours: &mut BenchProcess,
     theirs: &mut BenchProcess,
     outstanding: usize,
-    rounds: usize,
+    (rounds, time): (usize, Duration),
 ) -> Result<(Vec<LoadResult>, Vec<LoadResult>), ProcessError> {
     let timed = outstanding <= 64;
     let turn = |peer: &mut BenchProcess, time| {
@@ -225,11 +225,11 @@ pub(super) fn compare(
     for round in 0..rounds {
         // The order alternates, because the first turn of a round meets a cooler processor and colder caches.
         if round % 2 == 0 {
-            of_ours.push(turn(ours, TURN)?);
+            of_ours.push(turn(ours, time)?);
         }
-        of_theirs.push(turn(theirs, TURN)?);
+        of_theirs.push(turn(theirs, time)?);
         if round % 2 == 1 {
-            of_ours.push(turn(ours, TURN)?);
+            of_ours.push(turn(ours, time)?);
         }
     }
     Ok((of_ours, of_theirs))

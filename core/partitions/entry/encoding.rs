@@ -81,7 +81,6 @@ impl Entry {
                 put_changes(into, changes);
             }
             Self::Completed { identity, changes, reply } => {
-                into.reserve(changes.bytes_len() + reply.as_ref().map_or(64, Bytes::len) + 40);
                 into.put_u8(COMPLETED);
                 identity.encode(into);
                 put_changes(into, changes);
@@ -94,9 +93,18 @@ impl Entry {
         }
     }
 
+    /// Estimates the encoded length, in bytes.
+    pub fn len_hint(&self) -> usize {
+        let changes: usize = self.changes().iter().map(|change| change.bytes.len() + 8).sum();
+        match self {
+            Self::Completed { reply, .. } => changes + reply.as_ref().map_or(64, Bytes::len) + 32,
+            _ => changes + 32,
+        }
+    }
+
     /// Returns the encoded entry.
     pub fn to_bytes(&self) -> Bytes {
-        let mut bytes = BytesMut::new();
+        let mut bytes = BytesMut::with_capacity(self.len_hint());
         self.encode(&mut bytes);
         bytes.freeze()
     }

@@ -80,7 +80,7 @@ mod tests {
     fn result(n: u64) -> RecordedResult {
         RecordedResult::Replied {
             at: LogPosition::new(crate::ids::Epoch(1), n),
-            reply: Ok(bytes::Bytes::new()),
+            reply: Ok(bytes::Bytes::new()).into(),
         }
     }
 

@@ -18,6 +18,7 @@
 //!
 //! Only the state pauses. The log, its acknowledgements and the primary's workers continue.
 
+mod entry_buffer;
 mod persistence;
 mod primary;
 
@@ -44,6 +45,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::time::Moment;
 use tumen_core::wire::stable_hash;
 
+use self::entry_buffer::EntryBuffer;
 pub(crate) use self::persistence::DiskState;
 use self::primary::{HeldReply, PrimaryState};
 use super::in_sync_updates::RequestedUpdate;
@@ -62,6 +64,8 @@ pub(crate) struct ReplicaActions {
     pub(crate) ready_nodes: Vec<NodeName>,
     /// Replies that may leave if the lease is still valid.
     pub(crate) replies: Vec<HeldReply>,
+    /// True if the journal has taken everything on which these replies depend.
+    pub(crate) are_replies_written: bool,
     /// Waiters whose entries are committed.
     pub(crate) committed_waiters: Vec<oneshot::Sender<()>>,
     /// `Some`: the replica has changes for the disk. `true`: an answer waits for them.
@@ -142,6 +146,8 @@ struct Inner {
     now: Moment,
     /// Last value sent to [`LocalReplica::primary_status`].
     published_status: PrimaryStatus,
+    /// Memory for received entries.
+    entry_buffer: EntryBuffer,
 }
 
 /// Position at which a state pauses.
@@ -221,6 +227,7 @@ impl LocalReplica {
             phases: Phases::default(),
             now: Moment::ZERO,
             published_status: PrimaryStatus::default(),
+            entry_buffer: EntryBuffer::default(),
         };
         Self { partition, inner: Mutex::new(inner), primary_status: watch::Sender::default() }
     }
@@ -281,10 +288,18 @@ impl LocalReplica {
         &self,
         now: Moment,
         from: &NodeBoot,
-        request: Request<Bytes>,
+        mut request: Request<Bytes>,
         out: &mut ReplicaActions,
     ) -> DeferredReply<Bytes> {
         self.with(out, |inner, effects, out| {
+            // The entries stay in memory for long. As slices they would keep the whole frame there.
+            if let Request::Append { entries, .. } = &mut request {
+                for entry in entries {
+                    if let Body::Data(data) = &mut entry.body {
+                        *data = inner.entry_buffer.write(data.len(), |into| into.extend_from_slice(data));
+                    }
+                }
+            }
             let is_known = |(fence, boot): &(Fence, NodeBoot)| fence == request.fence() && boot == from;
             if !inner.last_primary.as_ref().is_some_and(is_known) {
                 let sender = (*request.fence(), from.clone());

@@ -15,7 +15,6 @@ use tumen_core::cluster::snapshot::Mode;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities;
 use tumen_core::ids::{GroupId, Kind, PartitionId};
-use tumen_core::partitions::entry::encoding::DecodeError;
 use tumen_core::partitions::entry::{Entry, KindIndex};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -220,7 +219,7 @@ impl State {
     pub(crate) fn apply(&mut self, position: LogPosition, data: Option<&Bytes>) -> Result<(), StateError> {
         if let Some(data) = data {
             let state_error = |why: String| StateError::Entry { position, why };
-            let entry = read_entry(data).map_err(|why| state_error(why.to_string()))?;
+            let entry = Entry::decode(data.clone()).map_err(|why| state_error(why.to_string()))?;
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
                 let index = usize::from(changes[0].kind.0);
                 let machine = self.state_machines.get_mut(index);
@@ -335,15 +334,6 @@ impl State {
         }
         Ok(state)
     }
-}
-
-/// Decodes an entry. Its reply may be needed for longer than the entry, so it is copied into an allocation of its own.
-pub(crate) fn read_entry(data: &Bytes) -> Result<Entry, DecodeError> {
-    let mut entry = Entry::decode(data.clone())?;
-    if let Entry::Completed { reply: Ok(reply), .. } = &mut entry {
-        *reply = Bytes::copy_from_slice(reply);
-    }
-    Ok(entry)
 }
 
 /// Flag in the length of a worker's state. A description of the format follows it. No state is that long, so

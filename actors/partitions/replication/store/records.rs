@@ -241,11 +241,13 @@ pub(crate) fn encode_write(
     state: Option<StateRecord>,
 ) {
     let end = write.truncate_after + write.entries.len() as u64;
-    let record = codec::encode(&ReplicaRecord::of(write, state, end));
     bytes.put_slice(&replica_key(partition));
     bytes.put_u64_le(write.truncate_after);
-    bytes.put_u32_le(u32::try_from(record.len()).expect("a copy's record is short"));
-    bytes.put_slice(&record);
+    bytes.put_u32_le(0);
+    let start = bytes.len();
+    codec::encode_into(&ReplicaRecord::of(write, state, end), bytes).expect("a replica's record is short");
+    let len = (bytes.len() - start) as u32;
+    bytes[start - 4..start].copy_from_slice(&len.to_le_bytes());
     write.entries.iter().for_each(|entry| put_entry(bytes, entry));
 }
 

@@ -81,9 +81,7 @@ fn take_request(frame: &mut Bytes) -> Result<Request<Bytes>, MalformedMessage> {
             };
             let prev = LogPosition::new(Epoch(frame.try_get_u64_le()?), frame.try_get_u64_le()?);
             let commit_index = frame.try_get_u64_le()?;
-            // These entries stay in memory for long, and all of them equally long. The rest of the frame doesn't. So
-            // the entries are copied into an allocation of their own, once for all of them.
-            let mut log = Bytes::copy_from_slice(&take_part(frame)?);
+            let mut log = take_part(frame)?;
             let mut entries = Vec::new();
             while log.has_remaining() {
                 entries.push(take_entry(&mut log).ok_or(MalformedMessage)?);

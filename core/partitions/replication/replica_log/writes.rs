@@ -135,6 +135,11 @@ impl<E: Payload> ReplicaLog<E> {
         self.acks != AckPolicy::WithoutDisk && (self.writes.dirty || self.writes.collected < self.log.end())
     }
 
+    /// True if the writes that were taken contain the log up to `sequence`, and every other change.
+    pub const fn is_in_write(&self, sequence: u64) -> bool {
+        !self.writes.dirty && sequence <= self.writes.collected
+    }
+
     /// The write that contains all changes so far. `None`: they are on disk.
     fn write_of_all_changes(&self) -> Option<WriteNumber> {
         match self.has_writes() {

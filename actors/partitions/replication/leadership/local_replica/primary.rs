@@ -16,9 +16,9 @@ use tumen_core::partitions::session::open_requests::OpenRequests;
 use tumen_core::partitions::session::{SessionLimits, Sessions};
 use tumen_core::time::Moment;
 
+use super::entry_buffer::EntryBuffer;
 use super::{Inner, LocalReplica, ReplicaActions, Role, position_of};
 use crate::partitions::delivery::{AttemptOutcome, Delivery};
-use crate::partitions::replication::leadership::state::read_entry;
 use crate::partitions::replication::phases::PhaseProgress;
 use crate::partitions::state_machine::StateMachine;
 
@@ -31,6 +31,7 @@ pub(super) struct PrimaryState {
     sessions: Option<Sessions>,
     open_requests: OpenRequests,
     held_replies: HeldReplies,
+    entry_buffer: EntryBuffer,
     /// The disk failed, so nothing is logged any longer.
     is_closed: bool,
     /// Progress of the entries through the phases. Set once the partition is open.
@@ -156,7 +157,7 @@ impl LocalReplica {
         (fence, kind): (&Fence, KindIndex),
         delivery: Delivery,
         (has_logged_steps, changes): (bool, Changes),
-        reply: Reply,
+        mut reply: Reply,
     ) -> Result<(), Box<(Delivery, CallError)>> {
         let mut inner = self.lock();
         let changed = !changes.is_empty();
@@ -173,15 +174,21 @@ impl LocalReplica {
         };
         if is_logged {
             let entry = match identity {
-                Some(identity) => Entry::Completed { identity, changes, reply: reply.clone() },
+                // The entry borrows the reply, because the first clone of `Bytes` allocates.
+                Some(identity) => Entry::Completed {
+                    identity,
+                    changes,
+                    reply: std::mem::replace(&mut reply, Ok(Bytes::new())),
+                },
                 None => Entry::Changes(changes),
             };
             match primary.append(fence, &entry) {
                 Ok(position) => primary.track_phases(now, position),
                 Err(why) => return Err(Box::new((delivery, why))),
             }
-            if let Some(identity) = &identity {
-                primary.open_requests.handle_logged(identity);
+            if let Entry::Completed { identity, reply: logged, .. } = entry {
+                primary.open_requests.handle_logged(&identity);
+                reply = logged;
             }
         } else if let Some(identity) = &identity {
             primary.open_requests.handle_unchanged(primary.logic.own_replica().last(), identity, &reply);
@@ -384,7 +391,7 @@ impl Inner {
         for sequence in applied + 1..=replica_log.last().sequence {
             let Some(at) = replica_log.entry(sequence) else { continue };
             if let Body::Data(data) = &at.body
-                && let Ok(entry) = read_entry(data)
+                && let Ok(entry) = Entry::decode(data.clone())
             {
                 sessions.apply(LogPosition::new(at.epoch, sequence), &entry);
             }
@@ -423,6 +430,7 @@ impl PrimaryState {
             sessions: None,
             open_requests: OpenRequests::new(SessionLimits::default()),
             held_replies: HeldReplies::default(),
+            entry_buffer: EntryBuffer::default(),
             is_closed,
             phase_progress: None,
             immediate_replies: Vec::new(),
@@ -447,6 +455,8 @@ impl PrimaryState {
         self.held_replies.take_up_to(commit_index, &mut out.replies);
         let is_committed = |wait: &mut (u64, oneshot::Sender<()>)| wait.0 <= commit_index;
         out.committed_waiters.extend(self.commit_waiters.extract_if(.., is_committed).map(|(_, done)| done));
+        let own = self.logic.own_replica();
+        out.are_replies_written = out.replies.iter().all(|held| own.is_in_write(held.depends_on.sequence));
         out.ready_nodes.extend(self.logic.ready_peers().cloned());
     }
 
@@ -473,7 +483,11 @@ impl PrimaryState {
             // The disk would not accept the entry.
             return Err(CallError::NotReady);
         }
-        let position = self.logic.append(fence, entry.to_bytes()).map_err(|why| match why {
+        let data = match entry {
+            Entry::Completed { .. } => self.entry_buffer.write(entry.len_hint(), |into| entry.encode(into)),
+            _ => entry.to_bytes(),
+        };
+        let position = self.logic.append(fence, data).map_err(|why| match why {
             AppendError::Fenced(_) => CallError::Fenced { changed: false },
             AppendError::NotServing(_) => CallError::NotReady,
             AppendError::Overloaded(_) => CallError::Overloaded,

@@ -1,0 +1,54 @@
+//! The copy of a reply that a session keeps. It may outlive its log entry by an hour, so it shares no memory with it.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+use crate::partitions::request::{CallError, Reply};
+
+/// Maximum length of a reply without an allocation, in bytes.
+const INLINE_LEN_MAX: usize = 24;
+
+/// State snapshots contain it as a [`Reply`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Reply", into = "Reply")]
+pub(super) enum StoredReply {
+    Short(SmallVec<[u8; INLINE_LEN_MAX]>),
+    Other(Reply),
+}
+
+impl StoredReply {
+    pub(super) fn copy_of(reply: &Reply) -> Self {
+        match reply {
+            Ok(bytes) if bytes.len() <= INLINE_LEN_MAX => Self::Short(SmallVec::from_slice(bytes)),
+            Ok(bytes) => Self::Other(Ok(Bytes::copy_from_slice(bytes))),
+            Err(error) => Self::Other(Err(error.clone())),
+        }
+    }
+
+    /// Length of its bytes or of its error's text.
+    pub(super) fn len(&self) -> usize {
+        use CallError::{NoPartition, Rejected, WorkerFailed};
+        match self {
+            Self::Short(bytes) => bytes.len(),
+            Self::Other(Ok(bytes)) => bytes.len(),
+            Self::Other(Err(Rejected(text) | WorkerFailed(text) | NoPartition(text))) => text.len(),
+            Self::Other(Err(_)) => 0,
+        }
+    }
+}
+
+impl From<Reply> for StoredReply {
+    fn from(reply: Reply) -> Self {
+        Self::copy_of(&reply)
+    }
+}
+
+impl From<StoredReply> for Reply {
+    fn from(stored: StoredReply) -> Self {
+        match stored {
+            StoredReply::Short(bytes) => Ok(Bytes::copy_from_slice(&bytes)),
+            StoredReply::Other(reply) => reply,
+        }
+    }
+}
