@@ -38,7 +38,7 @@ pub(crate) struct Figures {
     idle_entities: u64,
     /// Length of each one's encoded state, in bytes.
     state_len: usize,
-    /// Growth of the primary's resident memory for each of them, in bytes, with the state. Other replicas need less.
+    /// Growth of the primary's resident memory for each of them, in bytes, with the state.
     bytes_per_idle_entity: Option<f64>,
 }
 

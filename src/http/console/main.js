@@ -16,7 +16,7 @@ let state = {};
 function onFrame(frame, isFirst) {
   state = { ...(isFirst ? { map: null } : state), ...frame };
   const { cluster, source, health } = state;
-  show("cluster-name", cluster.name);
+  show("cluster-name", `· cluster ${cluster.name}`);
   show("source", `seen by ${source.name} · mode ${cluster.mode} · snapshot ${cluster.version} · term ${cluster.term}`);
   showStatus(health.status, "");
   byId("panels").hidden = false;
