@@ -55,7 +55,7 @@ struct Cli {
 enum Command {
     /// Run a node with the built-in key-value worker and children of the kind `echo`.
     Node(node::NodeArgs),
-    /// Start a cluster of child processes on this machine, kill one node and show how the cluster recovers.
+    /// Start a cluster of child processes on this machine, show how it recovers from a kill, and serve its dashboard.
     Demo(demo::DemoArgs),
     /// Run a benchmark and compare the result with a reference.
     Bench(bench::BenchArgs),

@@ -153,7 +153,7 @@ pub(super) enum OperatorCommand {
     },
     /// Show the log levels of the contacted node, or change them until it is restarted.
     LogLevel(process::LogLevelArgs),
-    /// Make the contacted node reload the files with its cookie and HTTP token, as SIGHUP does.
+    /// Make the contacted node reload the files with its cookie, HTTP tokens and certificates, as SIGHUP does.
     Reload(PlainArgs),
     /// Detect common problems and suggest remedies. The exit code is 1 if a problem was found.
     Doctor(PlainArgs),

@@ -26,6 +26,6 @@ pub struct Reloaded {
     pub cookies: usize,
     /// Number of HTTP tokens from a file that the node accepts.
     pub http_tokens: usize,
-    /// `true` if a cookie or a token was added or removed.
+    /// `true` if a cookie, a token or a certificate was added or removed.
     pub changed: bool,
 }
