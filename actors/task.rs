@@ -20,3 +20,13 @@ pub(crate) fn spawn_on<T: Send + 'static>(
 ) -> JoinHandle<T> {
     runtime.spawn(future.boxed())
 }
+
+/// Runs `future` in the present task, but the tasks, timers and sockets that it creates belong to `runtime`.
+pub(crate) async fn in_runtime<T>(runtime: Handle, future: impl Future<Output = T>) -> T {
+    let mut future = Box::pin(future);
+    std::future::poll_fn(|cx| {
+        let _entered = runtime.enter();
+        future.as_mut().poll(cx)
+    })
+    .await
+}

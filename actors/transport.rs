@@ -25,6 +25,7 @@ pub mod bulk_stream;
 mod bypass;
 mod channels;
 mod control_lane;
+mod control_threads;
 mod cookies;
 mod data_lane;
 mod dialler;
@@ -48,6 +49,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tumen_core::cluster::transport::reachability::UnreachableAddress;
 use tumen_core::ids::{NodeBoot, NodeName};
@@ -74,6 +76,10 @@ struct Handlers {
 pub trait Backend: Send + Sync + 'static {
     /// Returns the name and boot id of this node.
     fn local(&self) -> &NodeBoot;
+    /// The runtime for leases, Raft and membership. Default: the present one.
+    fn control_runtime(&self) -> Handle {
+        Handle::current()
+    }
     /// See [`Transport::start`].
     fn start(&self);
     /// See [`Transport::stop`].
@@ -152,6 +158,12 @@ impl Transport {
     /// Returns the name and boot id of this node.
     pub fn local(&self) -> &NodeBoot {
         self.backend.local()
+    }
+
+    /// The runtime for leases, Raft and membership. On the real network it has threads of its own, which also run the
+    /// subscriber and the handlers of the control lane.
+    pub(crate) fn control_runtime(&self) -> Handle {
+        self.backend.control_runtime()
     }
 
     /// Registers the only subscriber of session events. It first receives an event for every session that is up.

@@ -3,7 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::founding::FoundingDecision;
 use tumen_core::cluster::loopback::Loopback;
@@ -34,7 +36,7 @@ use super::{
 use crate::cluster::consensus;
 use crate::cluster::health_monitor::Health;
 use crate::cluster::lease_keeper::Lease;
-use crate::cluster::membership::{Members, Seeds};
+use crate::cluster::membership::{Members, SeedDiscovery, Seeds};
 use crate::cluster::pubsub::Hub;
 use crate::cluster::snapshots::Snapshots;
 use crate::exchange::Exchange;
@@ -45,6 +47,7 @@ use crate::partitions::{
     InvariantMonitor, Kinds, KindsByGroup, LeaseGuard, ReplicaReads, Replication, Router, ServingLog,
     WorkerTable,
 };
+use crate::task;
 
 /// Number of entries after which a replica's log is truncated. It is low, because truncation costs nothing while the state
 /// is in memory.
@@ -127,7 +130,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     // Nodes that wait for the same founder may connect to each other first. They must keep looking for the founder.
     let known = snapshots.clone();
     let seeds = Seeds {
-        discover: settings.discover,
+        discover: settings.discover.map(on_present_runtime),
         still_alone: Some(Arc::new(move || known.newest().is_none())),
         ..Seeds::fixed(settings.seeds)
     };
@@ -287,6 +290,21 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     Ok(parts)
 }
 
+/// Keeps the application's discovery function away from the control threads, because it may block.
+fn on_present_runtime(discover: SeedDiscovery) -> SeedDiscovery {
+    let runtime = Handle::current();
+    Arc::new(move || {
+        let discover = Arc::clone(&discover);
+        let search = AbortOnDropHandle::new(task::spawn_on(&runtime, async move { discover().await }));
+        Box::pin(async {
+            search.await.unwrap_or_else(|ended| match ended.try_into_panic() {
+                Ok(panic) => std::panic::resume_unwind(panic),
+                Err(_) => Vec::new(),
+            })
+        })
+    })
+}
+
 /// Returns the start options that other nodes must know, encoded as services.
 fn node_flags(settings: &Settings) -> Vec<String> {
     let flags = [(settings.data_dir.is_none(), Mark::InMemory), (settings.may_found, Mark::Founds)];
@@ -326,7 +344,11 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
         let why = replication.disk_failed().await;
         failing.spawn_fail(format!("its replicas cannot be stored: {why}"));
     });
-    lifecycle.spawn_until_stopping(snapshot_distribution::follow_snapshots(Arc::clone(parts)));
+    // The subscription is made here, because Raft's tasks may run before this one.
+    lifecycle.spawn_until_stopping(snapshot_distribution::follow_snapshots(
+        Arc::clone(parts),
+        snapshots.subscribe_each(),
+    ));
     lifecycle.spawn_until_stopping(snapshot_distribution::follow_announcements(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(cluster_config::follow(Arc::clone(configuration)));
     lifecycle.spawn_until_stopping(Arc::clone(&parts.rollback_detector).follow());

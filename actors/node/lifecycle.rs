@@ -6,6 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -47,6 +49,8 @@ pub(super) struct Lifecycle {
     /// Time for which the node keeps its place after a graceful stop.
     pub(super) rejoin_grace: Duration,
     supervisor: OnceLock<NodeSupervisor>,
+    /// The application's runtime. Background tasks run there, even if a control thread starts them.
+    runtime: Handle,
     tasks: TaskTracker,
     /// Ends the background tasks.
     tasks_end: CancellationToken,
@@ -70,6 +74,7 @@ impl Lifecycle {
             stop_within,
             rejoin_grace,
             supervisor: OnceLock::new(),
+            runtime: Handle::current(),
             tasks: TaskTracker::new(),
             tasks_end: CancellationToken::new(),
             stop_begun: AtomicBool::new(false),
@@ -86,13 +91,17 @@ impl Lifecycle {
 
     /// Runs a task that ends by itself. The node waits for it when it stops.
     pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        self.tasks.spawn(work.boxed())
+        self.tasks.spawn_on(work.boxed(), &self.runtime)
     }
 
     /// Runs a task until the node stops.
     pub(super) fn spawn_until_stopping(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let tasks_end = self.tasks_end.clone();
-        self.tasks.spawn(tasks_end.run_until_cancelled_owned(work.boxed()));
+        self.spawn_on_until_stopping(&self.runtime, work.boxed());
+    }
+
+    /// Does the same on another runtime.
+    pub(super) fn spawn_on_until_stopping(&self, runtime: &Handle, work: BoxFuture<'static, ()>) {
+        self.tasks.spawn_on(self.tasks_end.clone().run_until_cancelled_owned(work), runtime);
     }
 
     /// Marks the node as stopping. Returns false if it was stopping already.
@@ -123,7 +132,7 @@ impl Lifecycle {
     /// As [`Self::fail`], for a caller that the stop would end, or that must answer first: it runs on a separate task.
     pub(super) fn spawn_fail(self: &Arc<Self>, why: String) {
         let lifecycle = Arc::clone(self);
-        task::spawn(async move { lifecycle.fail(why).await });
+        task::spawn_on(&self.runtime, async move { lifecycle.fail(why).await });
     }
 
     /// As [`Self::fail`]. The node must be started again.

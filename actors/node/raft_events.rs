@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio::time::MissedTickBehavior;
@@ -61,7 +62,9 @@ pub(super) fn spawn_raft_tasks(parts: &Arc<NodeParts>) {
         Box::pin(watch_for_failure(Arc::clone(&parts.lifecycle), Arc::clone(&raft_node))),
     ];
     for task in tasks {
-        parts.lifecycle.spawn_until_stopping(raft_node.follow(task));
+        parts
+            .lifecycle
+            .spawn_on_until_stopping(&parts.transport.control_runtime(), raft_node.follow(task).boxed());
     }
 }
 

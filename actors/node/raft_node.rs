@@ -19,6 +19,7 @@ use super::lifecycle::StartError;
 use crate::clock::Clock;
 use crate::cluster::consensus;
 use crate::store::{self, FILE_NAME, Space, Store, StoreError};
+use crate::task;
 use crate::transport::{self, Channel, Transport};
 
 /// Deadline for stopping openraft.
@@ -44,7 +45,8 @@ impl RaftNode {
         let port = Arc::new(RaftTransport { transport: transport.clone(), identity: Arc::clone(identity) });
         let handle = consensus::Handle::new(settings.clone(), store.clone(), port, clock)
             .map_err(|error| failed(error.to_string()))?;
-        let (actor, _) = consensus::Consensus::spawn(None, consensus::Consensus, handle.clone())
+        let spawning = consensus::Consensus::spawn(None, consensus::Consensus, handle.clone());
+        let (actor, _) = task::in_runtime(transport.control_runtime(), spawning)
             .await
             .map_err(|error| failed(error.to_string()))?;
         Ok(Self { handle, actor, store, followers: Followers::default() })

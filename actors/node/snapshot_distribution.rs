@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tumen_core::cluster::departures::Departures;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
@@ -89,8 +90,7 @@ pub(super) async fn follow_announcements(parts: Arc<NodeParts>) {
 }
 
 /// Passes each new snapshot to the components that apply it. The router and the partition manager receive the same one.
-pub(super) async fn follow_snapshots(parts: Arc<NodeParts>) {
-    let mut snapshots = parts.view.snapshots.subscribe_each();
+pub(super) async fn follow_snapshots(parts: Arc<NodeParts>, mut snapshots: Receiver<Arc<Snapshot>>) {
     let mut previous: Option<Arc<Snapshot>> = None;
     loop {
         let snapshot = match snapshots.recv().await {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use ractor::{Actor, ActorCell, ActorProcessingErr};
+use tokio::runtime::Handle;
 use tumen_core::cluster::coordinator::{self, Coordinator};
 use tumen_core::cluster::membership;
 
@@ -24,6 +25,7 @@ use crate::node_supervisor::{ChildSpec, NodeSupervisor, StartError, SupervisorSp
 use crate::partitions::KindsByGroup;
 use crate::partitions::partition_manager::{PartitionManager, PartitionManagerMsg};
 use crate::partitions::router::{RouterActor, RouterMsg};
+use crate::task;
 
 /// Settings of the actors.
 pub(super) struct ActorSettings {
@@ -45,24 +47,25 @@ pub(super) async fn start(
     actors: ActorSettings,
 ) -> Result<NodeSupervisor, StartError> {
     let actors = Arc::new(actors);
+    let (control, application) = (parts.transport.control_runtime(), Handle::current());
     macro_rules! child {
-        ($name:literal, $start:ident) => {{
-            let (parts, actors) = (Arc::clone(parts), Arc::clone(&actors));
+        ($name:literal, $start:ident, $runtime:ident) => {{
+            let (parts, actors, runtime) = (Arc::clone(parts), Arc::clone(&actors), $runtime.clone());
             ChildSpec::new($name, move |supervisor| {
-                $start(Arc::clone(&parts), Arc::clone(&actors), supervisor)
+                task::in_runtime(runtime.clone(), $start(Arc::clone(&parts), Arc::clone(&actors), supervisor))
             })
         }};
     }
     let children = vec![
-        child!("LeaseKeeper", start_lease_keeper),
-        child!("Membership", start_membership),
-        child!("PubSub", start_pubsub),
-        child!("AssignmentCoordinator", start_coordinator),
-        child!("PartitionManager", start_manager),
-        child!("Router", start_router),
-        child!("Registry", start_registry),
-        child!("DistributedSupervisor", start_distributed_supervisor),
-        child!("HealthMonitor", start_health_monitor),
+        child!("LeaseKeeper", start_lease_keeper, control),
+        child!("Membership", start_membership, control),
+        child!("PubSub", start_pubsub, control),
+        child!("AssignmentCoordinator", start_coordinator, control),
+        child!("PartitionManager", start_manager, application),
+        child!("Router", start_router, application),
+        child!("Registry", start_registry, application),
+        child!("DistributedSupervisor", start_distributed_supervisor, application),
+        child!("HealthMonitor", start_health_monitor, application),
     ];
     let (stop_within, parent) = (parts.lifecycle.stop_within, actors.supervisor.clone());
     NodeSupervisor::start_under(

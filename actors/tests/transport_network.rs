@@ -47,6 +47,22 @@ scenarios! {
     messages_sent_before_a_stop_all_arrive,
 }
 
+#[tokio::test]
+async fn the_first_message_of_each_session_arrives_in_both_directions() {
+    let (mut lab, address) = one_node().await;
+    lab.start(Start::new("b")).await;
+    for node in ["a", "b"] {
+        lab.run_command(node, "greet").await;
+    }
+    lab.run_command("b", &format!("remember a {address}")).await;
+    for sessions in 1..=25 {
+        for node in ["a", "b"] {
+            lab.until(node, "log", |log| log.matches("hello").count() >= sessions).await;
+        }
+        lab.run_command("b", "disconnect a").await;
+    }
+}
+
 /// Starts one node for a client that sends arbitrary bytes.
 async fn one_node() -> (Processes, String) {
     let mut lab = Processes::default();

@@ -32,13 +32,14 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tumen_core::ids::{NodeBoot, NodeName};
 
+use super::control_threads::ControlThreads;
 use super::handshake::{Lane, Secret, random_secret};
 use super::link::{Link, SystemMessage};
 use super::network::{Network, OpenError};
 use super::outbox::{Batch, FRAME_LEN_MAX, SYSTEM};
 use super::socket::Socket;
 use super::{Channel, DownReason, Event, Subscriber};
-use crate::codec;
+use crate::{codec, task};
 
 const SCOPE: &str = "tumen";
 const GROUP: &str = "gateways";
@@ -207,6 +208,10 @@ impl GatewayState {
         if link.closing.is_cancelled() || link.up.is_cancelled() {
             return;
         }
+        // The acceptor drops messages that precede `Ready`, and this node drops those that precede `known`.
+        if link.admission.dialled.is_some() {
+            link.send(&SystemMessage::Ready);
+        }
         self.known.insert(link.session.peer.node.clone(), Arc::clone(link));
         network.handle_up(link);
         tracing::debug!(peer = %link.session.peer, session = link.session.number, "session opened");
@@ -248,6 +253,7 @@ fn session_up_event(link: &Link) -> Event {
 pub(super) struct ControlLane {
     /// Cancelled once the application has a group in `ractor::pg`, on any node.
     pub(super) has_user_groups: CancellationToken,
+    pub(super) threads: ControlThreads,
     gateway: ActorRef<GatewayMsg>,
     gateway_handle: Mutex<Option<JoinHandle<()>>>,
     server: ActorRef<NodeServerMessage>,
@@ -257,13 +263,16 @@ pub(super) struct ControlLane {
 impl ControlLane {
     /// Starts ractor's node and the gateway. A process can have only one of each.
     pub(super) async fn open(network: &Arc<Network>) -> Result<Self, OpenError> {
+        let threads =
+            ControlThreads::start().map_err(|why| OpenError::Start(format!("no threads for it: {why}")))?;
         if IS_IN_USE.swap(true, Ordering::AcqRel) {
             return Err(OpenError::SecondNode);
         }
-        Self::spawn(network).await.inspect_err(|_| IS_IN_USE.store(false, Ordering::Release))
+        let spawning = task::in_runtime(threads.runtime.clone(), Self::spawn(network, threads));
+        spawning.await.inspect_err(|_| IS_IN_USE.store(false, Ordering::Release))
     }
 
-    async fn spawn(network: &Arc<Network>) -> Result<Self, OpenError> {
+    async fn spawn(network: &Arc<Network>, threads: ControlThreads) -> Result<Self, OpenError> {
         let failed = |error: ractor::SpawnErr| OpenError::Start(error.to_string());
         let server = ControlServer::new(Arc::downgrade(network), &network.local);
         let has_user_groups = CancellationToken::new();
@@ -282,6 +291,7 @@ impl ControlLane {
         server.cast(subscribe).map_err(|error| OpenError::Start(error.to_string()))?;
         Ok(Self {
             has_user_groups,
+            threads,
             gateway,
             gateway_handle: Mutex::new(Some(gateway_handle)),
             server,
@@ -311,6 +321,7 @@ impl ControlLane {
                 after.stop(None);
             }
         }
+        self.threads.stop();
         IS_IN_USE.store(false, Ordering::Release);
     }
 
@@ -343,6 +354,7 @@ impl ControlLane {
 
 /// Passes a session's connection to ractor's node. Returns false if that accepts none any longer.
 pub(super) fn start_session(network: &Network, link: &Link) -> bool {
+    link.admission.socket.move_to(&network.control().threads.runtime);
     let stream = Box::new(Stream { socket: link.admission.socket.clone(), label: link.label() });
     let is_server = link.admission.dialled.is_none();
     let accepted =

@@ -228,7 +228,10 @@ impl DataLane {
             if reads % READS_AT_ONCE == 0 {
                 tokio::task::yield_now().await;
             }
-            buffer.reserve(READ_LEN);
+            // While requests still refer to the buffer, its rest serves further reads.
+            if !buffer.try_reclaim(READ_LEN) && buffer.capacity() - buffer.len() < READ_LEN / 2 {
+                buffer.reserve(READ_LEN);
+            }
             match socket.read_buf(&mut buffer).await {
                 Ok(0) | Err(_) => return DownReason::Closed,
                 Ok(_) => {}

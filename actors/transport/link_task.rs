@@ -7,6 +7,7 @@
 //! ```
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::MissedTickBehavior;
@@ -17,6 +18,10 @@ use super::link::{Admission, DATA_PASS_REQUEST, Link, SystemMessage};
 use super::network::Network;
 use super::{DownReason, bypass, control_lane, data_lane};
 use crate::task;
+
+/// Time for which the application's runtime may be blocked. Without this limit the control threads would renew the lease of a
+/// node that answers no call.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// Makes a connection, on which both nodes have agreed, the session with that peer. Returns false if another connection that
 /// was agreed on at the same time takes precedence. `replaces` is a session that the peer certainly no longer holds.
@@ -55,9 +60,10 @@ async fn run(network: Arc<Network>, link: Arc<Link>, predecessor: Option<Arc<Lin
 async fn open(network: &Arc<Network>, link: &Arc<Link>) {
     let data_pass = link.admission.dialled.is_some().then(|| link.expect_pass(DATA_PASS_REQUEST));
     link.ractor.gateway_found.cancelled().await;
-    task::spawn(control_lane::send(Arc::clone(link)));
+    let runtime = &network.control().threads.runtime;
+    task::spawn_on(runtime, control_lane::send(Arc::clone(link)));
     let bypass = bypass::open_when_needed(Arc::clone(network), Arc::clone(link));
-    task::spawn(link.closing.clone().run_until_cancelled_owned(bypass));
+    task::spawn_on(runtime, link.closing.clone().run_until_cancelled_owned(bypass));
     match data_pass {
         Some(pass) => {
             let Ok(Some((pass, token))) = pass.await else {
@@ -68,7 +74,6 @@ async fn open(network: &Arc<Network>, link: &Arc<Link>) {
                 Err(error) => return link.close(DownReason::Broken(format!("no data lane: {error}"))),
             }
             network.control().report_up(link);
-            link.send(&SystemMessage::Ready);
         }
         None => {
             let (pass, token) = network.issue_pass(link, Lane::Data);
@@ -81,17 +86,27 @@ async fn open(network: &Arc<Network>, link: &Arc<Link>) {
 /// Runs both lanes until one of them ends, or the peer falls silent.
 async fn run_lanes(network: &Arc<Network>, link: &Arc<Link>) {
     let Some(lane) = link.lane.get() else { return };
-    let reason = tokio::select! {
-        reason = data_lane::run(&**network, lane) => reason,
-        () = send_heartbeats(network, link) => DownReason::Silence,
-    };
-    link.close(reason);
+    let is_running = Arc::new(AtomicBool::new(true));
+    let heartbeats = send_heartbeats(Arc::clone(network), Arc::clone(link), Arc::clone(&is_running));
+    task::spawn_on(
+        &network.control().threads.runtime,
+        link.closing.clone().run_until_cancelled_owned(heartbeats),
+    );
+    task::spawn(link.closing.clone().run_until_cancelled_owned(async move {
+        loop {
+            tokio::time::sleep(STALLED_AFTER / 10).await;
+            is_running.store(true, Ordering::Relaxed);
+        }
+    }));
+    link.close(data_lane::run(&**network, lane).await);
 }
 
-/// Sends a message at every heartbeat. Returns when the peer has been silent for too many of them.
-async fn send_heartbeats(network: &Network, link: &Link) {
+/// Sends a message at every heartbeat. Ends the session when the peer has been silent for too many of them, or when the
+/// application's runtime no longer sets `is_running`.
+async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>, is_running: Arc<AtomicBool>) {
     let every = network.settings.heartbeat_every;
     let mut silence = SilenceDetector::new(network.settings.silent_after, every);
+    let mut stall = SilenceDetector::new(STALLED_AFTER, every);
     let mut ticks = tokio::time::interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut read_count = link.read_count();
@@ -103,8 +118,19 @@ async fn send_heartbeats(network: &Network, link: &Link) {
             silence.handle_received();
             read_count = now;
         }
+        if is_running.swap(false, Ordering::Relaxed) {
+            stall.handle_received();
+        }
         if silence.handle_heartbeat() {
-            return;
+            return link.close(DownReason::Silence);
+        }
+        if stall.handle_heartbeat() {
+            tracing::error!(
+                peer = %link.session.peer, limit = ?STALLED_AFTER,
+                "application blocks its async runtime, session closed so that other nodes take over; use spawn_blocking"
+            );
+            link.close(DownReason::Disconnected);
+            return link.admission.socket.shut();
         }
     }
 }

@@ -134,7 +134,9 @@ async fn accept_connection(
                 handshake::write_welcome(&mut socket).await?;
             } else if opening.lane == Lane::Bypass {
                 handshake::write_welcome(&mut socket).await?;
-                task::spawn(bypass::receive(Arc::clone(network), link, socket));
+                let runtime = &network.control().threads.runtime;
+                socket.move_to(runtime);
+                task::spawn_on(runtime, bypass::receive(Arc::clone(network), link, socket));
             } else {
                 handshake::write_welcome(&mut socket).await?;
                 task::spawn(bulk::receive(Arc::clone(network), link, socket));

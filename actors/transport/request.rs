@@ -209,6 +209,8 @@ impl fmt::Debug for ReplyHandler {
 
 /// Why a request has no reply. [`LaneError::maybe_delivered`] returns whether the peer may have acted on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+// Aligned for fast copies, as `CallError` is.
+#[repr(u64)]
 pub enum LaneError {
     /// The request was not sent.
     #[error("request not sent: {0}")]

@@ -1,13 +1,16 @@
 //! A connection that other code can use, and that this transport can shut at any time.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
+use arc_swap::ArcSwap;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Interest, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tumen_core::ids::NodeName;
 
@@ -22,7 +25,7 @@ type Encrypted = TlsStream<BufReader<Socket>>;
 /// A TCP connection, with or without TLS. Clones are the same connection. Written bytes may wait for a flush.
 #[derive(Clone, Debug)]
 pub(super) struct Socket {
-    tcp: Arc<TcpStream>,
+    tcp: Arc<ArcSwap<TcpStream>>,
     tls: Option<Arc<Mutex<Encrypted>>>,
     /// Number of reads with data. Each is a sign of life, whatever the data means.
     read_count: Arc<AtomicU64>,
@@ -32,7 +35,7 @@ impl Socket {
     pub(super) fn new(tcp: TcpStream) -> io::Result<Self> {
         // Messages are batched before each write, so Nagle's algorithm would only add delay.
         tcp.set_nodelay(true)?;
-        Ok(Self { tcp: Arc::new(tcp), tls: None, read_count: Arc::default() })
+        Ok(Self { tcp: Arc::new(ArcSwap::from_pointee(tcp)), tls: None, read_count: Arc::default() })
     }
 
     /// Takes a connection that this node has opened.
@@ -40,7 +43,9 @@ impl Socket {
         let plain = Self::new(tcp)?;
         let Some(tls) = tls.filter(|tls| tls.mode != TlsMode::Accept) else { return Ok(plain) };
         let connector = TlsConnector::from(Arc::clone(&tls.credentials().dialler));
-        match Box::pin(connector.connect(plain.tcp.peer_addr()?.ip().into(), plain.buffered())).await {
+        match Box::pin(connector.connect(plain.tcp.load_full().peer_addr()?.ip().into(), plain.buffered()))
+            .await
+        {
             Ok(stream) => Ok(plain.with_tls(stream.into())),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(error),
             Err(_) => {
@@ -53,7 +58,7 @@ impl Socket {
     pub(super) async fn accept(tcp: TcpStream, tls: Option<&Tls>) -> io::Result<Self> {
         let mut plain = Self::new(tcp)?;
         let (Some(tls), mut first) = (tls, [0]) else { return Ok(plain) };
-        if plain.tcp.peek(&mut first).await? == 0 {
+        if plain.tcp.load_full().peek(&mut first).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let error = if first == [TLS_HANDSHAKE] {
@@ -70,6 +75,15 @@ impl Socket {
         };
         plain.linger().await;
         Err(error)
+    }
+
+    /// Lets `runtime` wait for the connection's data from now on. No read or write may be pending.
+    pub(super) fn move_to(&self, runtime: &Handle) {
+        let _entered = runtime.enter();
+        match self.tcp.load().as_fd().try_clone_to_owned().and_then(|copy| TcpStream::from_std(copy.into())) {
+            Ok(moved) => self.tcp.store(Arc::new(moved)),
+            Err(error) => tracing::debug!(%error, "connection stays on the application's runtime"),
+        }
     }
 
     fn buffered(&self) -> BufReader<Self> {
@@ -94,10 +108,10 @@ impl Socket {
 
     /// Reads without waiting. A read that leaves room has emptied the socket, so it clears the readiness, as tokio's own
     /// reads do with epoll and kqueue. That saves the system call that would only find nothing.
-    fn try_read(&self, into: &mut ReadBuf<'_>) -> io::Result<usize> {
+    fn try_read(tcp: &TcpStream, into: &mut ReadBuf<'_>) -> io::Result<usize> {
         let mut result = Err(io::ErrorKind::WouldBlock.into());
-        drop(self.tcp.try_io(Interest::READABLE, || {
-            result = self.tcp.try_read_buf(into);
+        drop(tcp.try_io(Interest::READABLE, || {
+            result = tcp.try_read_buf(into);
             let is_empty = matches!(result, Ok(1..)) && into.remaining() > 0;
             if is_empty { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
         }));
@@ -131,12 +145,12 @@ impl Socket {
     /// closed with the last clone, so no clone can refer to a reused descriptor.
     pub(super) fn shut(&self) {
         // An error means that the connection is shut already.
-        let _ = rustix::net::shutdown(&*self.tcp, rustix::net::Shutdown::Both);
+        let _ = rustix::net::shutdown(&**self.tcp.load(), rustix::net::Shutdown::Both);
     }
 
     /// Shuts the sending direction. The peer reads everything that was written, and then the end of the stream.
     pub(super) fn shut_writing(&self) {
-        let _ = rustix::net::shutdown(&*self.tcp, rustix::net::Shutdown::Write);
+        let _ = rustix::net::shutdown(&**self.tcp.load(), rustix::net::Shutdown::Write);
     }
 
     /// Returns true if another clone exists.
@@ -150,9 +164,10 @@ impl AsyncRead for Socket {
         if let Some(mut stream) = self.encrypted() {
             return stream.as_mut().poll_read(cx, buf);
         }
+        let tcp = self.tcp.load();
         loop {
-            ready!(self.tcp.poll_read_ready(cx))?;
-            match self.try_read(buf) {
+            ready!(tcp.poll_read_ready(cx))?;
+            match Self::try_read(&tcp, buf) {
                 Ok(len) => {
                     if len > 0 {
                         self.read_count.fetch_add(1, Ordering::Relaxed);
@@ -171,9 +186,10 @@ impl AsyncWrite for Socket {
         if let Some(mut stream) = self.encrypted() {
             return stream.as_mut().poll_write(cx, bytes);
         }
+        let tcp = self.tcp.load();
         loop {
-            ready!(self.tcp.poll_write_ready(cx))?;
-            match self.tcp.try_write(bytes) {
+            ready!(tcp.poll_write_ready(cx))?;
+            match tcp.try_write(bytes) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 outcome => return Poll::Ready(outcome),
             }
@@ -188,9 +204,10 @@ impl AsyncWrite for Socket {
         if let Some(mut stream) = self.encrypted() {
             return stream.as_mut().poll_write_vectored(cx, parts);
         }
+        let tcp = self.tcp.load();
         loop {
-            ready!(self.tcp.poll_write_ready(cx))?;
-            match self.tcp.try_write_vectored(parts) {
+            ready!(tcp.poll_write_ready(cx))?;
+            match tcp.try_write_vectored(parts) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 outcome => return Poll::Ready(outcome),
             }

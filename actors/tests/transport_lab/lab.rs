@@ -206,6 +206,14 @@ impl TestNode {
                     self.transport.disconnect(&session.peer);
                 }
             }
+            ["greet"] => {
+                let transport = self.transport.clone();
+                self.transport.subscribe(Arc::new(move |event| {
+                    if let Event::SessionUp { peer, .. } = event {
+                        let _ = transport.cast(&peer.info.id.node, Channel::Application, b"hello");
+                    }
+                }));
+            }
             ["counts"] => return format!("{:?}", self.transport.counts()),
             ["stop"] => self.transport.stop().await,
             _ => panic!("unknown command {command:?}"),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
 use tumen_core::cluster::transport::reachability::UnreachableAddress;
 use tumen_core::ids::{NodeBoot, NodeName};
 
@@ -24,6 +25,10 @@ const GOODBYE_WITHIN: Duration = Duration::from_millis(500);
 impl Backend for Arc<Network> {
     fn local(&self) -> &NodeBoot {
         &self.local
+    }
+
+    fn control_runtime(&self) -> Handle {
+        self.control().threads.runtime.clone()
     }
 
     fn start(&self) {
