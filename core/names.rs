@@ -76,6 +76,7 @@ pub fn directory_of(name: &Name) -> PartitionId {
 }
 
 /// Same as [`directory_of`], for a name's bytes.
+#[inline]
 pub fn directory_of_bytes(name: &[u8]) -> PartitionId {
     // This fails only for zero partitions.
     let index = Partitioner::Hash.partition_of(name, DIRECTORIES).unwrap_or_default();

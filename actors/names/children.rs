@@ -4,21 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::broadcast;
 use tokio::time::Instant;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
-use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::request::Request;
-use tumen_core::names::{FencingToken, Name, Reason, Spec, directory_of};
+use tumen_core::names::{Name, Reason, Spec};
 
 use super::child::{ChildKinds, child_kind, child_service};
 use super::directory_client::DirectoryClient;
 use super::failure::NameFailure;
-use super::table::{NameEntry, NameHolder, NameTable};
+use super::table::{NameEntry, NameHolder, NameTable, NameWatch};
 use crate::cluster::snapshots::Snapshots;
 
-/// Interval at which a directory is checked even without a notification.
-const CHECK_EVERY: Duration = Duration::from_millis(20);
+/// Interval at which a name is checked without an event, because its holder may appear with a snapshot.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The children of the cluster, as one node controls them.
 pub(super) struct Children {
@@ -46,7 +44,7 @@ impl Children {
         if !known.contains(&spec.kind) {
             return Err(NameFailure::NoSuchKind { kind: spec.kind, known });
         }
-        let mut events = self.table.events();
+        let mut watch = self.table.watch(name);
         let request = Request::Start { name: name.clone(), spec: Arc::new(spec), value };
         let request_deadline = deadline.min(Instant::now() + request_within);
         let mut left_count = self.directories.reclaims.left_count();
@@ -62,25 +60,17 @@ impl Children {
                 continue;
             }
             if self.table.claim(name).is_none() {
-                return Err(match find_exit_reason(&mut events, name, accepted.number) {
+                return Err(match watch.exit_reason(accepted.number) {
                     Some(Reason::Ignored) => NameFailure::Ignored,
                     Some(Reason::StartFailed(why)) => NameFailure::StartFailed(why),
                     Some(other) => NameFailure::StartFailed(other.to_string()),
                     None => NameFailure::StartFailed("it ended immediately".to_owned()),
                 });
             }
-            match tokio::time::timeout_at(deadline, self.wait_for_change(name)).await {
+            match tokio::time::timeout_at(deadline, wait_for_change(&mut watch)).await {
                 Ok(()) => {}
                 Err(_) => return Err(NameFailure::StartTimeout),
             }
-        }
-    }
-
-    /// Waits until the directory of a name changes.
-    async fn wait_for_change(&self, name: &Name) {
-        if let Some(mut positions) = self.table.positions(directory_of(name)) {
-            // The timeout covers a change just before the subscription: the caller then checks again soon.
-            drop(tokio::time::timeout(CHECK_EVERY, positions.changed()).await);
         }
     }
 
@@ -89,8 +79,9 @@ impl Children {
         let deadline = Instant::now() + within;
         let done = self.directories.send(&Request::Terminate { name: name.clone() }, deadline).await?;
         let Some(number) = done.number else { return Ok(()) };
+        let mut watch = self.table.watch(name);
         while self.table.claim(name).is_some_and(|claim| claim.number <= number) {
-            tokio::time::timeout_at(deadline, self.wait_for_change(name))
+            tokio::time::timeout_at(deadline, wait_for_change(&mut watch))
                 .await
                 .map_err(|_| NameFailure::NotVisible)?;
         }
@@ -140,26 +131,6 @@ impl Children {
     }
 }
 
-/// Searches the events for the reason why the child of this name has ended.
-fn find_exit_reason(
-    events: &mut broadcast::Receiver<Arc<DirectoryEvent>>,
-    of: &Name,
-    since: Option<FencingToken>,
-) -> Option<Reason> {
-    let mut why = None;
-    loop {
-        match events.try_recv() {
-            Ok(event) => {
-                if let DirectoryEvent::Unregistered { name, number, reason, will_restart: false, .. } =
-                    &*event
-                    && name == of
-                    && Some(*number) >= since
-                {
-                    why = Some(reason.clone());
-                }
-            }
-            Err(broadcast::error::TryRecvError::Lagged(_)) => {}
-            Err(_) => return why,
-        }
-    }
+async fn wait_for_change(watch: &mut NameWatch<'_>) {
+    drop(tokio::time::timeout(CHECK_EVERY, watch.changed()).await);
 }

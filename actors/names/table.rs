@@ -11,6 +11,7 @@
 
 mod entry;
 mod part;
+mod watchers;
 
 use std::collections::{BTreeMap, HashMap, VecDeque, hash_map};
 use std::ops::{Bound, ControlFlow};
@@ -30,6 +31,8 @@ use tumen_core::partitions::identity::LogPosition;
 
 pub use self::entry::NameEntry;
 use self::entry::Peer;
+pub(super) use self::watchers::NameWatch;
+use self::watchers::Watchers;
 use super::queue::{CloseReason, NameQueue};
 pub use part::{Mark, Part};
 
@@ -84,6 +87,7 @@ struct Shared {
     shards: Box<[Shard]>,
     peers: Mutex<Peers>,
     events: broadcast::Sender<Arc<DirectoryEvent>>,
+    watchers: Watchers,
     counters: NameCounters,
     /// True if some nodes have no replica of a directory, and therefore request steps.
     keeps_steps: AtomicBool,
@@ -147,6 +151,7 @@ impl Default for NameTable {
                 shards,
                 peers: Mutex::default(),
                 events: broadcast::Sender::new(EVENTS_MAX),
+                watchers: Watchers::default(),
                 counters: NameCounters::default(),
                 keeps_steps: AtomicBool::new(false),
             }),
@@ -277,6 +282,11 @@ impl NameTable {
         Some(self.shard(directory)?.position.subscribe())
     }
 
+    /// Subscribes to events about one name.
+    pub(super) fn watch<'a>(&'a self, name: &'a Name) -> NameWatch<'a> {
+        self.shared.watchers.watch(name)
+    }
+
     /// Subscribes to events about names.
     pub fn events(&self) -> broadcast::Receiver<Arc<DirectoryEvent>> {
         self.shared.events.subscribe()
@@ -388,8 +398,10 @@ impl NameTable {
     ) {
         inner.position = position;
         for event in events {
-            // There may be no listener.
-            drop(self.shared.events.send(Arc::new(event.clone())));
+            self.shared.watchers.handle_event(event);
+            if self.shared.events.receiver_count() > 0 {
+                drop(self.shared.events.send(Arc::new(event.clone())));
+            }
         }
         shard.position.send_replace(position);
     }
@@ -460,6 +472,7 @@ impl NameTable {
 
     /// Sends an event that doesn't come from a directory.
     pub(super) fn publish(&self, event: DirectoryEvent) {
+        self.shared.watchers.handle_event(&event);
         // There may be no listener.
         drop(self.shared.events.send(Arc::new(event)));
     }

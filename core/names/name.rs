@@ -52,6 +52,7 @@ impl Name {
     }
 
     /// Bytes of the name.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
             Bytes::Short { len, bytes } => &bytes[..usize::from(*len)],
@@ -61,6 +62,7 @@ impl Name {
 }
 
 impl PartialEq for Name {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         self.as_bytes() == other.as_bytes()
     }
@@ -75,7 +77,15 @@ impl PartialOrd for Name {
 }
 
 impl Ord for Name {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
+        // Short names are padded with zeros, so their first bytes compare as one number. That usually decides.
+        if let (Bytes::Short { bytes: ours, .. }, Bytes::Short { bytes: theirs, .. }) = (&self.0, &other.0)
+            && let (Some(ours), Some(theirs)) = (ours.first_chunk(), theirs.first_chunk())
+            && ours != theirs
+        {
+            return u128::from_be_bytes(*ours).cmp(&u128::from_be_bytes(*theirs));
+        }
         self.as_bytes().cmp(other.as_bytes())
     }
 }
@@ -87,6 +97,7 @@ impl Hash for Name {
 }
 
 impl Borrow<[u8]> for Name {
+    #[inline]
     fn borrow(&self) -> &[u8] {
         self.as_bytes()
     }

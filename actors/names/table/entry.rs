@@ -84,11 +84,13 @@ impl NameEntry {
     }
 
     /// Value that the holder has set.
+    #[inline]
     pub fn value(&self) -> &Bytes {
         self.extras.get().map_or(&NO_VALUE, |extras| &extras.value)
     }
 
     /// The child, if it is one.
+    #[inline]
     pub fn child(&self) -> Option<&Child> {
         match &self.owner {
             EntryOwner::Plain { .. } => None,
@@ -113,6 +115,7 @@ impl NameEntry {
     }
 
     /// Returns the holder if it can answer. A holder on a node that is no longer a member never can.
+    #[inline]
     pub(super) fn reachable_holder(&self) -> Option<ActorAddress> {
         if !self.serves() {
             return None;
@@ -125,6 +128,7 @@ impl NameEntry {
         }
     }
 
+    #[inline]
     fn serves(&self) -> bool {
         let peer = match &self.owner {
             EntryOwner::Plain { peer, .. } => Some(peer),
