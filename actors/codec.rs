@@ -204,6 +204,11 @@ pub fn write_state<T: Serialize>(state: &T, to: impl io::Write) -> Result<(), bi
     bounded_fixed_options(STATE_LEN_MAX).serialize_into(to, state)
 }
 
+/// Returns the bytes of [`write_state`] in one allocation of their length.
+pub fn encode_state<T: Serialize>(state: &T) -> Result<Bytes, bincode::Error> {
+    bounded_fixed_options(STATE_LEN_MAX).serialize(state).map(Bytes::from)
+}
+
 /// Reads a state snapshot that [`write_state`] wrote. The length of `bytes` bounds the allocation.
 pub fn read_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     Ok(bounded_fixed_options(bytes.len()).deserialize(bytes)?)

@@ -21,6 +21,7 @@ mod host;
 mod kind;
 mod records;
 mod store;
+mod table;
 mod worker;
 
 pub use kind::{EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, LiveEntity, Trigger};

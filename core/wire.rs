@@ -95,3 +95,26 @@ impl StableHasher {
 pub fn stable_hash(bytes: &[u8]) -> u64 {
     XxHash3_64::oneshot(bytes)
 }
+
+macro_rules! put_number {
+    ($($name:ident $number:ty,)*) => {
+        /// The methods of [`bytes::BufMut`] for code that each write runs. `BufMut`'s own call `memcpy` for each number.
+        pub trait PutNumber {
+            $(
+                /// Appends the number in little-endian order.
+                fn $name(&mut self, number: $number);
+            )*
+        }
+
+        impl PutNumber for bytes::BytesMut {
+            $(
+                #[inline]
+                fn $name(&mut self, number: $number) {
+                    self.extend_from_slice(&number.to_le_bytes());
+                }
+            )*
+        }
+    };
+}
+
+put_number!(put_u8 u8, put_u32_le u32, put_u64_le u64, put_u128_le u128,);

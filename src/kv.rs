@@ -8,19 +8,15 @@
 //!
 //! A node hosts it if its builder calls [`kv()`](crate::Builder::kv). The command `tumen node` always hosts it.
 
-use std::borrow::Borrow;
-use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Unbounded};
+mod table;
 
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use smallvec::SmallVec;
+use serde::{Deserialize, Serialize};
 
+use self::table::Table;
 use crate::error::{Error, Result};
 use crate::worker::{Backup, Context, Handle, Message, Query, Replicated, Worker, WorkerHandlers, check_key};
 
-/// Longest key, in bytes, that is stored without an allocation.
-const KEY_LEN_USUAL: usize = 24;
 /// The largest value, in bytes.
 pub const VALUE_LEN_MAX: usize = 4 << 20;
 /// The longest content type, in bytes.
@@ -192,38 +188,10 @@ impl Message for Delete {
 /// The entries of one partition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Kv {
-    values: BTreeMap<Key, Kept>,
+    values: Table<Kept>,
     /// Newest version of any value. All keys share the counter, so a key that is deleted and stored again gets a higher
     /// version.
     version: u64,
-}
-
-/// A key. Short keys are stored inline in the tree, so a lookup follows no further pointer.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Key(SmallVec<[u8; KEY_LEN_USUAL]>);
-
-impl Key {
-    fn new(bytes: &[u8]) -> Self {
-        Self(SmallVec::from_slice(bytes))
-    }
-}
-
-impl Borrow<[u8]> for Key {
-    fn borrow(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl Serialize for Key {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_bytes(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for Key {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Bytes::deserialize(from).map(|bytes| Self::new(&bytes))
-    }
 }
 
 impl Kv {
@@ -268,14 +236,10 @@ impl Replicated for Kv {
         match change {
             Change::Set(key, value) => {
                 self.version += 1;
-                let kept = Kept { value, version: self.version };
-                match self.values.get_mut(&*key) {
-                    Some(stored) => *stored = kept,
-                    None => drop(self.values.insert(Key::new(&key), kept)),
-                }
+                self.values.set(&key, Kept { value, version: self.version });
             }
             Change::Unset(key) => {
-                self.values.remove(&*key);
+                self.values.remove(&key);
             }
         }
     }
@@ -287,10 +251,8 @@ impl Replicated for Kv {
 
 impl Backup for Kv {
     fn parts(&self, after: &[u8]) -> impl Iterator<Item = (Vec<u8>, Change)> {
-        let values = self.values.range::<[u8], _>((Excluded(after), Unbounded));
-        values.map(|(Key(key), kept)| {
-            (key.to_vec(), Change::Set(Bytes::copy_from_slice(key), kept.value.clone()))
-        })
+        let values = self.values.after(Some(after));
+        values.map(|(key, kept)| (key.to_vec(), Change::Set(Bytes::copy_from_slice(key), kept.value.clone())))
     }
 }
 
@@ -307,7 +269,7 @@ impl Handle<CompareAndSet> for Kv {
         let CompareAndSet { key, expected, value } = request;
         check_key(&key)?;
         value.as_ref().map_or(Ok(()), Value::check)?;
-        let version = self.values.get(&*key).map(|kept| kept.version);
+        let version = self.values.get(&key).map(|kept| kept.version);
         let is_expected = match expected {
             Precondition::Nothing => version.is_none(),
             Precondition::Anything => version.is_some(),
@@ -331,7 +293,7 @@ impl Handle<CompareAndSet> for Kv {
 impl Query<Get> for Kv {
     fn query(&self, get: Get) -> Result<Option<Kept>> {
         check_key(&get.key)?;
-        Ok(self.values.get(&*get.key).cloned())
+        Ok(self.values.get(&get.key).cloned())
     }
 }
 
@@ -339,8 +301,7 @@ impl Query<Scan> for Kv {
     fn query(&self, Scan { after }: Scan) -> Result<Page> {
         let mut page = Page::default();
         let mut room = PAGE_LEN_MAX;
-        let from = after.as_deref().map_or(Unbounded, Excluded);
-        for (Key(key), Kept { value, .. }) in self.values.range::<[u8], _>((from, Unbounded)) {
+        for (key, Kept { value, .. }) in self.values.after(after.as_deref()) {
             let len = key.len() + value.bytes.len() + value.content_type.len();
             if len > room && !page.entries.is_empty() {
                 page.more = true;
@@ -356,7 +317,7 @@ impl Query<Scan> for Kv {
 impl Handle<Delete> for Kv {
     async fn handle(&mut self, delete: Delete, cx: &mut Context<Self>) -> Result<bool> {
         check_key(&delete.key)?;
-        let existed = self.values.contains_key(&*delete.key);
+        let existed = self.values.get(&delete.key).is_some();
         if existed {
             cx.commit(self, Change::Unset(delete.key))?;
         }

@@ -63,7 +63,7 @@ impl HandlerRun {
         // Most handlers never wait, and need no timer.
         let ended = match futures_util::poll!(&mut handler) {
             Poll::Ready(ended) => Ok(ended),
-            Poll::Pending => tokio::time::timeout(within, handler).await,
+            Poll::Pending => Box::pin(tokio::time::timeout(within, handler)).await,
         };
         let failed = |why: String| {
             tracing::warn!(entity = ?id, error = why, "handler of an entity failed, its changes are rolled back");

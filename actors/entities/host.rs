@@ -26,7 +26,7 @@ use tumen_core::{Moment, UnixMillis};
 use super::deadlock;
 use super::handler::{HandlerResult, HandlerRun, Instance};
 use super::kind::{EntityKind, EntityScope, LiveEntity, Trigger};
-use super::records::Records;
+use super::records::{LOOKUPS_TOGETHER, Records};
 use super::store::{encode_reply, malformed};
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::codec;
@@ -136,6 +136,7 @@ impl EntityHost {
         if batch.iter().all(|delivery| delivery.message == QUERY && self.admit(delivery).is_ok()) {
             return self.handle_queries(batch, counters);
         }
+        batch.chunks(LOOKUPS_TOGETHER).filter(|group| group.len() > 1).for_each(|group| self.prefetch(group));
         let mut reads = Vec::new();
         for mut delivery in batch {
             delivery.count_with(counters.detach_request());
@@ -158,6 +159,14 @@ impl EntityHost {
         }
         self.services.log.finish_reads(reads);
         self.end_event();
+    }
+
+    /// Looks entities up back to back, so that the processor waits for their memory at the same time.
+    fn prefetch(&self, group: &[Delivery]) {
+        let ids: [_; LOOKUPS_TOGETHER] =
+            std::array::from_fn(|at| Some(Envelope::decode(&group.get(at)?.body)?.id));
+        std::hint::black_box(ids.map(|id| self.records.get(id?)?.as_bytes().last().copied()));
+        std::hint::black_box(ids.map(|id| self.active.get(id?)?.next_timer()));
     }
 
     /// Answers a batch that only has queries.

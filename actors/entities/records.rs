@@ -1,12 +1,12 @@
-//! The primary's records at the end of the log, with an index by id and one by the time of the next reminder.
+//! The primary's records at the end of the log, with an index by the time of the next reminder.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tumen_core::UnixMillis;
-use tumen_core::entities::requests::{Envelope, GET, QUERY};
-use tumen_core::entities::{EntityRecord, EntityTable};
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
@@ -19,29 +19,18 @@ use crate::partitions::replication::WorkerLog;
 
 /// Maximum length of a partition's records, in bytes. They must fit into a state snapshot beside the other workers.
 const PARTITION_LEN_MAX: usize = STATE_LEN_MAX / 2;
-/// Number of queries whose records are looked up together.
-const LOOKUPS_TOGETHER: usize = 8;
+/// Number of messages whose records are looked up together.
+pub(super) const LOOKUPS_TOGETHER: usize = 8;
 
 pub(super) struct Records {
-    /// Its sorted table is empty until a listing needs it, because it costs each change about twenty memory accesses.
     store: EntityStore,
-    is_sorted: bool,
-    by_id: foldhash::HashSet<EntityRecord>,
-    /// Length of all records in a state snapshot, in bytes.
-    encoded_len: usize,
     reminders: BTreeSet<(UnixMillis, EntityRecord)>,
 }
 
 impl Records {
-    pub(super) fn new(mut store: EntityStore) -> Self {
-        let table = std::mem::take(&mut store.table);
-        let (mut by_id, mut reminders) = (foldhash::HashSet::default(), BTreeSet::new());
-        for record in table.scan("", "") {
-            by_id.insert(record.clone());
-            reminders.extend(reminder_entry(record));
-            count(&store.kinds, record, 1);
-        }
-        Self { store, is_sorted: false, by_id, encoded_len: table.encoded_len(), reminders }
+    pub(super) fn new(store: EntityStore) -> Self {
+        store.table.unordered().for_each(|record| count(&store.kinds, record, 1));
+        Self { reminders: store.table.unordered().filter_map(reminder_entry).collect(), store }
     }
 
     pub(super) const fn kinds(&self) -> &EntityKinds {
@@ -49,11 +38,11 @@ impl Records {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.by_id.is_empty()
+        self.store.table.encoded_len() == 0
     }
 
     pub(super) fn get(&self, id: &str) -> Option<&EntityRecord> {
-        self.by_id.get(id.as_bytes())
+        self.store.table.get(id)
     }
 
     /// Answers queries. Their lookups run back to back, so that the processor waits for their memory at the same time.
@@ -72,20 +61,8 @@ impl Records {
     }
 
     /// Answers a request that only reads.
-    pub(super) fn read(&mut self, message: MessageId, body: Bytes) -> Reply {
-        match message {
-            QUERY => {
-                let query = Envelope::decode(&body).ok_or_else(malformed)?;
-                self.store.answer(&query, self.get(query.id))
-            }
-            GET => Ok(Bytes::copy_from_slice(self.by_id.get(&*body).map_or(&[], EntityRecord::as_bytes))),
-            _ => {
-                if !std::mem::replace(&mut self.is_sorted, true) {
-                    self.store.table = self.by_id.iter().cloned().collect();
-                }
-                self.store.query(message, body)
-            }
-        }
+    pub(super) fn read(&self, message: MessageId, body: Bytes) -> Reply {
+        self.store.query(message, body)
     }
 
     /// The entities that have reminders, with the time of their first one, the earliest first.
@@ -112,9 +89,7 @@ impl Records {
                 return Err(why);
             }
         };
-        for record in records {
-            self.store.unapplied().replace(record.clone());
-        }
+        self.store.unapplied().extend(records.iter().cloned());
         let logged = match request {
             Some((delivery, reply)) => log.finish_concurrent(delivery, changes, reply),
             None if records.is_empty() => Ok(()),
@@ -123,7 +98,7 @@ impl Records {
         for record in records {
             match logged {
                 Ok(()) => self.apply(record),
-                Err(_) => drop(self.store.unapplied().take(record)),
+                Err(_) => drop(self.store.unapplied().pop_back()),
             }
         }
         logged
@@ -134,7 +109,7 @@ impl Records {
         for record in records {
             let len = record.as_bytes().len();
             let grows = || self.get(record.id()).is_none_or(|former| former.as_bytes().len() < len);
-            if self.encoded_len + len > PARTITION_LEN_MAX && grows() {
+            if self.store.table.encoded_len() + len > PARTITION_LEN_MAX && grows() {
                 return Err(CallError::Rejected(format!(
                     "the entities of this partition have reached {PARTITION_LEN_MAX} bytes; nothing changed; delete \
                      entities, or restore a backup into a cluster with more partitions"
@@ -147,17 +122,11 @@ impl Records {
     }
 
     fn apply(&mut self, record: &EntityRecord) {
-        if self.is_sorted {
-            self.store.table.apply(record.clone());
-        }
-        let former =
-            if record.is_deletion() { self.by_id.take(record) } else { self.by_id.replace(record.clone()) };
-        self.encoded_len -= former.as_ref().map_or(0, EntityTable::encoded_len_of);
+        let former = self.store.table.apply(record.clone());
         if let Some(entry) = former.as_ref().and_then(reminder_entry) {
             self.reminders.remove(&entry);
         }
         if !record.is_deletion() {
-            self.encoded_len += EntityTable::encoded_len_of(record);
             self.reminders.extend(reminder_entry(record));
         }
         count(self.kinds(), record, i64::from(!record.is_deletion()) - i64::from(former.is_some()));
@@ -167,7 +136,7 @@ impl Records {
 impl Drop for Records {
     fn drop(&mut self) {
         self.store.unapplied().clear();
-        self.by_id.iter().for_each(|record| count(self.kinds(), record, -1));
+        self.store.table.unordered().for_each(|record| count(self.kinds(), record, -1));
     }
 }
 

@@ -1,5 +1,6 @@
 //! The committed entities of a partition on one replica, and the requests that only read them.
 
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -8,10 +9,11 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 use tumen_core::Kind;
 use tumen_core::entities::requests::{CALL, COUNT, Envelope, GET, Page, QUERY, RESTORE, SCAN, Scan, WAITERS};
-use tumen_core::entities::{EntityRecord, EntityTable, WORKER_KIND};
+use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::kind::EntityKinds;
+use super::table::EntityTable;
 use crate::codec;
 use crate::partitions::worker::panic_text;
 use crate::partitions::{ChangeBuffer, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind};
@@ -41,13 +43,13 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
 pub(super) struct EntityStore {
     pub(super) kinds: EntityKinds,
     pub(super) table: EntityTable,
-    /// Records that the primary's fork has logged. The replica on the same node takes them from here instead of copying
+    /// Records that the primary's fork has logged, in order. The replica on the same node takes them from here instead of copying
     /// them from the log, so each state is in memory once.
-    unapplied: Arc<Mutex<foldhash::HashSet<EntityRecord>>>,
+    unapplied: Arc<Mutex<VecDeque<EntityRecord>>>,
 }
 
 impl EntityStore {
-    pub(super) fn unapplied(&self) -> MutexGuard<'_, foldhash::HashSet<EntityRecord>> {
+    pub(super) fn unapplied(&self) -> MutexGuard<'_, VecDeque<EntityRecord>> {
         self.unapplied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -76,13 +78,8 @@ impl EntityStore {
 
 impl StateMachine for EntityStore {
     fn apply(&mut self, change: &[u8]) -> Result<(), String> {
-        let mut record = EntityRecord::decode(change).ok_or(UNREADABLE)?;
-        let mut unapplied = self.unapplied();
-        if unapplied.get(&record).is_some_and(|logged| logged.as_bytes() == change) {
-            record = unapplied.take(&record).unwrap_or(record);
-        }
-        drop(unapplied);
-        self.table.apply(record);
+        let logged = self.unapplied().pop_front_if(|logged| logged.as_bytes() == change);
+        self.table.apply(logged.or_else(|| EntityRecord::decode(change)).ok_or(UNREADABLE)?);
         Ok(())
     }
 

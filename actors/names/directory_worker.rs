@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use tumen_core::ids::{Kind, PartitionId};
 use tumen_core::names::conflict::Resolution;
@@ -135,7 +135,14 @@ impl StateMachine for DirectoryWorker {
             | Change::Stopping { name, .. }
             | Change::Unassigned { name, .. } => vec![name.clone()],
         };
-        step.events.extend(self.directory.apply(&change));
+        let events = self.directory.apply(&change);
+        if step.changes.is_empty() {
+            // Most steps have one change. A `Vec` would begin with room for four.
+            (step.changes, step.claims, step.events) =
+                (Vec::with_capacity(1), Vec::with_capacity(touched.len()), events);
+        } else {
+            step.events.extend(events);
+        }
         if let Change::MetaPut { key, .. } | Change::MetaRemoved { key, .. } = &change {
             step.meta.push((key.clone(), self.directory.meta(key).cloned()));
         }
@@ -172,9 +179,7 @@ impl StateMachine for DirectoryWorker {
     }
 
     fn snapshot(&self) -> Result<Bytes, String> {
-        let mut bytes = BytesMut::new().writer();
-        codec::write_state(&self.directory, &mut bytes).map_err(|why| why.to_string())?;
-        Ok(bytes.into_inner().freeze())
+        codec::encode_state(&self.directory).map_err(|why| why.to_string())
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {

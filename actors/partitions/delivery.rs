@@ -206,6 +206,7 @@ impl Delivery {
     }
 
     /// Removes the message body for the handler. From now on dropping the delivery means that the outcome is unknown.
+    #[inline]
     pub fn take_body(&mut self) -> Bytes {
         self.is_begun = true;
         std::mem::take(&mut self.body)
@@ -222,6 +223,7 @@ impl Delivery {
     }
 
     /// Returns whether this is a client's message about its session.
+    #[inline]
     pub fn is_session_request(&self) -> bool {
         static SESSION: LazyLock<MessageId> = LazyLock::new(SessionControl::message);
         self.message == *SESSION
@@ -238,6 +240,7 @@ impl Delivery {
     }
 
     /// Like [`Self::reply`], for a delivery that stays in its batch.
+    #[inline]
     pub fn reply_in_place(&mut self, reply: Reply) {
         self.send_outcome_in_place(AttemptOutcome::Reply(reply));
     }
@@ -248,6 +251,7 @@ impl Delivery {
     }
 
     /// Like [`Self::send_outcome`], for a delivery that stays in its batch.
+    #[inline]
     pub(crate) fn send_outcome_in_place(&mut self, outcome: AttemptOutcome) {
         if let Some(counters) = self.counters.take() {
             counters.record_ended(outcome.ending());
@@ -320,6 +324,7 @@ pub(crate) fn send_remote(to: Responder, outcome: &AttemptOutcome) {
 }
 
 /// Decodes an answer of [`send_remote`].
+#[inline]
 pub(crate) fn decode(mut bytes: Bytes) -> AttemptOutcome {
     let failure = |bytes: &[u8]| codec::decode_body(bytes).ok();
     let outcome = match bytes.try_get_u8().ok() {

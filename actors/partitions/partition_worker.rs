@@ -116,7 +116,7 @@ impl PartitionWorker {
             }
             PartitionWorkerMsg::Alarm => self.handle_alarm(state).await?,
             PartitionWorkerMsg::HandOver(done) => {
-                if let Err(why) = self.hand_over(state).await {
+                if let Err(why) = Box::pin(self.hand_over(state)).await {
                     let partition =
                         state.slot.as_ref().map(|slot| tracing::field::display(slot.fence().partition));
                     tracing::warn!(
@@ -139,16 +139,8 @@ impl PartitionWorker {
                 let Some(log) = &state.log else {
                     return self.handle_batch(&mut state.worker, slot, &mut batch, &mut context).await;
                 };
-                let mut batch = batch.into_iter();
-                let mut handled = Ok(());
-                while handled.is_ok()
-                    && let Some(delivery) = batch.next()
-                {
-                    self.waiting.fetch_sub(1, Ordering::Relaxed);
-                    handled =
-                        self.handle_delivery(&mut state.worker, (slot, log), delivery, &mut context).await;
-                }
-                self.waiting.fetch_sub(batch.len(), Ordering::Relaxed);
+                let handled =
+                    self.handle_replicated(&mut state.worker, (slot, log), batch, &mut context).await;
                 log.flush();
                 handled?;
             }
@@ -284,65 +276,74 @@ impl PartitionWorker {
         }
     }
 
-    /// Handles one message of a replicated worker.
-    async fn handle_delivery(
+    /// Handles the messages of one read for a replicated worker. An error ends the worker, which then restarts from the
+    /// state in the log.
+    ///
+    /// The entries of a batch are normally sent to the replicas together. If a handler waits, those before it are sent
+    /// first. Each further `async fn` would copy the message twice, so this is a single one.
+    async fn handle_replicated(
         &self,
         worker: &mut Box<dyn RunningWorker>,
         (slot, log): (&WorkerSlot, &WorkerLog),
-        mut delivery: Delivery,
+        batch: Vec<Delivery>,
         context: &mut BatchContext,
     ) -> Result<(), String> {
-        if let Err(refusal) = self.admit(slot, &delivery, context) {
-            context.reply(&mut delivery, Err(refusal));
-            return Ok(());
-        }
-        // The answer may leave long after this batch has ended.
-        delivery.count_with(context.counters.detach_request());
-        if delivery.is_session_request() {
-            log.handle_session_request(delivery);
-            return Ok(());
-        }
-        if delivery.message == self.merge_message {
-            let merged = self.merge(worker, (slot, log), delivery).await;
-            context.now = self.lease_guard.now();
-            return merged;
-        }
-        match log.begin_request(context.now, delivery.identity) {
-            Ok(request) => {
-                let handled = handle_replicated(worker, log, request, delivery).await;
+        let (mut batch, mut result) = (batch.into_iter(), Ok(()));
+        while result.is_ok()
+            && let Some(mut delivery) = batch.next()
+        {
+            self.waiting.fetch_sub(1, Ordering::Relaxed);
+            if let Err(refusal) = self.admit(slot, &delivery, context) {
+                context.reply(&mut delivery, Err(refusal));
+                continue;
+            }
+            // The answer may leave long after this batch has ended.
+            delivery.count_with(context.counters.detach_request());
+            if delivery.is_session_request() {
+                log.handle_session_request(delivery);
+                continue;
+            }
+            if delivery.message == self.merge_message {
+                result = Box::pin(self.merge(worker, (slot, log), delivery)).await;
                 context.now = self.lease_guard.now();
-                handled
+                continue;
             }
-            Err(outcome) => {
-                delivery.send_outcome(outcome);
-                Ok(())
-            }
+            let request = match log.begin_request(context.now, delivery.identity) {
+                Ok(request) => request,
+                Err(outcome) => {
+                    delivery.send_outcome(outcome);
+                    continue;
+                }
+            };
+            let handled = {
+                let handler = worker.handle(delivery.message, delivery.take_body());
+                let mut handler =
+                    AssertUnwindSafe(call_chain::called_by(&delivery.callers, handler)).catch_unwind();
+                match futures_util::poll!(&mut handler) {
+                    Poll::Ready(handled) => handled,
+                    Poll::Pending => {
+                        log.flush();
+                        handler.await
+                    }
+                }
+            };
+            context.now = self.lease_guard.now();
+            result = finish_replicated(context.now, &mut **worker, request, delivery, handled);
         }
+        self.waiting.fetch_sub(batch.len(), Ordering::Relaxed);
+        result
     }
 }
 
-/// Runs a replicated worker's handler. An error ends the worker, which then restarts from the state in the log.
-///
-/// The entries of a batch are normally sent to the replicas together. If a handler waits, those before it are sent
-/// first.
-async fn handle_replicated(
-    worker: &mut Box<dyn RunningWorker>,
-    log: &WorkerLog,
+/// Logs the changes and the reply of a handler. An error ends the worker.
+#[inline]
+fn finish_replicated(
+    now: Moment,
+    worker: &mut dyn RunningWorker,
     request: RunningRequest<'_>,
-    mut delivery: Delivery,
+    delivery: Delivery,
+    handled: std::thread::Result<Reply>,
 ) -> Result<(), String> {
-    let body = delivery.take_body();
-    let handled = {
-        let handler = call_chain::called_by(&delivery.callers, worker.handle(delivery.message, body));
-        let mut handler = AssertUnwindSafe(handler).catch_unwind();
-        match futures_util::poll!(&mut handler) {
-            Poll::Ready(handled) => handled,
-            Poll::Pending => {
-                log.flush();
-                handler.await
-            }
-        }
-    };
     let changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
     let changed = !changes.is_empty();
     let (reply, failed) = match handled {
@@ -354,7 +355,7 @@ async fn handle_replicated(
             (Err(CallError::WorkerFailed(format!("it panicked: {why}"))), Err(why))
         }
     };
-    match request.finish(delivery, changes, reply) {
+    match request.finish_at(now, delivery, changes, reply) {
         // The worker's state has changes that the log lacks.
         Err(why) if changed => Err(why.to_string()),
         Ok(()) | Err(_) => failed,

@@ -17,17 +17,22 @@ mod client_session;
 mod retry;
 mod state_transfer;
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use foldhash::HashMapExt;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep_until};
+use tumen_core::Moment;
 use tumen_core::call_chain::{CHAINED, CallChain, worker_label};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, GroupId, Kind, NodeBoot, NodeName, PartitionId, Version};
@@ -37,7 +42,7 @@ use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Header, MessageId
 use tumen_core::partitions::routing::{RouteError, RoutingTable};
 use tumen_core::partitions::session::control::SessionControl;
 
-use self::client_session::ClientSessions;
+use self::client_session::{ClientSessions, NumberedSlot};
 use self::retry::RetryPolicy;
 pub use self::state_transfer::StateTransferReport;
 use self::state_transfer::StateTransfers;
@@ -46,7 +51,7 @@ use super::delivery::{self, AttemptOutcome, Delivery};
 use super::lease_guard::LeaseGuard;
 use super::request_counters::BatchCounters;
 use super::worker::{DuplicateHandling, KindsByGroup};
-use super::worker_table::{Mailbox, WorkerSlot, WorkerTable};
+use super::worker_table::{WorkerSlot, WorkerTable};
 use crate::trace::{self, Step};
 use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, Service, Transport};
 use crate::{call_chain, codec};
@@ -286,35 +291,85 @@ impl Router {
             if needs_span {
                 return self.run_call_in_span(call).await;
             }
-            if call.body.len() > BODY_LEN_MAX {
-                let len = call.body.len();
-                return Err(CallError::Rejected(format!(
-                    "a message has at most {BODY_LEN_MAX} bytes, this one has {len}"
-                )));
-            }
             let deadline = Deadline::after(call.options.within);
-            let reply = 'reply: {
-                if self.duplicate_handling(&call) == DuplicateHandling::AppliedOnce {
-                    break 'reply self.execute_exactly_once(&call, deadline).await;
-                }
-                if call.options.idempotency_key.is_some() {
-                    break 'reply Err(no_deduplication_error());
-                }
-                let (version, pending) = self.send_attempt(&call, None, deadline);
-                let failure = match pending {
-                    Ok(pending) => match call.finish(pending.wait(deadline).await) {
-                        Ok(reply) => break 'reply Ok(reply),
-                        Err(failure) => failure,
-                    },
-                    Err(failure) => failure,
-                };
-                Box::pin(self.retry(&call, deadline.instant(), version, failure)).await
-            };
-            if call.is_from_application() {
-                self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
-            }
-            reply
+            let mut progress = self.begin_call(&call, deadline);
+            poll_fn(|cx| self.poll_call(&call, deadline, &mut progress, cx)).await
         }
+    }
+
+    /// Sends the first try, unless the call has to wait for something.
+    fn begin_call<'a>(&'a self, call: &'a Call<'a>, deadline: Deadline) -> CallProgress<'a> {
+        let rejected = |error| CallProgress::Other(Box::pin(std::future::ready(Err(error))));
+        let len = call.body.len();
+        if len > BODY_LEN_MAX {
+            return rejected(CallError::Rejected(format!(
+                "a message has at most {BODY_LEN_MAX} bytes, this one has {len}"
+            )));
+        }
+        let numbered = match self.duplicate_handling(call) {
+            DuplicateHandling::AppliedOnce => match self.try_acquire_slot(call) {
+                None => return CallProgress::Other(self.execute_exactly_once(call, deadline, None)),
+                numbered => numbered,
+            },
+            _ if call.options.idempotency_key.is_some() => return rejected(no_deduplication_error()),
+            DuplicateHandling::AppliedTwice | DuplicateHandling::ReadOnly => None,
+        };
+        let identity = numbered.as_ref().map(|(_, numbered)| RequestIdentity::Numbered(*numbered));
+        match self.send_attempt(call, identity, deadline) {
+            (version, Ok(pending)) => CallProgress::FirstTry { version, pending, numbered },
+            (version, Err(failure)) => {
+                self.continue_call(call, deadline, numbered, (version, AttemptOutcome::Reply(Err(failure))))
+            }
+        }
+    }
+
+    fn poll_call<'a>(
+        &'a self,
+        call: &'a Call<'a>,
+        deadline: Deadline,
+        progress: &mut CallProgress<'a>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Reply> {
+        let reply = loop {
+            match progress {
+                CallProgress::Other(rest) => break ready!(rest.as_mut().poll(cx)),
+                CallProgress::FirstTry { version, pending, numbered } => {
+                    let outcome = ready!(pending.poll(deadline, cx));
+                    let is_answered = matches!(
+                        outcome,
+                        AttemptOutcome::Reply(Ok(_)) | AttemptOutcome::ReplyWithPosition { .. }
+                    );
+                    if is_answered && numbered.as_mut().is_none_or(|(slot, _)| slot.try_finish()) {
+                        break call.finish(outcome);
+                    }
+                    *progress = self.continue_call(call, deadline, numbered.take(), (*version, outcome));
+                }
+            }
+        };
+        if call.is_from_application() {
+            self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
+        }
+        Poll::Ready(reply)
+    }
+
+    /// The first try did not end the call.
+    #[cold]
+    fn continue_call<'a>(
+        &'a self,
+        call: &'a Call<'a>,
+        deadline: Deadline,
+        numbered: Option<NumberedSlot<'a>>,
+        (version, outcome): EndedAttempt,
+    ) -> CallProgress<'a> {
+        CallProgress::Other(match numbered {
+            Some(numbered) => self.execute_exactly_once(call, deadline, Some((numbered, (version, outcome)))),
+            None => Box::pin(async move {
+                match call.finish(outcome) {
+                    Ok(reply) => Ok(reply),
+                    Err(failure) => self.retry(call, deadline.instant(), version, failure).await,
+                }
+            }),
+        })
     }
 
     /// The first try failed: repeats the call if that is safe and may help, and otherwise returns the failure.
@@ -345,6 +400,7 @@ impl Router {
 
     /// Sends the call to the current primary of its target and returns the version of the routing table that it used.
     /// The reply is awaited without the table, because a guard of it is cheap only if it is dropped soon.
+    #[inline(always)]
     fn send_attempt(
         &self,
         call: &Call<'_>,
@@ -371,7 +427,7 @@ impl Router {
         if let Err(cycle) = self.check_cycle(&callers, &header) {
             return (table.version(), Err(cycle));
         }
-        let pending = if *primary == self.shared.me {
+        let pending = if primary.boot == self.shared.me.boot && primary.node == self.shared.me.node {
             self.send_local(header, call.body.clone(), callers, deadline)
         } else if callers.is_empty() || !table.all_read_call_chains() {
             self.send_remote(&primary.node, header, &call.body, deadline)
@@ -412,10 +468,10 @@ impl Router {
     /// because the running handler may be the one that sent it.
     #[inline]
     fn serve_for_slot(&self, fence: Fence, mut delivery: Delivery) -> Option<Delivery> {
-        if delivery.message != LIST_WORKERS && !delivery.is_session_request() {
+        if !is_for_slot(&delivery) {
             return Some(delivery);
         }
-        let slot = match self.admit_slot(fence) {
+        let slot = match self.admit_slot(fence, self.now()) {
             Ok(slot) => slot,
             Err(failure) => {
                 delivery.reply(Err(failure));
@@ -458,26 +514,23 @@ impl Router {
         let mut delivery = Delivery::local(header.message, body, deadline.instant(), header.identity, to);
         delivery.callers = callers;
         let Some(delivery) = self.serve_for_slot(header.fence, delivery) else {
-            return PendingReply::Local(reply);
+            return PendingReply::Local(reply, None);
         };
-        match self.admit(&header) {
-            Ok(mailbox) => mailbox.deliver(vec![delivery]).into_iter().for_each(reject_overloaded),
+        let kind = self.kind_for(header.fence.partition.group, header.message);
+        match kind.and_then(|kind| Ok((self.admit_slot(header.fence, self.now())?, kind))) {
+            Ok((slot, kind)) => deliver(&slot, kind, vec![delivery]),
             Err(failure) => delivery.reply(Err(failure)),
         }
-        PendingReply::Local(reply)
+        PendingReply::Local(reply, None)
     }
 
+    #[inline(always)]
     fn send_remote(&self, node: &NodeName, header: Header, body: &Bytes, deadline: Deadline) -> PendingReply {
         let encode = |buffer: &mut bytes::BytesMut| {
             header.encode(buffer);
             buffer.extend_from_slice(body);
         };
         PendingReply::Remote(self.shared.transport.send_request(node, Service::Partition, deadline, encode))
-    }
-
-    /// Returns the mailbox for a call if its fence is current and the lease is valid.
-    fn admit(&self, header: &Header) -> Result<Mailbox, CallError> {
-        self.admit_kind(header.fence, self.kind_for(header.fence.partition.group, header.message)?)
     }
 
     /// Returns what would happen if the call were handled twice.
@@ -496,11 +549,12 @@ impl Router {
         })
     }
 
-    fn admit_kind(&self, fence: Fence, kind: usize) -> Result<Mailbox, CallError> {
-        self.admit_slot(fence)?.workers().get(kind).cloned().ok_or(CallError::NotReady)
+    fn now(&self) -> Moment {
+        self.shared.lease_guard.now()
     }
 
-    fn admit_slot(&self, fence: Fence) -> Result<Arc<WorkerSlot>, CallError> {
+    /// Returns the worker slot for a call if its fence is current and the lease is valid.
+    fn admit_slot(&self, fence: Fence, now: Moment) -> Result<Arc<WorkerSlot>, CallError> {
         let slot = self.shared.worker_table.slot(fence.partition).filter(|slot| slot.is_open());
         let Some(slot) = slot.filter(|slot| slot.fence() == fence) else {
             // The sender must update its table (`Stale`) if its fence is older than the one that this node knows, or if
@@ -518,7 +572,7 @@ impl Router {
                 CallError::NotReady
             });
         };
-        if !self.shared.lease_guard.is_open() {
+        if !self.shared.lease_guard.is_open_at(now) {
             return Err(self.shared.lease_guard.refusal());
         }
         Ok(slot)
@@ -557,6 +611,7 @@ impl Call<'_> {
         }
     }
 
+    #[inline(always)]
     fn finish(&self, outcome: AttemptOutcome) -> Reply {
         self.record_position(&outcome);
         outcome.into_reply()
@@ -568,30 +623,49 @@ enum Target<'a> {
     Partition(PartitionId),
 }
 
+/// Progress of a call. Most calls end with their first try, which needs no future of its own.
+enum CallProgress<'a> {
+    FirstTry { version: Version, pending: PendingReply, numbered: Option<NumberedSlot<'a>> },
+    Other(BoxFuture<'a, Reply>),
+}
+
+/// Outcome of a try, and the version of the routing table that it used.
+type EndedAttempt = (Version, AttemptOutcome);
+
 /// A call that was sent, with the channel that receives its reply.
 enum PendingReply {
-    Local(oneshot::Receiver<AttemptOutcome>),
+    /// A timer is large and would enlarge the future of every call, so it is boxed.
+    Local(oneshot::Receiver<AttemptOutcome>, Option<Pin<Box<Sleep>>>),
+    /// The data lane enforces the deadline for all its callers together.
     Remote(oneshot::Receiver<Result<Bytes, LaneError>>),
 }
 
 impl PendingReply {
-    async fn wait(self, deadline: Deadline) -> AttemptOutcome {
-        match self {
-            // A timer is large and would enlarge the future of every call, so it is boxed.
-            Self::Local(receiver) => {
-                match Box::pin(tokio::time::timeout_at(deadline.instant(), receiver)).await {
-                    Ok(outcome) => outcome.unwrap_or(AttemptOutcome::Reply(Err(CallError::NotReady))),
-                    Err(_) => AttemptOutcome::Reply(Err(CallError::Timeout { maybe_applied: true })),
+    fn wait(mut self, deadline: Deadline) -> impl Future<Output = AttemptOutcome> {
+        poll_fn(move |cx| self.poll(deadline, cx))
+    }
+
+    #[inline(always)]
+    fn poll(&mut self, deadline: Deadline, cx: &mut Context<'_>) -> Poll<AttemptOutcome> {
+        let failure = match self {
+            Self::Local(reply, timer) => match reply.poll_unpin(cx) {
+                Poll::Ready(Ok(outcome)) => return Poll::Ready(outcome),
+                Poll::Ready(Err(_)) => CallError::NotReady,
+                Poll::Pending => {
+                    ready!(
+                        timer.get_or_insert_with(|| Box::pin(sleep_until(deadline.instant()))).poll_unpin(cx)
+                    );
+                    CallError::Timeout { maybe_applied: true }
                 }
-            }
-            // The data lane enforces the deadline for all its callers together.
+            },
             Self::Remote(reply) => {
-                match reply.await.unwrap_or(Err(LaneError::Lost { maybe_delivered: true })) {
-                    Ok(reply) => delivery::decode(reply),
-                    Err(error) => AttemptOutcome::Reply(Err(call_error_of(&error))),
+                match ready!(reply.poll_unpin(cx)).unwrap_or(Err(LaneError::Lost { maybe_delivered: true })) {
+                    Ok(reply) => return Poll::Ready(delivery::decode(reply)),
+                    Err(error) => call_error_of(&error),
                 }
             }
-        }
+        };
+        Poll::Ready(AttemptOutcome::Reply(Err(failure)))
     }
 }
 
@@ -602,8 +676,16 @@ fn no_deduplication_error() -> CallError {
     CallError::Rejected(why.into())
 }
 
-fn reject_overloaded(delivery: Delivery) {
-    delivery.reply(Err(CallError::Overloaded));
+fn is_for_slot(delivery: &Delivery) -> bool {
+    delivery.message == LIST_WORKERS || delivery.is_session_request()
+}
+
+/// Sends messages to the worker of a kind. If the slot has none, the dropped deliveries answer `NotReady`.
+fn deliver(slot: &WorkerSlot, kind: usize, deliveries: Vec<Delivery>) {
+    let Some(mailbox) = slot.workers().get(kind) else { return };
+    for refused in mailbox.deliver(deliveries) {
+        refused.reply(Err(CallError::Overloaded));
+    }
 }
 
 pub(crate) fn call_error_of(error: &LaneError) -> CallError {
@@ -621,7 +703,9 @@ pub(crate) fn call_error_of(error: &LaneError) -> CallError {
 
 /// The messages of one read from the connection that go to one worker.
 struct WorkerBatch {
-    mailbox: Result<Mailbox, CallError>,
+    fence: Fence,
+    kind: usize,
+    slot: Result<Arc<WorkerSlot>, CallError>,
     deliveries: Vec<Delivery>,
 }
 
@@ -631,8 +715,8 @@ impl Serve for Router {
     /// handler.
     fn serve(&self, batch: &mut Vec<IncomingRequest>) {
         let expected = batch.len().min(WORKERS_USUAL);
-        let (mut groups, share) = (Vec::with_capacity(expected), batch.len() / WORKERS_USUAL);
-        let mut positions = foldhash::HashMap::with_capacity(expected);
+        let (mut groups, share) = (Vec::<WorkerBatch>::with_capacity(expected), batch.len() / WORKERS_USUAL);
+        let (mut positions, now) = (foldhash::HashMap::with_capacity(expected), self.now());
         for IncomingRequest { mut body, deadline, reply } in batch.drain(..) {
             let reject = |to, failure| delivery::send_remote(to, &AttemptOutcome::Reply(Err(failure)));
             let Some(Header { fence, message, identity }) = Header::decode(&mut body) else {
@@ -641,7 +725,10 @@ impl Serve for Router {
             };
             let mut delivery = Delivery::remote(message, body, deadline, identity, reply);
             delivery.unwrap_chain();
-            let Some(delivery) = self.serve_for_slot(fence, delivery) else { continue };
+            if is_for_slot(&delivery) {
+                let Some(for_worker) = self.serve_for_slot(fence, delivery) else { continue };
+                delivery = for_worker;
+            }
             let kind = match self.kind_for(fence.partition.group, delivery.message) {
                 Ok(kind) => kind,
                 Err(failure) => {
@@ -649,20 +736,25 @@ impl Serve for Router {
                     continue;
                 }
             };
-            let at = *positions.entry((fence, kind)).or_insert_with(|| {
-                let deliveries = Vec::with_capacity(if groups.len() < WORKERS_USUAL { 2 * share } else { 0 });
-                groups.push(WorkerBatch { mailbox: self.admit_kind(fence, kind), deliveries });
-                groups.len() - 1
-            });
-            let batch_of_worker = &mut groups[at];
-            match &batch_of_worker.mailbox {
+            // One number hashes fastest. Another fence of the same worker begins another group.
+            let worker =
+                u64::from(fence.partition.index) << 32 | (kind as u64) << 8 | fence.partition.group as u64;
+            let at = positions.entry(worker).or_insert(groups.len());
+            if groups.get(*at).is_none_or(|group| group.fence != fence) {
+                *at = groups.len();
+                let deliveries =
+                    Vec::with_capacity(if *at < WORKERS_USUAL { 1 + share + share / 2 } else { 1 });
+                groups.push(WorkerBatch { fence, kind, slot: self.admit_slot(fence, now), deliveries });
+            }
+            let batch_of_worker = &mut groups[*at];
+            match &batch_of_worker.slot {
                 Ok(_) => batch_of_worker.deliveries.push(delivery),
                 Err(failure) => delivery.reply(Err(failure.clone())),
             }
         }
-        for WorkerBatch { mailbox, deliveries } in groups {
-            if let Ok(mailbox) = mailbox {
-                mailbox.deliver(deliveries).into_iter().for_each(reject_overloaded);
+        for WorkerBatch { slot, kind, deliveries, .. } in groups {
+            if let Ok(slot) = slot {
+                deliver(&slot, kind, deliveries);
             }
         }
     }

@@ -160,7 +160,7 @@ impl WorkerSlot {
 /// All worker slots of this node. Cheap to clone; all clones share the slots.
 #[derive(Clone, Debug)]
 pub struct WorkerTable {
-    slots: Arc<DashMap<PartitionId, Arc<WorkerSlot>>>,
+    slots: Arc<DashMap<PartitionId, Arc<WorkerSlot>, foldhash::fast::RandomState>>,
     serving_log: ServingLog,
     request_counters: RequestCounters,
     promotions: Promotions,

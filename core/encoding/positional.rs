@@ -47,6 +47,7 @@ const DEPTH_MAX: u16 = 2 * super::DEPTH_MAX;
 const ZERO_SIZED_MAX: usize = 1 << 16;
 
 impl<'de> Reader<'de> {
+    #[inline]
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
         let (first, rest) = self.input.split_first_chunk().ok_or_else(|| Error::new("it is truncated"))?;
         self.input = rest;
@@ -54,11 +55,13 @@ impl<'de> Reader<'de> {
     }
 
     /// Reads a length. Callers compare it with the remaining input before they reserve memory.
+    #[inline]
     fn length(&mut self) -> Result<usize, Error> {
         let length = u64::from_le_bytes(self.array()?);
         usize::try_from(length).map_err(|_| Error::new("it has a length that is out of bounds"))
     }
 
+    #[inline]
     fn bytes(&mut self) -> Result<&'de [u8], Error> {
         let length = self.length()?;
         let (bytes, rest) =
@@ -67,11 +70,13 @@ impl<'de> Reader<'de> {
         Ok(bytes)
     }
 
+    #[inline]
     fn text(&mut self) -> Result<&'de str, Error> {
         std::str::from_utf8(self.bytes()?).map_err(|_| Error::new("it has text that is not UTF-8"))
     }
 
     /// Reads the number of elements. Elements may take no bytes, so the number may exceed the remaining bytes.
+    #[inline]
     fn count(&mut self) -> Result<usize, Error> {
         let count = self.length()?;
         if count > self.input.len().max(ZERO_SIZED_MAX) {
@@ -81,6 +86,7 @@ impl<'de> Reader<'de> {
         }
     }
 
+    #[inline]
     fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
@@ -91,10 +97,12 @@ impl<'de> Reader<'de> {
         Ok(value)
     }
 
+    #[inline]
     fn elements(&mut self, left: usize) -> Elements<'_, 'de> {
         Elements { reader: self, left, fields: None, at: 0 }
     }
 
+    #[inline]
     fn fields(&mut self, fields: &'static [&'static str]) -> Elements<'_, 'de> {
         Elements { reader: self, left: fields.len(), fields: Some(fields), at: 0 }
     }
@@ -262,6 +270,7 @@ impl Elements<'_, '_> {
 impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
     type Error = Error;
 
+    #[inline]
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Error> {
         if self.left == 0 {
             return Ok(None);

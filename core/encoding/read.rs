@@ -28,6 +28,7 @@ pub struct DecodedValue<T> {
 /// # Errors
 /// The bytes are not a value of this type, or further bytes follow the value. The error contains the field and the
 /// reason.
+#[inline]
 pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Error> {
     Reader::new(bytes).read_whole()
 }
@@ -55,6 +56,8 @@ struct Reader<'de> {
 
 /// Start of a value. For a value without nested values this is the whole value.
 #[derive(Clone, Copy)]
+// Aligned for fast copies, as `CallError` is.
+#[repr(u64)]
 enum Head<'de> {
     Unsigned(u64),
     Signed(i64),
@@ -307,6 +310,7 @@ impl<'de> Reader<'de> {
     }
 
     /// Reads a sequence. Surplus elements are skipped if `grows` is true, and are an error otherwise.
+    #[inline]
     fn seq<V: Visitor<'de>>(
         &mut self,
         head: Head<'de>,
@@ -335,6 +339,7 @@ impl<'de> Reader<'de> {
         }
     }
 
+    #[inline]
     fn map<V: Visitor<'de>>(&mut self, head: Head<'de>, visitor: V) -> Result<V::Value, Error> {
         match head {
             Head::Struct(left) => self.nested(|reader| {
@@ -489,6 +494,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         self.deserialize_unit(visitor)
     }
 
+    #[inline]
     fn deserialize_newtype_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
@@ -497,11 +503,13 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         visitor.visit_newtype_struct(self)
     }
 
+    #[inline]
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let head = self.head()?;
         self.seq(head, false, visitor)
     }
 
+    #[inline]
     fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
         self.deserialize_seq(visitor)
     }

@@ -1,9 +1,5 @@
 use std::time::Duration;
 
-use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
-
-use super::requests::Envelope;
 use super::*;
 use crate::time::UnixMillis;
 
@@ -22,40 +18,6 @@ fn the_stored_format_never_changes() {
     let read = EntityRecord::decode(stored).unwrap();
     assert_eq!((read.kind_and_key(), read.version(), read.state()), (("a", "b"), 7, &b"state"[..]));
     assert_eq!(read.reminders().get("r").unwrap().due, UnixMillis(3));
-}
-
-#[test]
-fn a_table_is_scanned_by_prefix_and_reads_back() {
-    let mut table = EntityTable::default();
-    for id in ["b/1", "a/2", "a/1", "ab/1", "a/3", "a/1"] {
-        table.apply(record(id));
-    }
-    assert!(table.apply(EntityRecord::deletion("a/3")).is_some());
-    assert_eq!(table.encode().len(), table.encoded_len());
-    let table = EntityTable::decode(&table.encode()).unwrap();
-    let ids = |prefix, after| table.scan(prefix, after).map(EntityRecord::id).collect::<Vec<_>>();
-    assert_eq!(ids("a/", ""), ["a/1", "a/2"]);
-    assert_eq!(ids("a/1", "a/"), ["a/1"]);
-    assert_eq!(ids("", "a/1"), ["a/2", "ab/1", "b/1"]);
-    assert!(ids("a/1", "a/1").is_empty());
-}
-
-#[test]
-fn damaged_bytes_are_refused_or_usable() {
-    let (mut table, mut random) = (EntityTable::default(), SmallRng::seed_from_u64(1));
-    table.apply(record("cart/ключ"));
-    let mut refused = 0;
-    for _ in 0..20_000 {
-        let mut bytes = table.encode();
-        let at = random.random_range(0..bytes.len());
-        bytes[at] = random.random();
-        assert!(Envelope::decode(&bytes[at..]).is_none_or(|envelope| !envelope.key.is_empty()));
-        match EntityTable::decode(&bytes) {
-            Some(read) => assert!(read.scan("", "").all(|one| !one.id().is_empty() && !one.is_deletion())),
-            None => refused += 1,
-        }
-    }
-    assert!(refused > 5000, "{refused}");
 }
 
 #[test]

@@ -72,6 +72,7 @@ impl Changes {
     ///
     /// # Errors
     /// The entry has no room for the change.
+    #[inline]
     pub fn push_change(&mut self, change: Change) -> Result<(), TooManyChanges> {
         if !self.has_room(change.bytes.len()) {
             return Err(TooManyChanges);
@@ -82,16 +83,19 @@ impl Changes {
     }
 
     /// True if the entry has room for another change of this length.
+    #[inline]
     pub fn has_room(&self, len: usize) -> bool {
         self.list.len() < CHANGES_MAX && len <= CHANGES_LEN_MAX - self.bytes_len
     }
 
     /// The changes, in the order of the commits.
+    #[inline]
     pub fn as_slice(&self) -> &[Change] {
         &self.list
     }
 
     /// True if there are no changes.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
@@ -125,6 +129,7 @@ pub struct Expiry {
 
 impl Expiry {
     /// True if there is nothing to remove.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty() && self.answered.is_empty() && self.keys_through == LogPosition::ZERO
     }
@@ -163,6 +168,7 @@ pub enum Entry {
 
 impl Entry {
     /// Changes of the workers' states.
+    #[inline]
     pub fn changes(&self) -> &[Change] {
         match self {
             Self::OpenSession { .. } | Self::Expire(_) => &[],

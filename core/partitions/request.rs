@@ -107,6 +107,8 @@ pub const BODY_LEN_MAX: usize = 8 << 20;
 
 /// Reason why a call has no reply. Each error states the next step, and whether anything may have changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+// With a tag of one byte, each result that may hold this error is copied in unaligned pieces, which stalls the processor.
+#[repr(u64)]
 pub enum CallError {
     /// The caller's snapshot is older than the receiver's. Nothing changed. Wait for `version`, then retry.
     #[error("the caller's snapshot is out of date, version {version} is current; nothing changed; retry")]

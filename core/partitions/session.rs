@@ -162,11 +162,11 @@ struct Session {
 impl Session {
     /// Removes the replies that the client has received. Returns the number of freed bytes.
     fn forget_below(&mut self, lowest: u64) -> usize {
-        self.lowest = self.lowest.max(lowest);
-        let mut freed = 0;
-        while let Some(first) = self.results.pop_below(self.lowest) {
-            freed += first.bytes_len();
+        if lowest <= self.lowest {
+            return 0;
         }
+        self.lowest = lowest;
+        let freed = self.results.remove_below(lowest);
         self.bytes -= freed;
         freed
     }
@@ -293,6 +293,7 @@ impl Sessions {
         }
     }
 
+    #[inline(always)]
     fn record_result(&mut self, position: LogPosition, identity: &RequestIdentity, result: RecordedResult) {
         match identity {
             RequestIdentity::Numbered(numbered) => self.record_numbered(numbered, result),
@@ -300,6 +301,7 @@ impl Sessions {
         }
     }
 
+    #[inline(always)]
     fn record_numbered(&mut self, numbered: &NumberedRequest, result: RecordedResult) {
         // The session may have ended while its request was running. The changes of the request stay, and its reply is
         // dropped.

@@ -103,10 +103,10 @@ impl<E: Entity> EntityRef<E> {
         message: M,
         options: CallOptions,
     ) -> impl Future<Output = Result<M::Reply>> + Send {
-        let body = self.envelope(&message);
+        let body = self.envelope(&message).map_err(Box::new);
         drop(message);
         async move {
-            let (node, key, body) = (&self.node, &*self.key, body?);
+            let (node, key, body) = (&self.node, &*self.key, body.map_err(|error| *error)?);
             node.check_not_lost(|| node.partition_of(key))?;
             let reply = node.runtime().router().call(key, request, body, options).await;
             node.check_cause(&reply, || node.partition_of(key))?;

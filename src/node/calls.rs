@@ -46,22 +46,31 @@ impl Node {
         // The message is encoded before the future is created, and nothing is sent before the future is polled. An
         // `async fn` would store the message twice in its future. Many concurrent calls would then exceed the processor's
         // cache.
-        let prepared = check_key(key.as_ref()).and_then(|()| EncodedMessage::of(self, &message, &options));
+        let mut prepared = check_key(key.as_ref())
+            .and_then(|()| EncodedMessage::of(self, &message, &options))
+            .map_err(Box::new);
         drop(message);
         let options = with_idempotence::<M>(options);
         async move {
-            let EncodedMessage { id, body, mut encoding, positional } = prepared?;
+            let encoded = match prepared {
+                Ok(ref mut encoded) => encoded,
+                Err(error) => return Err(*error),
+            };
             self.check_not_lost(|| self.partition_of(key.as_ref()))?;
-            let router = self.runtime().router();
             // `EncodedMessage::send` does the same with a larger future.
-            let mut reply = router.call(key.as_ref(), id, body, options).await;
-            if let Some(positional) = positional.filter(|_| is_key_reused(&reply)) {
-                let (id, body) = *positional;
-                reply = Box::pin(router.call(key.as_ref(), id, body, options)).await;
-                encoding = Encoding::Positional;
-            }
+            let reply = loop {
+                let reply = self
+                    .runtime()
+                    .router()
+                    .call(key.as_ref(), encoded.id, std::mem::take(&mut encoded.body), options)
+                    .await;
+                let Some(positional) = encoded.positional.take_if(|_| is_key_reused(&reply)) else {
+                    break reply;
+                };
+                ((encoded.id, encoded.body), encoded.encoding) = (*positional, Encoding::Positional);
+            };
             self.check_cause(&reply, || self.partition_of(key.as_ref()))?;
-            EncodedReply { body: reply, encoding }.decode::<M>()
+            EncodedReply { body: reply, encoding: encoded.encoding }.decode::<M>()
         }
     }
 
@@ -126,6 +135,7 @@ pub(crate) struct EncodedReply {
 
 impl EncodedMessage {
     /// Encodes a message for the nodes of this node's cluster.
+    #[inline]
     pub(crate) fn new<M: Message>(node: &Node, message: &M) -> Result<Self> {
         let encoding = if M::IS_BUILT_IN { Encoding::Positional } else { node.runtime().encoding() };
         let (id, body) = encode_with_id(message, encoding)?;
@@ -133,6 +143,7 @@ impl EncodedMessage {
     }
 
     /// Encodes a message for a call with these options.
+    #[inline]
     pub(crate) fn of<M: Message>(node: &Node, message: &M, options: &CallOptions) -> Result<Self> {
         let mut encoded = Self::new(node, message)?;
         if options.idempotency_key.is_some() && encoded.encoding == Encoding::Named {
@@ -170,6 +181,7 @@ impl EncodedMessage {
 
 impl EncodedReply {
     /// Decodes the reply.
+    #[inline]
     pub(crate) fn decode<M: Message>(self) -> Result<M::Reply> {
         let name = M::name();
         let body = self.body.map_err(|failure| match failure {
@@ -186,10 +198,12 @@ impl EncodedReply {
 }
 
 /// Returns true if another message had the same idempotency key.
+#[inline]
 fn is_key_reused(reply: &Reply) -> bool {
     matches!(reply, Err(CallError::Rejected(why)) if why == KEY_REUSED)
 }
 
+#[inline(always)]
 fn encode_with_id<M: Message>(message: &M, encoding: Encoding) -> Result<(MessageId, Bytes)> {
     let name = M::name();
     let body =

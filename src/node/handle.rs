@@ -206,6 +206,7 @@ impl Node {
     }
 
     /// Returns the options that [`Node::call`] uses: the configured deadline.
+    #[inline]
     pub fn call_options(&self) -> CallOptions {
         CallOptions { within: self.config().call_deadline, ..CallOptions::default() }
     }

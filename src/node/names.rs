@@ -386,6 +386,7 @@ fn call_error(failure: NameFailure) -> Error {
     }
 }
 
+#[inline]
 fn registration(name: Name, found: NameHolder) -> Registration {
     let NameHolder { number, holder, kind, value } = found;
     Registration { name, fence: number, node: holder.node, actor: holder.actor, kind, value }

@@ -61,6 +61,7 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
 ///
 /// # Errors
 /// The key is empty or longer than [`KEY_LEN_MAX`].
+#[inline]
 pub(crate) fn check_key(key: &[u8]) -> error::Result<()> {
     match key.len() {
         1..=KEY_LEN_MAX => Ok(()),
@@ -69,6 +70,7 @@ pub(crate) fn check_key(key: &[u8]) -> error::Result<()> {
 }
 
 /// Encodes a value. The error continues a sentence that begins with the kind of value.
+#[inline]
 pub(crate) fn encode<T: Serialize>(value: &T, encoding: Encoding) -> Result<Bytes, String> {
     let unwritable = |why: &dyn std::fmt::Display| format!("cannot be encoded: {why}");
     let body = match encoding {
@@ -110,6 +112,7 @@ pub(crate) fn encode_named_after<T: Serialize>(
 }
 
 /// Decodes a value.
+#[inline]
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8], encoding: Encoding) -> Result<T, encoding::Error> {
     match encoding {
         Encoding::Named => encoding::decode(bytes),
@@ -118,6 +121,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8], encoding: Encoding) -> R
 }
 
 /// Decodes a message.
+#[inline]
 pub(crate) fn decode_message<M: Message>(body: &[u8], encoding: Encoding) -> Result<M, CallError> {
     decode::<M>(body, encoding)
         .map_err(|why| CallError::Rejected(format!("the message {:?} cannot be read: {why}", M::name())))
@@ -125,6 +129,7 @@ pub(crate) fn decode_message<M: Message>(body: &[u8], encoding: Encoding) -> Res
 
 /// Encodes the reply of a handler. The handler has already carried out the message, so a reply that cannot be encoded is not
 /// a rejection.
+#[inline]
 pub(crate) fn encode_reply<M: Message>(reply: &M::Reply, encoding: Encoding) -> Result<Bytes, CallError> {
     encode(reply, encoding)
         .map_err(|why| CallError::WorkerFailed(format!("the reply to {:?} {why}", M::name())))

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::codec::{self, STATE_LEN_MAX};
@@ -62,11 +62,7 @@ pub(super) fn with_encoding<T>(encoding: Encoding, operation: impl FnOnce() -> T
 /// Default implementation of `snapshot`.
 pub(super) fn snapshot<W: Serialize>(worker: &W) -> Result<Bytes> {
     match ENCODING.get() {
-        Encoding::Positional => {
-            let mut bytes = BytesMut::new().writer();
-            codec::write_state(worker, &mut bytes).map_err(|why| Error::rejected(why.to_string()))?;
-            Ok(bytes.into_inner().freeze())
-        }
+        Encoding::Positional => codec::encode_state(worker).map_err(|why| Error::rejected(why.to_string())),
         Encoding::Named => {
             let bytes = encoding::encode(worker).map_err(|why| Error::rejected(why.to_string()))?;
             if bytes.len() > STATE_LEN_MAX {

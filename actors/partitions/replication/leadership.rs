@@ -382,12 +382,24 @@ impl RunningRequest<'_> {
     /// # Errors
     /// Nothing was logged, and the delivery was answered. If there were changes, the worker's state is ahead of the
     /// log, so the worker must restart.
-    pub fn finish(mut self, delivery: Delivery, changes: Changes, reply: Reply) -> Result<(), CallError> {
+    pub fn finish(self, delivery: Delivery, changes: Changes, reply: Reply) -> Result<(), CallError> {
+        let now = self.log.replication.now();
+        self.finish_at(now, delivery, changes, reply)
+    }
+
+    /// As [`Self::finish`], for a caller that has read the clock.
+    #[inline]
+    pub(crate) fn finish_at(
+        mut self,
+        now: Moment,
+        delivery: Delivery,
+        changes: Changes,
+        reply: Reply,
+    ) -> Result<(), CallError> {
         let log = self.log;
         let has_logged_steps =
             log.current_request.lock().unwrap_or_else(PoisonError::into_inner).has_logged_steps;
         let reply = if has_logged_steps || !changes.is_empty() { mark_changed(reply) } else { reply };
-        let now = log.replication.now();
         let result = log.replica.finish_request(
             now,
             (&log.fence, log.kind),

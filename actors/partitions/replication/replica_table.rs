@@ -27,7 +27,7 @@ pub(super) struct ReplicaTable {
     config: Config,
     kinds: ReplicatedKindsByGroup,
     has_disk: bool,
-    replicas: RwLock<BTreeMap<PartitionId, Arc<LocalReplica>>>,
+    replicas: RwLock<foldhash::HashMap<PartitionId, Arc<LocalReplica>>>,
     /// Replication mode of each group in the newest snapshot.
     modes: RwLock<BTreeMap<GroupId, Mode>>,
     /// Cluster to which these replicas belong, if it is known.
@@ -56,7 +56,7 @@ impl ReplicaTable {
             config,
             kinds,
             has_disk,
-            replicas: RwLock::new(replicas),
+            replicas: RwLock::new(replicas.into_iter().collect()),
             modes: RwLock::default(),
             cluster: Mutex::new(cluster),
             generation: AtomicU64::new(ANY_GENERATION),
@@ -79,7 +79,10 @@ impl ReplicaTable {
     }
 
     pub(super) fn all(&self) -> Vec<Arc<LocalReplica>> {
-        self.replicas.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        let mut all: Vec<_> =
+            self.replicas.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+        all.sort_unstable_by_key(|replica| replica.partition);
+        all
     }
 
     /// Returns the partition's replica on this node and creates it if there is none.

@@ -7,7 +7,6 @@
 //!                                                     └─▶ replies, if the lease is still valid
 //! ```
 
-use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
@@ -61,7 +60,7 @@ pub(super) struct Shared {
     pub(super) invariant_monitor: InvariantMonitor,
     pub(super) replicas: ReplicaTable,
     pub(super) disk: Option<Arc<Disk>>,
-    pub(super) peer_queues: Mutex<BTreeMap<NodeName, Arc<PeerQueue>>>,
+    pub(super) peer_queues: Mutex<foldhash::HashMap<NodeName, Arc<PeerQueue>>>,
     /// State snapshots that are being sent or received.
     pub(super) transfers: Transfers,
     pub(super) in_sync_updates: InSyncUpdateQueue,
@@ -174,10 +173,10 @@ impl Replication {
             slot.fill(reply);
         }
         for (to, request) in requests {
-            self.peer_queue(&to).send(request);
+            self.peer_queue(to).send(request);
         }
         for node in ready_nodes {
-            self.peer_queue(&node).queue_entries(replica);
+            self.peer_queue(node).queue_entries(replica);
         }
         for (to, header) in state_snapshots {
             self.send_state_snapshot(replica, to, header);
@@ -212,9 +211,9 @@ impl Replication {
         lease_guard.is_open() && (replica.partition.group != GroupId::Users || lease_guard.mark_relied_on())
     }
 
-    fn peer_queue(&self, node: &NodeName) -> Arc<PeerQueue> {
+    fn peer_queue(&self, node: NodeName) -> Arc<PeerQueue> {
         let mut peer_queues = self.shared.peer_queues.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || {
+        let new = |node: &NodeName| {
             let peer_queue = Arc::new(PeerQueue::new(node.clone()));
             let (sending, queue) = (self.clone(), Arc::clone(&peer_queue));
             let stopping = self.shared.stopping.clone();
@@ -223,7 +222,7 @@ impl Replication {
             );
             peer_queue
         };
-        Arc::clone(peer_queues.entry(node.clone()).or_insert_with(new))
+        Arc::clone(peer_queues.entry(node).or_insert_with_key(new))
     }
 
     /// Serialises a replica's state and returns its position. A large state takes long, so this runs on a blocking

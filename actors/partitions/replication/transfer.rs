@@ -17,7 +17,6 @@ pub(in crate::partitions) mod compress;
 pub(super) mod frames;
 pub(super) mod schedule;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -74,7 +73,9 @@ pub(super) struct PeerQueue {
 #[derive(Default)]
 struct WaitingMessages {
     requests: Vec<Request<Bytes>>,
-    ready: BTreeMap<PartitionId, Arc<LocalReplica>>,
+    /// Replicas with entries for the node, in the order of their arrival, and the index of each.
+    ready: Vec<Arc<LocalReplica>>,
+    ready_at: foldhash::HashMap<PartitionId, usize>,
 }
 
 impl PeerQueue {
@@ -99,9 +100,15 @@ impl PeerQueue {
 
     /// Queues a partition whose entries wait for the node.
     pub(super) fn queue_entries(&self, replica: &Arc<LocalReplica>) {
-        let is_new =
-            self.with(|waiting| waiting.ready.insert(replica.partition, Arc::clone(replica)).is_none());
-        if is_new {
+        let is_first = self.with(|WaitingMessages { ready, ready_at, .. }| {
+            let (len, replica) = (ready.len(), Arc::clone(replica));
+            match ready.get_mut(*ready_at.entry(replica.partition).or_insert(len)) {
+                Some(queued) => *queued = replica,
+                None => ready.push(replica),
+            }
+            len == 0
+        });
+        if is_first {
             self.wake.notify_one();
         }
     }
@@ -112,8 +119,11 @@ impl PeerQueue {
     }
 
     /// Takes all queued messages and partitions.
-    fn take(&self) -> (Vec<Request<Bytes>>, BTreeMap<PartitionId, Arc<LocalReplica>>) {
-        self.with(|waiting| (std::mem::take(&mut waiting.requests), std::mem::take(&mut waiting.ready)))
+    fn take(&self) -> (Vec<Request<Bytes>>, Vec<Arc<LocalReplica>>) {
+        self.with(|waiting| {
+            waiting.ready_at.clear();
+            (std::mem::take(&mut waiting.requests), waiting.ready.split_off(0))
+        })
     }
 }
 
@@ -142,7 +152,8 @@ impl Replication {
                 let now = self.now();
                 let mut len = 0;
                 let mut sent = Vec::with_capacity(ready.len());
-                for (_, replica) in ready {
+                requests.reserve(ready.len());
+                for replica in ready {
                     if len >= FRAME_LEN_MAX {
                         peer_queue.queue_entries(&replica);
                         continue;
@@ -488,7 +499,7 @@ impl Replication {
         let (partition, from) = (header.fence.partition, stream.from().node.clone());
         let handover = Handover { partition, from, to: self.shared.me.clone() };
         let mut incoming = IncomingTransfer::begin(self, handover, len);
-        let mut bytes = BytesMut::new();
+        let mut bytes = BytesMut::with_capacity(len as usize);
         while let Some(chunk) = stream.next().await {
             let chunk = chunk.map_err(|error| error.to_string())?;
             if bytes.len() + chunk.len() > len as usize {

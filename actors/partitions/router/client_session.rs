@@ -35,7 +35,7 @@ use tumen_core::partitions::session::client::{
 use tumen_core::partitions::session::control::SessionControl;
 
 use super::retry::{RetryBackoff, RetryPolicy, final_error};
-use super::{Call, CallOptions, Router, Target};
+use super::{Call, CallOptions, EndedAttempt, Router, Target};
 use crate::partitions::delivery::AttemptOutcome;
 use crate::partitions::worker::DuplicateHandling;
 use crate::task;
@@ -54,6 +54,9 @@ enum TrackedIdentity<'a> {
     Numbered(RequestSlot<'a>, NumberedRequest),
 }
 
+/// A request that has its number.
+pub(super) type NumberedSlot<'a> = (RequestSlot<'a>, NumberedRequest);
+
 /// The function of [`SessionClient`] for one of the ways in which a session ends.
 type EndSession = fn(&mut SessionClient, Moment, SessionId) -> Vec<Effect>;
 
@@ -65,37 +68,52 @@ enum CallOutcome {
 }
 
 impl Router {
-    /// Sends a message to a replicated worker that may change its state. The rare paths are boxed, which keeps the
-    /// future of a call small.
+    /// Returns a request number if the call needs one and need not wait for it.
+    pub(super) fn try_acquire_slot(&self, call: &Call<'_>) -> Option<NumberedSlot<'_>> {
+        let partition =
+            self.partition_of_target(&call.target).filter(|_| call.options.idempotency_key.is_none())?;
+        let now = self.now();
+        let session = self.shared.client_sessions.get_or_create(partition, now)?;
+        let mut inner = session.lock();
+        let ticket = RequestTicket(inner.next_ticket);
+        // A removed session has ended, so it returns no number.
+        let numbered = inner.client.try_send(now, ticket)?;
+        inner.add_caller(now);
+        drop(inner);
+        Some((RequestSlot::new(self, session, ticket), numbered))
+    }
+
+    /// Sends a message to a replicated worker that may change its state, or continues after its first try.
     pub(super) fn execute_exactly_once<'a>(
         &'a self,
         call: &'a Call<'a>,
         deadline: Deadline,
+        mut first_try: Option<(NumberedSlot<'a>, EndedAttempt)>,
     ) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
             if let Some(key) = call.options.idempotency_key {
                 let tracked =
                     TrackedIdentity::Keyed(Keyed::with_digest(key.digest(), call.message, &call.body));
-                return match self.send_until_known(call, tracked, deadline).await {
+                return match self.send_until_known(call, tracked, deadline, None).await {
                     CallOutcome::Reply(reply) => reply,
                     CallOutcome::RetryInNewSession => Err(CallError::NotReady),
                 };
             }
-            let partition = self.partition_of(call, deadline).await?;
             loop {
-                let (slot, numbered) = self.acquire_slot(partition, deadline).await?;
-                let remaining = Deadline::at(deadline.instant());
-                match self.send_until_known(call, TrackedIdentity::Numbered(slot, numbered), remaining).await
-                {
+                let ((slot, numbered), ended) = match first_try.take() {
+                    Some((numbered, ended)) => (numbered, Some(ended)),
+                    None => {
+                        (self.acquire_slot(self.partition_of(call, deadline).await?, deadline).await?, None)
+                    }
+                };
+                let (tracked, remaining) =
+                    (TrackedIdentity::Numbered(slot, numbered), Deadline::at(deadline.instant()));
+                match self.send_until_known(call, tracked, remaining, ended).await {
                     CallOutcome::Reply(reply) => return reply,
                     CallOutcome::RetryInNewSession => {}
                 }
             }
         })
-    }
-
-    fn now(&self) -> Moment {
-        self.shared.lease_guard.now()
     }
 
     /// Returns the partition of a call. If the node has no snapshot yet, it waits for the first one.
@@ -126,7 +144,7 @@ impl Router {
         &self,
         partition: PartitionId,
         deadline: Deadline,
-    ) -> Result<(RequestSlot<'_>, NumberedRequest), CallError> {
+    ) -> Result<NumberedSlot<'_>, CallError> {
         let (mut slot, numbered) = loop {
             let now = self.now();
             let session =
@@ -151,15 +169,18 @@ impl Router {
         call: &Call<'_>,
         mut tracked: TrackedIdentity<'_>,
         deadline: Deadline,
+        mut first_try: Option<EndedAttempt>,
     ) -> CallOutcome {
         let mut remaining = deadline;
         let mut retry_policy =
             RetryPolicy::new(DuplicateHandling::AppliedOnce, call.options.idempotent, deadline.instant());
         loop {
-            let (version, pending) = self.send_attempt(call, Some(tracked.identity()), remaining);
-            let attempt_outcome = match pending {
-                Ok(pending) => pending.wait(remaining).await,
-                Err(failure) => AttemptOutcome::Reply(Err(failure)),
+            let (version, attempt_outcome) = match first_try.take() {
+                Some(ended) => ended,
+                None => match self.send_attempt(call, Some(tracked.identity()), remaining) {
+                    (version, Ok(pending)) => (version, pending.wait(remaining).await),
+                    (version, Err(failure)) => (version, AttemptOutcome::Reply(Err(failure))),
+                },
             };
             call.record_position(&attempt_outcome);
             let failure = match attempt_outcome {
@@ -328,7 +349,7 @@ impl TrackedIdentity<'_> {
 /// All client sessions of this node.
 #[derive(Default)]
 pub(super) struct ClientSessions {
-    by_partition: RwLock<BTreeMap<PartitionId, Arc<ClientSession>>>,
+    by_partition: RwLock<foldhash::HashMap<PartitionId, Arc<ClientSession>>>,
 }
 
 /// One client session and the callers that wait for it.
@@ -360,7 +381,7 @@ enum OutgoingMessage {
 }
 
 /// The slot of one request, from its ticket to its end. Dropping it cancels the request.
-struct RequestSlot<'a> {
+pub(super) struct RequestSlot<'a> {
     router: &'a Router,
     session: Arc<ClientSession>,
     ticket: RequestTicket,
@@ -408,7 +429,7 @@ impl ClientSessions {
     /// Ends all sessions without callers and returns the messages for the primaries.
     fn end_unused(&self) -> Vec<(PartitionId, SessionControl)> {
         let mut all = self.by_partition.write().unwrap_or_else(PoisonError::into_inner);
-        let unused = all.extract_if(.., |_, session| session.lock().callers == 0);
+        let unused = all.extract_if(|_, session| session.lock().callers == 0);
         let unused: Vec<_> = unused.collect();
         drop(all);
         end_sessions(unused)
@@ -421,18 +442,23 @@ impl ClientSessions {
     }
 
     fn all(&self) -> Vec<Arc<ClientSession>> {
-        self.by_partition.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        sorted(self.by_partition.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect())
     }
+}
+
+fn sorted(mut sessions: Vec<Arc<ClientSession>>) -> Vec<Arc<ClientSession>> {
+    sessions.sort_unstable_by_key(|session| session.partition);
+    sessions
 }
 
 fn end_sessions(
     all: impl IntoIterator<Item = (PartitionId, Arc<ClientSession>)>,
 ) -> Vec<(PartitionId, SessionControl)> {
     let mut requests = Vec::new();
-    for (partition, session) in all {
+    for session in sorted(all.into_iter().map(|(_, session)| session).collect()) {
         let mut inner = session.lock();
         let effects = inner.end();
-        requests.extend(outgoing_requests(partition, inner.apply_effects(effects)));
+        requests.extend(outgoing_requests(session.partition, inner.apply_effects(effects)));
     }
     requests
 }
@@ -479,12 +505,9 @@ impl ClientSession {
             return None;
         }
         let ticket = RequestTicket(inner.next_ticket);
-        (inner.next_ticket, inner.callers, inner.last_used_at) =
-            (inner.next_ticket + 1, inner.callers + 1, now);
+        inner.add_caller(now);
         let effects = inner.client.handle_request(now, ticket);
-        let session = Arc::clone(self);
-        let mut slot =
-            RequestSlot { router, session, ticket, attempt: Attempt(1), number: None, is_ended: false };
+        let mut slot = RequestSlot::new(router, Arc::clone(self), ticket);
         if let [Effect::Send { ticket: sent, numbered }] = effects[..]
             && sent == ticket
         {
@@ -522,6 +545,11 @@ impl ClientSession {
 }
 
 impl Inner {
+    /// A caller has taken the next ticket.
+    const fn add_caller(&mut self, now: Moment) {
+        (self.next_ticket, self.callers, self.last_used_at) = (self.next_ticket + 1, self.callers + 1, now);
+    }
+
     fn end(&mut self) -> Vec<Effect> {
         self.is_removed = true;
         self.client.handle_end()
@@ -560,7 +588,22 @@ impl Inner {
     }
 }
 
-impl RequestSlot<'_> {
+impl<'a> RequestSlot<'a> {
+    const fn new(router: &'a Router, session: Arc<ClientSession>, ticket: RequestTicket) -> Self {
+        Self { router, session, ticket, attempt: Attempt(1), number: None, is_ended: false }
+    }
+
+    /// The usual case of [`Self::handle_reply`]: the reply counts, and no other request waits for a number. `false`:
+    /// nothing changed.
+    pub(super) fn try_finish(&mut self) -> bool {
+        let inner = &mut *self.session.lock();
+        // Without waiting requests there are no effects, and the time doesn't matter.
+        self.is_ended = inner.client.waiting_len() == 0
+            && inner.client.handle_reply(inner.last_used_at, self.ticket, self.attempt).is_some();
+        inner.callers -= usize::from(self.is_ended);
+        self.is_ended
+    }
+
     /// Waits for a request number. The error says how the request ended before it had one.
     async fn wait_for_number(&mut self, deadline: Instant) -> Result<NumberedRequest, CallError> {
         let Some(number) = &mut self.number else { return Err(CallError::NotReady) };

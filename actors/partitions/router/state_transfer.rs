@@ -20,7 +20,7 @@ use tumen_core::ids::{Kind, NodeName, PartitionId, Version};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::CallError;
 
-use super::{Router, call_error_of, reject_overloaded};
+use super::{Router, call_error_of, deliver};
 use crate::codec::{self, STATE_LEN_MAX};
 use crate::partitions::delivery::{AttemptOutcome, Delivery};
 use crate::partitions::merging;
@@ -219,11 +219,11 @@ impl Router {
     /// Puts the state into the mailbox of a worker on this node and waits until it is merged.
     async fn merge_local(&self, fence: Fence, kind: &Kind, state: Bytes) -> MergeResult {
         let index = self.mergeable_index(fence, kind)?;
-        let mailbox = self.admit_kind(fence, index)?;
+        let slot = self.admit_slot(fence, self.now())?;
         let (to, receiver) = oneshot::channel();
         let deadline = Instant::now() + MAILBOX_WITHIN;
         let delivery = Delivery::local(merging::message_id(), state, deadline, None, to);
-        mailbox.deliver(vec![delivery]).into_iter().for_each(reject_overloaded);
+        deliver(&slot, index, vec![delivery]);
         // The channel always receives a value, because a dropped delivery sends one.
         let outcome = receiver.await.unwrap_or(AttemptOutcome::Reply(Err(CallError::NotReady)));
         let reply = outcome.into_reply()?;
@@ -242,14 +242,14 @@ impl Router {
         let unreadable = |why: String| CallError::Rejected(format!("the received state is invalid: {why}"));
         let (fence, kind, len, uncompressed_len): TransferHeader =
             codec::decode(stream.header(), CHUNK_LEN_MAX).map_err(|why| unreadable(why.to_string()))?;
-        let index = self.mergeable_index(fence, &kind)?;
+        self.mergeable_index(fence, &kind)?;
         if len > STATE_LEN_MAX as u64 {
             return Err(unreadable(format!("it has {len} bytes, at most {STATE_LEN_MAX} are accepted")));
         }
         let mut bytes = BytesMut::new();
         loop {
             // A partition that has moved away meanwhile can't accept the state.
-            self.admit_kind(fence, index)?;
+            self.admit_slot(fence, self.now())?;
             let lost = CallError::Timeout { maybe_applied: false };
             match timeout(CHUNK_WITHIN, stream.next()).await {
                 Ok(None) => break,

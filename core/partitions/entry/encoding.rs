@@ -11,7 +11,7 @@
 //! a disk or a peer and is checked while it is read. Bad input never causes a panic, and memory is reserved only for
 //! bytes that are present.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::{CHANGES_MAX, Change, Changes, ENTRY_LEN_MAX, EXPIRED_MAX, Entry, Expiry, KindIndex};
 use crate::encoding::Encoding;
@@ -20,10 +20,13 @@ use crate::partitions::identity::{
     Fingerprint, KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
 };
 use crate::partitions::request::{CallError, Reply};
+use crate::wire::PutNumber;
 
 /// Reason why bytes are not a valid entry. Nothing was applied. The replica that stores them is damaged, or was written
 /// by a newer build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+// Aligned for fast copies, as `CallError` is.
+#[repr(u64)]
 pub enum DecodeError {
     /// The bytes end too soon.
     #[error("a log entry is truncated")]
@@ -113,6 +116,7 @@ impl Entry {
     ///
     /// # Errors
     /// The bytes are not exactly one valid entry.
+    #[inline]
     pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         if bytes.len() > ENTRY_LEN_MAX {
             return Err(DecodeError::Bounds { what: "length" });
@@ -158,6 +162,7 @@ impl RequestIdentity {
     ///
     /// # Errors
     /// The bytes do not begin with a valid identity.
+    #[inline(always)]
     pub fn decode(bytes: &mut Bytes) -> Result<Self, DecodeError> {
         match read_u8(bytes)? {
             NUMBERED => {
@@ -205,6 +210,7 @@ fn put_changes(into: &mut BytesMut, changes: &Changes) {
     }
 }
 
+#[inline(always)]
 fn read_changes(from: &mut Bytes) -> Result<Changes, DecodeError> {
     let count = read_number(from)?;
     if count > CHANGES_MAX as u64 {
@@ -260,6 +266,7 @@ pub(in crate::partitions) fn put_reply(into: &mut BytesMut, reply: &Reply) {
     }
 }
 
+#[inline(always)]
 fn read_reply(from: &mut Bytes) -> Result<Reply, DecodeError> {
     Ok(match read_u8(from)? {
         OK => Ok(read_bytes(from)?),
@@ -296,15 +303,17 @@ fn put_position(into: &mut BytesMut, position: LogPosition) {
     put_number(into, position.sequence);
 }
 
+#[inline(always)]
 fn read_position(from: &mut Bytes) -> Result<LogPosition, DecodeError> {
     Ok(LogPosition { epoch: Epoch(read_number(from)?), sequence: read_number(from)? })
 }
 
 fn put_bytes(into: &mut BytesMut, bytes: &[u8]) {
     put_number(into, bytes.len() as u64);
-    into.put_slice(bytes);
+    into.extend_from_slice(bytes);
 }
 
+#[inline(always)]
 fn read_bytes(from: &mut Bytes) -> Result<Bytes, DecodeError> {
     let len = usize::try_from(read_number(from)?).map_err(|_| DecodeError::Short)?;
     if len > from.len() { Err(DecodeError::Short) } else { Ok(from.split_to(len)) }
@@ -315,6 +324,7 @@ fn read_text(from: &mut Bytes) -> Result<String, DecodeError> {
     std::str::from_utf8(&bytes).map(str::to_owned).map_err(|_| DecodeError::Text)
 }
 
+#[inline(always)]
 fn read_u8(from: &mut Bytes) -> Result<u8, DecodeError> {
     from.try_get_u8().map_err(|_| DecodeError::Short)
 }
@@ -324,6 +334,7 @@ fn read_u128(from: &mut Bytes) -> Result<u128, DecodeError> {
 }
 
 /// Writes a number as LEB128: seven bits per byte, the lowest first.
+#[inline]
 fn put_number(into: &mut BytesMut, mut number: u64) {
     while number >= 0x80 {
         into.extend_from_slice(&[number as u8 | 0x80]);
@@ -332,10 +343,21 @@ fn put_number(into: &mut BytesMut, mut number: u64) {
     into.extend_from_slice(&[number as u8]);
 }
 
+#[inline(always)]
 fn read_number(from: &mut Bytes) -> Result<u64, DecodeError> {
+    let (number, len) = match **from {
+        [byte @ 0..0x80, ..] => (byte.into(), 1),
+        _ => long_number(from)?,
+    };
+    from.advance(len);
+    Ok(number)
+}
+
+/// Returns the number at the beginning of these bytes, and its length.
+fn long_number(from: &[u8]) -> Result<(u64, usize), DecodeError> {
     let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = read_u8(from)?;
+    for at in 0..10 {
+        let (byte, shift) = (*from.get(at).ok_or(DecodeError::Short)?, 7 * at);
         let bits = u64::from(byte & 0x7f);
         number |= bits << shift;
         // Each number has exactly one encoding, without lost high bits or superfluous zeros.
@@ -344,7 +366,7 @@ fn read_number(from: &mut Bytes) -> Result<u64, DecodeError> {
             break;
         }
         if last {
-            return Ok(number);
+            return Ok((number, at + 1));
         }
     }
     Err(DecodeError::Bounds { what: "number" })

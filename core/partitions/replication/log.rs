@@ -148,6 +148,9 @@ impl<E: Payload> Log<E> {
     pub(super) fn start_of_last_bytes(&self, position: LogPosition, bytes_max: usize) -> u64 {
         let len = position.sequence.saturating_sub(self.start.sequence);
         let len = usize::try_from(len).unwrap_or(usize::MAX).min(self.entries.len());
+        if self.wire_len <= bytes_max {
+            return position.sequence - len as u64;
+        }
         let mut bytes = 0_usize;
         let fits = |entry: &&Entry<E>| {
             bytes = bytes.saturating_add(entry.wire_len());
@@ -175,6 +178,7 @@ impl<E: Payload> Log<E> {
             bytes = bytes.saturating_add(entry.wire_len());
             first || bytes <= bytes_max
         };
-        self.entries.range(from..until).take_while(fits).cloned().collect()
+        let count = self.entries.range(from..until).take_while(fits).count();
+        self.entries.range(from..from + count).cloned().collect()
     }
 }

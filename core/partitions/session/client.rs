@@ -17,7 +17,7 @@
 //! Only the answer to the latest attempt counts. A compare-and-set may have failed on one primary and succeeded on the
 //! next one when it was repeated. A late answer to the earlier attempt would then be wrong.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::SessionLimits;
@@ -31,7 +31,7 @@ pub const WAITING_MAX: usize = 1 << 14;
 /// Time after which a client acknowledges its replies, if no further request does so before.
 const ACKNOWLEDGE_AFTER: Duration = Duration::from_secs(1);
 
-/// Id of one request on the client's side, never reused.
+/// Id of one request on the client's side. Each is greater than the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestTicket(pub u64);
 
@@ -90,6 +90,7 @@ pub enum AttemptFailure {
 
 #[derive(Clone, Copy, Debug)]
 struct SentRequest {
+    ticket: RequestTicket,
     number: u64,
     attempt: Attempt,
     /// Time of the latest attempt.
@@ -117,9 +118,8 @@ pub struct SessionClient {
     opening: Option<Moment>,
     open: Option<OpenSession>,
     waiting: VecDeque<RequestTicket>,
-    sent: BTreeMap<RequestTicket, SentRequest>,
-    /// Sent requests by number. The first one is the lowest unanswered.
-    numbers: BTreeMap<u64, RequestTicket>,
+    /// In the order of their tickets and of their numbers. The first one is the lowest unanswered.
+    sent: VecDeque<SentRequest>,
 }
 
 impl SessionClient {
@@ -132,13 +132,15 @@ impl SessionClient {
             opening: None,
             open: None,
             waiting: VecDeque::new(),
-            sent: BTreeMap::new(),
-            numbers: BTreeMap::new(),
+            sent: VecDeque::new(),
         }
     }
 
     /// Accepts a request that has to take effect once.
     pub fn handle_request(&mut self, now: Moment, ticket: RequestTicket) -> Vec<Effect> {
+        if let Some(numbered) = self.try_send(now, ticket) {
+            return vec![Effect::Send { ticket, numbered }];
+        }
         if self.waiting.len() >= WAITING_MAX {
             return vec![Effect::Fail { ticket, failure: CallError::Overloaded }];
         }
@@ -146,14 +148,19 @@ impl SessionClient {
         self.send_waiting(now)
     }
 
+    /// The usual case of [`Self::handle_request`]: the request can be sent now. `None`: nothing changed.
+    #[inline]
+    pub fn try_send(&mut self, now: Moment, ticket: RequestTicket) -> Option<NumberedRequest> {
+        if self.waiting.is_empty() { self.assign_number(now, ticket) } else { None }
+    }
+
     /// Starts the next attempt, and returns its number and the identity to send, which stays the same. Answers to
     /// earlier attempts are ignored from now on. `None`: the request has ended.
     pub fn retry(&mut self, now: Moment, ticket: RequestTicket) -> Option<(Attempt, NumberedRequest)> {
-        let open = self.open.as_mut()?;
-        let sent = self.sent.get_mut(&ticket)?;
+        let (at, lowest) = (self.find(ticket)?, self.lowest());
+        let (open, sent) = (self.open.as_mut()?, &mut self.sent[at]);
         sent.maybe_applied |= sent.is_in_flight;
         (sent.at, sent.is_in_flight, sent.attempt) = (now, true, Attempt(sent.attempt.0.saturating_add(1)));
-        let lowest = self.numbers.first_key_value().map_or(open.next_number, |(lowest, _)| *lowest);
         open.acknowledged = open.acknowledged.max(lowest);
         Some((sent.attempt, NumberedRequest { session: open.id, number: sent.number, lowest }))
     }
@@ -165,7 +172,9 @@ impl SessionClient {
         attempt: Attempt,
         failure: AttemptFailure,
     ) {
-        if let Some(sent) = self.sent.get_mut(&ticket).filter(|sent| sent.attempt == attempt) {
+        if let Some(sent) =
+            self.find(ticket).map(|at| &mut self.sent[at]).filter(|sent| sent.attempt == attempt)
+        {
             sent.is_in_flight = false;
             sent.maybe_applied |= failure == AttemptFailure::Unknown;
         }
@@ -180,22 +189,18 @@ impl SessionClient {
         ticket: RequestTicket,
         attempt: Attempt,
     ) -> Option<Vec<Effect>> {
-        let sent = *self.sent.get(&ticket).filter(|sent| sent.attempt == attempt)?;
-        self.sent.remove(&ticket);
-        self.numbers.remove(&sent.number);
+        let at = self.find(ticket).filter(|at| self.sent[*at].attempt == attempt)?;
+        let sent = if at == 0 { self.sent.pop_front() } else { self.sent.remove(at) }?;
         if let Some(open) = &mut self.open {
             open.last_contact = open.last_contact.max(sent.at);
         }
-        Some(self.send_waiting(now))
+        Some(if self.waiting.is_empty() { Vec::new() } else { self.send_waiting(now) })
     }
 
     /// The deadline of a request has passed. The caller receives an error.
     pub fn handle_timeout(&mut self, now: Moment, ticket: RequestTicket) -> Vec<Effect> {
-        let maybe_applied = match self.sent.remove(&ticket) {
-            Some(sent) => {
-                self.numbers.remove(&sent.number);
-                sent.maybe_applied || sent.is_in_flight
-            }
+        let maybe_applied = match self.find(ticket).and_then(|at| self.sent.remove(at)) {
+            Some(sent) => sent.maybe_applied || sent.is_in_flight,
             None if self.waiting.contains(&ticket) => {
                 self.waiting.retain(|waiting| *waiting != ticket);
                 false
@@ -223,7 +228,7 @@ impl SessionClient {
     /// end without an effect, so their callers may repeat them in the next session.
     pub fn handle_lost(&mut self, now: Moment, session: SessionId) -> Vec<Effect> {
         if self.open.is_some_and(|open| open.id == session) {
-            for sent in self.sent.values_mut() {
+            for sent in &mut self.sent {
                 (sent.maybe_applied, sent.is_in_flight) = (false, false);
             }
         }
@@ -270,6 +275,9 @@ impl SessionClient {
     /// know to have arrived.
     pub fn handle_tick(&mut self, now: Moment) -> Vec<Effect> {
         let lowest = self.lowest();
+        if self.sent.is_empty() {
+            self.sent.shrink_to_fit();
+        }
         match &mut self.open {
             Some(open) if open.acknowledged < lowest && now.since(open.last_contact) >= ACKNOWLEDGE_AFTER => {
                 open.acknowledged = lowest;
@@ -302,37 +310,47 @@ impl SessionClient {
         let mut effects = Vec::new();
         effects.extend(self.end_if_stale(now));
         while let Some(ticket) = self.waiting.front().copied() {
-            let Some(open) = self.open else {
+            if self.open.is_none() {
                 effects.extend(self.start_opening(now));
-                break;
-            };
-            let lowest = self.lowest();
-            if self.is_stale(now) || open.next_number - lowest >= self.limits.window {
-                break;
             }
+            let Some(numbered) = self.assign_number(now, ticket) else { break };
             self.waiting.pop_front();
-            let numbered = NumberedRequest { session: open.id, number: open.next_number, lowest };
-            self.sent.insert(
-                ticket,
-                SentRequest {
-                    number: open.next_number,
-                    attempt: Attempt(1),
-                    at: now,
-                    is_in_flight: true,
-                    maybe_applied: false,
-                },
-            );
-            self.numbers.insert(open.next_number, ticket);
-            self.open = Some(OpenSession { next_number: open.next_number + 1, acknowledged: lowest, ..open });
             effects.push(Effect::Send { ticket, numbered });
         }
         effects
     }
 
+    /// Records a request as sent, if the session is open and its window has room.
+    fn assign_number(&mut self, now: Moment, ticket: RequestTicket) -> Option<NumberedRequest> {
+        debug_assert!(self.sent.back().is_none_or(|last| last.ticket < ticket), "tickets rise");
+        let (lowest, is_stale) = (self.lowest(), self.is_stale(now));
+        let open =
+            self.open.as_mut().filter(|open| !is_stale && open.next_number - lowest < self.limits.window)?;
+        let number = open.next_number;
+        (open.next_number, open.acknowledged) = (number + 1, lowest);
+        self.sent.push_back(SentRequest {
+            ticket,
+            number,
+            attempt: Attempt(1),
+            at: now,
+            is_in_flight: true,
+            maybe_applied: false,
+        });
+        Some(NumberedRequest { session: open.id, number, lowest })
+    }
+
+    /// Index of a sent request. Usually the oldest one is answered first.
+    fn find(&self, ticket: RequestTicket) -> Option<usize> {
+        if self.sent.front()?.ticket == ticket {
+            return Some(0);
+        }
+        self.sent.binary_search_by_key(&ticket, |sent| sent.ticket).ok()
+    }
+
     /// Lowest number that the client still waits for, or the next number if it waits for none.
     fn lowest(&self) -> u64 {
         let next = self.open.map_or(1, |open| open.next_number);
-        self.numbers.first_key_value().map_or(next, |(lowest, _)| *lowest)
+        self.sent.front().map_or(next, |lowest| lowest.number)
     }
 
     /// True if the primary may soon end the session. No new requests are sent in it.
@@ -356,8 +374,7 @@ impl SessionClient {
     }
 
     fn fail_sent(&mut self) -> Vec<Effect> {
-        self.numbers.clear();
-        let fail = |(ticket, sent): (RequestTicket, SentRequest)| {
+        let fail = |sent @ SentRequest { ticket, .. }: SentRequest| {
             let maybe_applied = sent.maybe_applied || sent.is_in_flight;
             Effect::Fail { ticket, failure: CallError::Timeout { maybe_applied } }
         };

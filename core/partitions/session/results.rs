@@ -13,6 +13,7 @@ const ROOM_LEN: usize = 64;
 pub(super) struct RecordedResults(VecDeque<(u64, RecordedResult)>);
 
 impl RecordedResults {
+    #[inline]
     fn find(&self, number: u64) -> Result<usize, usize> {
         // Usually the number is the newest.
         match self.0.back() {
@@ -21,25 +22,30 @@ impl RecordedResults {
         }
     }
 
+    #[inline]
     pub(super) fn get(&self, number: u64) -> Option<&RecordedResult> {
         self.find(number).ok().map(|at| &self.0[at].1)
     }
 
+    #[inline]
     pub(super) fn insert(&mut self, number: u64, result: RecordedResult) {
         match self.find(number) {
             Ok(at) => self.0[at].1 = result,
+            Err(at) if at == self.0.len() => self.0.push_back((number, result)),
             Err(at) => self.0.insert(at, (number, result)),
         }
     }
 
-    /// Removes and returns the first reply if its number is below `number`.
-    pub(super) fn pop_below(&mut self, number: u64) -> Option<RecordedResult> {
-        let first = self.0.pop_front_if(|(first, _)| *first < number).map(|(_, result)| result);
+    /// Removes the replies whose numbers are below `number`, and returns their length in bytes.
+    pub(super) fn remove_below(&mut self, number: u64) -> usize {
+        let (count, bytes) =
+            self.below(number).fold((0, 0), |(count, bytes), result| (count + 1, bytes + result.bytes_len()));
+        self.0.drain(..count);
         // The memory is released after a client had many requests under way.
         if self.0.capacity() > ROOM_LEN && self.0.len() < self.0.capacity() / 4 {
             self.0.shrink_to(self.0.len() * 2);
         }
-        first
+        bytes
     }
 
     pub(super) fn below(&self, number: u64) -> impl Iterator<Item = &RecordedResult> {
@@ -88,7 +94,7 @@ mod tests {
     fn unused_capacity_is_released() {
         let mut results: RecordedResults = (0..4096).map(|number| (number, result(number))).collect();
         assert!(results.0.capacity() >= 4096);
-        while results.pop_below(4090).is_some() {}
+        results.remove_below(4090);
         assert!((6..=2 * ROOM_LEN).contains(&results.0.capacity()), "{}", results.0.capacity());
         assert_eq!(results.len(), 6);
     }
@@ -100,10 +106,8 @@ mod tests {
             for (n, (number, forget)) in (0_u64..).zip(steps) {
                 if forget {
                     let number = number / 4;
-                    while let Some(first) = answers.pop_below(number) {
-                        prop_assert_eq!(Some(first), map.pop_first().map(|(_, answer)| answer));
-                    }
-                    prop_assert!(map.first_key_value().is_none_or(|(first, _)| *first >= number));
+                    let removed = map.extract_if(..number, |_, _| true).count();
+                    prop_assert_eq!(answers.remove_below(number), removed * result(0).bytes_len());
                 } else {
                     answers.insert(number, result(n));
                     map.insert(number, result(n));

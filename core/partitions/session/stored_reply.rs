@@ -18,6 +18,7 @@ pub(super) enum StoredReply {
 }
 
 impl StoredReply {
+    #[inline]
     pub(super) fn copy_of(reply: &Reply) -> Self {
         match reply {
             Ok(bytes) if bytes.len() <= INLINE_LEN_MAX => Self::Short(SmallVec::from_slice(bytes)),

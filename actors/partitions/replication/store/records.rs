@@ -13,7 +13,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Epoch, GroupId, Life, PartitionId};
@@ -22,6 +22,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{
     AckPolicy, Body, DiskWrite, Entry, ReplicaId, SavedReplica, WriteNumber,
 };
+use tumen_core::wire::PutNumber;
 
 use crate::codec;
 use crate::store::{Batch, Space, Store, StoreError};
@@ -241,7 +242,7 @@ pub(crate) fn encode_write(
     state: Option<StateRecord>,
 ) {
     let end = write.truncate_after + write.entries.len() as u64;
-    bytes.put_slice(&replica_key(partition));
+    bytes.extend_from_slice(&replica_key(partition));
     bytes.put_u64_le(write.truncate_after);
     bytes.put_u32_le(0);
     let start = bytes.len();
@@ -262,7 +263,7 @@ impl RecordBuffer {
     /// Adds a record whose contents `put` writes.
     pub(crate) fn add(&mut self, put: impl FnOnce(&mut BytesMut)) {
         let at = self.bytes.len();
-        self.bytes.put_bytes(0, RECORD_HEADER_LEN);
+        self.bytes.extend_from_slice(&[0; RECORD_HEADER_LEN]);
         put(&mut self.bytes);
         let len = u32::try_from(self.bytes.len() - at - RECORD_HEADER_LEN)
             .expect("what one copy changed is in memory twice");
@@ -473,7 +474,7 @@ fn read_state(store: &Store, partition: PartitionId, state: StateRecord) -> Resu
             if key != chunk_key(partition, state.number, next) || bytes.len() + chunk.len() > len {
                 return Err(Damage::Missing("state").into());
             }
-            bytes.put_slice(&chunk);
+            bytes.extend_from_slice(&chunk);
             next += 1;
         }
     }
@@ -559,7 +560,7 @@ pub(crate) fn put_entry(record: &mut BytesMut, entry: &Entry<Bytes>) {
         Body::Opening => record.put_u32_le(OPENING),
         Body::Data(data) => {
             record.put_u32_le(u32::try_from(data.len()).expect("entries are shorter than frames"));
-            record.put_slice(data);
+            record.extend_from_slice(data);
         }
     }
 }

@@ -17,7 +17,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
@@ -26,6 +26,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::ReplicaId;
 use tumen_core::partitions::replication::wire::{Reply, Request};
+use tumen_core::wire::PutNumber;
 
 use crate::codec;
 use crate::partitions::replication::store::records::{put_entry, take_entry};

@@ -67,9 +67,8 @@ impl HeldReplies {
 
     /// Takes out the replies that depend on no entry after `commit_index`.
     fn take_up_to(&mut self, commit_index: u64, into: &mut Vec<HeldReply>) {
-        while let Some(held) = self.0.pop_front_if(|held| held.depends_on.sequence <= commit_index) {
-            into.push(held);
-        }
+        let count = self.0.iter().take_while(|held| held.depends_on.sequence <= commit_index).count();
+        into.extend(self.0.drain(..count));
     }
 
     /// Answers all waiting replies with `Fenced`, because it is unknown whether their entries will be committed.
