@@ -149,6 +149,15 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
         term: leadership.term,
         first_entry_applied: leadership.first_entry_applied,
     });
+    // The coordinator has ignored an acknowledgement that preceded its term, and would grant no lease until the next one.
+    let newest_ack = *consensus.acks().borrow();
+    if let Some(ack) = newest_ack.filter(|ack| ack.term == leadership.term) {
+        parts
+            .runtime
+            .ports
+            .coordinator
+            .cast(AssignmentCoordinatorMsg::QuorumAck { term: ack.term, stamp: ack.at });
+    }
     // The leader of the cluster that this node joins may have announced itself already.
     if !parts.runtime.lease_guard.is_leaving() {
         parts.view.learn_leader(leadership.leader.as_ref(), leadership.term);
