@@ -236,6 +236,7 @@ impl Transport {
 
     /// Sends a request to `to`, and returns the receiver of the reply. A result always arrives. If the sender is dropped
     /// nevertheless, treat it as [`LaneError::Lost`].
+    #[inline]
     pub fn send_request(
         &self,
         to: &NodeName,

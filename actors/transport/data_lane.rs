@@ -139,8 +139,8 @@ impl DataLane {
         }
         let idle = state.buffer.is_empty();
         let frame = Frame::begin(&mut state.buffer, REQUEST);
-        frame.buffer.extend_from_slice(&[service as u8]);
-        frame.buffer.extend_from_slice(&u32::try_from(within.as_millis()).unwrap_or(u32::MAX).to_le_bytes());
+        let [a, b, c, d] = u32::try_from(within.as_millis()).unwrap_or(u32::MAX).to_le_bytes();
+        frame.buffer.extend_from_slice(&[service as u8, a, b, c, d]);
         encode(frame.buffer);
         let len = frame.len() - HEADER_LEN - REQUEST_LEN;
         if len > DATA_LEN_MAX {
@@ -261,8 +261,8 @@ impl DataLane {
                 buffer.reserve(4 + len - buffer.len());
                 return Ok(());
             }
-            buffer.advance(4);
-            let mut frame = buffer.split_to(len).freeze();
+            let mut frame = buffer.split_to(4 + len).freeze();
+            frame.advance(4);
             let (kind, id) = (frame.get_u8(), frame.get_u64_le());
             match kind {
                 REPLY => received.replies.push((id, Ok(frame))),

@@ -87,14 +87,19 @@ impl Writer {
 
     #[inline]
     fn write_unsigned(&mut self, number: u64) {
-        let [a, b, c, d, e, f, g, h] = number.to_le_bytes();
-        match number {
-            0..=0x7f => self.out.push(a),
-            0x80..=0xff => self.out.extend_from_slice(&[tag::U8, a]),
-            0x100..=0xffff => self.out.extend_from_slice(&[tag::U16, a, b]),
-            0x1_0000..=0xffff_ffff => self.out.extend_from_slice(&[tag::U32, a, b, c, d]),
-            _ => self.out.extend_from_slice(&[tag::U64, a, b, c, d, e, f, g, h]),
-        }
+        let (tag, len) = match number {
+            0..=0x7f => return self.out.push(number as u8),
+            0x80..=0xff => (tag::U8, 2),
+            0x100..=0xffff => (tag::U16, 3),
+            0x1_0000..=0xffff_ffff => (tag::U32, 5),
+            _ => (tag::U64, 9),
+        };
+        // A copy of constant length is faster than one of just the bytes that are needed.
+        let mut bytes = [tag; 9];
+        bytes[1..].copy_from_slice(&number.to_le_bytes());
+        let end = self.out.len() + len;
+        self.out.extend_from_slice(&bytes);
+        self.out.truncate(end);
     }
 
     #[inline]

@@ -37,6 +37,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::call`].
+    #[inline(always)]
     pub fn call_with<M: Message>(
         &self,
         key: impl AsRef<[u8]>,
