@@ -98,7 +98,7 @@ pub fn stable_hash(bytes: &[u8]) -> u64 {
 
 macro_rules! put_number {
     ($($name:ident $number:ty,)*) => {
-        /// The methods of [`bytes::BufMut`] for code that each write runs. `BufMut`'s own call `memcpy` for each number.
+        /// Inlined versions of the methods of [`bytes::BufMut`], which call `memcpy` for each number.
         pub trait PutNumber {
             $(
                 /// Appends the number in little-endian order.

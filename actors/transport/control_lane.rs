@@ -208,7 +208,8 @@ impl GatewayState {
         if link.closing.is_cancelled() || link.up.is_cancelled() {
             return;
         }
-        // The acceptor drops messages that precede `Ready`, and this node drops those that precede `known`.
+        // `Ready` must precede all other messages, or the acceptor drops them. The gateway sends it, so that it has
+        // recorded the session before it handles the first answer.
         if link.admission.dialled.is_some() {
             link.send(&SystemMessage::Ready);
         }

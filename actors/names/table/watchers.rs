@@ -1,5 +1,5 @@
-//! Callers that wait for one name. An event wakes only those of its name, so a burst of starts costs no more for each start
-//! than a single one.
+//! Callers that wait for one name. An event wakes only the callers that watch its name. So the cost of starting a child
+//! doesn't grow with the number of concurrent starts.
 
 use dashmap::DashMap;
 use tokio::sync::watch;
