@@ -50,7 +50,7 @@ async fn run(network: Arc<Network>, link: Arc<Link>, predecessor: Option<Arc<Lin
         tokio::select! {
             biased;
             () = link.closing.cancelled() => {}
-            () = run_lanes(&network, &link) => {}
+            () = run_data_lane(&network, &link) => {}
         }
     }
     end(&network, &link, started).await;
@@ -64,6 +64,7 @@ async fn open(network: &Arc<Network>, link: &Arc<Link>) {
     task::spawn_on(runtime, control_lane::send(Arc::clone(link)));
     let bypass = bypass::open_when_needed(Arc::clone(network), Arc::clone(link));
     task::spawn_on(runtime, link.closing.clone().run_until_cancelled_owned(bypass));
+    spawn_heartbeats(network, link);
     match data_pass {
         Some(pass) => {
             let Ok(Some((pass, token))) = pass.await else {
@@ -83,9 +84,14 @@ async fn open(network: &Arc<Network>, link: &Arc<Link>) {
     link.up.cancelled().await;
 }
 
-/// Runs both lanes until one of them ends, or the peer falls silent.
-async fn run_lanes(network: &Arc<Network>, link: &Arc<Link>) {
+/// Runs the data lane, and closes the session when it ends.
+async fn run_data_lane(network: &Arc<Network>, link: &Arc<Link>) {
     let Some(lane) = link.lane.get() else { return };
+    link.close(data_lane::run(&**network, lane).await);
+}
+
+/// Must run before the session is up. The control threads bring it up even if the application's runtime is blocked by then.
+fn spawn_heartbeats(network: &Arc<Network>, link: &Arc<Link>) {
     let is_running = Arc::new(AtomicBool::new(true));
     let heartbeats = send_heartbeats(Arc::clone(network), Arc::clone(link), Arc::clone(&is_running));
     task::spawn_on(
@@ -98,12 +104,12 @@ async fn run_lanes(network: &Arc<Network>, link: &Arc<Link>) {
             is_running.store(true, Ordering::Relaxed);
         }
     }));
-    link.close(data_lane::run(&**network, lane).await);
 }
 
 /// Sends a message at every heartbeat. Ends the session when the peer has been silent for too many of them, or when the
 /// application's runtime no longer sets `is_running`.
 async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>, is_running: Arc<AtomicBool>) {
+    link.up.cancelled().await;
     let every = network.settings.heartbeat_every;
     let mut silence = SilenceDetector::new(network.settings.silent_after, every);
     let mut stall = SilenceDetector::new(STALLED_AFTER, every);
