@@ -9,11 +9,13 @@
 mod record;
 mod reminders;
 pub mod requests;
+mod table;
 #[cfg(test)]
 mod tests;
 
 pub use record::{EntityRecord, KEY_LEN_MAX, STATE_LEN_MAX, split_id};
 pub use reminders::{REMINDERS_MAX, Reminder, ReminderError, Reminders};
+pub use table::EntityTable;
 
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::GroupId;

@@ -13,7 +13,7 @@ use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::kind::EntityKinds;
-use super::table::EntityTable;
+use super::table::HashedTable;
 use crate::codec;
 use crate::partitions::worker::panic_text;
 use crate::partitions::{ChangeBuffer, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind};
@@ -29,7 +29,7 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
     let create = move || -> Box<dyn StateMachine> {
         Box::new(EntityStore {
             kinds: kinds.clone(),
-            table: EntityTable::default(),
+            table: HashedTable::default(),
             unapplied: Arc::default(),
         })
     };
@@ -42,7 +42,7 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
 #[derive(Clone)]
 pub(super) struct EntityStore {
     pub(super) kinds: EntityKinds,
-    pub(super) table: EntityTable,
+    pub(super) table: HashedTable,
     /// Records that the primary's fork has logged, in order. The replica on the same node takes them from here instead of copying
     /// them from the log, so each state is in memory once.
     unapplied: Arc<Mutex<VecDeque<EntityRecord>>>,
@@ -92,7 +92,7 @@ impl StateMachine for EntityStore {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        self.table = EntityTable::decode(snapshot).ok_or(UNREADABLE)?;
+        self.table = HashedTable::decode(snapshot).ok_or(UNREADABLE)?;
         Ok(())
     }
 

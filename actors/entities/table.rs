@@ -1,25 +1,19 @@
 //! The entities of one partition, by id.
 
-use std::collections::BTreeSet;
-use std::ops::Bound;
 use std::sync::OnceLock;
 
-use bytes::Buf;
-use tumen_core::entities::EntityRecord;
-
-/// Bytes before each record in a state snapshot: its length.
-const PREFIX_LEN: usize = 4;
+use tumen_core::entities::{EntityRecord, EntityTable};
 
 /// The records of one partition. A clone shares their bytes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct EntityTable {
+pub(super) struct HashedTable {
     records: foldhash::HashSet<EntityRecord>,
     /// The same records from the first scan on. A tree costs each change about twenty memory accesses.
-    sorted: OnceLock<BTreeSet<EntityRecord>>,
+    sorted: OnceLock<EntityTable>,
     encoded_len: usize,
 }
 
-impl EntityTable {
+impl HashedTable {
     /// The record with this id.
     pub(super) fn get(&self, id: &str) -> Option<&EntityRecord> {
         self.records.get(id.as_bytes())
@@ -32,18 +26,16 @@ impl EntityTable {
 
     /// Stores or deletes an entity, and returns its former record.
     pub(super) fn apply(&mut self, record: EntityRecord) -> Option<EntityRecord> {
-        match self.sorted.get_mut() {
-            Some(sorted) if record.is_deletion() => drop(sorted.take(&record)),
-            Some(sorted) => drop(sorted.replace(record.clone())),
-            None => {}
+        if let Some(sorted) = self.sorted.get_mut() {
+            sorted.apply(record.clone());
         }
         let former = if record.is_deletion() {
             self.records.take(&record)
         } else {
-            self.encoded_len += Self::encoded_len_of(&record);
+            self.encoded_len += EntityTable::encoded_len_of(&record);
             self.records.replace(record)
         };
-        self.encoded_len -= former.as_ref().map_or(0, Self::encoded_len_of);
+        self.encoded_len -= former.as_ref().map_or(0, EntityTable::encoded_len_of);
         former
     }
 
@@ -53,14 +45,7 @@ impl EntityTable {
         prefix: &'a str,
         after: &str,
     ) -> impl Iterator<Item = &'a EntityRecord> + use<'a> {
-        let start = if after < prefix {
-            Bound::Included(prefix.as_bytes())
-        } else {
-            Bound::Excluded(after.as_bytes())
-        };
-        let sorted = self.sorted.get_or_init(|| self.records.iter().cloned().collect());
-        let records = sorted.range::<[u8], _>((start, Bound::Unbounded));
-        records.take_while(move |record| record.id().starts_with(prefix))
+        self.sorted.get_or_init(|| self.records.iter().cloned().collect()).scan(prefix, after)
     }
 
     /// Length of [`Self::encode`]'s result, in bytes.
@@ -68,30 +53,17 @@ impl EntityTable {
         self.encoded_len
     }
 
-    /// Share of one record in [`Self::encoded_len`], in bytes.
-    fn encoded_len_of(record: &EntityRecord) -> usize {
-        PREFIX_LEN + record.as_bytes().len()
-    }
-
     /// Serialises all records. Equal tables have equal bytes.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(self.encoded_len);
         let mut records: Vec<_> = self.records.iter().collect();
         records.sort_unstable();
-        for record in records {
-            bytes.extend((record.as_bytes().len() as u32).to_le_bytes());
-            bytes.extend_from_slice(record.as_bytes());
-        }
-        bytes
+        EntityTable::encode_sorted(records, self.encoded_len)
     }
 
     /// Reads what [`Self::encode`] wrote. `None`: the bytes are damaged, or have a later format.
-    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut table = Self::default();
-        while !bytes.is_empty() {
-            let len = bytes.try_get_u32_le().ok()? as usize;
-            table.apply(EntityRecord::decode(bytes.split_off(..len)?)?);
-        }
+        EntityTable::decode_each(bytes, |record| drop(table.apply(record)))?;
         Some(table)
     }
 }
@@ -116,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_table_is_scanned_by_prefix_and_reads_back() {
-        let mut table = EntityTable::default();
+        let mut table = HashedTable::default();
         for id in ["b/1", "a/2", "a/1", "ab/1", "a/3", "a/1"] {
             table.apply(record(id));
         }
@@ -126,7 +98,8 @@ mod tests {
         assert!(table.scan("a/", "a/2").map(EntityRecord::id).eq(["a/4"]));
         table.apply(EntityRecord::deletion("a/4"));
         assert_eq!(table.encode().len(), table.encoded_len());
-        let table = EntityTable::decode(&table.encode()).unwrap();
+        assert_eq!(EntityTable::decode(&table.encode()).unwrap().encode(), table.encode());
+        let table = HashedTable::decode(&table.encode()).unwrap();
         let ids = |prefix, after| table.scan(prefix, after).map(EntityRecord::id).collect::<Vec<_>>();
         assert_eq!(ids("a/", ""), ["a/1", "a/2"]);
         assert_eq!(ids("a/1", "a/"), ["a/1"]);
@@ -136,7 +109,7 @@ mod tests {
 
     #[test]
     fn damaged_bytes_are_refused_or_usable() {
-        let (mut table, mut random) = (EntityTable::default(), SmallRng::seed_from_u64(1));
+        let (mut table, mut random) = (HashedTable::default(), SmallRng::seed_from_u64(1));
         table.apply(record("cart/ключ"));
         let mut refused = 0;
         for _ in 0..20_000 {
@@ -144,7 +117,7 @@ mod tests {
             let at = random.random_range(0..bytes.len());
             bytes[at] = random.random();
             assert!(Envelope::decode(&bytes[at..]).is_none_or(|envelope| !envelope.key.is_empty()));
-            match EntityTable::decode(&bytes) {
+            match HashedTable::decode(&bytes) {
                 Some(read) => {
                     assert!(read.scan("", "").all(|one| !one.id().is_empty() && !one.is_deletion()));
                 }
