@@ -47,14 +47,14 @@ pub struct RoutingTable {
     version: Version,
     generation: Generation,
     nodes: Box<[NodeBoot]>,
-    groups: Box<[GroupRoutes]>,
+    users: Option<GroupRoutes>,
+    names: Option<GroupRoutes>,
     all_read_call_chains: bool,
     entity_obstacle: Option<String>,
 }
 
 #[derive(Clone, Debug)]
 struct GroupRoutes {
-    id: GroupId,
     partitioner: Partitioner,
     routes: Box<[Route]>,
 }
@@ -77,7 +77,8 @@ impl Default for RoutingTable {
             version: Version::ZERO,
             generation: Generation::ZERO,
             nodes: [].into(),
-            groups: [].into(),
+            users: None,
+            names: None,
             all_read_call_chains: false,
             entity_obstacle: None,
         }
@@ -88,7 +89,6 @@ impl RoutingTable {
     /// Builds the table of a snapshot.
     pub fn new(snapshot: &Snapshot) -> Self {
         let routes = |group: &GroupPlan| GroupRoutes {
-            id: group.id,
             partitioner: group.spec.partitioner.clone(),
             routes: (group.assignments.iter())
                 .map(|a| {
@@ -101,7 +101,8 @@ impl RoutingTable {
             version: snapshot.version,
             generation: snapshot.generation,
             nodes: snapshot.members.iter().map(|member| member.id().clone()).collect(),
-            groups: snapshot.groups.iter().map(routes).collect(),
+            users: snapshot.group(GroupId::Users).map(routes),
+            names: snapshot.group(GroupId::Names).map(routes),
             all_read_call_chains: snapshot.all_have(Feature::CallChains),
             entity_obstacle: entities::obstacle(snapshot),
         }
@@ -134,7 +135,11 @@ impl RoutingTable {
 
     #[inline]
     fn group(&self, id: GroupId) -> Result<&GroupRoutes, RouteError> {
-        self.groups.iter().find(|group| group.id == id).ok_or(RouteError::NoPlan)
+        let routes = match id {
+            GroupId::Users => &self.users,
+            GroupId::Names => &self.names,
+        };
+        routes.as_ref().ok_or(RouteError::NoPlan)
     }
 
     /// The partition of `group` that the key belongs to.

@@ -11,8 +11,8 @@ use crate::partitions::lease_guard::LeaseGuard;
 use crate::partitions::worker::DuplicateHandling;
 use crate::transport::Deadline;
 
-/// The first wait before a call is tried again. It doubles up to [`RETRY_WAIT_MAX`], and a newer snapshot ends it
-/// early.
+/// The first wait before a call is tried again. It doubles up to [`RETRY_WAIT_MAX`]. A newer snapshot ends a wait
+/// early, and the doubling begins again.
 const RETRY_WAIT: Duration = Duration::from_millis(1);
 /// The longest wait before a call is tried again.
 const RETRY_WAIT_MAX: Duration = Duration::from_millis(50);
@@ -143,8 +143,12 @@ impl RetryBackoff {
             partition = partition.map(tracing::field::display), attempt = self.attempt,
             error = %failure, retry_in = ?until.saturating_duration_since(now), "call failed, retrying"
         );
-        drop(tokio::time::timeout_at(until, versions.wait_for(|known| *known >= newer)).await);
-        self.next_wait = (self.next_wait * 2).min(RETRY_WAIT_MAX);
+        let waiting = tokio::time::timeout_at(until, versions.wait_for(|known| *known >= newer));
+        self.next_wait = match waiting.await {
+            // The new primary applies this snapshot at about the same time, so the next try may be just too early.
+            Ok(Ok(_)) => RETRY_WAIT,
+            _ => (self.next_wait * 2).min(RETRY_WAIT_MAX),
+        };
         let remaining = Deadline::at(self.deadline);
         (!remaining.within().is_zero()).then_some(remaining)
     }
@@ -157,6 +161,22 @@ mod tests {
     use super::*;
     use crate::clock::Clock;
     use crate::partitions::serving_log::ServingLog;
+
+    #[tokio::test(start_paused = true)]
+    async fn waits_double_and_are_short_again_after_a_newer_snapshot() {
+        let versions = watch::Sender::new(Version(1));
+        let mut backoff = RetryBackoff::new(Instant::now() + Duration::from_secs(5));
+        let mut wait_ms = async |tried| {
+            let begun = Instant::now();
+            backoff.wait(versions.subscribe(), None, Version(tried), &CallError::NotReady).await.unwrap();
+            begun.elapsed().as_millis()
+        };
+        for expected in [1, 2, 4, 8, 16, 32, 50, 50] {
+            assert_eq!(wait_ms(1).await, expected);
+        }
+        versions.send_replace(Version(2));
+        assert_eq!([wait_ms(1).await, wait_ms(2).await, wait_ms(2).await], [0, 1, 2]);
+    }
 
     #[tokio::test]
     async fn a_call_with_an_unknown_outcome_is_repeated_if_that_does_no_harm() {
