@@ -3,7 +3,8 @@
 //!
 //! The world of each broken rule is explored until a violation appears. With the real state machine, this world and
 //! some larger ones are explored to a depth that `TUMEN_MODEL_DEPTH` sets. By default all of them together take some
-//! seconds, and `.ci/full` explores them completely. Storms cover larger worlds (`replication_storm`).
+//! seconds, and `.ci/full` explores each for up to two minutes.
+//! Storms cover larger worlds (`replication_storm`).
 
 #![allow(clippy::disallowed_methods, reason = "the environment may set the length of the test")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! `TUMEN_RESTART_RUNS` sets the number of runs, `TUMEN_RESTART_SECONDS` their duration, and `TUMEN_RESTART_SEED` the seed
-//! of the first run. `TUMEN_QUICK_START_KILLS` sets the number of kills of node-1.
+//! of the first run. `TUMEN_RESTART_AT_ONCE` sets how many runs share the machine.
+//! `TUMEN_QUICK_START_KILLS` sets the number of kills of node-1.
 
 use std::ops::Range;
 use std::sync::Mutex;
@@ -38,32 +39,43 @@ const KINDS: [(&str, bool); 6] =
 fn nodes_that_are_restarted_at_random_by_their_own_command_lines_stay_one_cluster_with_all_its_data() {
     let (runs, seconds) = (env_number("TUMEN_RESTART_RUNS", 6), env_number("TUMEN_RESTART_SECONDS", 3));
     let first = env_number("TUMEN_RESTART_SEED", 0);
-    for seed in first..first + runs {
-        let (mode, disks) = KINDS[seed as usize % KINDS.len()];
-        eprintln!("seed {seed}: {mode}, {} disks, {seconds} s", if disks { "with" } else { "without" });
-        let mut cluster = quick_start::prepare(&["--mode", mode], disks);
-        run(&mut cluster, seed, mode != "async", |cluster, kept| {
-            let (mut chance, begun) = (Chance::new(seed), Instant::now());
-            while begun.elapsed() < Duration::from_secs(seconds) {
-                thread::sleep(Duration::from_millis(chance.below(500)));
-                let victim = chance.below(cluster.len() as u64) as usize;
-                let is_killed = chance.below(2) == 0;
-                let pause = Duration::from_millis(*chance.pick(&[0, 0, 0, 200, 2000]));
-                let name = &cluster.node(victim).name;
-                let how = if is_killed { "killed" } else { "stopped" };
-                eprintln!("  {:?}: {name} is {how}, and started again after {pause:?}", begun.elapsed());
-                if is_killed {
-                    kept.handle_kill();
-                    cluster.kill9(victim);
-                } else {
-                    cluster.terminate(victim);
-                }
-                thread::sleep(pause);
-                cluster.launch(victim);
-                kept.settle(cluster);
+    let at_once = env_number("TUMEN_RESTART_AT_ONCE", 1).max(1);
+    thread::scope(|scope| {
+        for offset in 0..at_once {
+            let seeds = (first + offset..first + runs).step_by(at_once as usize);
+            scope.spawn(move || seeds.for_each(|seed| restart_at_random(seed, seconds)));
+        }
+    });
+}
+
+fn restart_at_random(seed: u64, seconds: u64) {
+    let (mode, disks) = KINDS[seed as usize % KINDS.len()];
+    eprintln!("seed {seed}: {mode}, {} disks, {seconds} s", if disks { "with" } else { "without" });
+    let mut cluster = quick_start::prepare(&["--mode", mode], disks);
+    run(&mut cluster, seed, mode != "async", |cluster, kept| {
+        let (mut chance, begun) = (Chance::new(seed), Instant::now());
+        while begun.elapsed() < Duration::from_secs(seconds) {
+            thread::sleep(Duration::from_millis(chance.below(500)));
+            let victim = chance.below(cluster.len() as u64) as usize;
+            let is_killed = chance.below(2) == 0;
+            let pause = Duration::from_millis(*chance.pick(&[0, 0, 0, 200, 2000]));
+            let name = &cluster.node(victim).name;
+            let how = if is_killed { "killed" } else { "stopped" };
+            eprintln!(
+                "  seed {seed}, {:?}: {name} is {how}, and started again after {pause:?}",
+                begun.elapsed()
+            );
+            if is_killed {
+                kept.handle_kill();
+                cluster.kill9(victim);
+            } else {
+                cluster.terminate(victim);
             }
-        });
-    }
+            thread::sleep(pause);
+            cluster.launch(victim);
+            kept.settle(cluster);
+        }
+    });
 }
 
 #[test]
