@@ -45,7 +45,8 @@ pub struct Run {
     pub log: PathBuf,
     /// The file with the output on stdout.
     pub stdout: PathBuf,
-    /// Time of the kill on the clock that nodes use for leases. The process did nothing after that.
+    /// Time of the kill on the clock that nodes use for leases. It is read just before the signal: the dying process may
+    /// take the core of the test, which then continues only after other nodes have taken over.
     pub killed_at: Option<u64>,
 }
 
@@ -153,8 +154,8 @@ impl Node {
         let mut process =
             self.process.lock().unwrap().take().unwrap_or_else(|| panic!("{} does not run", self.name));
         // A process with a pending SIGKILL no longer executes its own instructions.
-        process.kill().unwrap();
         self.runs.last_mut().unwrap().killed_at = Some(boot_time());
+        process.kill().unwrap();
         process.wait().unwrap();
     }
 
@@ -206,12 +207,12 @@ impl Node {
     /// Kills the process if it runs.
     pub fn end(&mut self) {
         if let Some(mut process) = self.process.lock().unwrap().take() {
-            // The kill fails only if the process has already ended.
-            drop(process.kill());
-            drop(process.wait());
             if let Some(run) = self.runs.last_mut() {
                 run.killed_at = Some(boot_time());
             }
+            // The kill fails only if the process has already ended.
+            drop(process.kill());
+            drop(process.wait());
         }
     }
 

@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
+use crate::history::Stops;
 use crate::history::wire::{Answer, Lost, Wire};
 use serde_json::Value as Json;
 
@@ -141,6 +142,7 @@ fn increments_count_once_and_the_request_statistics_balance_during_moves() {
     let (stop, done) = (AtomicBool::new(false), AtomicU64::new(0));
     let rounds = handovers();
     let clients: Vec<Client> = thread::scope(|scope| {
+        let stops = Stops(&stop);
         let running: Vec<_> = (0..CLIENTS)
             .map(|number| {
                 let nodes = nodes.iter().map(|node| Wire::new(node)).collect();
@@ -163,7 +165,7 @@ fn increments_count_once_and_the_request_statistics_balance_during_moves() {
             cluster.wait_until_balanced();
             eprintln!("{round}: {what}; {} added so far", done.load(Ordering::SeqCst));
         }
-        stop.store(true, Ordering::SeqCst);
+        drop(stops);
         running.into_iter().map(|client| client.join().unwrap()).collect()
     });
 
