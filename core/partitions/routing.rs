@@ -145,27 +145,33 @@ impl RoutingTable {
     /// The partition of `group` that the key belongs to.
     #[inline(always)]
     pub fn partition_of(&self, group: GroupId, key: &[u8]) -> Result<PartitionId, RouteError> {
-        if key.len() > KEY_LEN_MAX {
-            return Err(RouteError::KeyTooLong(key.len()));
-        }
-        let routes = self.group(group)?;
-        let index = routes.partitioner.partition_of(key, routes.routes.len() as u32)?;
-        Ok(PartitionId { group, index })
+        check_len(key)?;
+        Ok(PartitionId { group, index: self.group(group)?.index_of(key)? })
     }
 
     /// Partition, primary and epoch of a key in the users' group. The lookup neither waits nor allocates.
     #[inline(always)]
     pub fn locate(&self, key: &[u8]) -> Result<ResolvedRoute<'_>, RouteError> {
-        self.primary_of(self.partition_of(GroupId::Users, key)?)
+        check_len(key)?;
+        let users = self.group(GroupId::Users)?;
+        self.resolve(users, PartitionId { group: GroupId::Users, index: users.index_of(key)? })
     }
 
     /// Primary and epoch of a partition.
     #[inline]
     pub fn primary_of(&self, partition: PartitionId) -> Result<ResolvedRoute<'_>, RouteError> {
-        let routes = &self.group(partition.group)?.routes;
-        let route = routes.get(partition.index as usize).ok_or(RouteError::NoPrimary(partition))?;
-        let primary = self.nodes.get(route.primary as usize).ok_or(RouteError::NoPrimary(partition))?;
-        Ok(ResolvedRoute { partition, epoch: route.epoch, primary })
+        self.resolve(self.group(partition.group)?, partition)
+    }
+
+    #[inline(always)]
+    fn resolve(&self, group: &GroupRoutes, partition: PartitionId) -> Result<ResolvedRoute<'_>, RouteError> {
+        if let Some(route) = group.routes.get(partition.index as usize)
+            && let Some(primary) = self.nodes.get(route.primary as usize)
+        {
+            return Ok(ResolvedRoute { partition, epoch: route.epoch, primary });
+        }
+        std::hint::cold_path();
+        Err(RouteError::NoPrimary(partition))
     }
 
     /// Fence of a partition's primary.
@@ -174,6 +180,19 @@ impl RoutingTable {
         let epoch = self.primary_of(partition)?.epoch;
         Ok(Fence { generation: self.generation, epoch, partition })
     }
+}
+
+impl GroupRoutes {
+    /// Index of the key's partition.
+    #[inline(always)]
+    fn index_of(&self, key: &[u8]) -> Result<u32, KeyError> {
+        self.partitioner.partition_of(key, self.routes.len() as u32)
+    }
+}
+
+#[inline(always)]
+const fn check_len(key: &[u8]) -> Result<(), RouteError> {
+    if key.len() > KEY_LEN_MAX { Err(RouteError::KeyTooLong(key.len())) } else { Ok(()) }
 }
 
 #[cfg(test)]
