@@ -1,4 +1,5 @@
-//! Moves of this node from one cluster to another, and the names that it claims again after a move.
+//! Moves of this node from one cluster to another, and the names that it claims again after a move or the loss of a
+//! directory.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,7 +14,7 @@ struct ClusterMoves {
     arrived: bool,
 }
 
-/// Names and children that are being claimed in the next cluster.
+/// Names and children that are being claimed again, in the next cluster or in a directory that was lost.
 #[derive(Debug)]
 pub(super) struct PendingReclaims {
     moves: watch::Sender<ClusterMoves>,
@@ -66,8 +67,7 @@ impl PendingReclaims {
 
     /// Returns whether a name is being claimed. If it is, its absence from the table doesn't mean that it is free.
     pub(super) fn is_pending(&self, name: &Name) -> bool {
-        // The first check is cheap, and almost always sufficient.
-        self.left_count() > 0 && self.lock().0.contains_key(name)
+        self.lock().0.contains_key(name)
     }
 
     /// Locks the names that are being claimed. Meanwhile [`Self::is_pending`] waits.
@@ -93,5 +93,21 @@ impl PendingNames<'_> {
                 self.0.remove(name);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_pending_until_its_last_claim_ends_also_on_a_node_that_never_left_a_cluster() {
+        let (reclaims, name) = (PendingReclaims::default(), Name::new("billing").unwrap());
+        reclaims.lock().add(&name);
+        reclaims.lock().add(&name);
+        reclaims.lock().remove(&name);
+        assert!(reclaims.is_pending(&name));
+        reclaims.lock().remove(&name);
+        assert!(!reclaims.is_pending(&name));
     }
 }
