@@ -72,7 +72,7 @@ enum Command {
 
 /// Parses the command line and runs the command. `allocations` returns the number of allocations that the current thread has
 /// made.
-pub(crate) fn main(allocations: fn() -> u64) -> ExitCode {
+pub fn main(allocations: fn() -> u64) -> ExitCode {
     match Cli::parse().command {
         Command::Node(args) => match args.apply_early_flags().config(std::env::vars_os()) {
             Ok(config) => run_async(node::run_node(config)),

@@ -1,21 +1,10 @@
-//! The command `tumen`: see `tumen --help`.
-//!
-//! ```text
-//! commands ─┬─▶ bench ─▶ demo ─▶ child_process      processes on this machine
-//!           └─▶ the library `tumen`                 a node in this process
-//! ```
+//! Entry point and allocator of the command `tumen`.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::process::ExitCode;
 
 use mimalloc::MiMalloc;
-
-mod authority;
-mod bench;
-mod child_process;
-mod commands;
-mod demo;
 
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
@@ -57,5 +46,5 @@ unsafe impl GlobalAlloc for Counting {
 static ALLOCATOR: Counting = Counting;
 
 fn main() -> ExitCode {
-    commands::main(|| ALLOCATIONS.get())
+    tumen_cli::main(|| ALLOCATIONS.get())
 }
