@@ -170,7 +170,8 @@ settings_table! {
         /// lost message starts one.
         plain election_timeout_min: Duration = "150ms" [in "2ms" to "30s"];
         /// Longest time without a heartbeat after which a voter starts an election. Must exceed `election_timeout_min`,
-        /// because the difference keeps two voters from standing at the same time. Less than half of `lease`.
+        /// because the difference keeps two voters from standing at the same time. Less than half of `lease`. A round
+        /// trip between voters, with its fsync, must take less than this.
         plain election_timeout_max: Duration = "300ms" [in "3ms" to "30s"];
         /// Interval at which a node probes other nodes. At least twice `probe_rtt`, which leaves time for an indirect probe.
         plain probe_interval: Duration = "250ms" [in "2ms" to "60s"];

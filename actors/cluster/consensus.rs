@@ -196,6 +196,7 @@ impl ConsensusState {
         shared.raft.store(Some(Arc::clone(&raft)));
         let tasks = vec![
             Task::spawn(background_tasks::publish_metrics(Arc::clone(&shared), Arc::clone(&raft))),
+            Task::spawn(background_tasks::send_heartbeats(Arc::clone(&shared), Arc::clone(&raft))),
             Task::spawn(background_tasks::confirm_leadership(Arc::clone(&shared), Arc::clone(&raft))),
             Task::spawn(background_tasks::watch_log_behind(Arc::clone(&shared))),
             Task::spawn(voter_changes::complete_interrupted_changes(Arc::clone(&shared), Arc::clone(&raft))),
@@ -294,7 +295,7 @@ impl ConsensusState {
             };
             let (shared, myself) = (Arc::clone(&self.handle.shared), self.myself.clone());
             task::spawn(async move {
-                let (voter, deadline) = (Life(voter), shared.settings.election_timeout_min);
+                let (voter, deadline) = (Life(voter), shared.settings.election_timeout_max);
                 let reply = shared.connections.exchange.send_request(
                     &node,
                     Some(voter),

@@ -107,6 +107,62 @@ async fn a_voter_that_was_cut_off_comes_back_without_disturbing_anybody() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn round_trips_of_several_heartbeats_cost_no_lease_and_no_election() {
+    for round_trip in [60 * MS, 160 * MS, 280 * MS] {
+        let mut world = World::simulated();
+        let all = ["n1", "n2", "n3"];
+        world.found(&all).await;
+        let leader = world.handle(&world.leader_among(&all).await);
+        world.set_round_trip(round_trip);
+        for version in (1..=20).map(Version) {
+            let in_time = || world.clock.now() + 2 * round_trip + 20 * MS;
+            assert!(leader.quorum_ack(in_time()).await.is_ok(), "no confirmation with {round_trip:?}");
+            let outcome = leader.commit(next_snapshot(&leader), in_time()).await;
+            assert_eq!(outcome, Ok(Outcome::Published { version }), "with {round_trip:?}");
+        }
+        tokio::time::sleep(5000 * MS).await;
+        for node in all {
+            let metrics = world.handle(node).metrics().borrow().clone();
+            assert_eq!((metrics.elections, metrics.candidacies), (1, 0), "{node} with {round_trip:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_is_replaced_although_round_trips_take_several_heartbeats() {
+    for round_trip in [60 * MS, 160 * MS, 280 * MS] {
+        let mut world = World::simulated();
+        let all = ["n1", "n2", "n3", "n4", "n5"];
+        world.found(&all).await;
+        world.publish(&all).await;
+        world.set_round_trip(round_trip);
+        world.cut_off("n1");
+        let cut = world.clock.now();
+        assert_eq!(world.publish(&all[1..]).await, Version(2));
+        let took = world.clock.now().since(cut);
+        assert!(took < 1000 * MS + 20 * round_trip, "{took:?} with {round_trip:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_continue_while_the_leader_waits_for_lost_replies() {
+    let mut world = World::simulated();
+    let all = ["n1", "n2", "n3"];
+    world.found(&all).await;
+    let leader = world.handle(&world.leader_among(&all).await);
+    for version in (1..=20).map(Version) {
+        tokio::time::sleep(7 * MS * version.0 as u32).await;
+        world.cut_off("n1");
+        let (outcome, ()) = tokio::join!(leader.commit(next_snapshot(&leader), world.deadline()), async {
+            tokio::time::sleep(120 * MS).await;
+            world.heal();
+        });
+        assert_eq!(outcome, Ok(Outcome::Published { version }));
+    }
+    assert!(all.iter().all(|node| world.handle(node).metrics().borrow().candidacies == 0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_silent_leader_is_followed_within_four_hundred_milliseconds() {
     for round in 0..20 {
         let mut world = World::simulated();

@@ -1,7 +1,8 @@
-//! The tasks that run beside openraft: they publish its metrics, and regularly verify that a majority follows.
+//! The tasks that run beside openraft: they publish its metrics, send heartbeats, and verify that a majority follows.
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use openraft::ServerState;
 use tokio::task::JoinHandle;
 use tumen_core::ids::Term;
@@ -48,6 +49,23 @@ pub(super) async fn publish_metrics(shared: Arc<Shared>, raft: Arc<Raft>) {
         if metrics.changed().await.is_err() {
             // A graceful stop ends this task before openraft.
             return shared.cast(ConsensusMsg::Failed { why: "openraft stopped unexpectedly".to_owned() });
+        }
+    }
+}
+
+/// Sends heartbeats to the voters while this node leads, also while earlier ones are unanswered.
+///
+/// openraft's own heartbeats are too rare for that: their interval is also its deadline for a reply.
+pub(super) async fn send_heartbeats(shared: Arc<Shared>, raft: Arc<Raft>) {
+    let mut leadership = shared.published.leadership.subscribe();
+    let interval = shared.settings.heartbeat * 3 / 2;
+    while leadership.wait_for(|leadership| leadership.is_leader).await.is_ok() {
+        // A new leader has just sent its first entry.
+        tokio::time::sleep(interval).await;
+        if shared.successor().is_none() {
+            // The first poll queues the request, and openraft sends the heartbeats even if nobody waits for their replies.
+            // `trigger().heartbeat()` would log each one at the level info, and skip voters with an open request.
+            drop(raft.get_read_log_id().now_or_never());
         }
     }
 }

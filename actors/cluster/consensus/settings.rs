@@ -14,10 +14,10 @@ pub struct Settings {
     pub election_timeout_min: Duration,
     /// After a leader's last message the voters reject every other candidate for this long. If a leader falls silent,
     /// another one leads within this time and a fifth. Default 300 ms. At least six heartbeats, so that some may be late.
-    /// Less than half of a node's lease, which is checked with the settings of leases.
+    /// Less than half of a node's lease, which is checked with the settings of leases. It is also the deadline for a
+    /// voter's reply, so it must allow for a round trip with an fsync.
     pub election_timeout_max: Duration,
-    /// Deadline for the answer to a heartbeat or an entry, which must allow for a round trip with an fsync. An idle leader
-    /// sends a heartbeat every one and a half of these. Default 50 ms.
+    /// A leader sends a heartbeat every one and a half of these. Default 50 ms.
     pub heartbeat: Duration,
     /// Interval at which a leader verifies that a majority still follows it. Default 250 ms: a sixth of a lease.
     pub ack_every: Duration,
@@ -41,7 +41,7 @@ impl Default for Settings {
 /// The settings contradict each other. Nothing was started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
-    /// An election would be repeated before a heartbeat can be answered.
+    /// An election would be repeated before its winner sends a heartbeat.
     #[error("heartbeat ({heartbeat:?}) must be at least 1 ms and less than election_timeout_min ({min:?})")]
     Heartbeat {
         /// The configured value.
@@ -108,11 +108,15 @@ impl Settings {
     /// Returns openraft's own configuration.
     pub(super) fn openraft(&self) -> Arc<openraft::Config> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let max = millis(self.election_timeout_max);
         Arc::new(openraft::Config {
             cluster_name: "tumen".to_owned(),
-            election_timeout_min: millis(self.election_timeout_min),
-            election_timeout_max: millis(self.election_timeout_max),
-            heartbeat_interval: millis(self.heartbeat),
+            election_timeout_max: max,
+            // openraft uses these two as the deadlines for votes and for entries. It drops a late reply and sends the
+            // entries again at once, which makes a busy voter later still. So they are as long as openraft accepts, and
+            // `send_heartbeats` keeps the configured interval.
+            election_timeout_min: max - 1,
+            heartbeat_interval: max - 2,
             install_snapshot_timeout: CHUNK_TIMEOUT_MS,
             snapshot_max_chunk_size: CHUNK_LEN,
             max_payload_entries: 64,
@@ -137,6 +141,10 @@ mod tests {
         let good = Settings::default();
         assert_eq!(good.check(), Ok(()));
         assert!(good.openraft().as_ref().clone().validate().is_ok());
+        let shortest =
+            Settings { heartbeat: ms(1), election_timeout_min: ms(2), election_timeout_max: ms(6), ..good };
+        assert_eq!(shortest.check(), Ok(()));
+        assert!(shortest.openraft().as_ref().clone().validate().is_ok());
         let bad = |settings: Settings| settings.check().unwrap_err();
         assert!(matches!(bad(Settings { heartbeat: ms(150), ..good }), SettingsError::Heartbeat { .. }));
         assert!(matches!(bad(Settings { heartbeat: ms(0), ..good }), SettingsError::Heartbeat { .. }));

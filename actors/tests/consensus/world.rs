@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -33,8 +32,6 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// The links between all nodes.
 #[derive(Default)]
 pub struct Net {
-    /// True if messages take time.
-    slow: AtomicBool,
     state: Mutex<NetState>,
 }
 
@@ -42,6 +39,8 @@ pub struct Net {
 struct NetState {
     handles: BTreeMap<NodeName, Handle>,
     cut: BTreeSet<(NodeName, NodeName)>,
+    /// Time that each message takes.
+    delay: Duration,
 }
 
 impl Net {
@@ -63,10 +62,11 @@ impl RaftPort for Port {
             return Ok(());
         }
         let (from, to, net) = (self.from.clone(), to.clone(), Arc::clone(&self.net));
+        let delay = state.delay;
         tokio::spawn(async move {
             // A timer of the real clock would take at least a millisecond.
-            if net.slow.load(Ordering::Relaxed) {
-                tokio::time::sleep(Duration::from_micros(100)).await;
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
             }
             // A link that is cut loses the messages on their way.
             if !net.lock().cut.contains(&(from.clone(), to)) {
@@ -99,7 +99,7 @@ impl World {
     /// Runs on tokio's paused clock, with a small delay for each message.
     pub fn simulated() -> Self {
         let world = Self::in_memory(Clock::tokio());
-        world.net.slow.store(true, Ordering::Relaxed);
+        world.set_round_trip(Duration::from_micros(200));
         world
     }
 
@@ -178,6 +178,11 @@ impl World {
             state.cut.insert((node.clone(), other.clone()));
             state.cut.insert((other, node.clone()));
         }
+    }
+
+    /// Delays each further message by half of this time.
+    pub fn set_round_trip(&self, time: Duration) {
+        self.net.lock().delay = time / 2;
     }
 
     pub fn heal(&self) {
