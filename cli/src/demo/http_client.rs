@@ -11,7 +11,7 @@ use ureq::Agent;
 const EPOCH: &str = "x-tumen-epoch";
 /// Timeout for a connection to a local node.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// Timeout of a request, longer than the node's own timeout.
+/// Timeout of each step of a request, longer than the node's own timeout.
 const RESPONSE_WITHIN: Duration = Duration::from_secs(10);
 
 /// A client with its own connections.
@@ -41,7 +41,12 @@ impl HttpClient {
             // The client contacts local nodes directly, regardless of any proxy for the web.
             .proxy(None)
             .timeout_connect(Some(CONNECT_WITHIN))
-            .timeout_global(Some(RESPONSE_WITHIN))
+            // With a timeout for the whole request, ureq starts a thread for each one to resolve the address. That would
+            // take CPU time from the nodes that are being measured.
+            .timeout_send_request(Some(RESPONSE_WITHIN))
+            .timeout_send_body(Some(RESPONSE_WITHIN))
+            .timeout_recv_response(Some(RESPONSE_WITHIN))
+            .timeout_recv_body(Some(RESPONSE_WITHIN))
             .build();
         Self { agent: Agent::new_with_config(config) }
     }
