@@ -11,7 +11,6 @@ mod available;
 mod cluster_bad_input;
 mod cluster_config;
 mod cluster_damage;
-mod cluster_demo;
 mod cluster_disk;
 mod cluster_faults;
 mod cluster_keeps;

@@ -1,11 +1,23 @@
 //! `tumen demo` as run by people and programs. It leaves nothing behind, however it ends.
 
+#![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
+
+mod harness;
+
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::harness::{PATIENCE, check, node, wait_until};
+use harness::{PATIENCE, check, node, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
+
+/// Allows only one demonstration at a time. No request may fail in it, and five unoptimised nodes need most of two cores.
+static ALONE: Mutex<()> = Mutex::new(());
+
+fn alone() -> MutexGuard<'static, ()> {
+    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// The nodes of a demonstration: processes with its cluster name in their command lines.
 fn nodes_of(demo: u32) -> Vec<String> {
@@ -46,6 +58,7 @@ fn once(nodes: &str, partitions: &str) -> Json {
 
 #[test]
 fn a_single_demo_run_ends_by_itself_and_succeeds() {
+    let _alone = alone();
     let summary = once("3", "64");
     assert_eq!((&summary["nodes"], &summary["partitions"]), (&Json::from(3), &Json::from(64)));
     let number = |field: &str| summary[field].as_f64().unwrap_or_else(|| panic!("no {field} in {summary}"));
@@ -63,6 +76,7 @@ fn a_single_demo_run_ends_by_itself_and_succeeds() {
 
 #[test]
 fn one_node_and_five_nodes_succeed_too() {
+    let _alone = alone();
     let alone = once("1", "16");
     assert_eq!((&alone["killed"], &alone["requests_failed"]), (&Json::Null, &Json::from(0)), "{alone}");
     let five = once("5", "100");
@@ -82,6 +96,7 @@ fn lingering() -> (Child, u32) {
 
 #[test]
 fn nothing_is_left_of_it_when_it_is_interrupted() {
+    let _alone = alone();
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
         let (mut child, id) = lingering();
         kill_process(Pid::from_child(&child), signal).unwrap();
@@ -92,6 +107,7 @@ fn nothing_is_left_of_it_when_it_is_interrupted() {
 
 #[test]
 fn nothing_is_left_of_it_when_it_is_killed() {
+    let _alone = alone();
     let (mut child, id) = lingering();
     child.kill().unwrap();
     child.wait().unwrap();
