@@ -164,7 +164,7 @@ settings_table! {
         /// or a slow election pauses every node. With a longer lease, the partitions of a frozen node stay unserved for
         /// longer.
         plain lease: Duration = "1.5s" [in "20ms" to "60s"];
-        /// Interval between two heartbeats of the leader. At most half of `election_timeout_min`.
+        /// The leader sends a heartbeat every 1.5 times this. At most half of `election_timeout_min`.
         plain heartbeat: Duration = "50ms" [in "1ms" to "10s"];
         /// Shortest time without a heartbeat after which a voter starts an election. At least twice `heartbeat`, or a single
         /// lost message starts one.

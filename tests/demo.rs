@@ -77,8 +77,8 @@ fn a_single_demo_run_ends_by_itself_and_succeeds() {
 #[test]
 fn one_node_and_five_nodes_succeed_too() {
     let _alone = alone();
-    let alone = once("1", "16");
-    assert_eq!((&alone["killed"], &alone["requests_failed"]), (&Json::Null, &Json::from(0)), "{alone}");
+    let one = once("1", "16");
+    assert_eq!((&one["killed"], &one["requests_failed"]), (&Json::Null, &Json::from(0)), "{one}");
     let five = once("5", "100");
     assert_eq!(five["requests_failed"], 0, "{five}");
 }

@@ -60,7 +60,7 @@ pub(super) async fn send_heartbeats(shared: Arc<Shared>, raft: Arc<Raft>) {
     let mut leadership = shared.published.leadership.subscribe();
     let interval = shared.settings.heartbeat * 3 / 2;
     while leadership.wait_for(|leadership| leadership.is_leader).await.is_ok() {
-        // A new leader has just sent its first entry.
+        // The wait comes first, because the first entry of a new leader counts as a heartbeat.
         tokio::time::sleep(interval).await;
         if shared.successor().is_none() {
             // The first poll queues the request, and openraft sends the heartbeats even if nobody waits for their replies.

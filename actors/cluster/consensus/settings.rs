@@ -112,9 +112,9 @@ impl Settings {
         Arc::new(openraft::Config {
             cluster_name: "tumen".to_owned(),
             election_timeout_max: max,
-            // openraft uses these two as the deadlines for votes and for entries. It drops a late reply and sends the
-            // entries again at once, which makes a busy voter later still. So they are as long as openraft accepts, and
-            // `send_heartbeats` keeps the configured interval.
+            // openraft uses the next two values as the deadlines for votes and for entries. After a missed deadline it
+            // sends the entries again, and that adds to the load of a busy voter. So both values are as long as openraft
+            // accepts, and `send_heartbeats` keeps the configured interval.
             election_timeout_min: max - 1,
             heartbeat_interval: max - 2,
             install_snapshot_timeout: CHUNK_TIMEOUT_MS,
