@@ -40,9 +40,11 @@ impl Children {
         within: Duration,
     ) -> Result<NameHolder, NameFailure> {
         let deadline = Instant::now() + within;
-        let known = self.child_kinds();
-        if !known.contains(&spec.kind) {
-            return Err(NameFailure::NoSuchKind { kind: spec.kind, known });
+        if self.kinds.get(&spec.kind).is_none() {
+            let known = self.child_kinds();
+            if !known.contains(&spec.kind) {
+                return Err(NameFailure::NoSuchKind { kind: spec.kind, known });
+            }
         }
         let mut watch = self.table.watch(name);
         let request = Request::Start { name: name.clone(), spec: Arc::new(spec), value };

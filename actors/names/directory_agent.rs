@@ -1,19 +1,18 @@
 //! Runs beside the primary of a directory, and makes the nodes run the children that the directory records.
 //!
 //! ```text
-//!  NameTable ─ each committed step ─▶ StartCommands (core) ─ Send ─▶ DistributedSupervisor of a node ─ reports ─┐
+//!  NameTable ─── committed steps ───▶ StartCommands (core) ─ Send ─▶ DistributedSupervisor of a node ─ reports ─┐
 //!  snapshots ─────── members ───────▶       │   ▲───────────────────────────────────────────────────────────────┘
 //!                                           └ Commit ─▶ the directory's worker ─▶ log
 //! ```
 
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ractor::{Actor, ActorProcessingErr, ActorRef};
+use ractor::{Actor, ActorProcessingErr, ActorRef, ActorStatus};
 use tokio::sync::oneshot;
-use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tumen_core::Moment;
 use tumen_core::cluster::snapshot::Snapshot;
@@ -29,6 +28,7 @@ use super::child::child_kind;
 use super::directory_worker::{encode_body, log_message};
 use super::supervision_link::{DirectoryAgentMsg, SupervisionLink, SupervisionMessage};
 use super::table::{NameTable, Step};
+use crate::alarm::Alarm;
 use crate::clock::Clock;
 use crate::partitions::delivery::Delivery;
 use crate::partitions::{LeaseGuard, Router, WorkerTable};
@@ -37,6 +37,8 @@ use crate::task;
 /// Number of steps that can wait for the agent. If it falls behind by more, it restarts with the directory's present
 /// contents.
 const STEPS_MAX: usize = 65_536;
+/// Number of steps that the agent applies before it acts on them together.
+const STEPS_TOGETHER_MAX: usize = 256;
 /// Maximum number of changes in one log request.
 const CHANGES_MAX: usize = 256;
 /// Maximum wait until a change is logged.
@@ -67,9 +69,12 @@ pub struct DirectoryAgentState {
     snapshot: Arc<Snapshot>,
     /// Set once the agent has begun: the state machine, and the committed contents of the directory.
     active: Option<(StartCommands, Directory)>,
-    queued_steps: Arc<AtomicUsize>,
-    wake: Option<AbortHandle>,
+    queued_steps: StepQueue,
+    alarm: Alarm,
 }
+
+/// Steps that wait for the agent. While it isn't empty, a [`DirectoryAgentMsg::Steps`] is on its way.
+type StepQueue = Arc<Mutex<VecDeque<Arc<Step>>>>;
 
 /// Logs where a child is started, and why it needs another start.
 fn log_placement(change: &Change) {
@@ -94,17 +99,9 @@ impl DirectoryAgent {
 
     /// Starts with the directory's contents on this node, all of which are committed.
     fn begin(&self, myself: &ActorRef<DirectoryAgentMsg>, state: &mut DirectoryAgentState) {
-        let (to, queued_steps) = (myself.clone(), Arc::new(AtomicUsize::new(0)));
-        state.queued_steps = Arc::clone(&queued_steps);
-        let to = StepForwarder(to);
-        let follower = move |step: &Arc<Step>| {
-            let has_room = queued_steps.fetch_add(1, Ordering::Relaxed) < STEPS_MAX;
-            if has_room && to.0.cast(DirectoryAgentMsg::Step(Arc::clone(step))).is_ok() {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        };
+        state.queued_steps = StepQueue::default();
+        let forwarder = StepForwarder { agent: myself.clone(), queue: Arc::clone(&state.queued_steps) };
+        let follower = move |step: &Arc<Step>| forwarder.forward(step);
         let contents = self.context.table.follow(self.fence.partition, Box::new(follower));
         let Some((directory, position)) = contents else { return };
         if position.epoch != self.fence.epoch {
@@ -147,15 +144,7 @@ impl DirectoryAgent {
             let rest = changes.split_off(changes.len().min(CHANGES_MAX));
             self.log(myself, std::mem::replace(&mut changes, rest));
         }
-        if let Some(at) = wake {
-            state.wake.take().inspect(AbortHandle::abort);
-            let (myself, wait) = (myself.clone(), self.context.clock.until(at));
-            let waking = task::spawn(async move {
-                tokio::time::sleep(wait).await;
-                drop(myself.cast(DirectoryAgentMsg::Wake));
-            });
-            state.wake = Some(waking.abort_handle());
-        }
+        state.alarm.set(wake.map(|at| Instant::now() + self.context.clock.until(at)));
     }
 
     /// Sends commands to a node. They may be lost; commands without a report are sent again.
@@ -186,13 +175,43 @@ impl DirectoryAgent {
 }
 
 /// Follows the steps of a directory for an agent. Dropping it informs the agent that no further steps will arrive.
-struct StepForwarder(ActorRef<DirectoryAgentMsg>);
+struct StepForwarder {
+    agent: ActorRef<DirectoryAgentMsg>,
+    queue: StepQueue,
+}
+
+impl StepForwarder {
+    fn forward(&self, step: &Arc<Step>) -> ControlFlow<()> {
+        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_ended = match queue.len() {
+            0 => self.agent.cast(DirectoryAgentMsg::Steps).is_err(),
+            // An agent that has stopped never empties its queue.
+            len => len >= STEPS_MAX || self.agent.get_status() >= ActorStatus::Stopping,
+        };
+        if is_ended {
+            return ControlFlow::Break(());
+        }
+        queue.push_back(Arc::clone(step));
+        ControlFlow::Continue(())
+    }
+}
 
 impl Drop for StepForwarder {
     fn drop(&mut self) {
         // The agent may have stopped.
-        drop(self.0.cast(DirectoryAgentMsg::StepsMissed));
+        drop(self.agent.cast(DirectoryAgentMsg::StepsMissed));
     }
+}
+
+/// Takes the next steps out of the agent's queue.
+fn take_steps(agent: &ActorRef<DirectoryAgentMsg>, queue: &StepQueue) -> Vec<Arc<Step>> {
+    let mut queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
+    if queue.len() > STEPS_TOGETHER_MAX {
+        // The agent may be stopping.
+        drop(agent.cast(DirectoryAgentMsg::Steps));
+    }
+    let count = queue.len().min(STEPS_TOGETHER_MAX);
+    queue.drain(..count).collect()
 }
 
 /// Facts about the members of a snapshot that matter for placing children.
@@ -223,14 +242,14 @@ impl Actor for DirectoryAgent {
     ) -> Result<Self::State, ActorProcessingErr> {
         let positions = self.context.table.positions(self.fence.partition);
         let mut positions = positions.ok_or("no such directory")?;
-        let epoch = self.fence.epoch;
+        let (epoch, alarm) = (self.fence.epoch, Alarm::new(myself.clone(), || DirectoryAgentMsg::Wake));
         task::spawn(async move {
             // The opening entry of this epoch is in the table, so all entries before it are committed.
             if positions.wait_for(|known| known.epoch >= epoch).await.is_ok() {
                 drop(myself.cast(DirectoryAgentMsg::Begin));
             }
         });
-        Ok(DirectoryAgentState { snapshot, active: None, queued_steps: Arc::default(), wake: None })
+        Ok(DirectoryAgentState { snapshot, active: None, queued_steps: Arc::default(), alarm })
     }
 
     async fn handle(
@@ -245,8 +264,8 @@ impl Actor for DirectoryAgent {
         {
             state.snapshot = Arc::clone(snapshot);
         }
-        if let DirectoryAgentMsg::Step(_) = &message {
-            state.queued_steps.fetch_sub(1, Ordering::Relaxed);
+        if matches!(message, DirectoryAgentMsg::Wake) {
+            state.alarm.handle_received();
         }
         let Some((commands, directory)) = &mut state.active else {
             if matches!(message, DirectoryAgentMsg::Begin) {
@@ -256,14 +275,15 @@ impl Actor for DirectoryAgent {
         };
         let effects = match message {
             DirectoryAgentMsg::Begin => Vec::new(),
-            DirectoryAgentMsg::Step(step) => {
-                let mut effects = Vec::new();
-                self.context.table.counters().count_restarts(&step);
-                for change in &step.changes {
-                    directory.apply(change);
-                    effects.extend(commands.handle_applied(now, directory, change));
+            DirectoryAgentMsg::Steps => {
+                for step in take_steps(&myself, &state.queued_steps) {
+                    self.context.table.counters().count_restarts(&step);
+                    for change in &step.changes {
+                        directory.apply(change);
+                        commands.record_applied(now, directory, change);
+                    }
                 }
-                effects
+                commands.handle_tick(now, directory)
             }
             DirectoryAgentMsg::StepsMissed => {
                 state.active = None;
@@ -290,13 +310,62 @@ impl Actor for DirectoryAgent {
         self.perform(&myself, state, effects);
         Ok(())
     }
+}
 
-    async fn post_stop(
-        &self,
-        _: ActorRef<Self::Msg>,
-        state: &mut Self::State,
-    ) -> Result<(), ActorProcessingErr> {
-        state.wake.take().inspect(AbortHandle::abort);
-        Ok(())
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc;
+    use tumen_core::partitions::identity::LogPosition;
+
+    use super::*;
+
+    /// Stands in for the agent, and passes its messages on.
+    struct Probe(mpsc::UnboundedSender<DirectoryAgentMsg>);
+
+    impl Actor for Probe {
+        type Msg = DirectoryAgentMsg;
+        type State = ();
+        type Arguments = ();
+
+        async fn pre_start(&self, _: ActorRef<Self::Msg>, (): ()) -> Result<(), ActorProcessingErr> {
+            Ok(())
+        }
+
+        async fn handle(
+            &self,
+            _: ActorRef<Self::Msg>,
+            message: Self::Msg,
+            (): &mut (),
+        ) -> Result<(), ActorProcessingErr> {
+            Ok(self.0.send(message)?)
+        }
+    }
+
+    #[tokio::test]
+    async fn steps_arrive_in_batches_until_the_queue_is_full_or_the_agent_has_stopped() {
+        let (sender, mut messages) = mpsc::unbounded_channel();
+        let (agent, ended) = Actor::spawn(None, Probe(sender), ()).await.unwrap();
+        let step = Step {
+            position: LogPosition::ZERO,
+            changes: vec![],
+            claims: vec![],
+            meta: vec![],
+            events: vec![],
+        };
+        let (queue, step) = (StepQueue::default(), Arc::new(step));
+        let forwarder = StepForwarder { agent: agent.clone(), queue: Arc::clone(&queue) };
+        assert!((0..STEPS_MAX).all(|_| forwarder.forward(&step).is_continue()));
+        assert!(forwarder.forward(&step).is_break());
+        for _ in 0..STEPS_MAX / STEPS_TOGETHER_MAX {
+            assert!(matches!(messages.recv().await, Some(DirectoryAgentMsg::Steps)));
+            assert_eq!(take_steps(&agent, &queue).len(), STEPS_TOGETHER_MAX);
+        }
+        agent.cast(DirectoryAgentMsg::Wake).unwrap();
+        assert!(matches!(messages.recv().await, Some(DirectoryAgentMsg::Wake)), "no message is left over");
+
+        assert!(forwarder.forward(&step).is_continue());
+        agent.stop(None);
+        ended.await.unwrap();
+        assert!(forwarder.forward(&step).is_break());
     }
 }

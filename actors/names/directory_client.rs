@@ -70,6 +70,7 @@ impl DirectoryClient {
                 Ok(done) => {
                     let at = *position.lock().unwrap_or_else(PoisonError::into_inner);
                     tokio::select! {
+                        biased;
                         reached = self.wait_for_position(directory, at, deadline) => reached?,
                         () = self.reclaims.wait_until_left(left_count) => continue,
                     }
@@ -103,6 +104,9 @@ impl DirectoryClient {
         position: LogPosition,
         deadline: Instant,
     ) -> Result<(), NameFailure> {
+        if self.table.position(directory) >= position {
+            return Ok(());
+        }
         let Some(mut positions) = self.table.positions(directory) else { return Ok(()) };
         let reached = positions.wait_for(|known| *known >= position);
         match tokio::time::timeout_at(deadline, reached).await {

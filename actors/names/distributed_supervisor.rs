@@ -83,6 +83,8 @@ pub struct DistributedSupervisorState {
     instances: BTreeMap<InstanceId, Instance>,
     by_actor: BTreeMap<ActorId, InstanceId>,
     agents: BTreeMap<PartitionId, Agent>,
+    /// Reports that are not sent yet.
+    reports: BTreeMap<PartitionId, Vec<NodeReport>>,
 }
 
 type Myself = ActorRef<DistributedSupervisorMsg>;
@@ -141,7 +143,33 @@ impl DistributedSupervisor {
     }
 
     fn perform(&self, myself: &Myself, state: &mut DistributedSupervisorState, effects: Vec<Effect>) {
-        let mut reports: BTreeMap<PartitionId, Vec<NodeReport>> = BTreeMap::new();
+        self.perform_without_sending(myself, state, effects);
+        self.send_reports(std::mem::take(&mut state.reports));
+    }
+
+    /// Reports a child's start together with those of the children that start at the same time.
+    fn handle_started(&self, myself: &Myself, state: &mut DistributedSupervisorState, actor: ActorId) {
+        let Some(instance) = state.by_actor.get(&actor).copied() else { return };
+        let Some(running) = state.instances.get(&instance) else { return };
+        let effects = self.with_children(|children| children.handle_started(instance, running.actor));
+        if state.reports.is_empty() {
+            let myself = myself.clone();
+            task::spawn(async move {
+                tokio::task::yield_now().await;
+                // The supervisor may have ended by now.
+                drop(myself.cast(DistributedSupervisorMsg::SendReports));
+            });
+        }
+        self.perform_without_sending(myself, state, effects);
+    }
+
+    /// Carries out effects, and only collects their reports.
+    fn perform_without_sending(
+        &self,
+        myself: &Myself,
+        state: &mut DistributedSupervisorState,
+        effects: Vec<Effect>,
+    ) {
         let mut effects = std::collections::VecDeque::from(effects);
         while let Some(effect) = effects.pop_front() {
             match effect {
@@ -175,7 +203,9 @@ impl DistributedSupervisor {
                         drop(myself.cast(DistributedSupervisorMsg::StopOverdue(instance, id)));
                     });
                 }
-                Effect::Report { directory, report } => reports.entry(directory).or_default().push(report),
+                Effect::Report { directory, report } => {
+                    state.reports.entry(directory).or_default().push(report)
+                }
                 Effect::Renumber { .. } => drop(self.renumber(state, vec![effect])),
                 Effect::AllStopped => {
                     if let Some(snapshot) = &state.snapshot {
@@ -184,11 +214,13 @@ impl DistributedSupervisor {
                 }
             }
         }
-        self.send_reports(reports);
     }
 
     /// Sends these reports to the primary of each directory, as far as this node knows it. Lost reports are repeated.
     fn send_reports(&self, reports: BTreeMap<PartitionId, Vec<NodeReport>>) {
+        if reports.is_empty() {
+            return;
+        }
         let mut by_node: BTreeMap<NodeBoot, Vec<(PartitionId, NodeReport)>> = BTreeMap::new();
         let Some(cluster) = self.shared.link.cluster() else { return };
         let table = self.shared.context.router.routing_table();
@@ -326,6 +358,8 @@ impl DistributedSupervisor {
     /// Ends all children of the former cluster and informs their watchers of the reason.
     fn handle_cluster_left(&self, myself: &Myself, state: &mut DistributedSupervisorState) {
         state.snapshot = None;
+        // The next cluster uses the same numbers for other children.
+        state.reports.clear();
         self.shared.actors.set_may_claim(false);
         for (directory, agent) in std::mem::take(&mut state.agents) {
             agent.actor.stop(None);
@@ -475,6 +509,7 @@ impl Actor for DistributedSupervisor {
             instances: BTreeMap::new(),
             by_actor: BTreeMap::new(),
             agents: BTreeMap::new(),
+            reports: BTreeMap::new(),
         };
         self.shared.link.agents.clear();
         // The children of a former run of this actor ended with it.
@@ -545,6 +580,7 @@ impl Actor for DistributedSupervisor {
                 }
             }
             DistributedSupervisorMsg::RestartAgents => self.update_agents(&myself, state),
+            DistributedSupervisorMsg::SendReports => self.send_reports(std::mem::take(&mut state.reports)),
         }
         Ok(())
     }
@@ -556,13 +592,7 @@ impl Actor for DistributedSupervisor {
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
         match event {
-            SupervisionEvent::ActorStarted(actor) => {
-                let Some(instance) = state.by_actor.get(&actor.get_id()).copied() else { return Ok(()) };
-                let Some(running) = state.instances.get(&instance) else { return Ok(()) };
-                let number = running.actor;
-                let effects = self.with_children(|children| children.handle_started(instance, number));
-                self.perform(&myself, state, effects);
-            }
+            SupervisionEvent::ActorStarted(actor) => self.handle_started(&myself, state, actor.get_id()),
             SupervisionEvent::ActorFailed(actor, why) => {
                 self.handle_ended(&myself, state, actor.get_id(), Exit::Failed(why.to_string()));
             }

@@ -19,7 +19,6 @@ use tumen_core::names::directory::Change;
 use tumen_core::names::running_children::{ChildStartError, CommandBatch, InstanceId, NodeReport};
 use tumen_core::names::{FencingToken, Name, Reason};
 
-use super::table::Step;
 use crate::actor_port::ActorPort;
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
@@ -76,6 +75,8 @@ pub enum DistributedSupervisorMsg {
     Tick,
     /// The pause after an agent's failure has ended.
     RestartAgents,
+    /// Reports of started children wait to be sent.
+    SendReports,
 }
 
 impl ractor::Message for DistributedSupervisorMsg {}
@@ -85,8 +86,8 @@ impl ractor::Message for DistributedSupervisorMsg {}
 pub enum DirectoryAgentMsg {
     /// The table on this node has reached this primary's epoch.
     Begin,
-    /// One committed step.
-    Step(Arc<Step>),
+    /// Committed steps wait in the agent's queue.
+    Steps,
     /// The agent missed steps.
     StepsMissed,
     /// A newer snapshot arrived.

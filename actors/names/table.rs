@@ -403,7 +403,11 @@ impl NameTable {
                 drop(self.shared.events.send(Arc::new(event.clone())));
             }
         }
-        shard.position.send_replace(position);
+        // Waking takes eight locks. A receiver that subscribes later reads the position before it waits.
+        shard.position.send_if_modified(|known| {
+            *known = position;
+            shard.position.receiver_count() > 0
+        });
     }
 
     fn put(&self, inner: &mut ShardState, name: &Name, claim: Option<&Claim>) {

@@ -243,6 +243,13 @@ impl StartCommands {
 
     /// Processes a change that W replicas hold. `directory` already contains it.
     pub fn handle_applied(&mut self, now: Moment, directory: &Directory, change: &Change) -> Vec<Effect> {
+        self.record_applied(now, directory, change);
+        self.handle_tick(now, directory)
+    }
+
+    /// Like [`Self::handle_applied`], but the actions wait for the next [`Self::handle_tick`]. One tick after many
+    /// changes sends each node one batch for all of them.
+    pub fn record_applied(&mut self, now: Moment, directory: &Directory, change: &Change) {
         match change {
             Change::NodeRemoved { node } => {
                 self.removing.remove(node);
@@ -284,7 +291,6 @@ impl StartCommands {
                 self.update_task(now, directory, name);
             }
         }
-        self.handle_tick(now, directory)
     }
 
     /// A change could not be logged. It is created again if the reason for it persists.

@@ -74,7 +74,7 @@ impl World {
 
     pub(super) fn apply_up_to(&mut self, end: usize) {
         loop {
-            let now = self.now;
+            let (now, waits_for_next) = (self.now, self.chance(2));
             let primary = self.primary.as_mut().unwrap();
             if primary.committed_len >= end {
                 return;
@@ -82,6 +82,10 @@ impl World {
             let change = self.log[primary.committed_len].clone();
             primary.committed_len += 1;
             primary.committed.apply(&change);
+            if waits_for_next && primary.committed_len < end {
+                primary.commands.record_applied(now, &primary.committed, &change);
+                continue;
+            }
             let effects = primary.commands.handle_applied(now, &primary.committed, &change);
             self.perform(effects, false);
         }
