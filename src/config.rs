@@ -164,14 +164,15 @@ settings_table! {
         /// or a slow election pauses every node. With a longer lease, the partitions of a frozen node stay unserved for
         /// longer.
         plain lease: Duration = "1.5s" [in "20ms" to "60s"];
-        /// The leader sends a heartbeat every 1.5 times this. At most half of `election_timeout_min`.
+        /// The leader sends a heartbeat every 1.5 times this. At most half of `election_timeout_min`, and a sixth of
+        /// `election_timeout_max`.
         plain heartbeat: Duration = "50ms" [in "1ms" to "10s"];
         /// Shortest time without a heartbeat after which a voter starts an election. At least twice `heartbeat`, or a single
         /// lost message starts one.
         plain election_timeout_min: Duration = "150ms" [in "2ms" to "30s"];
         /// Longest time without a heartbeat after which a voter starts an election. Must exceed `election_timeout_min`,
-        /// because the difference keeps two voters from standing at the same time. Less than half of `lease`. A round
-        /// trip between voters, with its fsync, must take less than this.
+        /// because the difference keeps two voters from standing at the same time. At least six times `heartbeat`, and
+        /// less than half of `lease`. A round trip between voters, with its fsync, must take less than this.
         plain election_timeout_max: Duration = "300ms" [in "3ms" to "30s"];
         /// Interval at which a node probes other nodes. At least twice `probe_rtt`, which leaves time for an indirect probe.
         plain probe_interval: Duration = "250ms" [in "2ms" to "60s"];

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use tumen::config::{Address, Config, Http, Layer, Partial, SETTINGS, Source, Warning};
+use tumen_actors::cluster::consensus;
 use tumen_core::cluster::{coordinator, lease, membership};
 
 fn flags(text: &str) -> Layer {
@@ -189,8 +190,8 @@ fn conflicting_settings_are_reported_by_the_names_of_their_sources() {
         "--lease 0.4s must exceed twice --election-timeout-max (300ms, the default)"
     );
     assert_eq!(
-        problem(flags("--lease 0.4s --election-timeout-max 250ms")),
-        "--lease 0.4s must exceed twice --election-timeout-max (250ms)"
+        problem(flags("--lease 0.4s --election-timeout-max 350ms")),
+        "--lease 0.4s must exceed twice --election-timeout-max (350ms)"
     );
     assert_eq!(
         problem(env(&[("TUMEN_LEASE", "0.4s")])),
@@ -209,14 +210,15 @@ fn conflicting_settings_are_reported_by_the_names_of_their_sources() {
         problem(Layer::builder(typed)),
         "lease(400ms) must exceed twice election_timeout_max (300ms, the default)"
     );
-    let mixed = refused([named(), flags("--lease 0.4s"), env(&[("TUMEN_ELECTION_TIMEOUT_MAX", "250ms")])]);
-    assert_eq!(mixed, ["--lease 0.4s must exceed twice TUMEN_ELECTION_TIMEOUT_MAX (250ms)"]);
+    let mixed = refused([named(), flags("--lease 0.4s"), env(&[("TUMEN_ELECTION_TIMEOUT_MAX", "350ms")])]);
+    assert_eq!(mixed, ["--lease 0.4s must exceed twice TUMEN_ELECTION_TIMEOUT_MAX (350ms)"]);
 }
 
 #[test]
 fn each_pair_of_dependent_settings_is_checked() {
     for (text, settings) in [
         ("--heartbeat 80ms", ["--election-timeout-min", "--heartbeat 80ms"]),
+        ("--heartbeat 51ms", ["--election-timeout-max", "--heartbeat 51ms"]),
         ("--election-timeout-min 300ms", ["--election-timeout-max", "--election-timeout-min"]),
         ("--lease 600ms", ["--lease 600ms", "--election-timeout-max"]),
         ("--stop-deadline 1.5s", ["--stop-deadline 1.5s", "--lease"]),
@@ -457,6 +459,15 @@ proptest! {
             prop_assert_eq!(config.lease().validate(), Ok(()));
             prop_assert_eq!(config.membership().check(), Ok(()));
             prop_assert_eq!(config.coordinator().window.quiet, config.join_window);
+        }
+    }
+
+    #[test]
+    fn accepted_election_timeouts_are_accepted_by_raft(heartbeat in 1..80, min in 2..300, max in 3..500) {
+        let text = format!("--heartbeat {heartbeat}ms --election-timeout-min {min}ms --election-timeout-max {max}ms");
+        if let Ok(Config { heartbeat, election_timeout_min, election_timeout_max, .. }) = Config::resolve([named(), flags(&text)]) {
+            let settings = consensus::Settings { heartbeat, election_timeout_min, election_timeout_max, ..Default::default() };
+            prop_assert_eq!(settings.check(), Ok(()));
         }
     }
 

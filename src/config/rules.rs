@@ -235,6 +235,9 @@ impl Validator {
             "heartbeat",
         );
         self.require(c, max > min, "election_timeout_max", "must exceed", "election_timeout_min");
+        // A heartbeat that is too long for both timeouts is one mistake.
+        let has_six = max >= c.heartbeat.saturating_mul(6) || min < twice(c.heartbeat);
+        self.require(c, has_six, "election_timeout_max", "must be at least six times", "heartbeat");
         self.require(c, c.lease > twice(max), "lease", "must exceed twice", "election_timeout_max");
         self.require(c, c.stop_deadline > c.lease, "stop_deadline", "must exceed", "lease");
         let (probe, gossip) = (c.probe_interval, c.gossip_interval.saturating_mul(3));
