@@ -15,6 +15,8 @@ use tumen_core::ids::{
 use tumen_core::partitioner::Partitioner;
 use tumen_core::partitions::routing::RoutingTable;
 
+use super::measuring::median;
+
 /// Number of different keys, large enough that the branch predictor cannot learn them.
 const KEYS: usize = 4096;
 /// Lookups per run.
@@ -37,7 +39,7 @@ pub(crate) struct Figures {
     pub(crate) ns_worst: f64,
     /// Number of allocations in all runs together.
     pub(crate) allocations: u64,
-    /// Time to build the table for a snapshot with 1,024 partitions and swap it in, in milliseconds.
+    /// Median time to build the table for a snapshot with 1,024 partitions and swap it in, in milliseconds.
     pub(crate) publish_ms_1024: f64,
 }
 
@@ -62,9 +64,12 @@ pub(crate) fn measure(allocations: fn() -> u64) -> Figures {
     let allocations = allocations() - before;
     runs.sort_by(f64::total_cmp);
     let next = plan(1024, 3);
-    let start = Instant::now();
-    table.store(Arc::new(RoutingTable::new(&next)));
-    let publish_ms_1024 = start.elapsed().as_secs_f64() * 1e3;
+    // The first builds also pay for memory that the process has never touched.
+    let publish_ms_1024 = median((0..RUNS).map(|_| {
+        let start = Instant::now();
+        table.store(Arc::new(RoutingTable::new(&next)));
+        start.elapsed().as_secs_f64() * 1e3
+    }));
     Figures {
         partitions,
         key_len: 16,
