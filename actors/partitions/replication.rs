@@ -20,6 +20,7 @@ mod leadership;
 pub mod phases;
 mod replica_table;
 mod shared;
+mod state_parts;
 mod store;
 pub(super) mod transfer;
 
@@ -156,6 +157,7 @@ impl Replication {
         let all_read_names = snapshot.all_have(Feature::NamedFields);
         let encoding = if all_read_names { Encoding::Named } else { Encoding::Positional };
         self.shared.replicas.kinds().common_encoding().set(encoding);
+        self.shared.transfers.set_all_read_frames(snapshot.all_have(Feature::StateFrames));
         if !self.has_replicated_kinds() {
             return;
         }

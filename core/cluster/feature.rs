@@ -24,17 +24,20 @@ pub enum Feature {
     CallChains,
     /// The node accepts the control lane's messages on a connection of their own.
     ControlBypass,
+    /// The node reads state snapshots that are compressed as an LZ4 frame.
+    StateFrames,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
         Self::NodeOrders,
         Self::CallChains,
         Self::ControlBypass,
+        Self::StateFrames,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -46,6 +49,7 @@ impl Feature {
             Self::NodeOrders => "node-orders",
             Self::CallChains => "call-chains",
             Self::ControlBypass => "control-bypass",
+            Self::StateFrames => "state-frames",
         }
     }
 

@@ -11,7 +11,6 @@ use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tumen_core::cluster::control::InSyncUpdate;
@@ -29,6 +28,7 @@ use super::leadership::local_replica::{LocalReplica, ReplicaActions};
 use super::leadership::state::StateError;
 use super::phases::PhaseStats;
 use super::replica_table::ReplicaTable;
+use super::state_parts::StateParts;
 use super::store::Disk;
 use super::transfer::PeerQueue;
 use super::transfer::schedule::Transfers;
@@ -226,16 +226,17 @@ impl Replication {
     }
 
     /// Serialises a replica's state and returns its position. A large state takes long, so this runs on a blocking
-    /// thread. The replica's log continues meanwhile.
-    pub(super) async fn serialise_state(
+    /// thread. The replica's log continues meanwhile. `finish` runs on that thread too, when the state is free again.
+    pub(super) async fn serialise_state<T: Send + 'static>(
         &self,
         replica: &Arc<LocalReplica>,
-    ) -> Result<(LogPosition, Bytes), StateError> {
+        finish: fn(StateParts) -> T,
+    ) -> Result<(LogPosition, T), StateError> {
         let moved_replica = Arc::clone(replica);
         let serialising = tokio::task::spawn_blocking(move || {
             let mut out = ReplicaActions::default();
             let state = moved_replica.serialise_state(&mut out);
-            (state, out)
+            (state.map(|(position, parts)| (position, finish(parts))), out)
         });
         let (state, out) = serialising.await.map_err(|why| StateError::Unwritable(why.to_string()))?;
         self.perform(replica, out);

@@ -383,7 +383,7 @@ impl Replication {
     async fn write_state(&self, disk: &Disk, replica: &Arc<LocalReplica>) {
         let partition = replica.partition;
         replica.begin_state_write();
-        let (position, bytes) = match self.serialise_state(replica).await {
+        let (position, bytes) = match self.serialise_state(replica, |parts| parts.join()).await {
             Ok(state) => state,
             Err(why) => {
                 tracing::error!(%partition, error = %why, "replica state cannot be serialised");

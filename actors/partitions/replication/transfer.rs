@@ -34,6 +34,7 @@ use self::schedule::TransferEvent;
 use super::leadership::local_replica::{LocalReplica, ReplicaActions};
 use super::leadership::state::StateError;
 use super::shared::Replication;
+use super::state_parts::StateParts;
 use crate::codec::{self, STATE_LEN_MAX};
 use crate::task;
 use crate::transport::{
@@ -424,14 +425,14 @@ impl Replication {
         mut header: StateSnapshotHeader,
         is_paced: bool,
     ) -> Result<Option<CopyReply<Bytes>>, TransferError> {
-        let (position, bytes) = self.serialise_state(replica).await?;
+        let (position, state) = self.serialise_state(replica, |parts| parts).await?;
         // This state is newer than the last saved one, and it is committed too.
         header.position = position;
-        let len = bytes.len() as u64;
+        let len = state.len() as u64;
         let started_at = Instant::now();
         self.shared.transfers.publish(TransferEvent::Started { handover: handover.clone(), bytes: len });
         let mut done = 0;
-        let sent = self.send_chunks(replica, handover, header, bytes, is_paced, &mut done).await;
+        let sent = self.send_chunks(replica, handover, header, state, is_paced, &mut done).await;
         let failure = sent.as_ref().err().map(ToString::to_string);
         let took = started_at.elapsed();
         self.shared.transfers.publish(TransferEvent::Finished {
@@ -448,28 +449,32 @@ impl Replication {
         replica: &Arc<LocalReplica>,
         handover: &Handover,
         header: StateSnapshotHeader,
-        bytes: Bytes,
+        state: StateParts,
         is_paced: bool,
         done: &mut u64,
     ) -> Result<Option<CopyReply<Bytes>>, TransferError> {
-        let (mut bytes, uncompressed_len) = compress::pack(bytes, &self.shared.transfers.compression).await;
-        let len = bytes.len() as u64;
+        let transfers = &self.shared.transfers;
+        let (parts, uncompressed_len) =
+            compress::pack_parts(state, transfers.layout(), &transfers.compression).await;
+        let len = parts.len() as u64;
         let transfer_header: TransferHeader = (header, len, uncompressed_len);
         let opening =
             self.shared.transport.open_bulk(&handover.to, Service::Handover, codec::encode(&transfer_header));
         let mut sink = opening.await?;
         self.shared.transfers.handle_send_progress(handover, 0, len);
-        while !bytes.is_empty() {
-            let mut chunk_len = bytes.len().min(CHUNK_LEN_MAX);
-            if is_paced {
-                chunk_len = chunk_len.min(self.wait_for_bandwidth(chunk_len).await);
-                if !replica.must_send_snapshot(&header.fence, &handover.to) {
-                    return Err(TransferError::NotNeeded);
+        for mut bytes in parts.0 {
+            while !bytes.is_empty() {
+                let mut chunk_len = bytes.len().min(CHUNK_LEN_MAX);
+                if is_paced {
+                    chunk_len = chunk_len.min(self.wait_for_bandwidth(chunk_len).await);
+                    if !replica.must_send_snapshot(&header.fence, &handover.to) {
+                        return Err(TransferError::NotNeeded);
+                    }
                 }
+                sink.send(bytes.split_to(chunk_len)).await?;
+                *done += chunk_len as u64;
+                self.shared.transfers.handle_send_progress(handover, *done, len);
             }
-            sink.send(bytes.split_to(chunk_len)).await?;
-            *done += chunk_len as u64;
-            self.shared.transfers.handle_send_progress(handover, *done, len);
         }
         let reply = sink.finish().await?;
         codec::decode_body(&reply).map_err(|_| TransferError::InvalidReply)

@@ -704,7 +704,7 @@ impl LocalReplica {
         drop(state);
         self.with(out, |inner, _, _| inner.hold = None);
         match bytes {
-            Ok(bytes) if applied == at => Found::Hash(stable_hash(&bytes)),
+            Ok(bytes) if applied == at => Found::Hash(stable_hash(&bytes.join())),
             Ok(_) => Found::Passed(applied),
             Err(_) => Found::Missing,
         }

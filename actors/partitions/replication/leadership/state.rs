@@ -21,6 +21,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::session::Sessions;
 
 use crate::codec;
+use crate::partitions::replication::state_parts::StateParts;
 use crate::partitions::state_machine::{
     Completeness, StateFormat, StateMachine, StateMachineFactory, StoredState,
 };
@@ -260,30 +261,28 @@ impl State {
     }
 
     /// Serialises everything: position, sessions, and each worker's state.
-    pub(crate) fn snapshot(&self) -> Result<Bytes, StateError> {
+    pub(crate) fn snapshot(&self) -> Result<StateParts, StateError> {
         if let Some(bytes) = &self.unread_bytes {
-            return Ok(bytes.clone());
+            return Ok(bytes.clone().into());
         }
         let unwritable = |why: String| StateError::Unwritable(why);
-        let mut bytes = BytesMut::new();
-        let mut sessions = BytesMut::new().writer();
-        codec::write_state(&(self.applied, &self.sessions), &mut sessions)
-            .map_err(|why| unwritable(why.to_string()))?;
-        put_part(&mut bytes, &sessions.into_inner());
-        let (count_at, mut count) = (bytes.len(), 0_u16);
-        bytes.put_u16_le(0);
+        let sessions = codec::encode_state(&(self.applied, &self.sessions));
+        let sessions = sessions.map_err(|why| unwritable(why.to_string()))?;
         let encoding = self.kinds.common_encoding.get();
+        let mut states = Vec::with_capacity(self.state_machines.len());
         for (index, machine) in self.state_machines.iter().enumerate() {
             let state = machine.write_state(encoding);
             let state = state.map_err(|why| unwritable(format!("{}: {why}", self.kinds.name_of(index))))?;
             // Until the first entity is stored, a program without entities can read the snapshot.
             if !(state.bytes.is_empty() && self.kinds.name_of(index) == entities::WORKER_KIND) {
-                put_state(&mut bytes, &state);
-                count += 1;
+                states.push(state);
             }
         }
-        bytes[count_at..count_at + 2].copy_from_slice(&count.to_le_bytes());
-        Ok(bytes.freeze())
+        let sessions_len = Bytes::copy_from_slice(&(sessions.len() as u64).to_le_bytes());
+        let count = Bytes::copy_from_slice(&(states.len() as u16).to_le_bytes());
+        let mut parts = vec![sessions_len, sessions, count];
+        parts.extend(states.into_iter().flat_map(|state| [header_of(&state), state.bytes]));
+        Ok(StateParts(parts))
     }
 
     /// Serialises the state of each worker that merges, unless it equals that of a new worker. If that fails, the entry
@@ -340,17 +339,14 @@ impl State {
 /// the first release refuses it and doesn't misread it.
 const HAS_FORMAT: u64 = 1 << 63;
 
-fn put_part(bytes: &mut BytesMut, part: &[u8]) {
-    bytes.put_u64_le(part.len() as u64);
-    bytes.put_slice(part);
-}
-
 fn take_part(bytes: &mut Bytes) -> Option<Bytes> {
     let len = bytes.try_get_u64_le().ok()?;
     take(bytes, len)
 }
 
-fn put_state(bytes: &mut BytesMut, StoredState { format, bytes: state }: &StoredState) {
+/// The bytes that precede a worker's state.
+fn header_of(StoredState { format, bytes: state }: &StoredState) -> Bytes {
+    let mut bytes = BytesMut::new();
     match format {
         None => bytes.put_u64_le(state.len() as u64),
         Some(StateFormat { version, encoding }) => {
@@ -359,7 +355,7 @@ fn put_state(bytes: &mut BytesMut, StoredState { format, bytes: state }: &Stored
             bytes.put_u8(u8::from(*encoding == Encoding::Named));
         }
     }
-    bytes.put_slice(state);
+    bytes.freeze()
 }
 
 fn take_state(bytes: &mut Bytes) -> Option<StoredState> {

@@ -10,6 +10,7 @@
 //! serialised only once both nodes have room, so the limits also bound the number of states in memory.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use tumen_core::partitions::transfers::messages::{Admission, Shown};
 use tumen_core::partitions::transfers::{Allowance, Handover, Limits, TokenBucket, TransferQueue};
 use tumen_core::time::Moment;
 
-use super::compress::CompressionCounters;
+use super::compress::{CompressionCounters, Layout};
 use crate::transport::CHUNK_LEN_MAX;
 
 /// Time for which a place is reserved for a state that was admitted and has not arrived yet.
@@ -99,6 +100,7 @@ pub(crate) struct Transfers {
     /// Permits for state snapshots that a new primary fetches. They don't wait for the other transfers.
     pub(super) urgent_permits: Arc<Semaphore>,
     pub(super) compression: CompressionCounters,
+    all_read_frames: AtomicBool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -127,7 +129,18 @@ impl Transfers {
             events: broadcast::Sender::new(EVENTS_MAX),
             urgent_permits: Arc::new(Semaphore::new(pace.limits.from_node_max.max(1) as usize)),
             compression: CompressionCounters::default(),
+            all_read_frames: AtomicBool::new(false),
         }
+    }
+
+    /// Records whether every member of the newest snapshot reads [`Layout::Frame`].
+    pub(crate) fn set_all_read_frames(&self, all_read: bool) {
+        self.all_read_frames.store(all_read, Ordering::Relaxed);
+    }
+
+    /// The best layout of compressed states that every member reads.
+    pub(super) fn layout(&self) -> Layout {
+        if self.all_read_frames.load(Ordering::Relaxed) { Layout::Frame } else { Layout::Block }
     }
 
     pub(super) fn subscribe(&self) -> broadcast::Receiver<TransferEvent> {

@@ -13,6 +13,7 @@ use tumen_core::time::Moment;
 
 use super::{Inner, LocalReplica, ReplicaActions, Role, acks_of};
 use crate::partitions::replication::leadership::state::{SerialisedState, StateError};
+use crate::partitions::replication::state_parts::StateParts;
 use crate::partitions::replication::store::records::{self, RecordBuffer, StateRecord, StoredContents};
 use crate::partitions::replication::transfer::frames::ReplySlot;
 use crate::store::Batch;
@@ -227,7 +228,7 @@ impl LocalReplica {
     pub(crate) fn serialise_state(
         &self,
         out: &mut ReplicaActions,
-    ) -> Result<(LogPosition, Bytes), StateError> {
+    ) -> Result<(LogPosition, StateParts), StateError> {
         let mut inner = self.lock();
         inner.apply_committed();
         // If this program can't read a state or an entry, it still passes the last bytes on, because the receiver may
