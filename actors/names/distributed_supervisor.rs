@@ -204,7 +204,7 @@ impl DistributedSupervisor {
                     });
                 }
                 Effect::Report { directory, report } => {
-                    state.reports.entry(directory).or_default().push(report)
+                    state.reports.entry(directory).or_default().push(report);
                 }
                 Effect::Renumber { .. } => drop(self.renumber(state, vec![effect])),
                 Effect::AllStopped => {
