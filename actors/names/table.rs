@@ -403,7 +403,7 @@ impl NameTable {
                 drop(self.shared.events.send(Arc::new(event.clone())));
             }
         }
-        // Waking takes eight locks. A receiver that subscribes later reads the position before it waits.
+        // A notification costs time even without receivers. A later receiver reads the position before it waits.
         shard.position.send_if_modified(|known| {
             *known = position;
             shard.position.receiver_count() > 0

@@ -226,7 +226,7 @@ impl Replication {
     }
 
     /// Serialises a replica's state and returns its position. A large state takes long, so this runs on a blocking
-    /// thread. The replica's log continues meanwhile. `finish` runs on that thread too, when the state is free again.
+    /// thread. The replica's log continues meanwhile. `finish` runs on that thread too, without the state's lock.
     pub(super) async fn serialise_state<T: Send + 'static>(
         &self,
         replica: &Arc<LocalReplica>,

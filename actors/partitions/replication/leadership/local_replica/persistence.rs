@@ -27,7 +27,7 @@ const LOG_GROWS_PARTIAL: u64 = 4;
 /// Approximate size of an entry without its data.
 const ENTRY_HEAD_LEN: u64 = 64;
 
-/// What of one replica is on disk or on its way there, and the answers that wait for it.
+/// Progress of one replica's disk writes, and the answers that wait for them.
 #[derive(Debug, Default)]
 pub(crate) struct DiskState {
     contents: StoredContents,
