@@ -8,7 +8,7 @@ mod http;
 
 use std::io::{BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -96,6 +96,15 @@ static NODE: LazyLock<Node> = LazyLock::new(|| {
     })
 });
 
+/// Keeps a test that needs all workers running apart from the test that makes one panic.
+fn lock_workers() -> MutexGuard<'static, ()> {
+    static WORKERS: Mutex<()> = Mutex::new(());
+    let guard = WORKERS.lock().unwrap_or_else(PoisonError::into_inner);
+    let ready = RUNTIME.block_on(async { tokio::time::timeout(PATIENCE, NODE.ready()).await });
+    ready.unwrap_or_else(|_| panic!("{:?}", NODE.not_ready())).unwrap();
+    guard
+}
+
 fn address() -> SocketAddr {
     NODE.http_address().unwrap()
 }
@@ -149,6 +158,7 @@ fn typed_calls_return_a_reply_or_the_reason_of_the_failure() {
 
 #[test]
 fn a_worker_that_panics_is_started_anew_and_others_do_not_notice() {
+    let _workers = lock_workers();
     let node = &*NODE;
     RUNTIME.block_on(async {
         let partition = |key| node.partition_for_key(key).unwrap().id;
@@ -363,14 +373,9 @@ fn a_wrong_method_returns_the_allowed_ones() {
 
 #[test]
 fn shapes_are_exact() {
+    let _workers = lock_workers();
     let boot = format!("{:x}", NODE.id().boot.0);
     assert_eq!(get("/health").json(), json!({"status": "alive", "name": "node-1", "boot": boot}));
-    // The worker of another test may be restarting at this moment.
-    let begun = Instant::now();
-    while get("/ready").status != 200 {
-        assert!(begun.elapsed() < PATIENCE, "the node is never ready: {:?}", NODE.not_ready());
-        std::thread::yield_now();
-    }
     assert_eq!(get("/ready").json(), json!({"ready": true}));
     let partition = |index: u32| {
         let epoch = NODE.partition(&format!("partition-{index}")).unwrap().epoch.0;
