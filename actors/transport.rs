@@ -122,6 +122,8 @@ pub trait Backend: Send + Sync + 'static {
     fn forget(&self, node: &NodeName);
     /// See [`Transport::disconnect`].
     fn disconnect(&self, peer: &NodeBoot);
+    /// See [`Transport::abandon_requests`]. Default: the requests wait for their deadlines.
+    fn abandon_requests(&self, _peer: &NodeBoot, _services: &[Service]) {}
     /// See [`Transport::cut_off`].
     fn cut_off(&self, _is_cut_off: bool) {}
     /// See [`Transport::unreached`].
@@ -298,6 +300,12 @@ impl Transport {
     /// Ends the session with this boot of a node, if there is one.
     pub fn disconnect(&self, peer: &NodeBoot) {
         self.backend.disconnect(peer);
+    }
+
+    /// Stops waiting for the replies of this boot of a node. Its pending requests to `services` fail with
+    /// [`LaneError::Lost`], and the peer may still carry them out. The session continues.
+    pub fn abandon_requests(&self, peer: &NodeBoot, services: &[Service]) {
+        self.backend.abandon_requests(peer, services);
     }
 
     /// Ends all sessions on the real network and allows no new ones, or allows them again. It serves demonstrations; the

@@ -14,7 +14,7 @@ use tumen_core::ids::Version;
 use super::events::Event;
 use super::parts::NodeParts;
 use super::raft_events::{SnapshotFrame, assignments_topic};
-use super::{leader_requests, recovering, side_changes};
+use super::{leader_requests, lost_members, recovering, side_changes};
 use crate::cluster::config_store::ConfigStore;
 use crate::cluster::pubsub::TopicEvent;
 use crate::cluster::snapshots::Snapshots;
@@ -133,6 +133,9 @@ pub(super) async fn follow_snapshots(parts: Arc<NodeParts>, mut snapshots: Recei
         drop(guard);
         for member in snapshot.members.iter().filter(|member| *member.name() != parts.id.node) {
             parts.transport.remember(member.name(), &member.info.address);
+        }
+        if let Some(previous) = &previous {
+            lost_members::handle_snapshot(&parts, previous, &snapshot);
         }
         parts.view.events.publish(Event::SnapshotApplied {
             snapshot: Arc::clone(&snapshot),

@@ -93,6 +93,7 @@ impl LaneState {
 struct Waiter {
     done: ReplyHandler,
     len: usize,
+    service: Service,
 }
 
 impl DataLane {
@@ -147,7 +148,7 @@ impl DataLane {
             drop(frame);
             return Err((SendError::TooLong { len, max: DATA_LEN_MAX }, done));
         }
-        let id = state.waiting.insert(Waiter { done, len }, due);
+        let id = state.waiting.insert(Waiter { done, len, service }, due);
         frame.finish(id);
         state.waiting_bytes += len;
         let is_earliest = due < state.wakes_at;
@@ -176,6 +177,20 @@ impl DataLane {
         };
         self.socket.shut();
         for waiter in waiting {
+            complete(waiter, Err(LaneError::Lost { maybe_delivered: true }));
+        }
+    }
+
+    /// Fails the waiting requests to these services. The lane continues, and ignores their late replies.
+    pub(super) fn abandon_requests(&self, services: &[Service]) {
+        let abandoned = {
+            let mut state = self.lock();
+            let abandoned = state.waiting.take_if(|waiter| services.contains(&waiter.service));
+            let bytes: usize = abandoned.iter().map(|waiter| waiter.len).sum();
+            state.waiting_bytes = state.waiting_bytes.saturating_sub(bytes);
+            abandoned
+        };
+        for waiter in abandoned {
             complete(waiter, Err(LaneError::Lost { maybe_delivered: true }));
         }
     }

@@ -227,9 +227,9 @@ pub enum LaneError {
     /// The peer handled the request. Its reply was too long for the lane or for its buffer.
     #[error("the node carried the request out, but its reply could not be sent")]
     ReplyLost,
-    /// The session ended before the reply arrived.
+    /// The session ended before the reply arrived, or the request was [abandoned](super::Transport::abandon_requests).
     #[error(
-        "the session ended before the reply arrived; {}",
+        "contact with the node was lost before the reply arrived; {}",
         if *maybe_delivered { "the request may have been carried out" } else { "nothing changed; retry" }
     )]
     Lost {

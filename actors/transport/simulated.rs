@@ -273,6 +273,10 @@ impl Backend for SimulatedBackend {
         self.network.change(|state| state.disconnect(self.index, peer));
     }
 
+    fn abandon_requests(&self, peer: &NodeBoot, services: &[Service]) {
+        self.network.change(|state| state.abandon_requests(self.index, peer, services));
+    }
+
     fn unreached(&self) -> Vec<UnreachableAddress> {
         let state = self.network.lock();
         state.nodes[self.index].dial_schedule.unreached(state.moment())

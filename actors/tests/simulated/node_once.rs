@@ -278,3 +278,47 @@ async fn a_call_succeeds_although_a_failover_lost_its_session() {
     assert_eq!(one.unwrap() + other.unwrap(), 1 + 2);
     assert_eq!(counted(client, &name).await, 2);
 }
+
+/// Starts three nodes with a lease of 500 ms, a third of the silence that ends a session.
+async fn with_short_lease(world: &SimulatedNetwork) -> Vec<Runtime> {
+    let mut nodes = Vec::new();
+    for (n, seeds, min_nodes) in [(1, &[][..], 3), (2, &[1], 1), (3, &[1], 1)] {
+        let mut settings = crate::nodes::settings(world, n, seeds, min_nodes);
+        crate::nodes::replicate(&mut settings, Mode::Sync);
+        let (lease, consensus) = (&mut settings.coordinator.lease, &mut settings.consensus);
+        consensus.heartbeat = Duration::from_millis(40);
+        consensus.ack_every = Duration::from_millis(50);
+        consensus.election_timeout_min = Duration::from_millis(120);
+        consensus.election_timeout_max = Duration::from_millis(240);
+        lease.election_timeout_max = consensus.election_timeout_max;
+        lease.length = Duration::from_millis(500);
+        nodes.push(Runtime::start(settings, crate::nodes::adder::kinds()).await.unwrap());
+    }
+    crate::nodes::all_ready(&nodes).await;
+    three_of_them_vote(&nodes).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    nodes
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_to_a_frozen_primary_is_retried_when_another_node_takes_over() {
+    for has_session in [false, true] {
+        let world = SimulatedNetwork::new(22, NetworkConditions::default());
+        let nodes = with_short_lease(&world).await;
+        let (client, name) = (&nodes[1], name_on(&nodes, &nodes[2], "frozen"));
+        if has_session {
+            assert_eq!(send(client, add(), &name, options()).await, Ok(1));
+        }
+        world.freeze(&nodes[2].id().node);
+        let frozen = tokio::time::Instant::now();
+        let (added, _) = tokio::join!(send(client, add(), &name, options()), counted(client, &name));
+        let waited = frozen.elapsed();
+        assert!(waited < Duration::from_millis(900), "waited {waited:?}, with session: {has_session}");
+        // The frozen node receives its copy of the call now.
+        world.thaw(&nodes[2].id().node);
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let expected = 1 + u64::from(has_session);
+        assert_eq!((added, counted(client, &name).await), (Ok(expected), expected));
+        world.end();
+    }
+}

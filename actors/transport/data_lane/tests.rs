@@ -168,6 +168,29 @@ async fn closing_a_lane_fails_each_request_once_and_rejects_later_ones() {
 }
 
 #[tokio::test]
+async fn an_abandoned_request_fails_and_its_late_reply_reaches_no_other_caller() {
+    let (hold, mut held) = tokio::sync::mpsc::unbounded_channel();
+    let lane = pair(move |batch: &mut Vec<IncomingRequest>| {
+        batch.drain(..).for_each(|incoming| hold.send(incoming).unwrap());
+    })
+    .await;
+    let mut begin = async |service, body: &'static [u8]| {
+        let lane = Arc::clone(&lane);
+        let caller = tokio::spawn(async move { request(&lane, service, LONG, body).await });
+        (caller, held.recv().await.unwrap())
+    };
+    let abandoned = begin(Service::Partition, b"abandoned").await;
+    let kept = begin(Service::Raft, b"kept").await;
+    lane.abandon_requests(&[Service::Partition]);
+    assert_eq!(abandoned.0.await.unwrap(), Err(LaneError::Lost { maybe_delivered: true }));
+    assert_eq!(lane.lock().waiting_bytes, b"kept".len());
+    let later = begin(Service::Partition, b"later").await;
+    echo(&mut vec![abandoned.1, kept.1, later.1]);
+    assert_eq!(kept.0.await.unwrap().unwrap(), "kept");
+    assert_eq!(later.0.await.unwrap().unwrap(), "later");
+}
+
+#[tokio::test]
 async fn a_peer_that_reads_nothing_costs_bounded_memory() {
     // No lane runs at the other end, as if its process were frozen.
     let (ours, _theirs) = sockets().await;

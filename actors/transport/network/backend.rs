@@ -155,6 +155,14 @@ impl Backend for Arc<Network> {
         }
     }
 
+    fn abandon_requests(&self, peer: &NodeBoot, services: &[Service]) {
+        if let Holder::Itself(link) = self.holder(peer)
+            && let Some(lane) = link.lane.get()
+        {
+            lane.abandon_requests(services);
+        }
+    }
+
     fn cut_off(&self, is_cut_off: bool) {
         self.links().is_cut_off = is_cut_off;
         if is_cut_off {

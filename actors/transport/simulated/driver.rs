@@ -165,7 +165,8 @@ impl State {
         for link in it.links.values().copied().collect::<Vec<_>>() {
             if !is_notified && let Some(link) = self.links.get_mut(&link) {
                 for end in link.ends.iter_mut().filter(|end| end.node == index) {
-                    waiting.extend(std::mem::take(&mut end.requests).into_values().map(|(done, _)| done));
+                    waiting
+                        .extend(std::mem::take(&mut end.requests).into_values().map(|request| request.done));
                 }
             }
             self.close_end_of(link, index, DownReason::Stopped);

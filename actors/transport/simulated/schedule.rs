@@ -7,7 +7,7 @@ use rand::Rng;
 use tokio::time::Instant;
 use tumen_core::ids::{NodeBoot, NodeName};
 
-use super::state::{Call, Destination, Lane, ScheduledEvent, Stage, State};
+use super::state::{Call, Destination, Lane, PendingRequest, ScheduledEvent, Stage, State};
 use crate::transport::{
     Channel, DATA_LEN_MAX, DownReason, Event, LaneError, ReplyHandler, SendError, Service, Session,
     Subscriber,
@@ -127,7 +127,7 @@ impl State {
         let id = it.request_count;
         it.request_count += 1;
         it.request_bytes += body.len();
-        it.requests.insert(id, (done, body.len()));
+        it.requests.insert(id, PendingRequest { done, len: body.len(), service });
         self.schedule_after(within, ScheduledEvent::Expire { link, end, id });
         let destination = Destination { link, to: 1 - end, lane: Lane::Data };
         self.transmit(destination, ScheduledEvent::Request { link, end: 1 - end, service, id, within, body });
@@ -161,7 +161,7 @@ impl State {
 
     fn complete(&mut self, link: u64, end: usize, id: u64, outcome: Result<Bytes, LaneError>) {
         let Some(it) = self.links.get_mut(&link).map(|link| &mut link.ends[end]) else { return };
-        let Some((done, len)) = it.requests.remove(&id) else { return };
+        let Some(PendingRequest { done, len, .. }) = it.requests.remove(&id) else { return };
         it.request_bytes -= len;
         self.calls.push(Call::Complete(done, outcome));
     }
@@ -213,7 +213,7 @@ impl State {
         it.closed.send_replace(true);
         let requests = std::mem::take(&mut it.requests);
         let (node, session) = (it.node, it.session.clone());
-        for (_, (done, _)) in requests {
+        for PendingRequest { done, .. } in requests.into_values() {
             self.calls.push(Call::Complete(done, Err(LaneError::Lost { maybe_delivered: true })));
         }
         let (now, it) = (self.moment(), &mut self.nodes[node]);
@@ -301,6 +301,18 @@ impl State {
             && self.links[&link].ends[end].session.peer == *peer
         {
             self.close(link, end, DownReason::Disconnected);
+        }
+    }
+
+    pub(super) fn abandon_requests(&mut self, node: usize, peer: &NodeBoot, services: &[Service]) {
+        let Some((link, end)) = self.session(node, &peer.node) else { return };
+        let it = &self.links[&link].ends[end];
+        if it.session.peer != *peer {
+            return;
+        }
+        let selected = it.requests.iter().filter(|(_, request)| services.contains(&request.service));
+        for id in selected.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.complete(link, end, id, Err(LaneError::Lost { maybe_delivered: true }));
         }
     }
 

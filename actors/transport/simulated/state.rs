@@ -214,6 +214,14 @@ pub(super) enum Stage {
     Closed,
 }
 
+/// A request that waits for its reply.
+pub(super) struct PendingRequest {
+    pub(super) done: ReplyHandler,
+    /// Length of its body, in bytes.
+    pub(super) len: usize,
+    pub(super) service: Service,
+}
+
 pub(super) struct End {
     pub(super) node: usize,
     pub(super) session: Session,
@@ -231,7 +239,7 @@ pub(super) struct End {
     /// Number of this end's bytes that its peer has received.
     pub(super) received: u64,
     /// Requests of this end that wait for a reply.
-    pub(super) requests: BTreeMap<u64, (ReplyHandler, usize)>,
+    pub(super) requests: BTreeMap<u64, PendingRequest>,
     pub(super) request_bytes: usize,
     pub(super) request_count: u64,
     /// Notifies bulk transfers that the session is over.

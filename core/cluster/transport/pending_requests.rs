@@ -92,6 +92,17 @@ impl<T> PendingRequests<T> {
         self.remove(index)
     }
 
+    /// Removes and returns the requests that `is_selected` accepts. Their late replies find no request.
+    pub fn take_if(&mut self, is_selected: impl Fn(&T) -> bool) -> Vec<T> {
+        let mut taken = Vec::new();
+        for index in 0..self.slots.len() {
+            if self.slots[index].value.as_ref().is_some_and(&is_selected) {
+                taken.extend(self.remove(index as u32));
+            }
+        }
+        taken
+    }
+
     /// Removes all requests whose deadline has passed, and appends them to `expired`.
     pub fn expire(&mut self, now: Moment, expired: &mut Vec<T>) {
         let now = now.as_nanos() >> TICK_BITS;
@@ -190,6 +201,7 @@ mod tests {
     enum Step {
         Insert(u64),
         Take(usize),
+        TakeMultiplesOf(u32),
         Pass(u64),
     }
 
@@ -197,6 +209,7 @@ mod tests {
         prop_oneof![
             (0_u64..20_000).prop_map(Step::Insert),
             any::<usize>().prop_map(Step::Take),
+            (1_u32..30).prop_map(Step::TakeMultiplesOf),
             prop_oneof![0_u64..50, 0_u64..10_000].prop_map(Step::Pass),
         ]
     }
@@ -219,6 +232,15 @@ mod tests {
                         let Some(id) = model.keys().nth(which % model.len().max(1)).copied() else { continue };
                         let (value, _) = model.remove(&id).unwrap();
                         prop_assert_eq!(pending.take(id), Some(value));
+                    }
+                    Step::TakeMultiplesOf(divisor) => {
+                        let taken = pending.take_if(|value| value % divisor == 0);
+                        let wanted: Vec<_> = model.extract_if(.., |_, (value, _)| *value % divisor == 0).collect();
+                        prop_assert_eq!(taken.len(), wanted.len());
+                        for (id, (value, _)) in wanted {
+                            prop_assert!(taken.contains(&value));
+                            prop_assert_eq!(pending.take(id), None);
+                        }
                     }
                     Step::Pass(millis) => {
                         now += Duration::from_millis(millis);

@@ -1,0 +1,58 @@
+//! Ends the wait for replies of members that a snapshot has declared lost.
+//!
+//! A frozen node keeps its connections open. Without this, a call to it would wait until its session counts as silent,
+//! although another node has taken over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tumen_core::cluster::member::{Member, Status};
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::ids::NodeBoot;
+
+use super::parts::NodeParts;
+use crate::transport::Service;
+
+/// Time that a lost member has for its replies. One that still runs rejects its calls, so their callers learn that nothing
+/// changed.
+const LAST_REPLIES_WITHIN: Duration = Duration::from_millis(50);
+
+/// The services whose requests go to a role that a lost member no longer has. Its vote and its data may still be needed.
+const TAKEN_OVER: [Service; 6] = [
+    Service::Partition,
+    Service::Replica,
+    Service::Directory,
+    Service::Application,
+    Service::Coordinator,
+    Service::Configuration,
+];
+
+/// Abandons the requests to each member that could serve in `previous` and is lost in `snapshot`.
+pub(super) fn handle_snapshot(parts: &Arc<NodeParts>, previous: &Snapshot, snapshot: &Snapshot) {
+    for member in previous.members.iter().filter(|member| member.status.may_serve()) {
+        if *member.id() != parts.id && is_lost(member, snapshot) {
+            parts.lifecycle.spawn(abandon_requests(Arc::clone(parts), member.id().clone()));
+        }
+    }
+}
+
+fn is_lost(member: &Member, snapshot: &Snapshot) -> bool {
+    match status_of(member.id(), snapshot) {
+        Some(status) => status == Status::Lost,
+        // A member that was leaving has handed over, and still replies.
+        None => member.status == Status::Up,
+    }
+}
+
+fn status_of(node: &NodeBoot, snapshot: &Snapshot) -> Option<Status> {
+    snapshot.member(node.node.as_str()).filter(|member| member.id() == node).map(|member| member.status)
+}
+
+async fn abandon_requests(parts: Arc<NodeParts>, node: NodeBoot) {
+    tokio::time::sleep(LAST_REPLIES_WITHIN).await;
+    let status = parts.view.snapshots.newest().and_then(|snapshot| status_of(&node, &snapshot));
+    // The member may be back, and have new calls.
+    if !status.is_some_and(Status::may_serve) {
+        parts.transport.abandon_requests(&node, &TAKEN_OVER);
+    }
+}
