@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::task::AbortHandle;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::{GroupId, NodeBoot, PartitionId};
+use tumen_core::ids::{ClusterId, GroupId, NodeBoot, PartitionId};
 
 use super::partial_directory::{AssemblyResult, EncodedStep, PartialDirectory};
 use super::peer_requests::{PeerReply, PeerRequest, PeerRequests};
@@ -61,7 +61,8 @@ impl LogFollowers {
             stays
         });
         for directory in directories {
-            let follow = || task::spawn(self.follower.clone().follow(directory)).abort_handle();
+            let follow =
+                || task::spawn(self.follower.clone().follow(snapshot.cluster, directory)).abort_handle();
             self.following.entry(directory).or_insert_with(follow);
         }
     }
@@ -79,7 +80,7 @@ impl Drop for LogFollowers {
 }
 
 impl LogFollower {
-    async fn follow(self, directory: PartitionId) {
+    async fn follow(self, cluster: ClusterId, directory: PartitionId) {
         // The parts that have arrived so far. If the primary changes or stops answering, the next one continues from them.
         let mut partial: Option<PartialDirectory> = None;
         loop {
@@ -100,7 +101,10 @@ impl LogFollower {
                 }
                 None => None,
             };
-            match reply {
+            // The table is cleared before this task is stopped. A late reply must not fill it with the former cluster's names.
+            let snapshots = &self.peers.snapshots;
+            let is_current = snapshots.cluster() == Some(cluster) && !snapshots.has_left(cluster);
+            match reply.filter(|_| is_current) {
                 Some(reply) => partial = self.handle_reply(directory, partial, reply),
                 None => tokio::time::sleep(RETRY_AFTER).await,
             }

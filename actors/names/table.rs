@@ -108,7 +108,7 @@ struct ShardState {
     followers: Vec<Follower>,
     /// Node of the last claim. The next claim often belongs to the same node.
     last_peer: Option<Arc<Peer>>,
-    /// The last steps, each with the position before it, for nodes without a replica.
+    /// The last steps, each with the position before it, for nodes without a replica. They have no gap.
     recent_steps: VecDeque<(LogPosition, FencingToken, Arc<Step>)>,
 }
 
@@ -335,6 +335,9 @@ impl NameTable {
                 inner.recent_steps.pop_front();
             }
             inner.recent_steps.push_back((previous, last, Arc::clone(&step)));
+        } else {
+            // The cluster may grow again. Its next steps would not continue these.
+            inner.recent_steps.clear();
         }
         self.advance(shard, &mut inner, step.position, &step.events);
         inner.followers.retain_mut(|follower| follower(&step).is_continue());

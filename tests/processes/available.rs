@@ -112,7 +112,14 @@ fn each_half_of_four_nodes_resolves_a_thousand_names_and_they_are_unique_after_t
         let each = (0..4).map(|number| shown(&cluster, number)).collect::<Result<Vec<_>, _>>()?;
         let same = each.iter().all(|shown| *shown == each[0]);
         check(same && each[0].len() == NAMES, || {
-            format!("{:?}", each.iter().map(BTreeMap::len).collect::<Vec<_>>())
+            let differs = |name: &&String| each.iter().any(|shown| shown.get(*name) != each[0].get(*name));
+            let holders =
+                |name: &String| (name.clone(), each.iter().map(|shown| shown.get(name)).collect::<Vec<_>>());
+            let first = each[0].keys().find(differs).map(holders);
+            format!(
+                "{:?} names; first difference: {first:?}",
+                each.iter().map(BTreeMap::len).collect::<Vec<_>>()
+            )
         })
     });
     // The instance from before the split has run for the longest time, so it survives.

@@ -149,3 +149,22 @@ fn replacing_a_directory_removes_names_that_it_no_longer_has() {
     }
     assert_eq!((gone, came), (5, 5));
 }
+
+#[test]
+fn steps_are_never_sent_across_a_time_in_which_none_were_kept() {
+    let table = table_of(&[node(1)]);
+    let directory = directory_of(&Name::new("a").unwrap());
+    for (sequence, keeps_steps) in [(1, true), (2, true), (3, false), (4, true), (5, true)] {
+        table.shared.keeps_steps.store(keeps_steps, Ordering::Relaxed);
+        let previous = table.position(directory);
+        assert!(table.apply_step(directory, previous, FencingToken(0), step(sequence, Vec::new())));
+    }
+    let sequences_after = |have| {
+        let steps = table.steps_after(directory, have)?;
+        Some(steps.iter().map(|(_, step)| step.position.sequence).collect::<Vec<_>>())
+    };
+    for before_gap in [LogPosition::ZERO, at(1), at(2)] {
+        assert_eq!(sequences_after(before_gap), None, "the whole directory is needed after {before_gap:?}");
+    }
+    assert_eq!(sequences_after(at(3)), Some(vec![4, 5]));
+}

@@ -275,3 +275,35 @@ async fn listeners_on_every_node_learn_why_a_name_changed() {
         assert_eq!(reasons["node_down"], (Reason::NodeDown, false));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_learns_the_names_of_a_cluster_that_shrank_and_grew_again() {
+    let world = SimulatedNetwork::new(720, NetworkConditions::default());
+    let mut nodes = Vec::new();
+    for n in 1..=4 {
+        let mut settings = if n == 1 { named(&world, n, &[], 4) } else { named(&world, n, &[1], 1) };
+        settings.coordinator.rebuild_after = Duration::from_secs(1);
+        nodes.push(Runtime::start(settings, kinds()).await.unwrap());
+    }
+    all_ready(&nodes).await;
+    let (writer, holder) = (nodes[0].clone(), actor(&nodes[0]));
+    let claim_many = async |prefix: &str| {
+        for n in 0..50 {
+            claim(&writer, &holder, &format!("{prefix}/{n}"), b"").await;
+        }
+    };
+    claim_many("four").await;
+    world.crash(nodes.pop().unwrap().id());
+    // Each of three members has a replica of every directory, so none keeps steps for others.
+    until("three members are left", || writer.snapshots().newest().unwrap().members.len() == 3).await;
+    claim_many("three").await;
+    nodes.push(start_without_replicas(&world, 5).await);
+    all_ready(&nodes).await;
+    claim_many("four-again").await;
+    nodes.push(start_without_replicas(&world, 6).await);
+    let all = writer.names().select(b"", 1_000);
+    assert_eq!(all.len(), 150);
+    for node in &nodes {
+        until("every node has all names", || node.names().select(b"", 1_000) == all).await;
+    }
+}
