@@ -14,7 +14,7 @@
 //! ```text
 //!  assembly, supervision, stopping
 //!  sessions, snapshot_distribution             react to peers and to new snapshots
-//!  lost_members                                ends the wait for their replies
+//!  lost_members                                ends the wait for replies of lost members
 //!  founding, recovering, side_changes          move the node from one cluster to another
 //!  raft_events                                 does the leader's work
 //!  parts ─▶ lifecycle, cluster_view, cluster_identity, admission, sides, raft_node, cluster_config, …
