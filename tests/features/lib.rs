@@ -1,0 +1,4 @@
+//! Cargo compiles a dependency again for each set of features. Every package here has this one as a dev-dependency, and it is a
+//! default member of the workspace, so `cargo run`, `cargo test` and `cargo test -p` all choose the same set.
+//!
+//! Programs that depend on `tumen`, `cargo install` and `cargo build -p tumen-cli` don't see it.
