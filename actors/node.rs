@@ -142,7 +142,7 @@ pub enum NotReady {
     #[error(
         "{count} replicas on this node cannot be read by this program, such as that of {partition}: {why}. Their \
          data is kept; start the version of the application that wrote them, or one that reads both \
-         (docs/EVOLUTION.md)"
+         (docs/guide/new-versions.md)"
     )]
     Unreadable {
         /// Number of these replicas.

@@ -7,7 +7,7 @@
 //! curl -X POST http://127.0.0.1:8101/entities/stock/tea/available    # 8, and 10 after 20 seconds
 //! ```
 //!
-//! docs/TUTORIAL.md shows how to add nodes.
+//! docs/guide/tutorial.md shows how to add nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The application's own metrics on `GET /metrics` (feature `metrics`), and the export of traces (feature `otlp`).
 //!
-//! Spans need no feature. They have the target `tumen::trace` and the level trace; see docs/OBSERVABILITY.md.
+//! Spans need no feature. They have the target `tumen::trace` and the level trace; see docs/operations/watch.md.
 
 #[cfg(feature = "otlp")]
 pub(crate) mod otlp;

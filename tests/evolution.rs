@@ -229,7 +229,7 @@ fn a_partition_that_one_version_cannot_read_is_served_by_others() {
         let why = shops.wait_until("it says what it cannot read", at, "ready", |answer| {
             answer.contains("cannot be read")
         });
-        assert!(why.contains("shop: ") && why.contains("count") && why.contains("EVOLUTION.md"), "{why}");
+        assert!(why.contains("shop: ") && why.contains("count") && why.contains("new-versions.md"), "{why}");
         let doctor = Command::new(env!("CARGO_BIN_EXE_tumen"))
             .args(["doctor", "--http", &shops.places[at].http.to_string()])
             .output()

@@ -272,7 +272,8 @@ impl PartitionReports {
             tracing::error!(
                 %partition, error = why, replicas = new.len(),
                 "this program cannot read replicas that another version of the application wrote: their data is \
-                 kept, but not served from this node; start a version that reads them, see docs/EVOLUTION.md"
+                 kept, but not served from this node; start a version that reads them, see \
+                 docs/guide/new-versions.md"
             );
         }
         if now.is_empty() {

@@ -91,7 +91,7 @@ impl fmt::Display for MembersFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "# Members of this node's cluster, read at the node's next start. See docs/RESTARTS.md."
+            "# Members of this node's cluster, read at the node's next start. See docs/operations/run.md."
         )?;
         self.join.iter().try_for_each(|address| writeln!(f, "join {address}"))?;
         // A path with a line break could not be read back.
