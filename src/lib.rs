@@ -158,28 +158,22 @@ pub use worker::{
 mod manual {
     #[doc = include_str!("../README.md")]
     struct Readme;
-    #[doc = include_str!("../docs/BACKUP.md")]
-    struct Backup;
-    #[doc = include_str!("../docs/CONFIGURATION.md")]
-    struct Configuration;
-    #[doc = include_str!("../docs/ENTITIES.md")]
-    struct Entities;
-    #[doc = include_str!("../docs/MIGRATING.md")]
-    struct Migrating;
-    #[doc = include_str!("../docs/TESTING.md")]
-    struct Testing;
-    #[doc = include_str!("../docs/TUTORIAL.md")]
+    #[doc = include_str!("../docs/guide/tutorial.md")]
     struct Tutorial;
-    #[doc = include_str!("../docs/EVENTS.md")]
-    struct Events;
-    #[doc = include_str!("../docs/EVOLUTION.md")]
-    struct Evolution;
-    #[doc = include_str!("../docs/GUARANTEES.md")]
-    struct Guarantees;
-    #[doc = include_str!("../docs/NAMES.md")]
-    struct Names;
-    #[doc = include_str!("../docs/TOPICS.md")]
-    struct Topics;
-    #[doc = include_str!("../docs/WORKERS.md")]
+    #[doc = include_str!("../docs/guide/entities.md")]
+    struct Entities;
+    #[doc = include_str!("../docs/guide/workers.md")]
     struct Workers;
+    #[doc = include_str!("../docs/guide/names-and-topics.md")]
+    struct NamesAndTopics;
+    #[doc = include_str!("../docs/guide/testing.md")]
+    struct Testing;
+    #[doc = include_str!("../docs/guide/new-versions.md")]
+    struct NewVersions;
+    #[doc = include_str!("../docs/operations/watch.md")]
+    struct Watch;
+    #[doc = include_str!("../docs/operations/recover.md")]
+    struct Recover;
+    #[doc = include_str!("../docs/reference/settings.md")]
+    struct Settings;
 }
