@@ -4,7 +4,7 @@
 //!                    Transport (this file: a cheap handle, the same over both)
 //!                    │
 //!          ┌─────────┴──────────┐
-//!       network             simulated        one process, tokio's clock, a seed
+//!       network             simulated        in the crate tumen-lab: one process, tokio's clock, a seed
 //!       │
 //!       ├ listener      one port: handshake, mutual proof of the cookie, greeting, limits
 //!       ├ loopback      identity of the machine and its network namespace, for proofs of a crash
@@ -39,7 +39,6 @@ mod outbox;
 pub mod request;
 mod session;
 pub mod settings;
-pub mod simulated;
 mod socket;
 pub mod tls;
 
@@ -66,10 +65,13 @@ pub use settings::{Settings, SettingsError};
 
 /// The handlers and servers that a node has registered, by channel or service.
 #[derive(Default)]
-struct Handlers {
-    control: [Option<Handler>; CHANNELS],
-    requests: [Option<Arc<dyn Serve>>; SERVICES],
-    bulk: [Option<Arc<dyn ServeBulk>>; SERVICES],
+pub struct Handlers {
+    /// Receivers of the control lane, by channel.
+    pub control: [Option<Handler>; CHANNELS],
+    /// Servers of requests, by service.
+    pub requests: [Option<Arc<dyn Serve>>; SERVICES],
+    /// Servers of bulk transfers, by service.
+    pub bulk: [Option<Arc<dyn ServeBulk>>; SERVICES],
 }
 
 /// Interface of an adapter. All other code uses [`Transport`].

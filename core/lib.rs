@@ -4,7 +4,6 @@
 //! below them:
 //!
 //! ```text
-//! history       checks whether one order of operations explains all replies that clients received
 //! wire          every value that crosses nodes, versioned
 //! entities      record · reminders · table: entities as replicas store them
 //! call_chain    the handlers that wait for a call
@@ -25,7 +24,6 @@ pub mod cluster;
 pub mod encoding;
 pub mod entities;
 pub mod exchange;
-pub mod history;
 pub mod ids;
 pub mod names;
 pub mod partitioner;

@@ -29,4 +29,4 @@ mod recorder;
 
 pub use cluster::{TestCluster, TestClusterBuilder};
 pub use recorder::Recorder;
-pub use tumen_core::history::{Call, HistorySummary, Reply, Violation};
+pub use tumen_lab::history::{Call, HistorySummary, Reply, Violation};

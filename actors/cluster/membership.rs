@@ -11,11 +11,6 @@
 mod seeds;
 mod sessions;
 
-#[cfg(test)]
-pub(crate) mod lab;
-#[cfg(test)]
-mod tests;
-
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -11,9 +11,6 @@
 //! mailbox, because mailboxes are unbounded. All messages are sent and delivered under one lock, so they arrive in the order
 //! in which they were published.
 
-#[cfg(test)]
-mod tests;
-
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -108,6 +105,16 @@ impl Hub {
     /// Returns the current values on `topic`, without subscribing.
     pub fn current(&self, topic: &Topic) -> Vec<Message> {
         self.lock().topics.current(topic).cloned().collect()
+    }
+
+    /// Returns the number of nodes that messages reach now.
+    pub fn peer_count(&self) -> usize {
+        self.lock().topics.peers().count()
+    }
+
+    /// Returns the number of subscriptions on this node.
+    pub fn subscription_count(&self) -> usize {
+        self.lock().queues.len()
     }
 
     /// Closes the hub, because the node stops. Each subscription still yields its queued messages, and then ends.

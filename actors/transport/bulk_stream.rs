@@ -20,10 +20,10 @@ impl<F: Fn(BulkStream) + Send + Sync + 'static> ServeBulk for F {
 
 /// Element of a transfer's queues.
 #[derive(Debug)]
-pub(crate) enum Chunk {
+pub enum Chunk {
     /// The next bytes.
     Data(Bytes),
-    /// The end of the data. A queue that ends without it was interrupted.
+    /// The sender has sent everything.
     End,
 }
 
@@ -36,7 +36,8 @@ pub struct BulkSink {
 }
 
 impl BulkSink {
-    pub(crate) const fn new(
+    /// Creates this end of a transfer, for a [`Backend`](super::Backend).
+    pub const fn new(
         chunks: mpsc::Sender<Chunk>,
         outcome: oneshot::Receiver<Result<Bytes, LaneError>>,
     ) -> Self {
@@ -83,7 +84,8 @@ pub struct BulkStream {
 }
 
 impl BulkStream {
-    pub(crate) const fn new(
+    /// Creates this end of a transfer, for a [`Backend`](super::Backend).
+    pub const fn new(
         from: Session,
         header: Bytes,
         chunks: mpsc::Receiver<Chunk>,

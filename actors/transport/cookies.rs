@@ -29,7 +29,8 @@ impl Cookie {
         Self::default()
     }
 
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    /// Returns the secret itself. It must never reach a log.
+    pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 }

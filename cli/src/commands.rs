@@ -10,7 +10,6 @@
 
 mod archive;
 mod backup;
-mod bench;
 mod certs;
 mod check;
 mod client;
@@ -37,11 +36,17 @@ mod state;
 mod transfers;
 mod watch;
 
+use std::error::Error;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use tumen_actors::transport::tls::TlsFiles;
+use tumen_bench::command as bench;
+use tumen_core::NodeName;
 
 use self::output::print_error;
+use crate::authority;
 
 /// Horde/OTP for Rust: an actor-cluster runtime that keeps a cluster's partitions, singletons and names alive.
 #[derive(Debug, Parser)]
@@ -82,12 +87,18 @@ pub fn main(allocations: fn() -> u64) -> ExitCode {
             }
         },
         Command::Demo(args) => run_async(demo::run_demo(args)),
-        Command::Bench(args) => bench::run_bench(&args, allocations),
+        Command::Bench(args) => bench::run_bench(&args, allocations, issue_certificate),
         Command::BenchChild(args) => bench::run_child(args),
         Command::Certs(args) => certs::run(args),
         Command::Operator(command) => exit_code(command.run()),
         Command::Completions(args) => exit_code(completions::run(&args, &Cli::command())),
     }
+}
+
+/// Creates an authority in `dir`, and one certificate for all these nodes that is valid for a day.
+fn issue_certificate(dir: &Path, nodes: &[NodeName]) -> Result<TlsFiles, Box<dyn Error>> {
+    authority::init(dir, 1)?;
+    Ok(authority::issue(dir, nodes, &[], 1, false)?)
 }
 
 fn exit_code(result: Result<ExitCode, client::CliError>) -> ExitCode {

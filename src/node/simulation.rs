@@ -2,9 +2,9 @@
 
 use tumen_actors::clock::Clock;
 use tumen_actors::node::{Settings, TransportFactory};
-use tumen_actors::transport::simulated::SimulatedNetwork;
 use tumen_actors::transport::{self, Cookie};
 use tumen_core::cluster::loopback::Loopback;
+use tumen_lab::network::SimulatedNetwork;
 
 use super::handle::Node;
 use super::settings::{Addresses, Ports, Surroundings};

@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, sleep};
 use tumen_actors::clock::{self, Clock};
-use tumen_actors::transport::simulated::{NetworkConditions, SimulatedNetwork};
 use tumen_core::NodeName;
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
 use tumen_core::wire::stable_hash;
+use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 
 use crate::node::{Builder, Node, Simulation};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::Moment;
-use tumen_core::history::{Call, History, HistorySummary, Reply, Violation};
+use tumen_lab::history::{Call, History, HistorySummary, Reply, Violation};
 
 use crate::error::Result;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::{state_home, wait_until};
+use super::{built, state_home, wait_until};
 
 /// Number of log lines printed when a test fails.
 const TAIL_LINES: usize = 60;
@@ -242,7 +242,7 @@ impl Node {
 /// comparison.
 pub fn bare() -> Command {
     let program = std::env::var_os("TUMEN_TEST_PROGRAM");
-    without_settings(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_tumen").into()).as_ref())
+    without_settings(program.unwrap_or_else(|| built("tumen").into()).as_ref())
 }
 
 fn without_settings(program: &Path) -> Command {

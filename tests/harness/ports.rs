@@ -3,9 +3,6 @@
 //! A port that is found free, closed and opened again later may be taken in the meantime. Therefore each test process locks
 //! blocks of ports until its end, and uses each port of them only once.
 
-// Each test file uses only a part of this module.
-#![allow(dead_code, unreachable_pub)]
-
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Mutex, PoisonError};

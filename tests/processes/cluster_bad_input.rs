@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, Options, PATIENCE, check, node, ports, wait_until};
+use tumen_harness::{Cluster, Options, PATIENCE, check, node, ports, wait_until};
 
 /// Maximum time until a connection with invalid data is closed.
 const CLOSED_WITHIN: Duration = Duration::from_secs(60);
@@ -80,7 +80,7 @@ fn ports_that_are_taken() {
 }
 
 /// Adds a second node that must not become a member.
-fn turned_away(cluster: &mut Cluster, change: impl FnOnce(&mut crate::harness::Node)) -> usize {
+fn turned_away(cluster: &mut Cluster, change: impl FnOnce(&mut tumen_harness::Node)) -> usize {
     let stranger = cluster.add(&[0]);
     change(cluster.node_mut(stranger));
     cluster.launch(stranger);

@@ -3,10 +3,10 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
 
-use crate::harness::http::Answer;
-use crate::harness::node::bare;
-use crate::harness::{Cluster, Options, PATIENCE, check, wait_until};
 use serde_json::{Value as Json, json};
+use tumen_harness::http::Answer;
+use tumen_harness::node::bare;
+use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
 fn put(cluster: &Cluster, number: usize, key: &str, value: &str) -> Answer {
     cluster.http.put(&cluster.node(number).http, &format!("/config/{key}"), value).unwrap()

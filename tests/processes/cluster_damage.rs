@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use crate::harness::node::bare;
-use crate::harness::ports;
-use crate::harness::{Cluster, Http, Options, PATIENCE, check, serving_log, wait_until};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use tumen_harness::node::bare;
+use tumen_harness::ports;
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, serving_log, wait_until};
 
 /// Number of written values.
 const VALUES: usize = 48;
@@ -193,7 +193,7 @@ impl Alone {
         let process = Command::new("sh")
             .args(["-c", r#"trap "" XFSZ; exec "$@""#, "sh"])
             .arg(bare().get_program())
-            .env("XDG_STATE_HOME", crate::harness::state_home())
+            .env("XDG_STATE_HOME", tumen_harness::state_home())
             .args(["node", "--name", "node-1", "--listen", listen, "--http", http, "--mode", "strong"])
             .args(["--data-dir", dir.to_str().unwrap(), "--log", "json"])
             .stdout(Stdio::null())

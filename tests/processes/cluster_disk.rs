@@ -3,9 +3,9 @@
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
 
-use crate::harness::ports;
-use crate::harness::{Http, PATIENCE, check, wait_until};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use tumen_harness::ports;
+use tumen_harness::{Http, PATIENCE, check, wait_until};
 
 /// A node that ignores SIGXFSZ. A write beyond the file size limit then fails as it does on a full disk, instead of ending
 /// the process.
@@ -24,7 +24,7 @@ fn a_node_whose_disk_fails_ends_with_its_reason() {
     let (listen, address) = (ports::take(), ports::take());
     let child = Command::new("sh")
         .args(["-c", r#"trap "" XFSZ; exec "$@""#, "sh", env!("CARGO_BIN_EXE_tumen"), "node"])
-        .env("XDG_STATE_HOME", crate::harness::state_home())
+        .env("XDG_STATE_HOME", tumen_harness::state_home())
         .args(["--name", "node-1", "--listen", &listen, "--http", &address, "--create", "manual"])
         .args(["--data-dir", dir.path().to_str().unwrap(), "--end-with-stdin"])
         .stdin(Stdio::piped())

@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::{Cluster, Http, Options, PATIENCE, check, serving_log, wait_until};
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, serving_log, wait_until};
 
 /// Waits until the running nodes serve all partitions. Returns the version of the snapshot.
 fn wait_until_taken_over(cluster: &Cluster) -> u64 {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
+use tumen_harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
 
 /// Key, primary and epoch of each partition.
 fn partitions(cluster: &Cluster) -> BTreeMap<String, (String, String, u64)> {

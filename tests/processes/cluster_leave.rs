@@ -1,7 +1,7 @@
 //! A node that is drained with `--leave` hands over everything and is no longer a member, although its process still runs.
 
-use crate::harness::{Cluster, Options, PATIENCE, check, state_of, up, wait_until};
 use serde_json::json;
+use tumen_harness::{Cluster, Options, PATIENCE, check, state_of, up, wait_until};
 
 #[test]
 fn a_drained_node_that_leaves_hands_over_everything_and_is_removed() {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::harness::{Cluster, Options, wait_until};
+use tumen_harness::{Cluster, Options, wait_until};
 use ureq::Agent;
 
 fn agent() -> Agent {
@@ -91,8 +91,8 @@ fn a_request_that_a_node_repeats_by_itself_takes_effect_once() {
         }
         let more = |count: usize| {
             let wanted = done.load(Ordering::Relaxed) + count;
-            wait_until("more is written", crate::harness::PATIENCE, || {
-                crate::harness::check(done.load(Ordering::Relaxed) >= wanted, || {
+            wait_until("more is written", tumen_harness::PATIENCE, || {
+                tumen_harness::check(done.load(Ordering::Relaxed) >= wanted, || {
                     format!("{done:?} of {wanted}")
                 })
             });
@@ -104,9 +104,9 @@ fn a_request_that_a_node_repeats_by_itself_takes_effect_once() {
     });
     // The request statistics must balance as well: every accepted request has ended exactly once.
     for node in cluster.awake() {
-        let rest = wait_until("the ledger is closed", crate::harness::PATIENCE, || {
+        let rest = wait_until("the ledger is closed", tumen_harness::PATIENCE, || {
             let ledger = cluster.get(node, "/ledger");
-            crate::harness::check(ledger["closed"] == true, || ledger["total"].to_string()).map(|()| ledger)
+            tumen_harness::check(ledger["closed"] == true, || ledger["total"].to_string()).map(|()| ledger)
         });
         let (total, sum) = (&rest["total"], |of: &serde_json::Value| of.as_u64().unwrap());
         let rejected: u64 = total["rejected"].as_object().unwrap().values().map(sum).sum();

@@ -4,8 +4,8 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::http::Answer;
-use crate::harness::{Cluster, Options, PATIENCE, check, wait_until};
+use tumen_harness::http::Answer;
+use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
 fn replica(cluster: &Cluster, number: usize, key: &str, max_age_ms: Option<u64>) -> Result<Answer, String> {
     let age = max_age_ms.map_or_else(String::new, |age| format!("&max_age_ms={age}"));

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::harness::{Cluster, Http, Options, PATIENCE, check, serving_log, wait_until};
 use serde_json::{Value as Json, json};
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, serving_log, wait_until};
 
 /// Starts nodes as in the quick start: the first without seeds, the others with the first one's address.
 fn start(count: usize, options: Options) -> Cluster {
@@ -293,7 +293,7 @@ fn later_writes_of_the_other_nodes_are_set_aside_after_a_recovery() {
     }
     // The data that was moved aside can be read by a node that starts with it under another cluster name.
     let aside = set_aside(&cluster, 0).pop().unwrap();
-    let http = crate::harness::ports::take();
+    let http = tumen_harness::ports::take();
     let mut reader = Command::new(env!("CARGO_BIN_EXE_tumen"));
     reader.args([
         "node",
@@ -302,7 +302,7 @@ fn later_writes_of_the_other_nodes_are_set_aside_after_a_recovery() {
         "--cluster",
         "before",
         "--listen",
-        &crate::harness::ports::take(),
+        &tumen_harness::ports::take(),
     ]);
     reader.args(["--http", &http, "--data-dir", aside.to_str().unwrap(), "--end-with-stdin"]);
     let mut reader = reader.env_clear().stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();

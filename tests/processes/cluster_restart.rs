@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
 use serde_json::Value as Json;
+use tumen_harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
 
 /// The epoch of each partition, by id.
 fn epochs(cluster: &Cluster) -> BTreeMap<String, u64> {

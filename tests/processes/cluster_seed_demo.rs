@@ -5,8 +5,8 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::harness::ports;
-use crate::harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
+use tumen_harness::ports;
+use tumen_harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
 
 /// Three nodes that know each other only by HTTP address. node-1 knows no other node.
 fn three_terminals() -> Cluster {
@@ -84,10 +84,10 @@ impl Drop for Script {
 fn the_example_in_one_command_shows_three_nodes_that_agree() {
     let ports: Vec<String> =
         (0..3).map(|_| ports::take_pair().rsplit(':').next().unwrap().to_owned()).collect();
-    let built = crate::harness::example("partitions_demo");
+    let built = tumen_harness::example("partitions_demo");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/partitions_demo.sh");
     let mut command = Command::new(script);
-    command.env("XDG_STATE_HOME", crate::harness::state_home());
+    command.env("XDG_STATE_HOME", tumen_harness::state_home());
     command.args(&ports).env("PARTITIONS_DEMO", built).stdout(Stdio::piped());
     let mut script = Script(command.spawn().unwrap());
     let mut lines = BufReader::new(script.0.stdout.take().unwrap()).lines();

@@ -1,6 +1,6 @@
 //! Three nodes in a network that is split into two nodes and one.
 
-use crate::harness::{Cluster, Options, PATIENCE, check, serving_log, state_of, wait_until};
+use tumen_harness::{Cluster, Options, PATIENCE, check, serving_log, state_of, wait_until};
 
 /// Isolates one node, checks both sides and heals the split.
 fn split(cluster: &Cluster, lone: usize) {

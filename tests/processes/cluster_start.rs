@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::harness::{Cluster, Options, check, serving_log, up, wait_until};
+use tumen_harness::{Cluster, Options, check, serving_log, up, wait_until};
 
 /// Waits until every partition has a primary and all possible replicas, and all nodes show the same. A replica that is being
 /// replaced is removed only after its replacement has all data.
 fn check_partitions(cluster: &Cluster, copies: usize) {
     wait_until(
         &format!("each partition has {copies} copies, and all nodes know"),
-        crate::harness::PATIENCE,
+        tumen_harness::PATIENCE,
         || {
             let shown = cluster.try_get(cluster.awake()[0], "/partitions")?;
             let partitions = shown["partitions"].as_array().unwrap();
@@ -97,7 +97,7 @@ fn nodes_that_wait_for_their_seed_join_when_it_comes() {
         cluster.launch(number);
     }
     // A node with configured seeds does not found a cluster because they are unreachable. It reports that it waits for them.
-    wait_until("a node without a cluster says so", crate::harness::PATIENCE, || {
+    wait_until("a node without a cluster says so", tumen_harness::PATIENCE, || {
         let node = cluster.node(late[0]);
         let answer = cluster.http.get(&node.http, "/ready")?;
         check(answer.status == 503 && answer.code() == "not_ready", || answer.text())
@@ -134,7 +134,7 @@ fn partitions_are_made_once_enough_nodes_are_there() {
     cluster.add(&[0]);
     cluster.launch(0);
     cluster.launch(1);
-    let too_few = wait_until("the node says how many are missing", crate::harness::PATIENCE, || {
+    let too_few = wait_until("the node says how many are missing", tumen_harness::PATIENCE, || {
         let answer = cluster.http.get(&cluster.node(0).http, "/ready")?;
         check(answer.status == 503 && answer.text().contains('3'), || answer.text()).map(|()| answer)
     });
@@ -148,7 +148,7 @@ fn partitions_are_made_once_enough_nodes_are_there() {
 
 /// Waits until all running nodes report the same voters, and these satisfy `is_so`.
 fn wait_until_vote(cluster: &Cluster, is_so: impl Fn(&BTreeSet<String>) -> bool) -> BTreeSet<String> {
-    wait_until("all say the same of who votes", crate::harness::PATIENCE, || {
+    wait_until("all say the same of who votes", tumen_harness::PATIENCE, || {
         let mut same: Option<BTreeSet<String>> = None;
         for number in cluster.awake() {
             let shown = cluster.try_get(number, "/cluster")?;
@@ -185,7 +185,7 @@ fn partitions_that_are_created_from_every_node_at_once_are_created_by_one() {
     let options = Options::default().flags(&["--create", "manual", "--min-nodes", "3"]);
     let mut cluster = Cluster::prepare(3, options);
     cluster.start_all();
-    wait_until("all know who leads", crate::harness::PATIENCE, || {
+    wait_until("all know who leads", tumen_harness::PATIENCE, || {
         for number in 0..3 {
             let shown = cluster.try_get(number, "/cluster")?;
             check(shown["leader"].is_string(), || format!("nobody leads: {shown}"))?;
@@ -195,7 +195,7 @@ fn partitions_that_are_created_from_every_node_at_once_are_created_by_one() {
     });
     let create = |number: usize| {
         let node = &cluster.node(number).http;
-        wait_until("partitions are there", crate::harness::PATIENCE, || {
+        wait_until("partitions are there", tumen_harness::PATIENCE, || {
             let answer = cluster.http.post(node, "/partitions", &serde_json::json!({}))?;
             check(answer.status == 200, || answer.text())?;
             Ok::<_, String>(answer.json())

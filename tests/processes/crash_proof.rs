@@ -3,10 +3,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::harness::tunnel::Tunnel;
-use crate::harness::{Cluster, Options, PATIENCE, check, state_of, wait_until};
 use crate::history::Load;
 use serde_json::Value as Json;
+use tumen_harness::tunnel::Tunnel;
+use tumen_harness::{Cluster, Options, PATIENCE, check, state_of, wait_until};
 
 /// The node behind the tunnel. After two nodes lose their session, the one with the smaller name connects first. The names
 /// are chosen so that the others connect to this node.

@@ -5,8 +5,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::harness::node::bare;
-use crate::harness::{Cluster, Http, Options, PATIENCE, check, ports, serving_log, wait_until};
+use tumen_harness::node::bare;
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, ports, serving_log, wait_until};
 
 /// One node as started by a user.
 fn node(data: &Path, http: &str) -> Command {

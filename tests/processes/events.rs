@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::harness::events::Stream;
-use crate::harness::{Cluster, Options, PATIENCE, check, wait_until};
 use serde_json::{Value as Json, json};
+use tumen_harness::events::Stream;
+use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
 fn wait_for(streams: &BTreeMap<usize, Stream>, expected: &str) {
     for (number, stream) in streams {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 
-use crate::harness::node::bare;
-use crate::harness::{Cluster, Http, Options, PATIENCE, check, example, wait_until};
+use tumen_harness::node::bare;
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, example, wait_until};
 
 pub(crate) fn start(name: &str, count: usize, disks: bool, envs: &[(&str, &str)]) -> (Cluster, Client) {
     let mut cluster = Cluster::prepare(count, Options::default().alone());

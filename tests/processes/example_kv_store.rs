@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
-use crate::harness::ports;
-use crate::harness::{PATIENCE, check, example, state_home, wait_until};
+use tumen_harness::ports;
+use tumen_harness::{PATIENCE, check, example, state_home, wait_until};
 
 /// A node of the example with its terminal. The process ends with the test.
 struct Terminal {

@@ -7,9 +7,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
-use crate::harness::ports;
-use crate::harness::{PATIENCE, example, state_home, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
+use tumen_harness::ports;
+use tumen_harness::{PATIENCE, example, state_home, wait_until};
 
 /// A node of the example. The process ends with the test.
 struct Drawer {

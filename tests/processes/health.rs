@@ -3,8 +3,8 @@
 
 use std::process::{Command, Output, Stdio};
 
-use crate::harness::{Cluster, Options, PATIENCE, check, wait_until};
 use serde_json::{Value as Json, json};
+use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
 fn codes(shown: &Json) -> Vec<&str> {
     shown["reasons"].as_array().unwrap().iter().map(|reason| reason["code"].as_str().unwrap()).collect()

@@ -1,13 +1,11 @@
-//! Tests on real processes of the command `tumen`. They are one program, so it is linked once and no core waits for the
-//! last test of a file. A test that needs the machine or a process for itself is a program of its own in `tests`.
+//! Tests on real processes of the command `tumen` and of applications. A test that needs the machine for itself is in `load`.
 
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
-#[path = "../harness/mod.rs"]
-mod harness;
 mod history;
 
 mod available;
+mod backup;
 mod cluster_bad_input;
 mod cluster_config;
 mod cluster_damage;
@@ -22,9 +20,12 @@ mod cluster_restart;
 mod cluster_seed_demo;
 mod cluster_split;
 mod cluster_start;
+mod commands;
+mod common_mistakes;
 mod crash_proof;
 mod durability;
 mod events;
+mod evolution;
 mod example_applications;
 mod example_kv_store;
 mod example_singleton;

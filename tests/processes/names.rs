@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::http::Answer;
-use crate::harness::{Cluster, Http, Options, check, node, wait_until};
 use serde_json::{Value as Json, json};
 use tumen_core::names::DIRECTORIES;
+use tumen_harness::http::Answer;
+use tumen_harness::{Cluster, Http, Options, check, node, wait_until};
 
 /// Timeout of every step.
 const WITHIN: Duration = Duration::from_secs(60);

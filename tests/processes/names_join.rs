@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::harness::{Cluster, Options, check, wait_until};
 use serde_json::{Value as Json, json};
+use tumen_harness::{Cluster, Options, check, wait_until};
 
 /// Timeout of every step.
 const WITHIN: Duration = Duration::from_secs(60);

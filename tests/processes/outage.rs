@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::harness::events::Stream;
-use crate::harness::node::bare;
-use crate::harness::{Cluster, Options, PATIENCE, check, state_of, wait_until};
 use serde_json::Value as Json;
+use tumen_harness::events::Stream;
+use tumen_harness::node::bare;
+use tumen_harness::{Cluster, Options, PATIENCE, check, state_of, wait_until};
 
 /// Maximum time from the kills until the node reports the outage. Its lease expires after at most 1.5 s, and an election
 /// would end 0.5 s later. The documentation promises 3 s, and the test allows 2 s more for a loaded machine.

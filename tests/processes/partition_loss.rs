@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::process::{Command, Output, Stdio};
 
-use crate::harness::{Cluster, Options, PATIENCE, check, wait_until};
 use serde_json::{Value as Json, json};
+use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
 /// Starts five nodes. With two of them down the voters keep a majority, so only replicas are missing. They are not rebuilt
 /// elsewhere during the test.
@@ -267,7 +267,7 @@ fn a_replica_that_returns_after_an_accepted_loss_is_replaced() {
     cluster.thaw(lagging);
     wait_until("the one that lags is back", PATIENCE, || {
         let shown = cluster.try_get(asked, "/cluster")?;
-        check(crate::harness::up(&shown).len() == 4, || shown.to_string())
+        check(tumen_harness::up(&shown).len() == 4, || shown.to_string())
     });
     wait_until_lost(&cluster, asked, id);
     let mut given_up = Vec::new();
@@ -301,7 +301,7 @@ fn a_replica_that_returns_after_an_accepted_loss_is_replaced() {
     cluster.launch(primary);
     wait_until("all are members again", PATIENCE, || {
         let shown = cluster.try_get(asked, "/cluster")?;
-        check(crate::harness::up(&shown).len() == 5, || shown.to_string())
+        check(tumen_harness::up(&shown).len() == 5, || shown.to_string())
     });
     for id in &given_up {
         wait_until_all_have(&cluster, asked, id, &keys[id], 2, "3");

@@ -17,10 +17,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, PATIENCE, check, quick_start, wait_until};
 use crate::history::{Chance, Load, Recorded, Stops, wire};
 use serde_json::Value as Json;
-use tumen_core::history::{Call, Reply};
+use tumen_harness::{Cluster, PATIENCE, check, quick_start, wait_until};
+use tumen_lab::history::{Call, Reply};
 
 /// Maximum time for which only one node has a write that it acknowledged in `async` mode.
 const ALONE_FOR: Duration = Duration::from_secs(1);

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, Options, PATIENCE, check, wait_until};
 use crate::history::wire::Wire;
+use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
 /// Longer than the nodes' own timeouts.
 const WITHIN: Duration = Duration::from_secs(30);
@@ -112,7 +112,7 @@ fn two_gone(copies: &str) {
     gone.into_iter().for_each(|number| cluster.launch(number));
     wait_until("they are members again", PATIENCE, || {
         let shown = cluster.try_get(asked, "/cluster")?;
-        check(crate::harness::up(&shown).len() == 5, || shown.to_string())
+        check(tumen_harness::up(&shown).len() == 5, || shown.to_string())
     });
     for key in rest.keys() {
         wait_until("what was acknowledged is there", PATIENCE, || look(&cluster, asked, key, &["3"]));
@@ -161,14 +161,14 @@ fn of_two_replicas_the_one_that_lags_is_never_promoted() {
     cluster.thaw(replica);
     wait_until("the other one is back", PATIENCE, || {
         let shown = cluster.try_get(asked, "/cluster")?;
-        check(crate::harness::up(&shown).len() == 4, || shown.to_string())
+        check(tumen_harness::up(&shown).len() == 4, || shown.to_string())
     });
     look(&cluster, asked, key, &["new"]).expect_err("it has the old value only");
     // The return of the other node without its memory does not help.
     cluster.launch(primary);
     wait_until("all are members again", PATIENCE, || {
         let shown = cluster.try_get(asked, "/cluster")?;
-        check(crate::harness::up(&shown).len() == 5, || shown.to_string())
+        check(tumen_harness::up(&shown).len() == 5, || shown.to_string())
     });
     look(&cluster, asked, key, &["new"]).expect_err("nobody has the new value");
 }
@@ -196,7 +196,7 @@ fn a_replica_that_lost_its_store_does_not_count() {
         cluster.thaw(lags);
         wait_until("both are members again", PATIENCE, || {
             let shown = cluster.try_get(asked, "/cluster")?;
-            check(crate::harness::up(&shown).len() == 4, || shown.to_string())
+            check(tumen_harness::up(&shown).len() == 4, || shown.to_string())
         });
         // The remaining replicas are one that lags and one without data.
         match look(&cluster, asked, key, &[&new]) {

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
 use crate::history::wire::{Lost, Wire};
 use crate::history::{Load, now};
-use tumen_core::history::Call;
+use tumen_harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
+use tumen_lab::history::Call;
 
 fn options(mode: &str) -> Options {
     Options::default().flags(&["--mode", mode, "--partitions", "6"])

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
 use crate::history::Stops;
 use crate::history::wire::{Answer, Lost, Wire};
 use serde_json::Value as Json;
+use tumen_harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
 
 /// Number of concurrent clients. Several share each counter, so that their writes conflict.
 const CLIENTS: usize = 8;

@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, Options, serving_log};
 use crate::history::{Load, nemesis};
+use tumen_harness::{Cluster, Options, serving_log};
 
 fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
 use crate::history::wire::Wire;
 use serde_json::Value as Json;
+use tumen_harness::{Cluster, Options, PATIENCE, check, serving_log, wait_until};
 
 /// Together these writes exceed the length of a log, so a new replica receives a state placements.
 const LARGE_LEN: usize = 1 << 20;
@@ -169,7 +169,7 @@ fn a_replica_that_missed_a_write_never_restores_the_old_value() {
     // The node still has the old values when it receives the command to bring all replicas up to date.
     wait_until("it is a member again", PATIENCE, || {
         let shown = cluster.try_get(sleeps, "/cluster")?;
-        check(crate::harness::up(&shown).len() == 4, || shown.to_string())
+        check(tumen_harness::up(&shown).len() == 4, || shown.to_string())
     });
     compared(&cluster, sleeps, "/partitions/full-sync");
     cluster.wait_until_settled();

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::node::bare;
-use crate::harness::{Cluster, Http, Options, PATIENCE, check, wait_until};
 use serde_json::Value as Json;
+use tumen_harness::node::bare;
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, wait_until};
 
 /// Number of keys written before the first restart.
 const KEYS: usize = 30;

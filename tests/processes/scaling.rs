@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, Http, Options, PATIENCE, check, wait_until};
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, wait_until};
 
 /// Maximum time until the last node accepts writes after the others have ended.
 const WRITES_WITHIN: Duration = Duration::from_secs(2);
@@ -208,7 +208,7 @@ fn two_intact_disks_of_three_go_on_although_the_third_was_dead_for_long() {
     let name = cluster.node(dead).name.clone();
     wait_until("it is no member any more", PATIENCE, || {
         let shown = cluster.try_get(leader, "/cluster")?;
-        check(crate::harness::state_of(&shown, &name).is_none(), || shown.to_string())
+        check(tumen_harness::state_of(&shown, &name).is_none(), || shown.to_string())
     });
     thread::sleep(Duration::from_secs(1));
     // The disk of the leader is lost, and its node never returns.

@@ -13,8 +13,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tumen_actors::transport::tls::{provider, read_certificates};
 
-use crate::harness::node::bare;
-use crate::harness::{Cluster, Http, Options, PATIENCE, check, ports, up, wait_until};
+use tumen_harness::node::bare;
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, ports, up, wait_until};
 
 /// Runs a command of `tumen` in the cluster's directory. Returns stdout, or stderr if it fails.
 fn tumen(cluster: &Cluster, line: &str) -> Result<String, String> {

@@ -10,10 +10,10 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::harness::node::bare;
-use crate::harness::{Cluster, Http, Options, PATIENCE, check, ports, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
+use tumen_harness::node::bare;
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, ports, wait_until};
 
 fn signal(child: &Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).unwrap();

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{Cluster, Options};
 use serde_json::Value as Json;
+use tumen_harness::{Cluster, Options};
 
 /// Runs `tumen state` at a node. Returns whether it succeeded, and its output.
 fn state(cluster: &Cluster, args: &[&str]) -> (bool, String) {
@@ -74,5 +74,5 @@ fn the_exported_state_of_one_cluster_can_be_imported_into_another() {
     std::fs::write(&newer, r#"{"format":99}"#).unwrap();
     let (done, printed) = state(&into, &["import", newer.to_str().unwrap()]);
     assert!(!done && printed.contains("format 99"), "{printed}");
-    crate::harness::serving_log::check(&from);
+    tumen_harness::serving_log::check(&from);
 }

@@ -9,7 +9,7 @@ use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message;
 
 use crate::example_applications::start;
-use crate::harness::{Cluster, Http, Options, PATIENCE, ports};
+use tumen_harness::{Cluster, Http, Options, PATIENCE, ports};
 
 const TRACE_ID: u128 = 0x7e57;
 const TRACEPARENT: (&str, &str) = ("traceparent", "00-00000000000000000000000000007e57-0000000000000001-01");

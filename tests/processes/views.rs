@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
-use crate::harness::events::Stream;
-use crate::harness::node::bare;
-use crate::harness::{Cluster, Http, Options, PATIENCE, check, wait_until};
 use serde_json::Value as Json;
+use tumen_harness::events::Stream;
+use tumen_harness::node::bare;
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, wait_until};
 
 /// Interval between checks of all views.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

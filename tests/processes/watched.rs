@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use crate::harness::{Cluster, Options, PATIENCE, check, wait_until};
 use serde_json::Value as Json;
+use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
 /// Log position in a response.
-fn place(answer: &crate::harness::http::Answer) -> (u64, u64) {
+fn place(answer: &tumen_harness::http::Answer) -> (u64, u64) {
     let number = |name: &str| {
         answer.own.get(name).unwrap_or_else(|| panic!("no {name} in {answer:?}")).parse().unwrap()
     };
@@ -43,7 +43,7 @@ fn writes_and_reads_return_their_log_position() {
         let at = place(&read);
         check(at >= last && read.text() == "0", || format!("{at:?} with {}", read.text()))
     });
-    crate::harness::serving_log::check(&cluster);
+    tumen_harness::serving_log::check(&cluster);
 }
 
 /// Number of traced entries that were prepared, pre-committed and committed. Checks that no entry reaches a later phase
@@ -124,7 +124,7 @@ fn a_strong_write_passes_all_three_phases_and_no_invariant_is_violated() {
             assert!(shown["invariants"][promise]["observations"].as_u64().unwrap() > 0, "{promise}: {shown}");
         }
     }
-    crate::harness::serving_log::check(&cluster);
+    tumen_harness::serving_log::check(&cluster);
 }
 
 #[test]
@@ -213,5 +213,5 @@ fn in_async_the_reported_lag_bounds_the_loss_of_a_crashed_primary() {
     eprintln!("{lost} of {} were lost; {lagging} entries lagged", written.len());
     assert!(lost <= lagging, "{lost} were lost, and {lagging} lagged");
     wait_for_rest(&cluster);
-    crate::harness::serving_log::check(&cluster);
+    tumen_harness::serving_log::check(&cluster);
 }

@@ -3,8 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-
-use crate::demo::{self, Options};
+use tumen_bench::demo::{self, Options};
 
 /// Options of `tumen demo`.
 #[derive(Clone, Debug, Args)]

@@ -11,7 +11,7 @@ use tumen::logs;
 use tumen::node::{Node, Signals};
 
 use super::output::{print_error, print_line};
-use crate::child_process;
+use tumen_bench::child_process;
 
 /// Default HTTP address of `tumen node`. The operator commands use the same default.
 const HTTP_PRESET: &str = "127.0.0.1:8080";

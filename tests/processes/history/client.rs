@@ -5,11 +5,11 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::Value as Json;
-use tumen_core::history::{Call, Reply};
+use tumen_lab::history::{Call, Reply};
 
-use super::super::harness::{PATIENCE, wait_until};
 use super::wire::{self, Lost, Wire};
 use super::{Chance, Recorded, RequestSummary, now};
+use tumen_harness::{PATIENCE, wait_until};
 
 /// Timeouts of the client, some shorter and some longer than that of the node.
 const WITHIN: [Duration; 3] =

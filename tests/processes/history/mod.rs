@@ -18,10 +18,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use tumen_core::Moment;
-use tumen_core::history::{History, HistorySummary};
+use tumen_lab::history::{History, HistorySummary};
 
-use super::harness::Cluster;
-use super::harness::node::boot_time;
+use tumen_harness::Cluster;
+use tumen_harness::node::boot_time;
 
 /// The recorded operations. Keys are names, and values are numbers that are written only once.
 pub type Recorded = History<String, u64>;

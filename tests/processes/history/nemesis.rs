@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::super::harness::Cluster;
 use super::Chance;
+use tumen_harness::Cluster;
 
 /// The possible faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

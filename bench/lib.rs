@@ -1,0 +1,12 @@
+//! `tumen bench` and `tumen demo`: clusters of child processes on this machine, under load.
+//!
+//! ```text
+//! command ─▶ bench ─▶ demo ─▶ child_process
+//! ```
+//!
+//! This library is no API. It is a crate of its own, so that Cargo compiles it beside the rest of the command.
+
+mod bench;
+pub mod child_process;
+pub mod command;
+pub mod demo;

@@ -1,0 +1,13 @@
+//! Scenarios, properties and seeded storms of the decision logic.
+
+#![allow(clippy::disallowed_methods, reason = "the environment may set the length of a test")]
+#![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
+#![allow(unreachable_pub, reason = "a test is its own crate")]
+
+mod assignment_balanced;
+mod assignment_strategies;
+mod coordinator;
+mod names_storm;
+mod partitioner_hash;
+mod sessions;
+mod storms;

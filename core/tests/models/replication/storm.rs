@@ -1,0 +1,241 @@
+//! Storms over the replication: long random walks, each with a seed, through worlds that are too large to be explored
+//! completely. Acknowledged entries survive every failure that leaves S members, and a calm period brings every
+//! partition back that is not lost.
+//!
+//! A failing walk prints its seed, with which the failure can be reproduced: see `storms/mod.rs`.
+
+use std::mem::discriminant;
+
+use tumen_core::cluster::snapshot::Mode;
+use tumen_core::partitions::replication::AckPolicy;
+
+use super::mutant::Mutant;
+use super::world::{Action, Budget, Message, State, World};
+use stateright::Model;
+
+/// Maximum number of messages under way. Beyond it, one of them is lost.
+const NET_LEN_MAX: usize = 24;
+const STEPS: u32 = 250;
+
+/// Seeded random numbers: SplitMix64, as published by Vigna.
+struct Chance(u64);
+
+impl Chance {
+    fn draw(&mut self, of: usize) -> usize {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.0;
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        usize::try_from((z ^ (z >> 31)) % of as u64).unwrap()
+    }
+}
+
+fn world(chance: &mut Chance, mutant: Mutant) -> World {
+    let (mode, acks) = [
+        (Mode::Sync, AckPolicy::WithoutDisk),
+        (Mode::Sync, AckPolicy::WithoutDisk),
+        (Mode::Strong, AckPolicy::WithoutDisk),
+        (Mode::Strong, AckPolicy::AfterDisk),
+        (Mode::Strong, AckPolicy::AfterDisk),
+        (Mode::Sync, AckPolicy::BeforeDisk),
+        (Mode::Sync, AckPolicy::BeforeDisk),
+        (Mode::Async, AckPolicy::WithoutDisk),
+        (Mode::Async, AckPolicy::BeforeDisk),
+    ][chance.draw(9)];
+    let nodes = 3 + u8::try_from(chance.draw(3)).unwrap();
+    let members = u8::try_from(chance.draw(4)).unwrap();
+    let mut wanted_sets = vec![(0..members.max(1)).collect::<Vec<u8>>()];
+    for _ in 0..8 {
+        let mut all: Vec<u8> = (0..nodes).collect();
+        let wanted = (0..1 + chance.draw(3)).map(|_| all.swap_remove(chance.draw(all.len()))).collect();
+        wanted_sets.push(wanted);
+    }
+    let plenty = 120;
+    let losses = if chance.draw(3) == 0 { 3 } else { 0 };
+    let leases = chance.draw(4) > 0;
+    World {
+        nodes,
+        members,
+        wanted_sets,
+        mode,
+        acks,
+        budget: Budget {
+            appends: 100,
+            promotions: plenty,
+            crashes: plenty,
+            lapses: plenty,
+            releases: 20,
+            wanted_sets: 8,
+            gone: plenty,
+            leaves: plenty,
+            snapshots: plenty,
+            wakes: plenty,
+            changes: plenty,
+            // With fewer than S sealed members, only leases prevent a former primary from acknowledging further writes.
+            losses: if leases { losses } else { 0 },
+            late: plenty,
+        },
+        candidates: (0..nodes).collect(),
+        crashing_nodes: (0..nodes).collect(),
+        leases,
+        slow_disks: (0..nodes).collect(),
+        is_open: chance.draw(4) > 0,
+        prelude: Vec::new(),
+        sends_commit_updates: chance.draw(2) > 0,
+        survivors: mutant == Mutant::None,
+        mutant,
+    }
+}
+
+fn weight(action: &Action, mood: &[usize; 6]) -> usize {
+    let (usual, factor) = match action {
+        Action::Deliver(_) => (60, 4),
+        Action::DeliverLate(_) => (8, mood[0]),
+        Action::Learn(_) => (20, mood[1]),
+        Action::Grant(_) => (10, 4),
+        Action::Written(_) => (30, mood[2]),
+        Action::Append(_) => (15, mood[3]),
+        Action::Wake(_) => (10, 4),
+        Action::SaveSnapshot(_) => (3, mood[4]),
+        Action::Promote(_) | Action::Lapse(_) => (3, mood[5]),
+        Action::Crash(_)
+        | Action::Kill(_)
+        | Action::Gone(_)
+        | Action::Leave(_)
+        | Action::Release(_)
+        | Action::ChangeWanted => (2, mood[5]),
+        Action::AcceptLoss(_) => (30, 4),
+        Action::SnapshotFails(..) | Action::Swap(..) | Action::Retire(_) | Action::GiveUp(_) => (1, 4),
+    };
+    usual * factor
+}
+
+/// True if this crash leaves enough members. Beyond that there is no guarantee.
+fn is_survivable(state: &State, at: u8) -> bool {
+    let record = &state.register.record;
+    let left = |node: &&super::world::Node| record.contains(node.replica_log().id());
+    let count = state.nodes.iter().filter(left).count();
+    let one = left(&&state.nodes[at as usize]);
+    // A requested change may take effect at this moment.
+    let changing = state.nodes.iter().filter_map(|node| node.primary()).any(|primary| primary.is_changing())
+        || state.net.iter().any(|message| matches!(message, Message::RequestInSyncUpdate { .. }));
+    !one || (count > record.seal_quorum() && !changing)
+}
+
+struct Walk {
+    steps: u64,
+    broken: Option<String>,
+    opened: usize,
+    promised: usize,
+    accepted: u8,
+    given_up: usize,
+}
+
+fn walk(seed: u64, mutant: Mutant) -> Walk {
+    let mut chance = Chance(seed);
+    let world = world(&mut chance, mutant);
+    let mood = std::array::from_fn(|_| [1, 4, 16][chance.draw(3)]);
+    // Some walks lose everything. There is no guarantee then, except that replicas do not contradict each other.
+    let ruins = chance.draw(8) == 0;
+    let mut state: State = world.init_states().remove(0);
+    let (mut steps, mut actions) = (0, Vec::new());
+    for _ in 0..STEPS {
+        actions.clear();
+        world.actions(&state, &mut actions);
+        let mut kinds: Vec<_> = actions.iter().map(|a| (discriminant(a), weight(a, &mood))).collect();
+        kinds.sort_by_key(|(_, weight)| *weight);
+        kinds.dedup_by_key(|(kind, _)| *kind);
+        let total: usize = kinds.iter().map(|(_, weight)| weight).sum();
+        if total == 0 {
+            break;
+        }
+        let mut drawn = chance.draw(total);
+        let kind =
+            kinds.iter().find(|(_, weight)| drawn.checked_sub(*weight).map(|rest| drawn = rest).is_none());
+        let kind = kind.unwrap().0;
+        actions.retain(|action| discriminant(action) == kind);
+        let action = actions.swap_remove(chance.draw(actions.len()));
+        if let Action::Crash(at) = action
+            && world.acks != AckPolicy::AfterDisk
+            && !is_survivable(&state, at)
+        {
+            if !ruins {
+                continue;
+            }
+            state.renewed = true;
+        }
+        let before = state.clone();
+        if world.step(&mut state, &action).is_none() {
+            state = before;
+            continue;
+        }
+        steps += 1;
+        if let Action::Deliver(message) | Action::DeliverLate(message) = &action
+            && chance.draw(8) > 0
+        {
+            state.net.remove(message);
+        }
+        while state.net.len() > NET_LEN_MAX {
+            let lost = state.net.iter().nth(chance.draw(state.net.len())).cloned();
+            state.net.remove(&lost.unwrap());
+        }
+        if let Some(broken) = state.broken {
+            let (broken, opened) = (Some(broken.to_owned()), state.served.len());
+            return Walk { steps, broken, opened, promised: 0, accepted: 0, given_up: 0 };
+        }
+    }
+    let promised = state.promised.len();
+    let broken = world.heals(&mut state).err();
+    let (opened, accepted, given_up) = (state.served.len(), state.accepted, state.given_up.len());
+    Walk { steps, broken, opened, promised, accepted, given_up }
+}
+
+#[test]
+fn random_walks_keep_all_rules() {
+    let (mut steps, mut opened, mut promised, mut accepted, mut given_up) = (0, 0, 0, 0, 0);
+    let seeds = crate::storms::seeds(2500);
+    let storms = seeds.end - seeds.start;
+    for seed in seeds {
+        let walk = walk(seed, Mutant::None);
+        assert_eq!(walk.broken, None, "seed {seed}, after {} steps", walk.steps);
+        steps += walk.steps;
+        opened += walk.opened;
+        promised += walk.promised;
+        accepted += u64::from(walk.accepted);
+        given_up += walk.given_up;
+    }
+    eprintln!("{storms} walks, {steps} steps, {opened} epochs opened, {promised} entries promised");
+    eprintln!("{accepted} losses accepted, {given_up} entries given up with them");
+    assert!(
+        storms < 100 || opened as u64 > 2 * storms && promised as u64 > storms,
+        "these storms prove little"
+    );
+    assert!(storms < 1000 || accepted > storms / 20 && given_up > 0, "these storms accept too little");
+}
+
+/// All mutants except `AdoptsTheLongest`. That one needs three epochs in a particular order, which the model finds and
+/// random walks do not.
+#[test]
+fn storms_find_broken_rules_too() {
+    for mutant in [
+        Mutant::KeepsItsStoreIdWithoutItsBytes,
+        Mutant::PromotesOverALease,
+        Mutant::ServesWhatItAdopted,
+        Mutant::SealsAmongJoiners,
+        Mutant::SwapsBeforeAdoption,
+        Mutant::RetiresWhoeverLeaves,
+        Mutant::LeaseReturnsFirst,
+        Mutant::ServesUnderItsOldEpoch,
+        Mutant::TakesAnyFence,
+        Mutant::AnswersBeforeTheDisk,
+        Mutant::TakesTheChangeForGranted,
+        Mutant::LeavesReleasesUnanswered,
+    ] {
+        // A partition without a primary is a different failure than a broken guarantee.
+        let unserved = mutant == Mutant::LeavesReleasesUnanswered;
+        let shows = |broken: &String| broken.starts_with("not healed") == unserved;
+        let found = (0..1000).find(|seed| walk(*seed, mutant).broken.as_ref().is_some_and(shows));
+        eprintln!("{mutant:?}: seed {found:?}");
+        assert!(found.is_some(), "{mutant:?} was never caught");
+    }
+}

@@ -1,0 +1,296 @@
+//! The simulated network: many nodes in one process, with tokio's clock and a seed for all random numbers.
+//!
+//! ```text
+//!   node ─cast, request─▶ link: latency, in order ─▶ agenda (by time) ─▶ driver ─▶ handler, server, caller
+//!                          │cut: held back until healed, or until silence ends the session
+//!                          │frozen: held back until thawed
+//! ```
+//!
+//! All handlers run in one task, the driver. So a run is reproducible, with a paused clock and a single-threaded runtime.
+//! The network gives the same guarantees as the real lanes: messages arrive in order, or the session ends. A lost packet
+//! causes no lost message there, so there is no packet loss here: a link delays, is cut, or breaks.
+
+mod dials;
+mod driver;
+mod schedule;
+mod state;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tumen_core::cluster::transport::dial_schedule::DialSchedule;
+use tumen_core::cluster::transport::reachability::UnreachableAddress;
+use tumen_core::ids::{NodeBoot, NodeName};
+
+pub use self::state::NetworkConditions;
+use self::state::{Inner, Node, State};
+use tumen_actors::transport::bulk_stream::{BulkSink, ServeBulk};
+use tumen_actors::transport::{
+    Backend, Channel, Cookie, Counts, Deadline, GreetingFactory, Handler, LaneError, Probe, ReplyHandler,
+    SendError, Serve, Service, Session, Settings, Subscriber, Transport,
+};
+
+/// A network of simulated nodes. Cheap to clone; it ends with the last of its handles and nodes.
+#[derive(Clone)]
+pub struct SimulatedNetwork {
+    inner: Arc<Inner>,
+}
+
+impl SimulatedNetwork {
+    /// Creates a network with this behaviour. All random numbers come from `seed`.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn new(seed: u64, conditions: NetworkConditions) -> Self {
+        let state = State {
+            rng: SmallRng::seed_from_u64(seed),
+            conditions,
+            origin: Instant::now(),
+            schedule: BTreeMap::new(),
+            scheduled_count: 0,
+            nodes: Vec::new(),
+            addresses: BTreeMap::new(),
+            links: BTreeMap::new(),
+            link_count: 0,
+            cuts: BTreeSet::new(),
+            calls: Vec::new(),
+        };
+        let wake = Arc::new(Notify::new());
+        let inner = Arc::new(Inner { state: Mutex::new(state), wake: Arc::clone(&wake) });
+        tokio::spawn(driver::drive(Arc::downgrade(&inner), wake));
+        Self { inner }
+    }
+
+    /// Adds a node, or a new boot of one. It listens on the address in its greeting, where it replaces an earlier listener.
+    pub fn node(&self, greet: GreetingFactory, cookie: Cookie, settings: Settings) -> Transport {
+        let greeting = greet();
+        let local = greeting.info.id;
+        let dial_schedule = DialSchedule::new(local.node.clone(), settings.backoff, settings.dial_delay);
+        let index = self.inner.change(|state| {
+            let index = state.nodes.len();
+            state.addresses.insert(greeting.info.address.clone(), index);
+            let node =
+                Node::new(local.clone(), greeting.info.address, greet, cookie, settings, dial_schedule);
+            state.nodes.push(node);
+            index
+        });
+        Transport::new(Arc::new(SimulatedBackend { network: Arc::clone(&self.inner), index, local }))
+    }
+
+    /// Changes the behaviour for further messages.
+    pub fn set_conditions(&self, conditions: NetworkConditions) {
+        self.inner.change(|state| state.conditions = conditions);
+    }
+
+    /// Cuts both directions between each of `some` and each of `others`. Messages are held back. They arrive late if the cut
+    /// is healed before silence ends the session.
+    pub fn cut(&self, some: &[NodeName], others: &[NodeName]) {
+        self.cut_one_way(some, others);
+        self.cut_one_way(others, some);
+    }
+
+    /// Cuts the direction from each of `from` to each of `to`.
+    pub fn cut_one_way(&self, from: &[NodeName], to: &[NodeName]) {
+        self.inner.change(|state| {
+            for (from, to) in pairs(from, to) {
+                state.cuts.insert((from, to));
+            }
+            state.handle_paths_changed();
+        });
+    }
+
+    /// Heals both directions between each of `some` and each of `others`.
+    pub fn heal(&self, some: &[NodeName], others: &[NodeName]) {
+        self.inner.change(|state| {
+            for (from, to) in pairs(some, others) {
+                state.cuts.remove(&(from.clone(), to.clone()));
+                state.cuts.remove(&(to, from));
+            }
+            state.handle_paths_changed();
+        });
+    }
+
+    /// Heals every cut.
+    pub fn heal_all(&self) {
+        self.inner.change(|state| {
+            state.cuts.clear();
+            state.handle_paths_changed();
+        });
+    }
+
+    /// Freezes a node, like SIGSTOP: no message reaches it or leaves it, and dials to it are accepted but never answered.
+    /// Its own tasks continue, but their messages wait.
+    pub fn freeze(&self, node: &NodeName) {
+        self.inner.change(|state| state.freeze(node));
+    }
+
+    /// Thaws a frozen node. The messages that waited for it and from it arrive late.
+    pub fn thaw(&self, node: &NodeName) {
+        self.inner.change(|state| state.thaw(node));
+    }
+
+    /// Ends one boot of a node, like `kill -9`. Its sessions end immediately, dials to it are refused, and its transport has
+    /// no further effect.
+    pub fn crash(&self, node: &NodeBoot) {
+        // Callers in the crashed node that wait for replies are woken outside the lock.
+        drop(self.inner.change(|state| state.crash(node)));
+    }
+
+    /// Ends every node. A node whose handlers own its transport exists until then.
+    pub fn end(&self) {
+        drop(self.inner.change(State::end_all));
+    }
+
+    /// Breaks the session between two nodes, if there is one. They reconnect.
+    pub fn break_session(&self, one: &NodeName, other: &NodeName) {
+        self.inner.change(|state| state.break_session(one, other));
+    }
+}
+
+impl fmt::Debug for SimulatedNetwork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SimulatedNetwork")
+    }
+}
+
+fn pairs(some: &[NodeName], others: &[NodeName]) -> Vec<(NodeName, NodeName)> {
+    let with = |one: &NodeName| others.iter().map(|other| (one.clone(), other.clone())).collect::<Vec<_>>();
+    some.iter().flat_map(with).collect()
+}
+
+/// A node's transport in the simulated network.
+struct SimulatedBackend {
+    network: Arc<Inner>,
+    index: usize,
+    local: NodeBoot,
+}
+
+impl Backend for SimulatedBackend {
+    fn local(&self) -> &NodeBoot {
+        &self.local
+    }
+
+    fn start(&self) {
+        self.network.change(|state| {
+            state.nodes[self.index].started = true;
+            state.schedule_dials(self.index);
+        });
+    }
+
+    fn stop(&self) -> BoxFuture<'_, ()> {
+        let waiting = self.network.change(|state| state.stop(self.index));
+        drop(waiting);
+        async {}.boxed()
+    }
+
+    fn subscribe(&self, subscriber: Subscriber) {
+        self.network.change(|state| state.subscribe(self.index, subscriber));
+    }
+
+    fn sessions(&self) -> Vec<Session> {
+        self.network.lock().sessions(self.index)
+    }
+
+    fn on_control(&self, channel: Channel, handler: Handler) {
+        self.network.lock().nodes[self.index].handlers.control[channel as usize] = Some(handler);
+    }
+
+    fn cast(&self, to: &NodeName, channel: Channel, body: &[u8]) -> Result<(), SendError> {
+        self.network.change(|state| state.cast(self.index, to, channel, body))
+    }
+
+    fn serve(&self, service: Service, server: Arc<dyn Serve>) {
+        self.network.lock().nodes[self.index].handlers.requests[service as usize] = Some(server);
+    }
+
+    fn request(
+        &self,
+        to: &NodeName,
+        service: Service,
+        deadline: Deadline,
+        encode: &mut dyn FnMut(&mut BytesMut),
+        done: ReplyHandler,
+    ) {
+        let mut body = BytesMut::new();
+        encode(&mut body);
+        let within = deadline.within();
+        let refused =
+            self.network.change(|state| state.request(self.index, to, service, within, body.freeze(), done));
+        if let Err((error, done)) = refused {
+            done.complete(Err(error.into()));
+        }
+    }
+
+    fn serve_bulk(&self, service: Service, server: Arc<dyn ServeBulk>) {
+        self.network.lock().nodes[self.index].handlers.bulk[service as usize] = Some(server);
+    }
+
+    fn open_bulk(
+        &self,
+        to: &NodeName,
+        service: Service,
+        header: Bytes,
+    ) -> BoxFuture<'_, Result<BulkSink, LaneError>> {
+        let opened = driver::open_bulk(&self.network, self.index, to, service, header);
+        async move { opened }.boxed()
+    }
+
+    fn add_seed(&self, address: &str) {
+        self.network.change(|state| {
+            let now = state.moment();
+            state.nodes[self.index].dial_schedule.handle_seed_added(now, address);
+            state.schedule_dials(self.index);
+        });
+    }
+
+    fn remember(&self, node: &NodeName, address: &str) {
+        self.network.change(|state| {
+            let now = state.moment();
+            state.nodes[self.index].dial_schedule.handle_node_known(now, node, address);
+            state.schedule_dials(self.index);
+        });
+    }
+
+    fn remove_seed(&self, address: &str) {
+        self.network.lock().nodes[self.index].dial_schedule.handle_seed_removed(address);
+    }
+
+    fn forget(&self, node: &NodeName) {
+        self.network.lock().nodes[self.index].dial_schedule.handle_node_forgotten(node);
+    }
+
+    fn disconnect(&self, peer: &NodeBoot) {
+        self.network.change(|state| state.disconnect(self.index, peer));
+    }
+
+    fn abandon_requests(&self, peer: &NodeBoot, services: &[Service]) {
+        self.network.change(|state| state.abandon_requests(self.index, peer, services));
+    }
+
+    fn unreached(&self) -> Vec<UnreachableAddress> {
+        let state = self.network.lock();
+        state.nodes[self.index].dial_schedule.unreached(state.moment())
+    }
+
+    fn probe(&self, address: String, within: Duration) -> BoxFuture<'_, Probe> {
+        let (found, after) = self.network.lock().probe(self.index, &address, within);
+        async move {
+            tokio::time::sleep(after).await;
+            found
+        }
+        .boxed()
+    }
+
+    fn counts(&self) -> Counts {
+        self.network.lock().nodes[self.index].counts
+    }
+}

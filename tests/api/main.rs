@@ -1,0 +1,18 @@
+//! The Rust API with nodes on the real network, inside the test's process.
+//!
+//! A process can run only one such node. The tests of `one_node` share it, and each other one starts a process of its own.
+
+#![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
+
+mod cluster;
+mod config;
+mod events;
+mod gone;
+mod handover;
+mod life;
+mod names;
+mod old_names;
+mod one_node;
+mod pubsub;
+mod topics;
+mod tree;

@@ -1,0 +1,250 @@
+//! A rolling deployment of an application whose types change: each node is restarted with the other version while clients
+//! continue. All acknowledged writes exist and all replicas are equal. Other nodes keep serving state that a version cannot
+//! read.
+//!
+//! The nodes are processes of this test binary, which runs as a node if the environment variable is set.
+
+mod shop;
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::io::{BufRead, BufReader, Write};
+use std::net::SocketAddr;
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+use tumen_harness::own_process;
+use tumen_harness::ports;
+
+/// Timeout of every step on a loaded machine.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// Environment variable with the version of the application to run.
+const VERSION: &str = "EVOLUTION_VERSION";
+/// Number of writes, large enough that both partitions have written state snapshots.
+const FIRST_WRITES: u64 = 80_000;
+const KEYS: u64 = 500;
+
+fn run_node(version: &str) {
+    match version {
+        "plain" => shop::run::<shop::Plain>(),
+        "noted" => shop::run::<shop::Noted>(),
+        "texts" => shop::run::<shop::Texts>(),
+        other => panic!("there is no version {other}"),
+    }
+}
+
+/// One run of the application.
+struct Process {
+    child: Child,
+    stdin: ChildStdin,
+    stdout: BufReader<ChildStdout>,
+}
+
+impl Process {
+    /// Sends a line to the application and returns its reply. `None`: the process has ended.
+    fn ask(&mut self, line: &str) -> Option<String> {
+        writeln!(self.stdin, "{line}").ok()?;
+        loop {
+            let mut line_read = String::new();
+            if self.stdout.read_line(&mut line_read).ok()? == 0 {
+                return None;
+            }
+            // The test harness of the child process writes to stdout too.
+            if let Some((_, answer)) = line_read.split_once("=> ") {
+                return Some(answer.trim_end().to_owned());
+            }
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+struct Place {
+    name: String,
+    listen: SocketAddr,
+    http: SocketAddr,
+    process: Mutex<Option<Process>>,
+}
+
+/// Three nodes of one application.
+struct Shops {
+    places: Vec<Place>,
+    dir: TempDir,
+}
+
+impl Shops {
+    fn start(version: &str) -> Self {
+        own_process::play_role(VERSION, run_node);
+        let place = |number| Place {
+            name: format!("node-{number}"),
+            listen: ports::take().parse().unwrap(),
+            http: ports::take().parse().unwrap(),
+            process: Mutex::default(),
+        };
+        let shops = Self { places: (1..=3).map(place).collect(), dir: TempDir::new().unwrap() };
+        (0..3).for_each(|at| shops.launch(at, version));
+        (0..3).for_each(|at| shops.wait_until_ready(at));
+        shops
+    }
+
+    fn launch(&self, at: usize, version: &str) {
+        let place = &self.places[at];
+        let others = self.places.iter().filter(|other| other.name != place.name);
+        let join: Vec<String> = others.map(|other| other.listen.to_string()).collect();
+        let mut command = own_process::command();
+        command.env(VERSION, version).env("NODE_ID", &place.name).env("TUMEN_JOIN", join.join(","));
+        command.env("TUMEN_LISTEN", place.listen.to_string()).env("HTTP_ADDR", place.http.to_string());
+        command.env("TUMEN_DATA_DIR", self.dir.path().join(&place.name));
+        command.env("TUMEN_STATE_DIR", self.dir.path().join("state"));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
+        let mut child = command.spawn().unwrap();
+        let (stdin, stdout) = (child.stdin.take().unwrap(), BufReader::new(child.stdout.take().unwrap()));
+        let process = Process { child, stdin, stdout };
+        *place.process.lock().unwrap_or_else(PoisonError::into_inner) = Some(process);
+    }
+
+    fn ask(&self, at: usize, line: &str) -> Option<String> {
+        self.places[at].process.lock().unwrap_or_else(PoisonError::into_inner).as_mut()?.ask(line)
+    }
+
+    fn wait_until(&self, what: &str, at: usize, line: &str, holds: impl Fn(&str) -> bool) -> String {
+        let begun = Instant::now();
+        loop {
+            let answer = self.ask(at, line).unwrap_or_else(|| panic!("{} ended", self.places[at].name));
+            if holds(&answer) {
+                return answer;
+            }
+            assert!(begun.elapsed() < PATIENCE, "in vain it was waited until {what}: {answer}");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    fn wait_until_ready(&self, at: usize) {
+        self.wait_until("a node is ready", at, "ready", |answer| answer == "ready");
+    }
+
+    /// Stops a node in an orderly way.
+    fn stop(&self, at: usize) {
+        let process = self.places[at].process.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let mut process = process.unwrap();
+        kill_process(Pid::from_child(&process.child), Signal::TERM).unwrap();
+        let begun = Instant::now();
+        while process.child.try_wait().unwrap().is_none() {
+            assert!(begun.elapsed() < PATIENCE, "a node does not stop");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+/// Results of the clients during the deployment.
+#[derive(Default)]
+struct Done {
+    /// Per key: the confirmed sum, and the additional sum that may have been added.
+    added: BTreeMap<u64, (u64, u64)>,
+}
+
+/// Increments one key after the other through all nodes in turn, until `over` is set.
+fn write_on(shops: &Shops, over: &AtomicBool) -> Done {
+    let (mut done, mut turn) = (Done::default(), 0_u64);
+    while !over.load(Ordering::Relaxed) {
+        turn += 1;
+        let key = turn % KEYS;
+        let counts = done.added.entry(key).or_default();
+        match shops.ask(usize::try_from(turn % 3).unwrap(), &format!("add {key} 1")).as_deref() {
+            Some(answer) if answer.starts_with("total") => counts.0 += 1,
+            // No node received the request, or it had no effect.
+            Some(answer) if answer.starts_with("unchanged") => {}
+            None if shops.places[usize::try_from(turn % 3).unwrap()].process.lock().unwrap().is_none() => {}
+            Some(_) | None => counts.1 += 1,
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    done
+}
+
+/// Replaces one version with the other under load, and checks that all data exists and all replicas are equal.
+fn deploy(from: &str, to: &str) {
+    let shops = Shops::start(from);
+    assert_eq!(shops.ask(0, &format!("fill {FIRST_WRITES} {KEYS}")).as_deref(), Some("filled"));
+    let over = AtomicBool::new(false);
+    let done = std::thread::scope(|scope| {
+        let writing = scope.spawn(|| write_on(&shops, &over));
+        for at in 0..3 {
+            shops.stop(at);
+            shops.launch(at, to);
+            shops.wait_until_ready(at);
+            // The new version writes some values while other nodes still run the old one.
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        over.store(true, Ordering::Relaxed);
+        writing.join().unwrap()
+    });
+    let written: u64 = done.added.values().map(|(surely, _)| surely).sum();
+    assert!(written > 100, "{written} writes were acknowledged meanwhile");
+    let mut wrong = String::new();
+    for (key, (surely, perhaps)) in done.added {
+        let total = shops.ask(1, &format!("get {key}")).unwrap();
+        let count: u64 = total.split_whitespace().nth(1).and_then(|count| count.parse().ok()).unwrap_or(0);
+        let least = FIRST_WRITES / KEYS + surely;
+        if !(least..=least + perhaps).contains(&count) {
+            writeln!(wrong, "key {key} has {total}, not {least} to {}", least + perhaps).unwrap();
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong}");
+    // Every replica has the values that the new version wrote while another node did not know the new field.
+    shops.wait_until("all copies hold the same", 0, "compare", |answer| answer == "equal");
+}
+
+#[test]
+fn a_field_is_added_node_by_node() {
+    deploy("plain", "noted");
+}
+
+#[test]
+fn a_field_is_removed_node_by_node() {
+    deploy("noted", "plain");
+}
+
+#[test]
+fn a_partition_that_one_version_cannot_read_is_served_by_others() {
+    let shops = Shops::start("plain");
+    assert_eq!(shops.ask(0, "fill 40000 10").as_deref(), Some("filled"));
+    // The deployment continues although the first node reports that it cannot read its replicas.
+    for at in [0, 1] {
+        shops.stop(at);
+        shops.launch(at, "texts");
+        let why = shops.wait_until("it says what it cannot read", at, "ready", |answer| {
+            answer.contains("cannot be read")
+        });
+        assert!(why.contains("shop: ") && why.contains("count") && why.contains("new-versions.md"), "{why}");
+        let doctor = Command::new(env!("CARGO_BIN_EXE_tumen"))
+            .args(["doctor", "--http", &shops.places[at].http.to_string()])
+            .output()
+            .unwrap();
+        let printed = String::from_utf8_lossy(&doctor.stdout).into_owned();
+        assert!(printed.contains("shop: ") && printed.contains("count"), "{printed}");
+    }
+    for key in 0..10 {
+        let total = shops.wait_until("the third node serves all", 2, &format!("add {key} 1"), |answer| {
+            answer.starts_with("total")
+        });
+        let count: u64 = total.split_whitespace().nth(1).unwrap().parse().unwrap();
+        assert!(count > 4_000, "{total}");
+    }
+    // After a return to the version that wrote them, the replicas are complete and have all later writes.
+    for at in [0, 1] {
+        shops.stop(at);
+        shops.launch(at, "plain");
+        shops.wait_until_ready(at);
+    }
+    shops.wait_until("all copies hold the same", 0, "compare", |answer| answer == "equal");
+}
