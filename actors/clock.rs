@@ -1,6 +1,7 @@
 //! The runtime's clock, and the random numbers and ids made from it. The decision logic gets both passed in.
 
 use std::cell::RefCell;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rand::rngs::SmallRng;
@@ -28,8 +29,8 @@ enum Source {
     System,
     /// tokio's clock, which tests can pause and advance. Its origin is the moment at which this `Clock` was created.
     Tokio(tokio::time::Instant),
-    /// As `Tokio`. The wall clock follows it too, and begins at [`SIMULATION_START`].
-    Simulated(tokio::time::Instant),
+    /// As `Tokio`. The wall clock follows it too, and begins at [`SIMULATION_START`] plus an offset in milliseconds.
+    Simulated(tokio::time::Instant, Option<&'static AtomicI64>),
 }
 
 impl Clock {
@@ -45,7 +46,22 @@ impl Clock {
 
     /// tokio's clock, also for the wall-clock time. All nodes of a simulation must share one such clock.
     pub fn simulated() -> Self {
-        Self { source: Source::Simulated(tokio::time::Instant::now()) }
+        Self { source: Source::Simulated(tokio::time::Instant::now(), None) }
+    }
+
+    /// Returns this simulated clock with a wall clock of its own, for one node. Its 8 bytes are never freed, so that a clock
+    /// stays `Copy`.
+    #[must_use]
+    pub fn settable(self) -> Self {
+        let Source::Simulated(origin, _) = self.source else { return self };
+        Self { source: Source::Simulated(origin, Some(Box::leak(Box::default()))) }
+    }
+
+    /// Sets the wall clock of a [`Self::settable`] clock and its copies. Other clocks don't change.
+    pub fn set_unix(&self, time: UnixMillis) {
+        if let Source::Simulated(_, Some(offset)) = self.source {
+            offset.fetch_add(time.0.wrapping_sub(self.unix().0).cast_signed(), Ordering::Relaxed);
+        }
     }
 
     /// The present moment.
@@ -58,7 +74,7 @@ impl Clock {
                 Moment::from_nanos(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
             }
             // Starts at one hour, so that subtracting a timeout from the current time never reaches zero.
-            Source::Tokio(origin) | Source::Simulated(origin) => {
+            Source::Tokio(origin) | Source::Simulated(origin, _) => {
                 Moment::ZERO + Duration::from_secs(3600) + origin.elapsed()
             }
         }
@@ -71,13 +87,16 @@ impl Clock {
 
     /// Wall-clock time, for people to read and for reminders.
     pub fn unix(&self) -> UnixMillis {
-        let since = match self.source {
-            Source::Simulated(origin) => SIMULATION_START + origin.elapsed(),
+        let (since, offset) = match self.source {
+            Source::Simulated(origin, offset) => (
+                SIMULATION_START + origin.elapsed(),
+                offset.map_or(0, |offset| offset.load(Ordering::Relaxed)),
+            ),
             Source::System | Source::Tokio(_) => {
-                SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+                (SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(), 0)
             }
         };
-        UnixMillis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        UnixMillis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_add_signed(offset))
     }
 }
 

@@ -11,6 +11,7 @@
 //! | `worker` | the actor of one partition |
 //! | `host` | which handler of which entity runs next |
 //! | `handler` | one run of a handler, from the stored record to the next |
+//! | `timers` | the timers that a failed handler leaves behind |
 //! | `records` | the primary's records at the end of the log, and the reminders that are due |
 //! | `store` | the committed records on every replica, and reads |
 //! | `deadlock` | cycles between handlers that different callers started |
@@ -22,8 +23,10 @@ mod kind;
 mod records;
 mod store;
 mod table;
+mod timers;
 mod worker;
 
 pub use kind::{EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, LiveEntity, Trigger};
 pub use store::worker_kind;
+pub use timers::EntityTimers;
 pub(crate) use worker::EntityWorker;

@@ -297,6 +297,14 @@ impl Names {
         self.parts.messenger.handle_stopped();
     }
 
+    /// Ends the children that run here, because this node stops, and waits for their hooks.
+    pub(crate) async fn stop_children(&self) {
+        let (done, ended) = tokio::sync::oneshot::channel();
+        self.supervisor_port().cast(DistributedSupervisorMsg::NodeStopping(done));
+        // The channel is dropped when all have ended, or at once if no supervisor runs.
+        let _ = ended.await;
+    }
+
     /// Returns whether a child that another node could run is running here or starting.
     pub(crate) fn has_children_for_others(&self) -> bool {
         self.parts.children.has_children_for_others()

@@ -23,6 +23,7 @@ pub mod request_counters;
 pub mod router;
 pub mod serving_log;
 pub mod state_machine;
+pub(crate) mod stop_hooks;
 pub mod worker;
 pub mod worker_table;
 

@@ -1,9 +1,12 @@
 //! The timers of one worker, child or entity. Each delivers a message to one of its handlers.
 
+use std::any::Any;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use tumen_actors::entities::EntityTimers;
 use tumen_actors::transport::Deadline;
 use tumen_core::encoding::Encoding;
 
@@ -17,10 +20,22 @@ pub(crate) mod cron;
 const TIMERS_MAX: usize = 1024;
 
 /// Timers in the order in which they are due. `F` is the function that handles a message.
-pub(crate) struct Timers<F>(Vec<Timer<F>>);
+pub(crate) struct Timers<F> {
+    /// Checkpoints share the list until it changes.
+    list: Option<Arc<TimerList<F>>>,
+    /// Name of the timer whose handler is about to begin.
+    fired: Option<Arc<str>>,
+}
 
+/// The timers of a worker or a child when a handler began.
+pub(crate) struct Checkpoint<F>(Timers<F>);
+
+#[derive(Clone)]
+struct TimerList<F>(Vec<Timer<F>>);
+
+#[derive(Clone)]
 struct Timer<F> {
-    name: String,
+    name: Arc<str>,
     due: Instant,
     schedule: Schedule,
     handler: F,
@@ -29,6 +44,7 @@ struct Timer<F> {
 }
 
 /// The times at which a timer fires.
+#[derive(Clone)]
 pub(crate) enum Schedule {
     After(Duration),
     Every(Duration),
@@ -53,7 +69,7 @@ impl Schedule {
 
 impl<F: Copy> Timers<F> {
     pub(crate) const fn new() -> Self {
-        Self(Vec::new())
+        Self { list: None, fired: None }
     }
 
     /// Sets a timer, and replaces one with the same name.
@@ -71,11 +87,11 @@ impl<F: Copy> Timers<F> {
         let body = encode(&message, Encoding::Named).map_err(|why| refused(&format!("its message {why}")))?;
         drop(message);
         let delay = schedule.next_delay(None).ok_or_else(|| refused("it would never fire"))?;
-        if !self.cancel(name) && self.0.len() >= TIMERS_MAX {
+        if !self.cancel(name) && self.all().len() >= TIMERS_MAX {
             return Err(refused(&format!("an actor has at most {TIMERS_MAX} timers; cancel one")));
         }
         self.insert(Timer {
-            name: name.to_owned(),
+            name: name.into(),
             due: Deadline::after(delay).instant(),
             schedule,
             handler,
@@ -86,25 +102,89 @@ impl<F: Copy> Timers<F> {
 
     /// Returns whether the timer existed.
     pub(crate) fn cancel(&mut self, name: &str) -> bool {
-        self.0.iter().position(|timer| timer.name == name).map(|at| self.0.remove(at)).is_some()
+        self.position(name).map(|at| self.all_mut().remove(at)).is_some()
     }
 
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        self.0.first().map(|timer| timer.due)
+        self.all().first().map(|timer| timer.due)
     }
 
     /// Fires the first timer: returns its handler and message, and sets it again if it repeats.
     pub(crate) fn fire(&mut self) -> Option<(F, Bytes)> {
-        let mut timer = (!self.0.is_empty()).then(|| self.0.remove(0))?;
+        let mut timer = (!self.all().is_empty()).then(|| self.all_mut().remove(0))?;
         let fired = (timer.handler, timer.body.clone());
+        self.fired = Some(Arc::clone(&timer.name));
         if let Some(delay) = timer.schedule.next_delay(Some(timer.due.elapsed())) {
             self.insert(Timer { due: Deadline::after(delay).instant(), ..timer });
         }
         Some(fired)
     }
 
+    /// A handler of a worker or a child begins.
+    pub(crate) fn checkpoint(&mut self) -> Checkpoint<F> {
+        Checkpoint(Self { list: self.list.clone(), fired: self.fired.take() })
+    }
+
+    /// Undoes the changes of a handler that failed. The state of a worker or a child isn't rolled back, so a timer that
+    /// sets itself again, or cancels itself, still does.
+    pub(crate) fn roll_back(&mut self, Checkpoint(before): Checkpoint<F>) {
+        let after = Self { list: std::mem::replace(&mut self.list, before.list), fired: None };
+        let Some(name) = before.fired else { return };
+        self.cancel(&name);
+        if let Some(at) = after.position(&name) {
+            self.insert(after.all()[at].clone());
+        }
+    }
+
+    fn position(&self, name: &str) -> Option<usize> {
+        self.all().iter().position(|timer| *timer.name == *name)
+    }
+
     fn insert(&mut self, timer: Timer<F>) {
-        self.0.insert(self.0.partition_point(|other| other.due <= timer.due), timer);
+        let at = self.all().partition_point(|other| other.due <= timer.due);
+        self.all_mut().insert(at, timer);
+    }
+
+    fn all(&self) -> &[Timer<F>] {
+        self.list.as_ref().map_or(&[], |list| &list.0)
+    }
+
+    fn all_mut(&mut self) -> &mut Vec<Timer<F>> {
+        &mut Arc::make_mut(self.list.get_or_insert_with(|| Arc::new(TimerList(Vec::new())))).0
+    }
+}
+
+/// The runtime rolls the timers of entities back, because they outlive an object that panics.
+impl<F: Copy + Send + Sync + 'static> Timers<F> {
+    pub(crate) fn from_shared(shared: Option<Arc<dyn EntityTimers>>) -> Self {
+        let list = shared.and_then(|shared| (shared as Arc<dyn Any + Send + Sync>).downcast().ok());
+        Self { list, fired: None }
+    }
+
+    pub(crate) fn share(&self) -> Option<Arc<dyn EntityTimers>> {
+        self.list.clone().filter(|list| !list.0.is_empty()).map(|list| list as _)
+    }
+
+    /// Continues the timers of a former object. The present ones stay if they have other names.
+    pub(crate) fn resume(&mut self, former: Arc<dyn EntityTimers>) {
+        let present = std::mem::replace(self, Self::from_shared(Some(former)));
+        for timer in present.all() {
+            if self.position(&timer.name).is_none() && self.all().len() < TIMERS_MAX {
+                self.insert(timer.clone());
+            }
+        }
+    }
+}
+
+impl<F: Copy + Send + Sync + 'static> EntityTimers for TimerList<F> {
+    fn next_due(&self) -> Option<Instant> {
+        self.0.first().map(|timer| timer.due)
+    }
+
+    fn after_firing(self: Arc<Self>) -> Option<Arc<dyn EntityTimers>> {
+        let mut timers = Timers { list: Some(self), fired: None };
+        timers.fire();
+        timers.share()
     }
 }
 
@@ -115,6 +195,10 @@ macro_rules! timer_methods {
         ///
         /// Timers are not stored: they end with this instance of the actor, and they pause while its node has no lease. The
         /// message's type needs no registration. Its reply is dropped, and an error is logged.
+        ///
+        /// If a handler fails, the timers that it set, replaced or cancelled are as before. Workers and children have two
+        /// exceptions: a handler that has committed a change keeps its timers too, and the handler of a timer keeps what it
+        /// did to that timer.
         ///
         /// # Errors
         /// The message cannot be encoded, or the actor has 1,024 timers. The timer was not set.

@@ -6,6 +6,8 @@
 //!           └─ otherwise ─▶ queue           └─ waits ─▶ `running` ─ alarm ─ returns ─┘
 //! ```
 
+mod clock_jumps;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,6 +18,7 @@ use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::call_chain::CallChain;
 use tumen_core::entities::EntityRecord;
@@ -28,6 +31,7 @@ use super::handler::{HandlerResult, HandlerRun, Instance};
 use super::kind::{EntityKind, EntityScope, LiveEntity, Trigger};
 use super::records::{LOOKUPS_TOGETHER, Records};
 use super::store::{encode_reply, malformed};
+use super::timers::TimerCheckpoint;
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::codec;
 use crate::partitions::delivery::{AttemptOutcome, Delivery};
@@ -74,6 +78,8 @@ pub(super) struct EntityHost {
     queued_count: u64,
     /// The log refused an entry. No reminder or timer begins before this time.
     paused_until: Instant,
+    /// Time at which the reminders were last compared with the wall clock.
+    reminders_checked_at: Instant,
     /// The time of the present event, on the clocks of deadlines and of leases.
     now: (Instant, Moment),
 }
@@ -93,6 +99,9 @@ struct Activation {
     has_run_timer: bool,
     /// Its entry in [`EntityHost::checks`].
     check_at: Option<Instant>,
+    timers: TimerCheckpoint,
+    /// Set if the node stops. The node waits until all entities have dropped this channel after their deactivation.
+    stop: Option<Arc<oneshot::Sender<()>>>,
 }
 
 enum Cause {
@@ -124,6 +133,7 @@ impl EntityHost {
             alarm,
             queued_count: 0,
             paused_until: now.0,
+            reminders_checked_at: now.0,
             now,
         }
     }
@@ -208,7 +218,18 @@ impl EntityHost {
         self.end_event();
     }
 
-    /// The partition moves, and its slot is closed. Waits for the running handlers and deactivates all entities.
+    /// The node stops. Deactivates each active entity once it is free, and then drops `done`. Messages are still handled.
+    pub(super) fn handle_node_stopping(&mut self, done: oneshot::Sender<()>) {
+        self.read_clocks();
+        let done = Arc::new(done);
+        self.active.values_mut().for_each(|activation| activation.stop = Some(Arc::clone(&done)));
+        for id in self.active.keys().cloned().collect::<Vec<_>>() {
+            self.set_check(&id, Some(self.now.0));
+        }
+        self.end_event();
+    }
+
+    /// The partition moves or the node stops, and the slot is closed. Waits for the running handlers and deactivates all entities.
     pub(super) async fn hand_over(&mut self) {
         let mut ids: Vec<Arc<str>> = self.active.keys().cloned().collect();
         ids.sort_unstable();
@@ -249,12 +270,13 @@ impl EntityHost {
         while let Poll::Ready(Some(search)) = self.searches.poll_next_unpin(&mut self.alarm.context()) {
             self.handle_search(search);
         }
+        let correction = self.correct_reminders();
         self.services.log.flush();
         let now = self.now.0;
         let until =
             |due: UnixMillis| Duration::from_millis(due.0.saturating_sub(self.unix().0)).min(SLEEP_MAX);
         let reminder = self.free_reminders().next().map(|(due, _)| now + until(due));
-        let next = reminder.into_iter().chain(self.checks.first().map(|(at, _)| *at)).min();
+        let next = reminder.into_iter().chain(correction).chain(self.checks.first().map(|(at, _)| *at)).min();
         let earliest = if self.may_begin_timers() { now } else { now + LEASE_CHECK_EVERY };
         self.alarm.set(next.map(|next| next.max(earliest)));
     }
@@ -306,6 +328,8 @@ impl EntityHost {
             used_at,
             has_run_timer: false,
             check_at: None,
+            timers: TimerCheckpoint::default(),
+            stop: None,
         };
         self.active.insert(Arc::clone(&id), activation);
         Ok(id)
@@ -372,11 +396,11 @@ impl EntityHost {
                 self.begin_call(id, delivery);
                 continue;
             }
-            if activation.entity.is_none() {
+            let (now, timer, check_at) = (self.now.0, activation.next_timer(), activation.check_at);
+            if activation.entity.is_none() && timer.is_none() {
                 return self.remove(id);
             }
-            let (now, timer, check_at) = (self.now.0, activation.next_timer(), activation.check_at);
-            let idle_in = activation.kind.idle_after.saturating_sub(now - activation.used_at);
+            let idle_in = activation.idle_in(now);
             if timer.is_none() && (is_crowded || idle_in.is_zero()) && self.may_begin_timers() {
                 self.deactivate(id);
                 continue;
@@ -428,6 +452,7 @@ impl EntityHost {
         let Some(activation) = self.active.get_mut(id) else { return };
         let (kind, stored) = (Arc::clone(&activation.kind), self.records.get(id).cloned());
         let clock = self.services.lease_guard.clock();
+        activation.timers.begin(activation.entity.as_deref(), matches!(cause, Cause::Timer));
         let mut instance = match activation.entity.take() {
             Some(entity) => Instance::Live(entity),
             None => Instance::NotLoaded(EntityScope {
@@ -437,6 +462,7 @@ impl EntityHost {
                 log: self.services.log.clone(),
                 reminders: stored.as_ref().map(EntityRecord::reminders).unwrap_or_default(),
                 is_deleted: false,
+                former_timers: activation.timers.timers(),
             }),
         };
         let mut callers = CallChain::EMPTY;
@@ -464,8 +490,12 @@ impl EntityHost {
     fn finish(&mut self, id: &Arc<str>, HandlerResult { reply, record, entity }: HandlerResult) {
         let Some(activation) = self.active.get_mut(id) else { return };
         let Some(cause) = activation.running.take() else { return };
-        if reply.is_err() {
+        let has_failed = reply.is_err();
+        if has_failed {
             activation.kind.counters.failures.fetch_add(1, Ordering::Relaxed);
+        }
+        if matches!(cause, Cause::Deactivation) {
+            activation.stop = None;
         }
         let is_reminder = matches!(cause, Cause::Reminder);
         let request = match (cause, reply) {
@@ -478,9 +508,14 @@ impl EntityHost {
             (_, Ok(_)) => None,
         };
         match self.records.commit(&self.services.log, record.as_slice(), request) {
-            Ok(()) => activation.entity = entity,
+            Ok(()) if has_failed => activation.entity = activation.timers.roll_back(entity),
+            Ok(()) => {
+                activation.timers.commit();
+                activation.entity = entity;
+            }
             Err(why) if is_reminder => self.postpone_reminder(id, &why),
             Err(why) => {
+                activation.entity = activation.timers.roll_back(None);
                 tracing::debug!(entity = ?id, error = %why, "change of an entity not logged, rolled back");
             }
         }
@@ -574,7 +609,17 @@ impl Drop for EntityHost {
 
 impl Activation {
     fn next_timer(&self) -> Option<Instant> {
-        self.entity.as_ref()?.next_timer()
+        let next = self.entity.as_ref().map_or_else(|| self.timers.next_due(), |entity| entity.next_timer());
+        next.filter(|_| self.stop.is_none())
+    }
+
+    /// Time until the entity is deactivated, unless it has timers.
+    fn idle_in(&self, now: Instant) -> Duration {
+        if self.stop.is_some() {
+            Duration::ZERO
+        } else {
+            self.kind.idle_after.saturating_sub(now - self.used_at)
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use tumen_core::entities::{EntityRecord, Reminders};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
+use super::timers::EntityTimers;
 use crate::clock::Clock;
 use crate::partitions::state_machine::DurableLog;
 
@@ -92,6 +93,12 @@ pub trait LiveEntity: Send + 'static {
 
     /// Time at which its first timer is due.
     fn next_timer(&self) -> Option<Instant>;
+
+    /// Its present timers, if it has any.
+    fn timers(&self) -> Option<Arc<dyn EntityTimers>>;
+
+    /// Replaces its timers by earlier ones.
+    fn replace_timers(&mut self, timers: Option<Arc<dyn EntityTimers>>);
 }
 
 /// Reason why a handler runs.
@@ -123,4 +130,6 @@ pub struct EntityScope {
     pub reminders: Reminders,
     /// True if the entity is deleted if the handler succeeds.
     pub is_deleted: bool,
+    /// Timers of the former object, which a rollback dropped. They replace those with the same names after `on_activate`.
+    pub former_timers: Option<Arc<dyn EntityTimers>>,
 }

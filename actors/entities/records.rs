@@ -25,12 +25,15 @@ pub(super) const LOOKUPS_TOGETHER: usize = 8;
 pub(super) struct Records {
     store: EntityStore,
     reminders: BTreeSet<(UnixMillis, EntityRecord)>,
+    /// Entities by [`Reminders::scheduled_at`](tumen_core::entities::Reminders::scheduled_at).
+    scheduled: BTreeSet<(UnixMillis, EntityRecord)>,
 }
 
 impl Records {
     pub(super) fn new(store: EntityStore) -> Self {
         store.table.unordered().for_each(|record| count(&store.kinds, record, 1));
-        Self { reminders: store.table.unordered().filter_map(reminder_entry).collect(), store }
+        let scheduled = store.table.unordered().filter_map(scheduled_entry).collect();
+        Self { reminders: store.table.unordered().filter_map(reminder_entry).collect(), scheduled, store }
     }
 
     pub(super) const fn kinds(&self) -> &EntityKinds {
@@ -68,6 +71,11 @@ impl Records {
     /// The entities that have reminders, with the time of their first one, the earliest first.
     pub(super) fn reminders(&self) -> impl Iterator<Item = (UnixMillis, &EntityRecord)> {
         self.reminders.iter().map(|(due, record)| (*due, record))
+    }
+
+    /// The entities with a reminder that was scheduled after this time by the wall clock, the latest first.
+    pub(super) fn scheduled_after(&self, time: UnixMillis) -> impl Iterator<Item = &EntityRecord> {
+        self.scheduled.iter().rev().take_while(move |(at, _)| *at > time).map(|(_, record)| record)
     }
 
     /// Logs these records as one entry, together with the reply to the request that caused them.
@@ -125,9 +133,13 @@ impl Records {
         let former = self.store.table.apply(record.clone());
         if let Some(entry) = former.as_ref().and_then(reminder_entry) {
             self.reminders.remove(&entry);
+            if let Some(entry) = scheduled_entry(&entry.1) {
+                self.scheduled.remove(&entry);
+            }
         }
-        if !record.is_deletion() {
-            self.reminders.extend(reminder_entry(record));
+        if let Some(entry) = reminder_entry(record) {
+            self.reminders.insert(entry);
+            self.scheduled.extend(scheduled_entry(record));
         }
         count(self.kinds(), record, i64::from(!record.is_deletion()) - i64::from(former.is_some()));
     }
@@ -142,6 +154,10 @@ impl Drop for Records {
 
 fn reminder_entry(record: &EntityRecord) -> Option<(UnixMillis, EntityRecord)> {
     Some((record.reminders().first()?.due, record.clone()))
+}
+
+fn scheduled_entry(record: &EntityRecord) -> Option<(UnixMillis, EntityRecord)> {
+    Some((record.reminders().scheduled_at()?, record.clone()))
 }
 
 fn count(kinds: &EntityKinds, record: &EntityRecord, change: i64) {

@@ -70,9 +70,10 @@ impl Actor for EntityWorker {
             }
             (PartitionWorkerMsg::Deliver(batch), Some(host)) => host.handle_batch(batch),
             (PartitionWorkerMsg::Alarm, Some(host)) => host.handle_alarm(),
+            (PartitionWorkerMsg::NodeStopping(done), Some(host)) => host.handle_node_stopping(done),
             (PartitionWorkerMsg::HandOver(done), Some(host)) => {
                 if tokio::time::timeout(HAND_OVER_WITHIN, host.hand_over()).await.is_err() {
-                    tracing::warn!(within = ?HAND_OVER_WITHIN, "handlers of entities cancelled, their partition moves");
+                    tracing::warn!(within = ?HAND_OVER_WITHIN, "handlers of entities cancelled, their partition moves or their node stops");
                 }
                 state.host = None;
                 drop(done);

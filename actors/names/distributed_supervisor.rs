@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{GroupId, NodeBoot, PartitionId};
@@ -461,6 +462,21 @@ impl DistributedSupervisor {
     }
 }
 
+/// Ends all children, and drops `done` when they have ended. Their directories receive no report: a child that ended in good
+/// order might not be started again, but one whose node has gone is.
+fn stop_unreported(state: &mut DistributedSupervisorState, done: oneshot::Sender<()>) {
+    let children: Vec<_> = state.instances.values().map(|running| running.child.clone()).collect();
+    for child in &children {
+        state.by_actor.remove(&child.get_id());
+        // A child that just ended drops the message.
+        drop(child.cast(ChildMsg::Stop { moves: false }));
+    }
+    task::spawn(async move {
+        futures_util::future::join_all(children.iter().map(|child| child.wait(Some(2 * STOP_WITHIN)))).await;
+        drop(done);
+    });
+}
+
 /// Approximate length of an encoded report.
 fn len_of(report: &NodeReport) -> usize {
     let name = |name: &Name| 64 + name.as_bytes().len();
@@ -531,6 +547,7 @@ impl Actor for DistributedSupervisor {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             DistributedSupervisorMsg::Snapshot(snapshot) => self.handle_snapshot(&myself, state, &snapshot),
+            DistributedSupervisorMsg::NodeStopping(done) => stop_unreported(state, done),
             DistributedSupervisorMsg::LeftCluster => self.handle_cluster_left(&myself, state),
             DistributedSupervisorMsg::DirectoryLost(directory) => {
                 let effects = self.with_children(|children| children.handle_directory_lost(directory));

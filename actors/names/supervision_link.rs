@@ -53,6 +53,8 @@ pub(super) enum SupervisionMessage {
 /// Messages of the distributed supervisor.
 #[derive(Debug)]
 pub enum DistributedSupervisorMsg {
+    /// This node stops. The supervisor ends its children, and then drops the channel.
+    NodeStopping(tokio::sync::oneshot::Sender<()>),
     /// A snapshot was committed.
     Snapshot(Arc<Snapshot>),
     /// This node left its cluster.

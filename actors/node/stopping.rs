@@ -1,8 +1,8 @@
 //! Stops a node gracefully. It hands over its partitions, then its children, its vote and its leadership; after that it
-//! returns its lease and ends its sessions.
+//! runs the hooks of the children and entities that remain, returns its lease and ends its sessions.
 //!
 //! ```text
-//!  departure, committed ─▶ partitions served and writable elsewhere ─▶ children ─▶ vote ─▶ leadership ─▶ close
+//!  departure, committed ─▶ partitions served and writable elsewhere ─▶ children ─▶ vote ─▶ leadership ─▶ hooks ─▶ close
 //!        └ each step has a time limit, and all of them end immediately if no node stays that could take over
 //! ```
 
@@ -19,6 +19,7 @@ use tumen_core::ids::{NodeBoot, NodeName};
 use super::parts::NodeParts;
 use super::raft_events::StoreIds;
 use crate::names::Names;
+use crate::partitions::stop_hooks;
 use crate::transport::Transport;
 
 /// Time for the last lease request to reach the leader, before the sessions end.
@@ -57,7 +58,18 @@ pub(super) async fn stop(parts: &NodeParts) {
         // A new leader that runs the first release does not know yet that this node is leaving.
         while_others_stay(parts, deadline, hand_over_partitions(parts)).await;
     }
+    run_remaining_hooks(parts, deadline).await;
     close(parts, deadline).await;
+}
+
+/// Ends the children and entities that no other node has taken over. Children go first, because their hooks may call
+/// entities.
+async fn run_remaining_hooks(parts: &NodeParts, deadline: Instant) {
+    let patience = deadline.saturating_duration_since(Instant::now()) / 2;
+    if tokio::time::timeout(patience, parts.runtime.names.stop_children()).await.is_err() {
+        tracing::warn!(within = ?patience, "children did not stop in time, their node stops");
+    }
+    stop_hooks::deactivate_entities(&parts.runtime.worker_table, &parts.runtime.lease_guard, deadline).await;
 }
 
 /// Runs a step while there are nodes that stay, and for at most half of the remaining time.

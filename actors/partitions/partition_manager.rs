@@ -37,7 +37,7 @@ use crate::task;
 const STOP_WITHIN: Duration = Duration::from_secs(2);
 /// Time for the `hand_over` hooks before a planned move, including the message that a worker is handling. It is longer
 /// than [`HAND_OVER_WITHIN`](super::partition_worker::HAND_OVER_WITHIN).
-const HAND_OVER_HOOKS_WITHIN: Duration = Duration::from_secs(1);
+pub(super) const HAND_OVER_HOOKS_WITHIN: Duration = Duration::from_secs(1);
 /// The first wait before a failed worker is restarted. It doubles up to [`RESTART_WAIT_MAX`].
 const RESTART_WAIT: Duration = Duration::from_millis(20);
 /// The longest wait before a failed worker is restarted.
@@ -322,6 +322,8 @@ impl PartitionManager {
         epoch: Epoch,
         reason: StopReason,
     ) {
+        let hooks =
+            (reason == StopReason::ReleaseRequested).then(|| self.worker_table.hand_over_hooks().token());
         // From here on no reply leaves, even if a worker is still handling a message.
         let slot = self.worker_table.close(partition, epoch);
         if let Some(running) = state.remove(partition) {
@@ -338,12 +340,16 @@ impl PartitionManager {
         task::spawn(async move {
             let all_ended = match slot {
                 Some(slot) => {
-                    if reason == StopReason::ReleaseRequested {
+                    if let Some(hooks) = hooks {
                         hand_over(&slot).await;
+                        drop(hooks);
                     }
                     stop_workers(&slot).await
                 }
-                None => false,
+                None => {
+                    drop(hooks);
+                    false
+                }
             };
             // Before another node may continue, all accepted changes must be committed and answered.
             replication.release(partition, epoch).await;

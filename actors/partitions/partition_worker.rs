@@ -54,6 +54,9 @@ pub enum PartitionWorkerMsg {
     /// The partition is about to move to another node as planned. The worker sends on this channel, or drops it, once
     /// its hook has ended.
     HandOver(oneshot::Sender<()>),
+    /// The node stops, and no other node takes the partition over. The worker drops the channel once its active entities
+    /// have been deactivated.
+    NodeStopping(oneshot::Sender<()>),
     /// A timer may be due.
     Alarm,
 }
@@ -115,6 +118,7 @@ impl PartitionWorker {
                 state.slot = Some(slot);
             }
             PartitionWorkerMsg::Alarm => self.handle_alarm(state).await?,
+            PartitionWorkerMsg::NodeStopping(done) => drop(done),
             PartitionWorkerMsg::HandOver(done) => {
                 if let Err(why) = Box::pin(self.hand_over(state)).await {
                     let partition =

@@ -8,6 +8,7 @@ use std::time::Duration;
 use dashmap::DashMap;
 use ractor::ActorRef;
 use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
 use tumen_core::Moment;
 use tumen_core::ids::{Epoch, Kind, PartitionId};
 use tumen_core::partitions::fence::Fence;
@@ -166,6 +167,7 @@ pub struct WorkerTable {
     promotions: Promotions,
     merge_counters: MergeCounters,
     invariant_monitor: InvariantMonitor,
+    hand_over_hooks: TaskTracker,
 }
 
 impl WorkerTable {
@@ -173,7 +175,11 @@ impl WorkerTable {
     pub fn new(serving_log: ServingLog, invariant_monitor: InvariantMonitor) -> Self {
         let (request_counters, promotions, merge_counters) =
             (RequestCounters::default(), Promotions::default(), MergeCounters::default());
+        let hand_over_hooks = TaskTracker::new();
+        // Only a closed tracker reports that it is empty. It still counts new tokens.
+        hand_over_hooks.close();
         Self {
+            hand_over_hooks,
             slots: Arc::default(),
             serving_log,
             request_counters,
@@ -196,6 +202,18 @@ impl WorkerTable {
     /// Counts of the states that were merged from another cluster.
     pub const fn merge_counters(&self) -> &MergeCounters {
         &self.merge_counters
+    }
+
+    /// Counts the partitions that have left this table and whose `hand_over` hooks still run.
+    pub(super) const fn hand_over_hooks(&self) -> &TaskTracker {
+        &self.hand_over_hooks
+    }
+
+    /// All slots, sorted by partition.
+    pub(super) fn slots(&self) -> Vec<Arc<WorkerSlot>> {
+        let mut slots: Vec<_> = self.slots.iter().map(|slot| Arc::clone(&slot)).collect();
+        slots.sort_unstable_by_key(|slot| slot.fence.partition);
+        slots
     }
 
     /// The slot of a partition, under any epoch.

@@ -3,6 +3,9 @@
 //! ```text
 //!  each: due (u64, ms since 1970) · period (u64, ms; 0: once) · failures (u8) · length of the name (u8) · name
 //! ```
+//!
+//! The retries of a repeating reminder have fixed distances from its regular time. So `due` and `failures` together give its
+//! phase, and the format needs no further field.
 
 use std::time::Duration;
 
@@ -16,6 +19,11 @@ pub const REMINDERS_MAX: usize = 256;
 /// Delay after a reminder's first failure, in milliseconds. It doubles up to [`RETRY_DELAY_MAX_MS`].
 const RETRY_DELAY_MS: u64 = 1000;
 const RETRY_DELAY_MAX_MS: u64 = 300_000;
+/// Number of retries whose delay is below the maximum.
+const DOUBLING_RETRIES: u8 = 9;
+/// A clock may be behind by this fraction of a period without a correction. Otherwise a daily reminder would fire twice after
+/// a failover to a node whose clock is a few seconds behind.
+const SKEW_PER_PERIOD: u64 = 100;
 
 /// One reminder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,8 +33,46 @@ pub struct Reminder {
     /// Time at which it fires next.
     pub due: UnixMillis,
     period_ms: u64,
-    /// Number of failures in a row.
+    /// Number of the retry that `due` is the time of, or 0.
     failures: u8,
+}
+
+impl Reminder {
+    /// Time from the regular time of a repeating reminder to its retry with this number. The last retry ends the period.
+    fn retry_offset_ms(&self, retry: u8) -> u64 {
+        let doubling = retry.min(DOUBLING_RETRIES);
+        let step = RETRY_DELAY_MAX_MS.max(self.period_ms / u64::from(u8::MAX - DOUBLING_RETRIES));
+        (step * u64::from(retry - doubling)).saturating_add(RETRY_DELAY_MS * ((1 << doubling) - 1))
+    }
+
+    /// The first regular time of a repeating reminder after `time`.
+    fn regular_time_after(&self, time: UnixMillis) -> UnixMillis {
+        UnixMillis(time.0.saturating_add(self.period_ms - self.time_into_period_ms(time)))
+    }
+
+    fn time_into_period_ms(&self, time: UnixMillis) -> u64 {
+        let regular = i128::from(self.due.0) - i128::from(self.retry_offset_ms(self.failures));
+        (i128::from(time.0) - regular).rem_euclid(self.period_ms.into()) as u64
+    }
+
+    /// Schedules a repeating reminder for its first retry after `time`, or for its regular time if that comes first.
+    fn retry_after(&mut self, time: UnixMillis) {
+        let passed = self.time_into_period_ms(time);
+        let retries = (1..=u8::MAX).map(|retry| (retry, self.retry_offset_ms(retry)));
+        let mut retries = retries.take_while(|(_, offset)| *offset < self.period_ms);
+        let (retry, offset) = retries.find(|(_, offset)| *offset > passed).unwrap_or((0, self.period_ms));
+        (self.due, self.failures) = (UnixMillis(time.0.saturating_add(offset - passed)), retry);
+    }
+
+    /// The earliest time at which it can have been scheduled. `None`: any, because the delay of a single reminder isn't stored.
+    fn scheduled_at(&self) -> Option<UnixMillis> {
+        let delay_max = match (self.period_ms, self.failures) {
+            (0, 0) => return None,
+            (0, _) => RETRY_DELAY_MAX_MS,
+            (period, _) => period.saturating_add(period / SKEW_PER_PERIOD),
+        };
+        Some(UnixMillis(self.due.0.saturating_sub(delay_max)))
+    }
 }
 
 /// Reason why a reminder was not set. The other reminders are unchanged.
@@ -95,15 +141,39 @@ impl Reminders {
     /// The first reminder fires. If it repeats, it is due at its next time after `now`, so missed times count as one.
     pub fn handle_fired(&mut self, now: UnixMillis) {
         let Some(fired) = self.take_first().filter(|fired| fired.period_ms > 0) else { return };
-        let rest = fired.period_ms - now.0.saturating_sub(fired.due.0) % fired.period_ms;
-        self.insert(Reminder { due: UnixMillis(now.0.saturating_add(rest)), failures: 0, ..fired });
+        self.insert(Reminder { due: fired.regular_time_after(now), failures: 0, ..fired });
     }
 
-    /// The handler of the first reminder failed. The reminder fires again after a growing delay.
+    /// The handler of the first reminder failed. The reminder fires again after a growing delay. One that repeats keeps its
+    /// phase, and fires at its next regular time at the latest.
     pub fn handle_failed(&mut self, now: UnixMillis) {
-        let Some(failed) = self.take_first() else { return };
-        let due = UnixMillis(now.0 + (RETRY_DELAY_MS << failed.failures.min(16)).min(RETRY_DELAY_MAX_MS));
-        self.insert(Reminder { due, failures: failed.failures.saturating_add(1), ..failed });
+        let Some(mut failed) = self.take_first() else { return };
+        if failed.period_ms > 0 {
+            failed.retry_after(now);
+        } else {
+            let delay = (RETRY_DELAY_MS << failed.failures.min(16)).min(RETRY_DELAY_MAX_MS);
+            failed.due = UnixMillis(now.0.saturating_add(delay));
+            failed.failures = failed.failures.saturating_add(1);
+        }
+        self.insert(failed);
+    }
+
+    /// A time that the wall clock had reached when it scheduled these reminders. A clock that shows an earlier time is behind.
+    pub fn scheduled_at(&self) -> Option<UnixMillis> {
+        self.0.iter().filter_map(Reminder::scheduled_at).max()
+    }
+
+    /// The wall clock shows `now`, which is before [`Self::scheduled_at`]. Each reminder that is due too late moves to its
+    /// first time after `since`, which is not after `now`.
+    pub fn handle_clock_behind(&mut self, since: UnixMillis, now: UnixMillis) {
+        for late in self.0.iter_mut().filter(|one| one.scheduled_at().is_some_and(|at| at > now)) {
+            match (late.period_ms, late.failures) {
+                (0, _) => late.due = now,
+                (_, 0) => late.due = late.regular_time_after(since),
+                _ => late.retry_after(since),
+            }
+        }
+        self.0.sort_by_key(|reminder| reminder.due);
     }
 
     fn take_first(&mut self) -> Option<Reminder> {

@@ -26,6 +26,7 @@ fn a_repeating_reminder_keeps_its_rhythm_and_a_failing_one_backs_off() {
     reminders.set(UnixMillis(0), "tick", SECOND, true).unwrap();
     reminders.handle_fired(UnixMillis(7300));
     assert_eq!(reminders.first().unwrap().due, UnixMillis(8000));
+    reminders.set(UnixMillis(0), "tick", SECOND, false).unwrap();
     let delays: Vec<u64> = (0..300)
         .map(|_| {
             reminders.handle_failed(UnixMillis(0));
@@ -33,6 +34,32 @@ fn a_repeating_reminder_keeps_its_rhythm_and_a_failing_one_backs_off() {
         })
         .collect();
     assert_eq!((&delays[..3], delays[299]), (&[1000, 2000, 4000][..], 300_000));
+}
+
+#[test]
+fn a_repeating_reminder_keeps_its_phase_through_any_failures_and_clock_jumps() {
+    let day = 86_400_000;
+    for period in [1, 200, 1000, 7001, 3_600_000, day, 31 * day] {
+        let (mut reminders, begun) = (Reminders::default(), 400 * day + 17);
+        reminders.set(UnixMillis(begun), "tick", Duration::from_millis(period), true).unwrap();
+        for step in 0..2000_u64 {
+            let due = reminders.first().unwrap().due.0;
+            let mut now = UnixMillis(due + step * step % 1500);
+            if step % 301 < 299 {
+                reminders.handle_failed(now);
+            } else {
+                reminders.handle_fired(now);
+                assert_eq!(reminders.first().unwrap().due.0 % period, begun % period, "{period} {step}");
+            }
+            if step % 97 == 0 {
+                now.0 -= 2 * period + step;
+                reminders.handle_clock_behind(now, now);
+            }
+            let due = reminders.first().unwrap().due;
+            assert!(now < due && due.0 <= now.0 + period, "{period} {step}");
+            assert!(reminders.scheduled_at().unwrap() <= now);
+        }
+    }
 }
 
 #[test]

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
-use tumen_actors::entities::{EntityCounters, EntityKind, EntityScope, EntityType, LiveEntity, Trigger};
+use tumen_actors::entities::{
+    EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, LiveEntity, Trigger,
+};
 use tumen_core::Kind;
 use tumen_core::encoding::{self, DecodedValue, Encoding};
 use tumen_core::entities::EntityRecord;
@@ -210,7 +212,13 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
                 Some((handler, body)) => handler(state, cx, body),
                 None => ready(Ok(Bytes::new())).boxed(),
             },
-            Trigger::Activate => state.on_activate(cx).map(as_reply).boxed(),
+            Trigger::Activate => Box::pin(async move {
+                let activated = state.on_activate(cx).await;
+                if let Some(former) = cx.scope.former_timers.take() {
+                    cx.timers.resume(former);
+                }
+                as_reply(activated)
+            }),
             Trigger::Reminder(name) => async move { as_reply(state.on_reminder(&name, cx).await) }.boxed(),
             Trigger::Deactivate => state.on_deactivate(cx).map(|()| Ok(Bytes::new())).boxed(),
         }
@@ -232,5 +240,13 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
 
     fn next_timer(&self) -> Option<Instant> {
         self.cx.timers.next_due()
+    }
+
+    fn timers(&self) -> Option<Arc<dyn EntityTimers>> {
+        self.cx.timers.share()
+    }
+
+    fn replace_timers(&mut self, timers: Option<Arc<dyn EntityTimers>>) {
+        self.cx.timers = Timers::from_shared(timers);
     }
 }

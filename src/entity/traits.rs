@@ -12,8 +12,8 @@ use crate::worker::{Message, StoredState};
 /// A kind of entity. The cluster has one for each key, and stores its state on all replicas of the key's partition.
 ///
 /// Every handler and hook is a transaction on its own entity. If it returns `Ok`, the runtime stores the state and the
-/// reminders. If it returns an error, panics or takes too long, both stay as they were. A field with `#[serde(skip)]` lasts
-/// as long as the entity is active.
+/// reminders. If it returns an error, panics or takes too long, both stay as they were, and so do the timers. A field with
+/// `#[serde(skip)]` lasts as long as the entity is active.
 ///
 /// See the [module](crate::entity) for an example.
 pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
@@ -47,6 +47,7 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     }
 
     /// Called before the first message or reminder after the entity was loaded, in the same transaction. Set timers here.
+    /// A rollback may load the entity again; the timers that it had then replace those that are set here under the same names.
     ///
     /// # Errors
     /// The entity stays inactive, and the caller receives the error. The next message tries again.
@@ -55,8 +56,9 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
         async { Ok(()) }
     }
 
-    /// Called when the entity is idle, or when its partition moves as planned. For a move, all entities of the partition
-    /// have 750 ms together. The method is not called after a crash, a rollback or [`EntityContext::delete`].
+    /// Called when the entity is idle, its partition moves as planned, or its node stops in good order. For a move, all
+    /// entities of the partition have 750 ms together. If no node takes them over, they have up to half of
+    /// [`Config::stop_deadline`](crate::config::Config). The method is not called after a crash, a rollback or [`EntityContext::delete`].
     fn on_deactivate(&mut self, cx: &mut EntityContext<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
         async {}
@@ -66,6 +68,7 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     ///
     /// # Errors
     /// The changes are rolled back. The reminder fires again after 1 s, and then with doubling delays of up to 5 minutes.
+    /// One that repeats keeps its phase: its retries are counted from its regular time, and end at the next one.
     fn on_reminder(
         &mut self,
         name: &str,

@@ -72,8 +72,8 @@ pub trait Child: Sized + Send + 'static {
         async { None }
     }
 
-    /// Called when the child ends in good order: it requested its own end, was terminated, or moves. The method is not
-    /// called if the child failed or its process died.
+    /// Called when the child ends in good order: it requested its own end, was terminated, moves, or its node stops. The
+    /// method is not called if the child failed or its process died.
     fn on_stop(&mut self, cx: &mut ChildContext<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
         async {}

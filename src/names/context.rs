@@ -120,9 +120,13 @@ pub(super) fn run_handler<'a, C: Receive<M>, M: Message>(
     encoding: Encoding,
 ) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
+        let timers = cx.timers.checkpoint();
         let message = decode_message::<M>(&body, encoding)?;
         drop(body);
         let result = child.receive(message, cx).await;
+        if result.is_err() {
+            cx.timers.roll_back(timers);
+        }
         if cx.is_stopped() && tokio::time::timeout(STOP_WITHIN, child.on_stop(cx)).await.is_err() {
             tracing::warn!(name = %cx.name(), within = ?STOP_WITHIN, "child did not stop in time");
         }

@@ -2,14 +2,14 @@
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, sleep};
 use tumen_actors::clock::{self, Clock};
-use tumen_core::NodeName;
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
 use tumen_core::wire::stable_hash;
+use tumen_core::{NodeName, UnixMillis};
 use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 
 use crate::node::{Builder, Node, Simulation};
@@ -238,6 +238,15 @@ impl TestCluster {
         self.network.cut(&sides[0], &sides[1]);
     }
 
+    /// Sets the wall clock of one node, which [`Node::now`], reminders and cron expressions follow. Timers and leases don't.
+    /// After a restart the node has the cluster's time again.
+    pub fn set_clock(&self, number: usize, time: SystemTime) {
+        let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        self.note(format_args!("set the clock of {number} to {millis} ms"));
+        let clock = self.node(number).runtime().lease_guard().clock();
+        clock.set_unix(UnixMillis(u64::try_from(millis).unwrap_or(u64::MAX)));
+    }
+
     /// Ends all splits and freezes.
     pub fn heal(&self) {
         self.note(format_args!("heal"));
@@ -335,7 +344,7 @@ impl TestCluster {
         };
         let address = |number: usize| format!("127.0.0.1:{}", 7000 + number);
         let seeds = (0..count).filter(|other| *other != number).map(address).collect();
-        let (network, clock, founders) = (self.network.clone(), self.clock, self.founders);
+        let (network, clock, founders) = (self.network.clone(), self.clock.settable(), self.founders);
         let simulation = Simulation { network, clock, address: address(number), seeds, founders };
         let builder = Node::builder("test", format!("node-{number}")).partitions(8).mode(Mode::Sync);
         let builder = builder.replication(founders.min(3) as u32).min_nodes(founders as u32);

@@ -8,10 +8,11 @@ use tumen_actors::clock::Clock;
 
 use crate::error::{Error, Result};
 
+#[derive(Clone)]
 pub(crate) struct CronSchedule {
     cron: Cron,
     clock: Clock,
-    /// The last scheduled time, in seconds since 1970. It never fires twice, even if the wall clock is set back.
+    /// The last scheduled time, in seconds since 1970. It doesn't fire again if the wall clock is slightly behind the timer.
     last: i64,
 }
 
@@ -28,8 +29,12 @@ impl CronSchedule {
     /// Returns the time until the next match, if there is one.
     pub(super) fn next_delay(&mut self) -> Option<Duration> {
         let now = Duration::from_millis(self.clock.unix().0);
-        let after = DateTime::from_timestamp(self.last.max(now.as_secs().try_into().ok()?), 0)?;
-        self.last = self.cron.find_next_occurrence(&after, false).ok()?.timestamp();
+        let next = self.next_after(now.as_secs().try_into().ok()?)?;
+        self.last = if next == self.last { self.next_after(next)? } else { next };
         Some(Duration::from_secs(self.last.try_into().ok()?).saturating_sub(now))
+    }
+
+    fn next_after(&self, seconds: i64) -> Option<i64> {
+        Some(self.cron.find_next_occurrence(&DateTime::from_timestamp(seconds, 0)?, false).ok()?.timestamp())
     }
 }

@@ -27,18 +27,26 @@ pub struct Context<W> {
     info: WorkerInfo,
     /// Receives the changes of a replicated worker.
     pub(super) changes: Option<ChangeBuffer>,
+    /// True if the running handler has committed a change.
+    pub(super) has_committed: bool,
     pub(super) node: OwnNode,
     pub(super) timers: Timers<RunHandler<W>>,
 }
 
 impl<W> Context<W> {
     pub(super) const fn new(info: WorkerInfo, node: OwnNode) -> Self {
-        Self { info, changes: None, node, timers: Timers::new() }
+        Self { info, changes: None, has_committed: false, node, timers: Timers::new() }
     }
 
     /// The node follows when the worker is promoted.
     pub(super) fn with_changes(info: WorkerInfo, changes: ChangeBuffer) -> Self {
-        Self { info, changes: Some(changes), node: OwnNode::default(), timers: Timers::new() }
+        Self {
+            info,
+            changes: Some(changes),
+            has_committed: false,
+            node: OwnNode::default(),
+            timers: Timers::new(),
+        }
     }
 
     /// Returns the partition that the worker serves.
@@ -88,9 +96,14 @@ pub(super) fn run_handler<'a, W: Handle<M>, M: Message>(
     encoding: Encoding,
 ) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
+        let timers = cx.timers.checkpoint();
         let message = decode_message::<M>(&body, encoding)?;
         drop(body);
-        let reply = worker.handle(message, cx).await.map_err(|error| error.into_call_error())?;
-        encode_reply::<M>(&reply, encoding)
+        cx.has_committed = false;
+        let result = worker.handle(message, cx).await;
+        if result.is_err() && !cx.has_committed {
+            cx.timers.roll_back(timers);
+        }
+        encode_reply::<M>(&result.map_err(|error| error.into_call_error())?, encoding)
     })
 }

@@ -200,6 +200,7 @@ impl<W: Replicated> Context<W> {
         let encoding = encoding_of::<W>(changes.encoding());
         let bytes = encode(&change, encoding).map_err(|why| Error::rejected(format!("a change {why}")))?;
         let committed = changes.commit_in(encoding, bytes, || worker.apply(change));
+        self.has_committed |= committed.is_ok();
         committed.map_err(|why| Error::rejected(why.to_string()))
     }
 

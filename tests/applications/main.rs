@@ -19,6 +19,9 @@ mod deploys;
 mod entities;
 mod histories;
 mod registry;
+mod reminder_clocks;
+mod stop_hooks;
+mod timer_rollback;
 mod timers;
 
 use std::time::Duration;
