@@ -11,6 +11,7 @@
 mod app;
 mod audit_layer;
 mod backup;
+mod body_buffer;
 mod children;
 mod cluster_config;
 mod condition;
@@ -56,7 +57,7 @@ use tokio_util::sync::CancellationToken;
 /// Only for the package `tumen-cli`; they may change in every version.
 #[doc(hidden)]
 pub use self::{console::files::console_file, guard::is_foreign};
-pub(crate) use server::Server;
+pub(crate) use {routes::routes, server::Server};
 
 use crate::node::Node;
 use server::Limits;
@@ -67,7 +68,7 @@ use server::Limits;
 /// The listener does not know its own address.
 pub(crate) fn serve(node: &Node, listener: TcpListener) -> io::Result<Server> {
     let stopping = CancellationToken::new();
-    let routes = routes::routes(node.clone(), stopping.clone());
+    let routes = routes(node.clone(), stopping.clone());
     let limits = Limits { idle_within: node.config().http_idle, ..Limits::default() };
     Server::start(listener, routes, limits, node.secrets().tls().cloned(), stopping)
 }

@@ -1,20 +1,26 @@
 //! Conversions between JSON and the types of the application, for the HTTP interface, which doesn't know these types.
 
 mod schema;
+mod text;
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::EntityRecord;
 
+use self::schema::Schema;
+pub(crate) use self::text::{compact, embedded};
 use crate::error::{Error, Result};
 use crate::worker::{Message, decode, encode};
 
 /// Converts the JSON arguments of a kind of child into the encoding of its start function, or returns the error.
-pub(crate) type ReadArgs = fn(Value) -> Result<Bytes, String>;
+pub(crate) type ReadArgs = fn(&str) -> Result<Bytes, String>;
 
 /// Converts the state of an entity into JSON.
 pub(crate) type WriteState = fn(&EntityRecord) -> Result<Vec<u8>>;
@@ -44,10 +50,9 @@ pub(crate) struct JsonRoute {
     /// See [`Message::name`].
     pub(crate) message_name: &'static str,
     pub(crate) is_idempotent: bool,
-    pub(crate) read_message: fn(&[u8], Encoding) -> Result<Bytes, String>,
+    read_message: fn(&[u8], &Schema, Encoding) -> Result<Bytes, String>,
     pub(crate) write_reply: fn(&[u8], Encoding) -> Result<Vec<u8>, String>,
-    /// JSON Schemas of the message and of its reply.
-    pub(crate) schemas: fn() -> [Value; 2],
+    schemas: LazyLock<[Schema; 2]>,
 }
 
 impl JsonRoute {
@@ -58,21 +63,23 @@ impl JsonRoute {
             name,
             message_name: M::name(),
             is_idempotent: M::IDEMPOTENT,
-            read_message: |json, encoding| {
-                let message = match json.trim_ascii() {
-                    // Clients write a message without fields in any of these ways.
-                    b"" | b"{}" => serde_json::from_slice::<M>(b"{}")
-                        .or_else(|why| serde_json::from_slice(b"null").map_err(|_| why)),
-                    json => serde_json::from_slice(json),
-                };
-                encode(&message.map_err(|why| why.to_string())?, encoding)
-            },
+            read_message: convert::<M>,
             write_reply: |bytes, encoding| {
                 let reply: M::Reply = decode(bytes, encoding).map_err(|why| why.to_string())?;
                 serde_json::to_vec(&reply).map_err(|why| why.to_string())
             },
-            schemas: || [schema::of::<M>(), schema::of::<M::Reply>()],
+            schemas: LazyLock::new(|| [schema::of::<M>(), schema::of::<M::Reply>()]),
         }
+    }
+
+    /// Converts the JSON of a message into an encoding.
+    pub(crate) fn read_message(&self, json: &[u8], encoding: Encoding) -> Result<Bytes, String> {
+        (self.read_message)(json, &self.schemas[0], encoding)
+    }
+
+    /// JSON Schemas of the message and of its reply.
+    pub(crate) fn schemas(&self) -> [&Value; 2] {
+        self.schemas.each_ref().map(|schema| &schema.json)
     }
 
     /// First segment of the path.
@@ -98,4 +105,22 @@ impl JsonInterface {
         }
         Ok(())
     }
+}
+
+/// See [`ReadArgs`].
+pub(crate) fn read_args<T: Serialize + DeserializeOwned>(json: &str) -> Result<Bytes, String> {
+    convert::<T>(json.as_bytes(), &schema::of::<T>(), Encoding::Positional)
+}
+
+fn convert<T: Serialize + DeserializeOwned>(
+    json: &[u8],
+    schema: &Schema,
+    encoding: Encoding,
+) -> Result<Bytes, String> {
+    if schema.is_endless {
+        return Err(
+            "its type contains itself through options and newtypes alone, so it has no JSON form".into()
+        );
+    }
+    encode(&text::read::<T>(json)?, encoding)
 }

@@ -8,7 +8,8 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::value::RawValue;
 use tumen_actors::names::NameFailure;
 use tumen_core::Kind;
 use tumen_core::names::{ChildStatus, Name, Spec};
@@ -70,37 +71,46 @@ pub(super) async fn start(
     State(app): State<AppState>,
     body: Body,
 ) -> Result<(StatusCode, Json<shapes::Child>), ErrorResponse> {
-    let request = read_request(&app, body).await?;
-    start_child(&app, request).await
+    let (request, args) = read_request(&app, body).await?;
+    start_child(&app, request, &args).await
 }
 
 pub(super) async fn start_singleton(
     State(app): State<AppState>,
     body: Body,
 ) -> Result<(StatusCode, Json<shapes::Child>), ErrorResponse> {
-    let request = read_request(&app, body).await?;
+    let (request, args) = read_request(&app, body).await?;
     if request.restart.is_some_and(|restart| restart != Restart::Permanent) {
         return Err(ErrorResponse::bad_request(
             "a singleton is always restarted; for another restart policy use POST /children",
         ));
     }
-    start_child(&app, request).await
+    start_child(&app, request, &args).await
 }
 
-async fn read_request(app: &AppState, body: Body) -> Result<shapes::StartChild, ErrorResponse> {
+/// Returns the request, and its arguments as they were written, with all digits of their numbers.
+async fn read_request(app: &AppState, body: Body) -> Result<(shapes::StartChild, String), ErrorResponse> {
+    #[derive(Deserialize)]
+    struct Written {
+        args: Box<RawValue>,
+    }
     let (body, _permit) = kv::read_body(app, body, JSON_LEN_MAX, "the request").await?;
-    serde_json::from_slice(&body).map_err(|why| {
+    let request: shapes::StartChild = serde_json::from_slice(&body).map_err(|why| {
         let example = r#"{"name":"a","kind":"echo","args":""}"#;
         ErrorResponse::bad_request(format!("the body is invalid ({why}); send for example {example}"))
-    })
+    })?;
+    let args = serde_json::from_slice::<Written>(&body)
+        .map_or_else(|_| request.args.to_string(), |written| written.args.to_string());
+    Ok((request, args))
 }
 
 async fn start_child(
     app: &AppState,
     request: shapes::StartChild,
+    args: &str,
 ) -> Result<(StatusCode, Json<shapes::Child>), ErrorResponse> {
     let name = Name::new(&request.name).map_err(Error::from)?;
-    let (spec, value) = spec(app, request)?;
+    let (spec, value) = spec(app, request, args)?;
     let before = app.node.lookup(name.as_bytes());
     let found = app.node.start_named(&name, spec, value.into()).await?;
     let was_running = before.is_some_and(|before| before.fence == found.fence);
@@ -110,8 +120,8 @@ async fn start_child(
 }
 
 /// Reads the specification of a child and its public value.
-fn spec(app: &AppState, request: shapes::StartChild) -> Result<(Spec, String), ErrorResponse> {
-    let shapes::StartChild { kind, args, restart, restarts_max, window_ms, placing, value, .. } = request;
+fn spec(app: &AppState, request: shapes::StartChild, args: &str) -> Result<(Spec, String), ErrorResponse> {
+    let shapes::StartChild { kind, restart, restarts_max, window_ms, placing, value, .. } = request;
     let kind = Kind::new(&kind)
         .map_err(|why| ErrorResponse::bad_request(format!("the kind {kind:?} is invalid: {why}")))?;
     let value = value.unwrap_or_default();
@@ -126,11 +136,11 @@ fn spec(app: &AppState, request: shapes::StartChild) -> Result<(Spec, String), E
 }
 
 /// Encodes the arguments for the kind's start function. Only a node that can start the kind knows the encoding.
-fn read_args(app: &AppState, kind: &Kind, args: Value) -> Result<bytes::Bytes, ErrorResponse> {
+fn read_args(app: &AppState, kind: &Kind, args: &str) -> Result<bytes::Bytes, ErrorResponse> {
     if let Some(read) = app.node.read_args(kind) {
         let bytes = match args {
             // A kind that takes text gets an empty text if there are no arguments.
-            Value::Null => read(Value::Null).or_else(|why| read("".into()).map_err(|_| why)),
+            "null" => read("null").or_else(|why| read(r#""""#).map_err(|_| why)),
             arguments => read(arguments),
         };
         return bytes.map_err(|why| {

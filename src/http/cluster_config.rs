@@ -15,6 +15,8 @@ use axum::http::{StatusCode, Uri};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
+use serde::Serialize;
+use serde_json::value::RawValue;
 use tumen_actors::node::ConfigFailure;
 use tumen_core::ConfigVersion;
 use tumen_core::cluster::configuration::{
@@ -34,6 +36,32 @@ use crate::node::{ConfigEvent, ConfigValue, Subscription};
 
 /// Path before the key.
 const PREFIX: &str = "/config/";
+
+/// [`shapes::ConfigEntry`], with the value's numbers as they are stored.
+#[derive(Serialize)]
+struct ExactEntry {
+    key: String,
+    version: u64,
+    value: Box<RawValue>,
+}
+
+/// See [`shapes::ConfigEntries`].
+#[derive(Serialize)]
+struct ExactEntries {
+    values: Vec<ExactEntry>,
+    count: usize,
+    version: u64,
+}
+
+/// See [`ConfigNews::ConfigUpdated`].
+#[derive(Serialize)]
+struct ExactUpdate {
+    event: &'static str,
+    version: u64,
+    key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Box<RawValue>>,
+}
 
 /// Handles `GET /config`, `GET /config?prefix=P`, and `GET /config?prefix=P&watch=true`.
 pub(super) async fn get_all(
@@ -161,13 +189,12 @@ fn requested_keys(uri: &Uri) -> Result<Option<(String, bool)>, ErrorResponse> {
     Ok(if watches { Some((prefix.unwrap_or_default(), true)) } else { prefix.map(|prefix| (prefix, false)) })
 }
 
-fn entry_shape((key, value): (String, ConfigValue)) -> shapes::ConfigEntry {
-    shapes::ConfigEntry { key, version: value.version().0, value: json(&value) }
+fn entry_shape((key, value): (String, ConfigValue)) -> ExactEntry {
+    ExactEntry { key, version: value.version().0, value: json(&value) }
 }
 
-/// Returns the stored text as a JSON value.
-fn json(value: &ConfigValue) -> serde_json::Value {
-    value.read().unwrap_or_else(|_| value.json().into())
+fn json(value: &ConfigValue) -> Box<RawValue> {
+    crate::json::embedded(value.json().as_bytes())
 }
 
 fn watch(app: AppState, prefix: String, headers: &HeaderMap) -> Result<Response, ErrorResponse> {
@@ -196,15 +223,18 @@ fn last_event_version(headers: &HeaderMap, cluster: &str) -> Option<ConfigVersio
 }
 
 fn sse_event(cluster: &str, event: ConfigEvent) -> Event {
-    let (sse, json_event) = match event {
+    let (sse, event, data) = match event {
         ConfigEvent::Updated { version, key, value } => {
-            let sse = Event::default().id(format!("{cluster}-{version}"));
-            (sse, ConfigNews::ConfigUpdated { version: version.0, key, value: value.as_ref().map(json) })
+            let (sse, event) = (Event::default().id(format!("{cluster}-{version}")), "config_updated");
+            let update = ExactUpdate { event, version: version.0, key, value: value.as_ref().map(json) };
+            (sse, event, serde_json::to_string(&update))
         }
-        ConfigEvent::Missed { count } => (Event::default(), ConfigNews::Missed { count }),
+        ConfigEvent::Missed { count } => {
+            let missed = ConfigNews::Missed { count };
+            (Event::default(), missed.name(), serde_json::to_string(&missed))
+        }
     };
-    let data = serde_json::to_string(&json_event).expect("an event consists of text, numbers and JSON");
-    sse.event(json_event.name()).data(data)
+    sse.event(event).data(data.expect("an event consists of text, numbers and JSON"))
 }
 
 /// Handles `GET /config/`, which lists all keys.
@@ -212,10 +242,10 @@ pub(super) async fn list(State(app): State<AppState>, headers: HeaderMap) -> Res
     tagged_by_content(&headers, &entries(&app, ""))
 }
 
-fn entries(app: &AppState, prefix: &str) -> shapes::ConfigEntries {
+fn entries(app: &AppState, prefix: &str) -> ExactEntries {
     let version = app.node.config_version().0;
     let values: Vec<_> = app.node.config_values(prefix).into_iter().map(entry_shape).collect();
-    shapes::ConfigEntries { count: values.len(), values, version }
+    ExactEntries { count: values.len(), values, version }
 }
 
 #[cfg(test)]

@@ -90,7 +90,7 @@ async fn read_json<T: DeserializeOwned>(
     example: &str,
 ) -> Result<Option<T>, ErrorResponse> {
     let (body, _permit) = kv::read_body(app, body, JSON_LEN_MAX, "the request").await?;
-    if body.is_empty() {
+    if body.trim_ascii().is_empty() {
         return Ok(None);
     }
     let wrong =

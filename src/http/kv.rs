@@ -8,7 +8,6 @@
 //! this is its own entry or a later one. For a read it is the last entry that the read saw. A write that is repeated with
 //! its `Idempotency-Key` returns the position of the first attempt.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
@@ -17,13 +16,14 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, E
 use axum::http::header::{HeaderMap, HeaderName, HeaderValue, IF_NONE_MATCH, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::sync::OwnedSemaphorePermit;
 use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 use tumen_core::Epoch;
 
 use super::app::AppState;
+use super::body_buffer::BodyBuffer;
 use super::condition::Condition;
 use super::error_response::ErrorResponse;
 use super::responses;
@@ -294,27 +294,23 @@ pub(super) async fn read_body(
     if body.size_hint().lower() > len_max as u64 {
         return Err(too_long());
     }
-    let len = body.size_hint().upper().map_or(len_max, |len| usize::try_from(len).unwrap_or(len_max));
-    let kib = u32::try_from(len.min(len_max).div_ceil(1 << 10)).unwrap_or(u32::MAX);
-    let permit = Arc::clone(&app.bodies).try_acquire_many_owned(kib).map_err(|_| {
-        let message = "too many large requests are in progress; retry later";
-        ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message)
-    })?;
+    let declared_len = body.size_hint().exact().and_then(|len| usize::try_from(len).ok());
+    let mut buffer = BodyBuffer::new(&app.bodies, declared_len, len_max)?;
     let reading = async {
         let mut chunks = body.into_data_stream();
-        let mut bytes = BytesMut::new();
         while let Some(chunk) = chunks.next().await {
             let chunk =
                 chunk.map_err(|why| ErrorResponse::bad_request(format!("the body cannot be read: {why}")))?;
-            if bytes.len() + chunk.len() > len_max {
+            if buffer.len() + chunk.len() > len_max {
                 return Err(too_long());
             }
-            bytes.extend_from_slice(&chunk);
+            buffer.push(&chunk)?;
         }
+        let (bytes, permit) = buffer.finish();
         if what == AUDITED_BODY {
             audit::record_body(&bytes);
         }
-        Ok((bytes.freeze(), permit))
+        Ok((bytes, permit))
     };
     let timeout_error = || {
         ErrorResponse::new(StatusCode::REQUEST_TIMEOUT, "timeout", "the body did not arrive in time; retry")

@@ -25,7 +25,7 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
         text::decode(json.into()).map_err(|why| ErrorResponse::bad_request(format!("the message {why}")))?;
     let encoding =
         if route.receiver == Receiver::Worker { app.node.runtime().encoding() } else { Encoding::Named };
-    let body = (route.read_message)(json.as_bytes(), encoding).map_err(|why| {
+    let body = route.read_message(json.as_bytes(), encoding).map_err(|why| {
         ErrorResponse::bad_request(format!(
             "the body is no valid {:?}: {why}; GET /openapi.json describes it",
             route.name

@@ -6,7 +6,8 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::value::RawValue;
 use tumen_core::names::directory::VALUE_LEN_MAX;
 use tumen_core::names::{self, Name};
 
@@ -15,8 +16,24 @@ use super::error_response::ErrorResponse;
 use super::kv;
 use super::registry::{list_query, name_in_path};
 use super::responses::tagged_by_content;
-use super::shapes;
+use crate::json;
 use crate::text::text_of;
+
+/// [`shapes::Meta`](super::shapes::Meta), with the value's numbers as they are stored.
+#[derive(Serialize)]
+pub(super) struct ExactMeta {
+    key: String,
+    number: u64,
+    value: Box<RawValue>,
+}
+
+/// See [`shapes::AllMeta`](super::shapes::AllMeta).
+#[derive(Serialize)]
+struct AllMeta {
+    meta: Vec<ExactMeta>,
+    count: usize,
+    more: bool,
+}
 
 pub(super) async fn list(
     State(app): State<AppState>,
@@ -27,10 +44,10 @@ pub(super) async fn list(
     let found = app.node.names().select_meta(&prefix, limit + 1);
     let more = found.len() > limit;
     let meta: Vec<_> = found.iter().take(limit).map(|(key, meta)| meta_shape(key, meta)).collect();
-    Ok(tagged_by_content(&headers, &shapes::AllMeta { count: meta.len(), meta, more }))
+    Ok(tagged_by_content(&headers, &AllMeta { count: meta.len(), meta, more }))
 }
 
-pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Json<shapes::Meta>, ErrorResponse> {
+pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Json<ExactMeta>, ErrorResponse> {
     let key = name_in_path(&uri)?;
     let meta = app.node.names().meta(&key).ok_or_else(|| no_metadata(&key))?;
     Ok(Json(meta_shape(&key, &meta)))
@@ -40,14 +57,14 @@ pub(super) async fn put(
     State(app): State<AppState>,
     uri: Uri,
     body: Body,
-) -> Result<Json<shapes::Meta>, ErrorResponse> {
+) -> Result<Json<ExactMeta>, ErrorResponse> {
     let key = name_in_path(&uri)?;
     let (body, _permit) = kv::read_body(&app, body, VALUE_LEN_MAX, "the metadata").await?;
-    let value: Value = serde_json::from_slice(&body).map_err(|why| {
+    let value = json::compact(&body).map_err(|why| {
         ErrorResponse::bad_request(format!("metadata must be JSON, such as \"text\" or 7: {why}"))
     })?;
     let number = app.node.put_meta(key.as_bytes(), &value).await?.0;
-    Ok(Json(shapes::Meta { key: text_of(key.as_bytes()), number, value }))
+    Ok(Json(ExactMeta { key: text_of(key.as_bytes()), number, value }))
 }
 
 pub(super) async fn delete(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
@@ -59,10 +76,9 @@ pub(super) async fn delete(State(app): State<AppState>, uri: Uri) -> Result<Stat
     }
 }
 
-fn meta_shape(key: &Name, names::Meta { number, value }: &names::Meta) -> shapes::Meta {
+fn meta_shape(key: &Name, names::Meta { number, value }: &names::Meta) -> ExactMeta {
     // A value that was not stored over HTTP may contain other bytes than JSON.
-    let json = serde_json::from_slice(value).unwrap_or_else(|_| Value::String(text_of(value)));
-    shapes::Meta { key: text_of(key.as_bytes()), number: number.0, value: json }
+    ExactMeta { key: text_of(key.as_bytes()), number: number.0, value: json::embedded(value) }
 }
 
 fn no_metadata(key: &Name) -> ErrorResponse {

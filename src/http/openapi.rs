@@ -24,7 +24,7 @@ fn describe(routes: &[JsonRoute]) -> Value {
             operation(path, parameters, [request, response].map(content), summary);
     }
     for route in routes {
-        let bodies = (route.schemas)().map(|schema| json!({ "application/json": { "schema": schema } }));
+        let bodies = route.schemas().map(|schema| json!({ "application/json": { "schema": schema } }));
         let parameters = if route.receiver == Receiver::EntityQuery { "" } else { "Idempotency-Key" };
         let summary = format!("Send {} to {}", route.name, route.kind);
         paths[route.path()]["post"] = operation(&route.path(), parameters, bodies.map(Some), &summary);

@@ -51,7 +51,7 @@ use crate::worker::check_key;
 const BODIES_KIB_MAX: usize = 64 << 10;
 
 /// Creates the router of a node.
-pub(super) fn routes(node: Node, stopping: CancellationToken) -> Router {
+pub(crate) fn routes(node: Node, stopping: CancellationToken) -> Router {
     let access_guard = Guard::new(node.secrets().clone(), node.config().requires_https());
     let durations = Arc::default();
     let listeners = Arc::new(Semaphore::new(LISTENERS_MAX));

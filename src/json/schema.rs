@@ -1,116 +1,155 @@
-//! JSON Schemas of serde types, found by watching what their `Deserialize` asks for.
+//! JSON Schemas of serde types, found by watching what their `Deserialize` asks for. A schema is right or left open.
 //!
 //! That doesn't show which fields have defaults, so no field is marked as required. A type that accepts any form of input
-//! (`untagged`, `flatten`) or validates its input gets the schema that allows everything.
+//! (`untagged`, `tag`) gets the schema that allows everything, and so does a type within itself.
+
+mod probe;
+mod sample;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use serde_reflection::{ContainerFormat, Format, Named, Registry, Tracer, TracerConfig, VariantFormat};
 
-pub(super) fn of<T: DeserializeOwned>() -> Value {
-    let mut tracer = Tracer::new(TracerConfig::default().is_human_readable(true));
-    match tracer.trace_simple_type::<T>() {
-        Ok((format, _)) => of_traced(tracer, &format),
-        Err(_) => json!({}),
-    }
+use self::probe::{Outcome, Request, Shape, Step};
+
+/// Depth from which a schema is left open. A description stays within the 128 levels that JSON parsers commonly accept.
+const DEPTH_MAX: usize = 24;
+/// Number of probes after which the rest of a schema is left open. Types that contain each other have very many paths.
+const PROBES_MAX: usize = 10_000;
+/// Name of no variant, which only `#[serde(other)]` accepts.
+const UNKNOWN_VARIANT: &str = "\0";
+
+/// The description of a type.
+pub(super) struct Schema {
+    pub(super) json: Value,
+    /// True if the type contains itself through options and newtypes alone, as `struct Depth(Option<Box<Depth>>)` does. A JSON
+    /// parser then recurses without reading input, until its stack overflows.
+    pub(super) is_endless: bool,
 }
 
-fn of_traced(tracer: Tracer, format: &Format) -> Value {
-    let mut types = tracer.registry_unchecked();
-    // The tracer visits all variants of the outermost type only.
-    let is_outermost = |name: &String| matches!(format, Format::TypeName(outer) if outer == name);
-    types.retain(|name, container| !matches!(container, ContainerFormat::Enum(_)) || is_outermost(name));
-    schema(format, &mut types)
+pub(super) fn of<T: DeserializeOwned>() -> Schema {
+    let (path, outer) = (Vec::new(), Vec::new());
+    let mut walk = Walk { follow: probe::follow::<T>, path, outer, probes: 0, is_endless: false };
+    let request = walk.request(None);
+    Schema { json: walk.describe(request), is_endless: walk.is_endless }
 }
 
-fn schema(format: &Format, types: &mut Registry) -> Value {
-    match format {
-        Format::Variable(variable) => {
-            variable.borrow().as_ref().map_or(json!({}), |known| schema(known, types))
-        }
-        Format::TypeName(name) => {
-            // A type is missing while it is described, so a recursion ends there.
-            let Some(container) = types.remove(name) else { return json!({ "title": name }) };
-            let described = container_schema(&container, types);
-            types.insert(name.clone(), container);
-            described
-        }
-        Format::Unit => json!({ "type": "null" }),
-        Format::Bool => json!({ "type": "boolean" }),
-        Format::I8 | Format::I16 | Format::I32 | Format::I64 | Format::I128 => json!({ "type": "integer" }),
-        Format::U8 | Format::U16 | Format::U32 | Format::U64 | Format::U128 => {
-            json!({ "type": "integer", "minimum": 0 })
-        }
-        Format::F32 | Format::F64 => json!({ "type": "number" }),
-        Format::Char | Format::Str => json!({ "type": "string" }),
-        Format::Bytes => schema(&Format::Seq(Box::new(Format::U8)), types),
-        Format::Option(value) => json!({ "anyOf": [schema(value, types), { "type": "null" }] }),
-        Format::Seq(content) | Format::TupleArray { content, .. } => {
-            json!({ "type": "array", "items": schema(content, types) })
-        }
-        Format::Map { value, .. } => {
-            json!({ "type": "object", "additionalProperties": schema(value, types) })
-        }
-        Format::Tuple(elements) => tuple(elements, types),
-    }
+/// A walk through all places of a type.
+struct Walk {
+    follow: fn(&[Step]) -> Outcome,
+    path: Vec<Step>,
+    /// The request before each step of the path.
+    outer: Vec<Request>,
+    probes: usize,
+    is_endless: bool,
 }
 
-fn container_schema(container: &ContainerFormat, types: &mut Registry) -> Value {
-    match container {
-        ContainerFormat::UnitStruct => schema(&Format::Unit, types),
-        ContainerFormat::NewTypeStruct(value) => schema(value, types),
-        ContainerFormat::TupleStruct(elements) => tuple(elements, types),
-        ContainerFormat::Struct(fields) => object(fields, types),
-        ContainerFormat::Enum(variants) => {
-            let variants: Vec<Value> =
-                variants.values().map(|one| variant(&one.name, &one.value, types)).collect();
-            json!({ "anyOf": variants })
+impl Walk {
+    /// Describes the place at the end of the path.
+    fn describe(&mut self, request: Option<Request>) -> Value {
+        let Some(request) = request else { return json!({}) };
+        if let Some(at) = self.outer.iter().position(|outer| *outer == request) {
+            self.is_endless |= self.path[at..].iter().all(|step| *step == Step::Inner);
+            return json!({});
         }
-    }
-}
-
-fn variant(name: &str, format: &VariantFormat, types: &mut Registry) -> Value {
-    let value = match format {
-        VariantFormat::Variable(variable) => {
-            return variable.borrow().as_ref().map_or(json!({}), |known| variant(name, known, types));
-        }
-        VariantFormat::Unit => return json!({ "const": name }),
-        VariantFormat::NewType(value) => schema(value, types),
-        VariantFormat::Tuple(elements) => tuple(elements, types),
-        VariantFormat::Struct(fields) => object(fields, types),
-    };
-    json!({ "type": "object", "properties": { name: value }, "required": [name] })
-}
-
-fn tuple(elements: &[Format], types: &mut Registry) -> Value {
-    let elements: Vec<Value> = elements.iter().map(|element| schema(element, types)).collect();
-    json!({ "type": "array", "prefixItems": elements })
-}
-
-fn object(fields: &[Named<Format>], types: &mut Registry) -> Value {
-    let mut properties = Map::new();
-    properties.extend(fields.iter().map(|field| (field.name.clone(), schema(&field.value, types))));
-    json!({ "type": "object", "properties": properties })
-}
-
-#[cfg(test)]
-mod tests {
-    use serde::{Deserialize, Serialize};
-
-    use super::*;
-
-    #[derive(Serialize, Deserialize)]
-    enum Tree {
-        Leaf,
-        Branch { name: String, children: Vec<Tree> },
+        self.outer.push(request);
+        let schema = self.describe_shape(request.shape);
+        self.outer.pop();
+        schema
     }
 
-    #[test]
-    fn variants_and_fields_are_described_and_recursion_ends() {
-        let fields = json!({ "name": { "type": "string" }, "children": { "type": "array", "items": { "title": "Tree" } } });
-        let tree = of::<Tree>();
-        assert_eq!(tree["anyOf"][0], json!({ "const": "Leaf" }));
-        assert_eq!(tree["anyOf"][1]["properties"]["Branch"]["properties"], fields);
-        assert_eq!(of::<Value>(), json!({}));
+    fn describe_shape(&mut self, shape: Shape) -> Value {
+        match shape {
+            Shape::Any | Shape::UnitVariant => json!({}),
+            Shape::Null => json!({ "type": "null" }),
+            Shape::Boolean => json!({ "type": "boolean" }),
+            Shape::Integer => json!({ "type": "integer" }),
+            Shape::Unsigned => json!({ "type": "integer", "minimum": 0 }),
+            Shape::Number => json!({ "type": "number" }),
+            Shape::Text => json!({ "type": "string" }),
+            Shape::Bytes => {
+                json!({ "type": ["array", "string"], "items": { "type": "integer", "minimum": 0 } })
+            }
+            Shape::Optional => json!({ "anyOf": [self.describe_step(Step::Inner), { "type": "null" }] }),
+            Shape::Newtype => self.describe_step(Step::Inner),
+            Shape::Sequence => json!({ "type": "array", "items": self.describe_items() }),
+            Shape::Tuple(0) => json!({ "type": "array" }),
+            Shape::Tuple(len) => {
+                let elements = (0..len.min(PROBES_MAX)).map(|at| self.describe_step(Step::Element(at)));
+                json!({ "type": "array", "prefixItems": elements.collect::<Vec<_>>() })
+            }
+            Shape::Map => {
+                json!({ "type": "object", "additionalProperties": self.describe_step(Step::MapValue) })
+            }
+            Shape::Struct(fields) => {
+                let fields = fields.iter().map(|name| ((*name).to_owned(), self.describe_field(name)));
+                json!({ "type": "object", "properties": fields.collect::<Map<_, _>>() })
+            }
+            Shape::Enum(variants) => self.describe_variants(variants),
+        }
+    }
+
+    fn describe_step(&mut self, step: Step) -> Value {
+        let request = self.request(Some(step));
+        self.path.push(step);
+        let schema = self.describe(request);
+        self.path.pop();
+        schema
+    }
+
+    /// A handwritten visitor may expect another type for each element.
+    fn describe_items(&mut self) -> Value {
+        let [first, second] = [0, 1].map(|at| self.request(Some(Step::Element(at))));
+        if second.is_none() || second == first { self.describe_step(Step::Element(0)) } else { json!({}) }
+    }
+
+    fn describe_field(&mut self, name: &'static str) -> Value {
+        let mut schema = self.describe_step(Step::Field(name));
+        if let Outcome::DuplicateField(main) = self.probe(Some(Step::FieldTwice(name)))
+            && main != name
+        {
+            schema["deprecated"] = true.into();
+            schema["description"] = format!("Another name of {main}. Send only one of them.").into();
+        }
+        schema
+    }
+
+    fn describe_variants(&mut self, names: &[&'static str]) -> Value {
+        let mut variants = Vec::new();
+        for name in names {
+            variants.push(match self.request(Some(Step::Variant(name))).map(|request| request.shape) {
+                None => return json!({}),
+                Some(Shape::UnitVariant) => json!({ "const": name }),
+                Some(_) => {
+                    let content = self.describe_step(Step::Variant(name));
+                    json!({ "type": "object", "properties": { *name: content }, "required": [name] })
+                }
+            });
+        }
+        match self.request(Some(Step::Variant(UNKNOWN_VARIANT))).map(|request| request.shape) {
+            Some(Shape::UnitVariant) => variants.push(json!({ "type": "string" })),
+            None if self.may_probe() && !variants.is_empty() => {}
+            _ => return json!({}),
+        }
+        json!({ "anyOf": variants })
+    }
+
+    /// The request at the end of the path, or one step further.
+    fn request(&mut self, step: Option<Step>) -> Option<Request> {
+        match self.probe(step) {
+            Outcome::Reached(request) => Some(request),
+            Outcome::DuplicateField(_) | Outcome::Unknown => None,
+        }
+    }
+
+    fn probe(&mut self, step: Option<Step>) -> Outcome {
+        if !self.may_probe() {
+            return Outcome::Unknown;
+        }
+        self.probes += 1;
+        (self.follow)(&[&self.path[..], step.as_slice()].concat())
+    }
+
+    const fn may_probe(&self) -> bool {
+        self.probes < PROBES_MAX && self.path.len() < DEPTH_MAX
     }
 }

@@ -20,10 +20,10 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, run_handler};
 use crate::error::{ChildError, Error};
-use crate::json::ReadArgs;
+use crate::json::{ReadArgs, read_args};
 use crate::node::{Application, NodeCell};
+use crate::worker::Message;
 use crate::worker::message_table::{MessageTable, SameName, SortedMessages, find_message};
-use crate::worker::{Message, encode};
 
 /// The messages that a child handles. The builder passes it to a closure: `.child::<Billing>(|c| c.receives::<Charge>())`.
 pub struct ChildHandlers<C> {
@@ -84,7 +84,7 @@ pub(crate) fn child_kind<C: Child>(
     let start = move |info: ChildStartInfo| -> BoxFuture<'static, Result<Box<dyn ChildHost>, FactoryError>> {
         Box::pin(start_child::<C>(Arc::clone(&table), node.clone(), info))
     };
-    Ok(ChildKind { kind, start: Arc::new(start), read_args: read_args::<C> })
+    Ok(ChildKind { kind, start: Arc::new(start), read_args: read_args::<C::Args> })
 }
 
 async fn start_child<C: Child>(
@@ -104,11 +104,6 @@ async fn start_child<C: Child>(
         Some(Ok(())) => Err(FactoryError::Ignored),
         Some(Err(why)) => Err(FactoryError::Failed(why)),
     }
-}
-
-fn read_args<C: Child>(json: serde_json::Value) -> Result<Bytes, String> {
-    let args: C::Args = serde_json::from_value(json).map_err(|why| why.to_string())?;
-    encode(&args, Encoding::Positional)
 }
 
 /// A running child.

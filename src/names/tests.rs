@@ -202,8 +202,8 @@ fn a_kind_that_cannot_be_hosted_is_refused_with_the_reason() {
 #[test]
 fn arguments_are_read_from_json_and_bounded() {
     let kind = child_kind::<Echo>(&mut Application::without_node(), Echo::handlers).unwrap();
-    assert_eq!((kind.read_args)(serde_json::json!("a")), encode(&"a", Encoding::Positional));
-    assert!((kind.read_args)(serde_json::json!(7)).is_err());
+    assert_eq!((kind.read_args)(r#""a""#), encode(&"a", Encoding::Positional));
+    assert!((kind.read_args)("7").is_err());
     let spec = |len: usize| ChildSpec::new().of_child::<Echo>(&"a".repeat(len));
     assert!(spec(VALUE_LEN_MAX - 8).is_ok());
     let Err(Error::Name(NameFailure::Refused(Refused::TooLong(len)))) = spec(VALUE_LEN_MAX) else { panic!() };

@@ -169,6 +169,12 @@ impl TestCluster {
             .expect("a node has this name")
     }
 
+    /// Returns new HTTP routes of a node. Only for the tests of tumen; it may change in every version.
+    #[doc(hidden)]
+    pub fn http_routes(&self, number: usize) -> axum::Router {
+        crate::http::routes(self.node(number), tokio_util::sync::CancellationToken::new())
+    }
+
     /// Starts a further node and returns its number.
     pub async fn add_node(&self) -> usize {
         let number = self.lock().members.len();

@@ -1,0 +1,254 @@
+//! Finds out which JSON a type expects at one place. A deserializer leads the type's `Deserialize` along a path, and ends
+//! with an error that contains the request at its end.
+//!
+//! No value is completed, so recursion and validation have no effect. Fields and variants are chosen by name.
+
+use std::any::type_name;
+use std::fmt::Display;
+use std::panic::catch_unwind;
+
+use serde::de::value::StrDeserializer;
+use serde::de::{
+    self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess, VariantAccess,
+    Visitor,
+};
+
+use super::sample;
+
+/// One step from a value to a value within it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The content of an option or a newtype.
+    Inner,
+    Element(usize),
+    MapValue,
+    Field(&'static str),
+    /// Supplies the field twice, so that the error contains its main name.
+    FieldTwice(&'static str),
+    Variant(&'static str),
+}
+
+/// The form of JSON that a type requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shape {
+    Any,
+    Null,
+    Boolean,
+    Integer,
+    Unsigned,
+    Number,
+    Text,
+    Bytes,
+    Optional,
+    Newtype,
+    Sequence,
+    Tuple(usize),
+    Map,
+    /// The names of fields and variants include their aliases.
+    Struct(&'static [&'static str]),
+    Enum(&'static [&'static str]),
+    UnitVariant,
+}
+
+/// The request at the end of a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Request {
+    pub(super) shape: Shape,
+    /// Rust type of the visitor. Unlike serde's names, it differs between modules and between generic arguments.
+    visitor: &'static str,
+}
+
+/// The end of a probe.
+#[derive(Debug, thiserror::Error)]
+#[error("the type was only probed")]
+pub(super) enum Outcome {
+    Reached(Request),
+    DuplicateField(&'static str),
+    /// The type did not follow the path.
+    Unknown,
+}
+
+impl de::Error for Outcome {
+    fn custom<T: Display>(_: T) -> Self {
+        Self::Unknown
+    }
+
+    fn duplicate_field(field: &'static str) -> Self {
+        Self::DuplicateField(field)
+    }
+}
+
+/// Follows a path through a type.
+pub(super) fn follow<T: DeserializeOwned>(path: &[Step]) -> Outcome {
+    // A `Deserialize` that unwraps its errors panics here.
+    catch_unwind(|| T::deserialize(Probe(path)).err()).ok().flatten().unwrap_or(Outcome::Unknown)
+}
+
+/// The rest of the path.
+#[derive(Clone, Copy)]
+struct Probe<'a>(&'a [Step]);
+
+impl Probe<'_> {
+    fn enter<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, Outcome> {
+        let Some((step, rest)) = self.0.split_first() else {
+            return Err(Outcome::Reached(Request { shape, visitor: type_name::<V>() }));
+        };
+        let rest = Probe(rest);
+        match (shape, *step) {
+            (Shape::Optional, Step::Inner) => visitor.visit_some(rest),
+            (Shape::Newtype, Step::Inner) => visitor.visit_newtype_struct(rest),
+            (Shape::Sequence | Shape::Tuple(_), Step::Element(before)) => {
+                visitor.visit_seq(Elements { before: Some(before), rest })
+            }
+            (Shape::Map, Step::MapValue) => visitor.visit_map(MapValue(Some(rest))),
+            (Shape::Struct(_), Step::Field(name)) => {
+                visitor.visit_map(Field { name, left: 1, rest: Some(rest) })
+            }
+            (Shape::Struct(_), Step::FieldTwice(name)) => {
+                visitor.visit_map(Field { name, left: 2, rest: None })
+            }
+            (Shape::Enum(_), Step::Variant(name)) => visitor.visit_enum(Variant { name, rest }),
+            _ => Err(Outcome::Unknown),
+        }
+    }
+}
+
+macro_rules! requests {
+    ($($($method:ident)+ ($($argument:ident: $type:ty),*) => $shape:expr;)*) => {$(
+        requests!(@each $($method)+; ($($argument: $type),*) $shape);
+    )*};
+    (@each $($method:ident)+; $arguments:tt $shape:expr) => {$(
+        requests!(@one $method $arguments $shape);
+    )+};
+    (@one $method:ident ($($argument:ident: $type:ty),*) $shape:expr) => {
+        fn $method<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, Outcome> {
+            self.enter($shape, visitor)
+        }
+    };
+}
+
+impl<'de> Deserializer<'de> for Probe<'_> {
+    type Error = Outcome;
+
+    requests! {
+        deserialize_any deserialize_ignored_any () => Shape::Any;
+        deserialize_unit () => Shape::Null;
+        deserialize_unit_struct (_name: &'static str) => Shape::Null;
+        deserialize_bool () => Shape::Boolean;
+        deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128 () => Shape::Integer;
+        deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 () => Shape::Unsigned;
+        deserialize_f32 deserialize_f64 () => Shape::Number;
+        deserialize_char deserialize_str deserialize_string deserialize_identifier () => Shape::Text;
+        deserialize_bytes deserialize_byte_buf () => Shape::Bytes;
+        deserialize_option () => Shape::Optional;
+        deserialize_newtype_struct (_name: &'static str) => Shape::Newtype;
+        deserialize_seq () => Shape::Sequence;
+        deserialize_tuple (len: usize) => Shape::Tuple(len);
+        deserialize_tuple_struct (_name: &'static str, len: usize) => Shape::Tuple(len);
+        deserialize_map () => Shape::Map;
+        deserialize_struct (_name: &'static str, fields: &'static [&'static str]) => Shape::Struct(fields);
+        deserialize_enum (_name: &'static str, variants: &'static [&'static str]) => Shape::Enum(variants);
+    }
+}
+
+/// Samples, and then the element that the path leads to.
+struct Elements<'a> {
+    before: Option<usize>,
+    rest: Probe<'a>,
+}
+
+impl<'de> SeqAccess<'de> for Elements<'_> {
+    type Error = Outcome;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Outcome> {
+        let Some(before) = self.before else { return Ok(None) };
+        self.before = before.checked_sub(1);
+        if before == 0 { seed.deserialize(self.rest) } else { sample::of(seed) }.map(Some)
+    }
+}
+
+/// The value of a map's entry. A visitor that reads the key first, as for `flatten`, may choose the value's type by it.
+struct MapValue<'a>(Option<Probe<'a>>);
+
+impl<'de> MapAccess<'de> for MapValue<'_> {
+    type Error = Outcome;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, _: K) -> Result<Option<K::Value>, Outcome> {
+        Err(Outcome::Unknown)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, _: S) -> Result<S::Value, Outcome> {
+        Err(Outcome::Unknown)
+    }
+
+    fn next_entry_seed<K: DeserializeSeed<'de>, S: DeserializeSeed<'de>>(
+        &mut self,
+        _: K,
+        seed: S,
+    ) -> Result<Option<(K::Value, S::Value)>, Outcome> {
+        let Some(rest) = self.0.take() else { return Ok(None) };
+        Err(seed.deserialize(rest).err().unwrap_or(Outcome::Unknown))
+    }
+}
+
+/// One field, `left` times. Its value continues the path, or else is a sample.
+struct Field<'a> {
+    name: &'static str,
+    left: u8,
+    rest: Option<Probe<'a>>,
+}
+
+impl<'de> MapAccess<'de> for Field<'_> {
+    type Error = Outcome;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Outcome> {
+        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        self.left = left;
+        seed.deserialize(StrDeserializer::new(self.name)).map(Some)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Outcome> {
+        match self.rest {
+            Some(rest) => seed.deserialize(rest),
+            None => sample::of(seed),
+        }
+    }
+}
+
+struct Variant<'a> {
+    name: &'static str,
+    rest: Probe<'a>,
+}
+
+impl<'de, 'a> EnumAccess<'de> for Variant<'a> {
+    type Error = Outcome;
+    type Variant = Probe<'a>;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Probe<'a>), Outcome> {
+        Ok((seed.deserialize(StrDeserializer::<Outcome>::new(self.name))?, self.rest))
+    }
+}
+
+impl<'de> VariantAccess<'de> for Probe<'_> {
+    type Error = Outcome;
+
+    fn unit_variant(self) -> Result<(), Outcome> {
+        Err(Outcome::Reached(Request { shape: Shape::UnitVariant, visitor: "" }))
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Outcome> {
+        seed.deserialize(self)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Outcome> {
+        self.enter(Shape::Tuple(len), visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Outcome> {
+        self.enter(Shape::Struct(fields), visitor)
+    }
+}

@@ -1,0 +1,146 @@
+//! Makes up a small value of a type, for a probe that must pass one on its way. It fails for a type that rejects the value.
+
+use std::cell::Cell;
+
+use serde::de::value::{MapDeserializer, StrDeserializer};
+use serde::de::{DeserializeSeed, Deserializer, EnumAccess, SeqAccess, VariantAccess, Visitor};
+
+use super::probe::Outcome;
+
+/// Number of nested values that a sample may have. It ends a recursion.
+const VALUES_MAX: usize = 64;
+
+pub(super) fn of<'de, S: DeserializeSeed<'de>>(seed: S) -> Result<S::Value, Outcome> {
+    seed.deserialize(Sample { values_left: &Cell::new(VALUES_MAX) })
+}
+
+#[derive(Clone, Copy)]
+struct Sample<'a> {
+    values_left: &'a Cell<usize>,
+}
+
+impl Sample<'_> {
+    fn nested(self) -> Result<Self, Outcome> {
+        self.values_left.set(self.values_left.get().checked_sub(1).ok_or(Outcome::Unknown)?);
+        Ok(self)
+    }
+}
+
+macro_rules! constants {
+    ($($($method:ident)+ => $visit:ident $value:tt;)*) => {$($(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Outcome> {
+            visitor.$visit $value
+        }
+    )+)*};
+}
+
+impl<'de> Deserializer<'de> for Sample<'_> {
+    type Error = Outcome;
+
+    constants! {
+        deserialize_any deserialize_ignored_any deserialize_unit => visit_unit();
+        deserialize_bool => visit_bool(false);
+        deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128 => visit_i64(1);
+        deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 => visit_u64(1);
+        deserialize_f32 deserialize_f64 => visit_f64(1.0);
+        deserialize_char deserialize_str deserialize_string deserialize_identifier => visit_str("a");
+        deserialize_bytes deserialize_byte_buf => visit_bytes(&[]);
+        deserialize_option => visit_none();
+        deserialize_map => visit_map(MapDeserializer::new(std::iter::empty::<((), ())>()));
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Outcome> {
+        visitor.visit_unit()
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Outcome> {
+        visitor.visit_newtype_struct(self.nested()?)
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Outcome> {
+        self.deserialize_tuple(0, visitor)
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Outcome> {
+        visitor.visit_seq(Elements { left: len, sample: self })
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        len: usize,
+        visitor: V,
+    ) -> Result<V::Value, Outcome> {
+        self.deserialize_tuple(len, visitor)
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        fields: &[&str],
+        visitor: V,
+    ) -> Result<V::Value, Outcome> {
+        self.deserialize_tuple(fields.len(), visitor)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Outcome> {
+        let sample = self.nested()?;
+        // The variant changes with the depth, so that a recursive enum reaches one that ends the recursion.
+        let at = sample.values_left.get().checked_rem(variants.len()).ok_or(Outcome::Unknown)?;
+        visitor.visit_enum(Variant { name: variants[at], sample })
+    }
+}
+
+struct Elements<'a> {
+    left: usize,
+    sample: Sample<'a>,
+}
+
+impl<'de> SeqAccess<'de> for Elements<'_> {
+    type Error = Outcome;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Outcome> {
+        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        self.left = left;
+        seed.deserialize(self.sample.nested()?).map(Some)
+    }
+}
+
+struct Variant<'a> {
+    name: &'static str,
+    sample: Sample<'a>,
+}
+
+impl<'de, 'a> EnumAccess<'de> for Variant<'a> {
+    type Error = Outcome;
+    type Variant = Sample<'a>;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Sample<'a>), Outcome> {
+        Ok((seed.deserialize(StrDeserializer::<Outcome>::new(self.name))?, self.sample))
+    }
+}
+
+impl<'de> VariantAccess<'de> for Sample<'_> {
+    type Error = Outcome;
+
+    fn unit_variant(self) -> Result<(), Outcome> {
+        Ok(())
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Outcome> {
+        seed.deserialize(self)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Outcome> {
+        self.deserialize_tuple(len, visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, fields: &[&str], visitor: V) -> Result<V::Value, Outcome> {
+        self.deserialize_tuple(fields.len(), visitor)
+    }
+}

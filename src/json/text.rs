@@ -1,0 +1,40 @@
+//! JSON as clients write it: values without fields in several forms, and numbers that no `f64` holds.
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::text::text_of;
+
+/// Reads a value of the application. One without fields may be empty text or an empty object, with any whitespace.
+pub(super) fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T, String> {
+    let value = match json.trim_ascii() {
+        [] => read_empty(),
+        [b'{', inside @ .., b'}'] if inside.trim_ascii().is_empty() => read_empty(),
+        _ => serde_json::from_slice(json),
+    };
+    value.map_err(|why| why.to_string())
+}
+
+fn read_empty<T: DeserializeOwned>() -> serde_json::Result<T> {
+    serde_json::from_str("{}").or_else(|why| serde_json::from_str("null").map_err(|_| why))
+}
+
+/// Checks JSON and removes its whitespace. Numbers keep all their digits, which those of a [`Value`] don't.
+pub(crate) fn compact(json: &[u8]) -> serde_json::Result<Box<RawValue>> {
+    // Unlike `RawValue`, this limits the depth, so that every reader accepts the result.
+    serde_json::from_slice::<Value>(json)?;
+    let (mut text, mut is_quoted, mut is_escaped) =
+        (String::from_utf8_lossy(json).into_owned(), false, false);
+    text.retain(|character| {
+        is_quoted ^= character == '"' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+        is_quoted || !character.is_ascii_whitespace()
+    });
+    RawValue::from_string(text)
+}
+
+/// Returns stored bytes as a part of a response: as they are if they are JSON, and otherwise as a string.
+pub(crate) fn embedded(stored: &[u8]) -> Box<RawValue> {
+    compact(stored).or_else(|_| serde_json::value::to_raw_value(&text_of(stored))).unwrap_or_default()
+}
