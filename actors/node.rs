@@ -557,7 +557,8 @@ impl Runtime {
             return Err(NotReady::NoPlan(parts.admission.founding_obstacle().unwrap_or_else(why)));
         };
         if snapshot.member(parts.id.node.as_str()).is_none_or(|member| *member.id() != parts.id) {
-            return Err(NotReady::NotMember(refusal()));
+            let unknown = parts.runtime.replication.cluster_kinds().known().numbering_of(&snapshot).err();
+            return Err(NotReady::NotMember(unknown.map_or_else(refusal, |why| why.to_string())));
         }
         if !parts.runtime.lease_guard.is_open() {
             return Err(NotReady::NoLease(refusal()));

@@ -9,7 +9,9 @@
 //! The tables belong to the node, not to the actors that write them, so they survive the restart of an actor.
 
 pub mod call_durations;
+pub mod cluster_kinds;
 pub mod delivery;
+mod held_worker;
 pub mod histogram;
 pub mod invariant_monitor;
 pub mod lease_guard;
@@ -27,6 +29,7 @@ pub(crate) mod stop_hooks;
 pub mod worker;
 pub mod worker_table;
 
+pub use cluster_kinds::ClusterKinds;
 pub use invariant_monitor::InvariantMonitor;
 pub use lease_guard::LeaseGuard;
 pub use merging::MergeCounters;

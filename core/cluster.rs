@@ -7,6 +7,7 @@
 //! seed_refusals      when a node stops trying to join
 //! member             a node's description of itself, and its committed status
 //! feature            abilities of a node that the first release lacks
+//! kinds              which kind a number in a log stands for, and when a kind may run
 //! loopback           what a refused dial of a node's address proves
 //! settings           settings that a running cluster can change, and how a node's own compare with them
 //! mark               facts about how a node was started that others need
@@ -44,6 +45,7 @@ pub mod feature;
 pub mod founding;
 pub mod greeting;
 pub mod health;
+pub mod kinds;
 pub mod lease;
 pub mod local_view;
 pub mod loopback;

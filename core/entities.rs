@@ -27,9 +27,9 @@ pub const WORKER_KIND: &str = "tumen.entities";
 pub fn obstacle(snapshot: &Snapshot) -> Option<String> {
     if !snapshot.group(GroupId::Users)?.spec.replicated {
         // Its leader moves partitions without waiting for their state.
-        return Some("this cluster was founded by a program without replicated state, so it cannot keep entities; nothing changed; found a new cluster with this program, and restore a backup there".into());
+        return Some("this cluster was founded without replicated state, so entities need tumen 0.1.2 or later on all nodes; nothing changed; retry after the deploy".into());
     }
-    // Its replica of the partition would become unreadable.
+    // It could not take the partition over, and before 0.1.2 its replica would become unreadable.
     let mut holders =
         snapshot.members.iter().filter(|member| member.status.may_serve() && member.info.weight > 0);
     let node = holders.find(|member| member.info.hosted().all(|kind| kind != WORKER_KIND))?.name();

@@ -23,6 +23,7 @@ use tumen_core::cluster::control::{Command, ControlState, Outcome};
 use tumen_core::cluster::coordinator::{
     AskError, Coordinator, Effect, LossOutcome, Now, UnreadableReplicas, certify_change,
 };
+use tumen_core::cluster::kinds::KnownKinds;
 use tumen_core::cluster::lease::{self, Release, Reply};
 use tumen_core::cluster::member::{Member, NodeInfo};
 use tumen_core::cluster::proposed_snapshot::ProposedSnapshot;
@@ -53,6 +54,8 @@ pub trait CoordinatorEnvironment: Send + Sync + 'static {
     fn commit(&self, command: Command, within: Duration) -> BoxFuture<'static, ProposalOutcome>;
     /// Returns the committed state, as far as this node has applied it.
     fn control_state(&self) -> Arc<ControlState>;
+    /// Returns what this node knows about the kinds of its program, its peers and its cluster.
+    fn known_kinds(&self) -> Arc<KnownKinds>;
     /// Sends a request to one node, this one or another. `None`: it did not answer.
     fn send_request(
         &self,
@@ -574,6 +577,7 @@ impl Actor for AssignmentCoordinator {
     ) -> Result<(), ActorProcessingErr> {
         let now = self.now();
         let coordinator = &mut state.coordinator;
+        coordinator.set_known_kinds(self.environment.known_kinds());
         let effects = match message {
             AssignmentCoordinatorMsg::PeerUp(info) => {
                 state.peers.insert(info.id.clone(), info.clone());

@@ -37,7 +37,7 @@ pub const STOP_WITHIN: Duration = Duration::from_secs(5);
 pub const MAILBOX_LEN_MAX: usize = 16_384;
 
 /// Prefix of a kind of child in a node's list of services.
-const SERVICE_PREFIX: &str = "child:";
+const SERVICE_PREFIX: &str = tumen_core::cluster::kinds::CHILD_PREFIX;
 
 /// Service name by which a node announces a factory for this kind of child.
 pub(crate) fn child_service(kind: &Kind) -> String {

@@ -44,8 +44,8 @@ use crate::names::child::ChildKinds;
 use crate::names::{AppliedCallback, Dependencies, NameTable, Names, child_service, directory_worker};
 use crate::partitions::replication::LoadedReplicas;
 use crate::partitions::{
-    InvariantMonitor, Kinds, KindsByGroup, LeaseGuard, ReplicaReads, Replication, Router, ServingLog,
-    WorkerTable,
+    ClusterKinds, InvariantMonitor, Kinds, KindsByGroup, LeaseGuard, ReplicaReads, Replication, Router,
+    ServingLog, WorkerKind, WorkerTable,
 };
 use crate::task;
 
@@ -76,12 +76,14 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         Kinds::new(vec![directory_worker::worker_kind(&name_table, &lease_guard, side_options)])
             .expect("one kind, with names of its own");
     let kinds = KindsByGroup { users: kinds, names: directories };
+    let cluster_kinds = ClusterKinds::new(id.clone(), &kinds.users);
+    let data_dir = settings.data_dir.as_deref();
     let replicas =
-        LoadedReplicas::load(settings.data_dir.as_deref(), &settings.name, &kinds, &config, clock).await;
-    let replicas = replicas.map_err(|error| StartError::Store(error.to_string()))?;
+        LoadedReplicas::load(data_dir, &settings.name, (&kinds, cluster_kinds.clone()), &config, clock);
+    let replicas = replicas.await.map_err(|error| StartError::Store(error.to_string()))?;
     let stored_cluster = founding::stored_cluster(&store, &replicas);
     let was_interrupted = stored_cluster.is_none() && consensus::has_raft_state(&store);
-    let node_flags = node_flags(&settings);
+    let node_flags = node_flags(&settings, &kinds.users);
     let info = NodeInfo {
         id: id.clone(),
         address: settings.address.clone(),
@@ -103,6 +105,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     let greeter = Greeter {
         groups: settings.groups.clone(),
         modes: kinds.users.modes(),
+        cluster_kinds,
         lease: settings.coordinator.lease,
         identity: Arc::clone(&identity),
     };
@@ -142,7 +145,6 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     let worker_table = WorkerTable::new(serving_log, invariant_monitor.clone());
     let replication = Replication::new(
         id.node.clone(),
-        &kinds,
         (config, settings.pace),
         clock,
         (lease_guard.clone(), invariant_monitor.clone()),
@@ -306,8 +308,12 @@ fn on_present_runtime(discover: SeedDiscovery) -> SeedDiscovery {
 }
 
 /// Returns the start options that other nodes must know, encoded as services.
-fn node_flags(settings: &Settings) -> Vec<String> {
-    let flags = [(settings.data_dir.is_none(), Mark::InMemory), (settings.may_found, Mark::Founds)];
+fn node_flags(settings: &Settings, kinds: &Kinds) -> Vec<String> {
+    let flags = [
+        (settings.data_dir.is_none(), Mark::InMemory),
+        (settings.may_found, Mark::Founds),
+        (kinds.iter().any(WorkerKind::is_replicated), Mark::Replicates),
+    ];
     let shown = flags.into_iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag.service());
     shown.chain(settings.listens_on.map(Loopback::service)).collect()
 }

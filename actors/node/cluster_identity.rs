@@ -16,20 +16,21 @@ use tumen_core::wire::PROTOCOL;
 
 use crate::cluster::config_store::ConfigStore;
 use crate::cluster::snapshots::Snapshots;
-use crate::partitions::LeaseGuard;
+use crate::partitions::{ClusterKinds, LeaseGuard};
 
 /// Creates the node's greeting from its current state.
 pub(super) struct Greeter {
     pub(super) groups: Vec<(GroupId, GroupSpec)>,
     /// Replicated kinds of workers on this node, with their modes.
     pub(super) modes: Vec<(Kind, Option<Mode>)>,
+    pub(super) cluster_kinds: ClusterKinds,
     pub(super) lease: lease::Config,
     pub(super) identity: Arc<ClusterIdentity>,
 }
 
 impl Greeter {
     pub(super) fn greeting(&self) -> Greeting {
-        Greeting {
+        let greeting = Greeting {
             protocol: PROTOCOL,
             cluster: self.identity.cluster_name.clone(),
             member_of: self.identity.cluster_summary(),
@@ -38,6 +39,10 @@ impl Greeter {
             modes: self.modes.clone(),
             lease: self.lease,
             consistency: self.identity.consistency,
+        };
+        match self.cluster_kinds.known().adopted() {
+            Some((cluster, numbering)) => greeting.with_numbering(*cluster, numbering),
+            None => greeting,
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tumen_core::cluster::control::{Command, ControlState};
+use tumen_core::cluster::kinds::KnownKinds;
 use tumen_core::cluster::lease::{Release, Reply};
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest, RequestResult};
 use tumen_core::cluster::snapshot::Snapshot;
@@ -15,12 +16,20 @@ use super::parts::NodeParts;
 use crate::cluster::assignment_coordinator::{CoordinatorEnvironment, ProposalOutcome};
 use crate::cluster::consensus::CommitError;
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
+use crate::partitions::ClusterKinds;
 use crate::partitions::partition_manager::{ManagerListener, PartitionManagerMsg};
 use crate::partitions::replication::{EpochReleaser, InSyncUpdateSender};
 
 /// The surroundings of the coordinator and of the partition manager.
 pub(super) struct NodeEnvironment {
-    pub(super) parts: Weak<NodeParts>,
+    parts: Weak<NodeParts>,
+    kinds: ClusterKinds,
+}
+
+impl NodeEnvironment {
+    pub(super) fn new(parts: &Arc<NodeParts>) -> Self {
+        Self { parts: Arc::downgrade(parts), kinds: parts.runtime.replication.cluster_kinds().clone() }
+    }
 }
 
 impl CoordinatorEnvironment for NodeEnvironment {
@@ -45,6 +54,10 @@ impl CoordinatorEnvironment for NodeEnvironment {
             .upgrade()
             .map(|parts| Arc::clone(&parts.raft.consensus().state().borrow().state))
             .unwrap_or_default()
+    }
+
+    fn known_kinds(&self) -> Arc<KnownKinds> {
+        self.kinds.known()
     }
 
     fn send_request(

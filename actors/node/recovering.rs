@@ -232,7 +232,10 @@ pub(super) async fn recover(
     }
     let term = Term(term.max(survey.plan.term).max(parts.view.leader_term()).0 + LEAP);
     let drawn = (clock::random_u64(), parts.clock.unix());
-    let next = state.recovered(&survey.plan, &parts.identity.info, &held, term, drawn);
+    let numbering = parts.runtime.replication.cluster_kinds().known().numbering_of(&survey.plan);
+    let mut survivor = parts.identity.info.clone();
+    numbering.map_err(|why| NotRecovered::Unable(why.to_string()))?.record_in([&mut survivor]);
+    let next = state.recovered(&survey.plan, &survivor, &held, term, drawn);
     let Some(first_snapshot) = next.snapshot.clone() else {
         return Err(NotRecovered::Unable("it has no snapshot".into()));
     };

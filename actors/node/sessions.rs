@@ -118,6 +118,7 @@ fn handle_session(parts: &Arc<NodeParts>, event: transport::Event) {
             tracing::info!(%node, address = %peer.info.address, "node connected");
             // This must precede every message of the peer.
             parts.rollback_detector.handle_greeting(&peer);
+            parts.runtime.replication.cluster_kinds().handle_peer_up(&peer);
             parts.admission.handle_accepted();
             parts.view.record_session(&node, true);
             parts.identity.record_peer_cluster(&node, peer.member_of.clone());
@@ -138,6 +139,7 @@ fn handle_session(parts: &Arc<NodeParts>, event: transport::Event) {
             parts.view.record_session(&peer, false);
             parts.identity.record_peer_cluster(&peer, None);
             parts.sides.remove_peer(&peer);
+            parts.runtime.replication.cluster_kinds().handle_peer_down(&peer);
             parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::PeerDown(peer.clone()));
             probe_leader_crash(parts, peer.clone());
             parts.view.events.publish(Event::NodeDown { node: peer, reason: reason.to_string() });

@@ -136,7 +136,7 @@ async fn start_coordinator(
     let (info, config) = (parts.identity.info.clone(), actors.coordinator.clone());
     let strategies = Arc::clone(&actors.strategies);
     let coordinator_factory = Arc::new(move || Coordinator::new(info.clone(), config.clone(), strategies()));
-    let environment = Arc::new(NodeEnvironment { parts: Arc::downgrade(&parts) });
+    let environment = Arc::new(NodeEnvironment::new(&parts));
     let coordinator =
         AssignmentCoordinator::new(parts.clock, parts.transport.clone(), environment, coordinator_factory);
     let (coordinator, _) = AssignmentCoordinator::spawn_linked(None, coordinator, (), supervisor).await?;
@@ -163,7 +163,7 @@ async fn start_manager(
     supervisor: ActorCell,
 ) -> StartResult {
     let (id, kinds) = (parts.id.clone(), actors.kinds.clone());
-    let environment = Arc::new(NodeEnvironment { parts: Arc::downgrade(&parts) });
+    let environment = Arc::new(NodeEnvironment::new(&parts));
     let (worker_table, lease_guard, progress) = (
         parts.runtime.worker_table.clone(),
         parts.runtime.lease_guard.clone(),

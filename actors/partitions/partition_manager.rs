@@ -18,11 +18,12 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tumen_core::cluster::lease::Release;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::{Epoch, NodeBoot, PartitionId, Version};
+use tumen_core::ids::{Epoch, GroupId, Kind, NodeBoot, PartitionId, Version};
 use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::reconcile::{Effect, Reconciler};
 
+use super::held_worker::HeldWorker;
 use super::lease_guard::LeaseGuard;
 use super::partition_worker::{PartitionWorker, PartitionWorkerMsg};
 use super::promotions::Promotions;
@@ -139,6 +140,8 @@ pub struct PartitionManager {
 struct RunningPartition {
     epoch: Epoch,
     slot: Option<Arc<WorkerSlot>>,
+    /// True if this node leads the partition's log under this epoch.
+    has_log: bool,
     /// Actors of the workers, and whether each has started.
     workers: BTreeMap<ActorId, bool>,
     started_at: Instant,
@@ -163,6 +166,8 @@ pub struct PartitionManagerState {
     snapshot: Option<Arc<Snapshot>>,
     /// Time at which `snapshot` arrived.
     snapshot_received_at: Instant,
+    /// Kinds that must not run in the users' partitions under `snapshot`, each with the reason.
+    held_kinds: BTreeMap<Kind, &'static str>,
     running: BTreeMap<PartitionId, RunningPartition>,
     by_actor: BTreeMap<ActorId, PartitionId>,
     failing: BTreeMap<PartitionId, String>,
@@ -252,11 +257,27 @@ impl PartitionManager {
         let mut mailboxes = Vec::with_capacity(kinds.len());
         let mut workers = BTreeMap::new();
         let mut replicated = 0;
+        let held = |kind: &WorkerKind| {
+            state.held_kinds.get(&kind.name).filter(|_| partition.group == GroupId::Users)
+        };
+        let has_sessions = kinds.iter().any(|kind| kind.is_replicated() && held(kind).is_none());
         for kind in kinds.iter() {
             let index = KindIndex(replicated);
             replicated += u16::from(kind.is_replicated());
             let waiting = Arc::new(AtomicUsize::new(0));
-            match self.spawn_worker(myself, (kind, index), worker_info.clone(), Arc::clone(&waiting)) {
+            let spawned = match held(kind) {
+                None => self.spawn_worker(myself, (kind, index), worker_info.clone(), Arc::clone(&waiting)),
+                Some(why) => {
+                    let worker = HeldWorker {
+                        kind: kind.name.clone(),
+                        why,
+                        waiting: Arc::clone(&waiting),
+                        has_sessions,
+                    };
+                    ractor::ActorRuntime::spawn_linked_instant(None, worker, (), myself.get_cell())
+                }
+            };
+            match spawned {
                 Ok((actor, started)) => {
                     task::spawn(report_start_failure(myself.clone(), actor.get_id(), started));
                     workers.insert(actor.get_id(), false);
@@ -282,8 +303,17 @@ impl PartitionManager {
             None => (RESTART_WAIT, Promotions::is_promotion(epoch).then_some(state.snapshot_received_at)),
         };
         let (slot, started_at) = (Some(slot), Instant::now());
-        let running =
-            RunningPartition { epoch, slot, workers, started_at, restart_wait, named_at, is_counted: false };
+        let has_log = self.replication.has_log(&snapshot, partition);
+        let running = RunningPartition {
+            epoch,
+            slot,
+            has_log,
+            workers,
+            started_at,
+            restart_wait,
+            named_at,
+            is_counted: false,
+        };
         state.running.insert(partition, running);
         self.update_complete(state, partition);
     }
@@ -379,13 +409,27 @@ impl PartitionManager {
             %partition, %epoch, error = why, retry_in = ?wait,
             "worker failed, restarting the workers of its partition"
         );
+        state.failing.insert(partition, why);
+        self.restart_workers(myself, state, partition, wait);
+        self.publish_progress(state);
+    }
+
+    /// Stops the workers of a partition, and starts them again under the same epoch after `wait`.
+    fn restart_workers(
+        &self,
+        myself: &ActorRef<PartitionManagerMsg>,
+        state: &mut PartitionManagerState,
+        partition: PartitionId,
+        wait: Duration,
+    ) {
+        let Some(running) = state.running.get_mut(&partition) else { return };
+        let epoch = running.epoch;
         for other in std::mem::take(&mut running.workers).into_keys() {
             state.by_actor.remove(&other);
         }
         let slot = running.slot.take();
         self.update_complete(state, partition);
         self.worker_table.close(partition, epoch);
-        state.failing.insert(partition, why);
         let myself = myself.clone();
         task::spawn(async move {
             if let Some(slot) = slot {
@@ -394,7 +438,41 @@ impl PartitionManager {
             tokio::time::sleep(wait).await;
             drop(myself.cast(PartitionManagerMsg::Restart { partition, epoch }));
         });
-        self.publish_progress(state);
+    }
+
+    /// Adapts the partitions that keep their epoch to a new snapshot, under which other kinds may run or the first log
+    /// begins.
+    fn handle_kinds(
+        &self,
+        myself: &ActorRef<PartitionManagerMsg>,
+        state: &mut PartitionManagerState,
+        snapshot: &Snapshot,
+    ) {
+        let held_kinds = self.replication.held_kinds(snapshot);
+        let former = std::mem::replace(&mut state.held_kinds, held_kinds);
+        let have_changed = former != state.held_kinds;
+        if snapshot.names(&self.me) {
+            for (kind, reason) in
+                state.held_kinds.iter().filter(|(kind, why)| former.get(*kind) != Some(*why))
+            {
+                tracing::info!(%kind, reason, "kind does not run yet, its messages are refused");
+            }
+        }
+        let mut outdated = Vec::new();
+        for (partition, running) in &mut state.running {
+            let is_kept =
+                partition.group == GroupId::Users && state.reconciler.serves(*partition, running.epoch);
+            let Some(slot) = running.slot.as_ref().filter(|_| is_kept) else { continue };
+            if have_changed {
+                outdated.push(*partition);
+            } else if !running.has_log && self.replication.has_log(snapshot, *partition) {
+                running.has_log = true;
+                self.replication.become_primary(snapshot, slot.fence());
+            }
+        }
+        for partition in outdated {
+            self.restart_workers(myself, state, partition, Duration::ZERO);
+        }
     }
 
     fn handle_started(&self, state: &mut PartitionManagerState, actor: ActorId) {
@@ -480,6 +558,7 @@ impl Actor for PartitionManager {
             reconciler,
             snapshot: None,
             snapshot_received_at: Instant::now(),
+            held_kinds: BTreeMap::new(),
             running: BTreeMap::new(),
             by_actor: BTreeMap::new(),
             failing: BTreeMap::new(),
@@ -504,6 +583,7 @@ impl Actor for PartitionManager {
                 if state.snapshot.as_ref().is_none_or(|known| known.version < snapshot.version) {
                     Promotions::log_promotions(&self.me, state.snapshot.as_deref(), &snapshot);
                     (state.snapshot, state.snapshot_received_at) = (Some(Arc::clone(&snapshot)), received_at);
+                    self.handle_kinds(&myself, state, &snapshot);
                 }
                 self.apply_effects(&myself, state, effects, StopReason::Reassigned);
                 self.listener.snapshot_applied(&snapshot);

@@ -43,7 +43,6 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use self::comparison::ReplicaRequestHandler;
 use self::leadership::in_sync_updates::InSyncUpdateQueue;
 use self::leadership::local_replica::{Freshness, LocalReplica, ReplicaActions};
-use self::leadership::state::ReplicatedKindsByGroup;
 use self::leadership::wanted_and_gone;
 pub use self::leadership::{RunningRequest, WorkerLog};
 use self::phases::{MODES, PhaseStats, ReplicationStats};
@@ -56,7 +55,6 @@ use self::transfer::schedule::Transfers;
 pub use self::transfer::schedule::{Pace, TransferEvent};
 use super::invariant_monitor::InvariantMonitor;
 use super::lease_guard::LeaseGuard;
-use super::worker::KindsByGroup;
 use crate::clock::Clock;
 use crate::task;
 use crate::transport::{Service, Transport};
@@ -88,10 +86,8 @@ pub struct ReplicaStatus {
 
 impl Replication {
     /// Continues with these replicas and serves the requests of other nodes immediately.
-    #[allow(clippy::too_many_arguments, reason = "each is another part of the node, and they are given once")]
     pub fn new(
         me: NodeName,
-        kinds: &KindsByGroup,
         (config, pace): (Config, Pace),
         clock: Clock,
         (lease_guard, invariant_monitor): (LeaseGuard, InvariantMonitor),
@@ -99,7 +95,6 @@ impl Replication {
         loaded: LoadedReplicas,
     ) -> Self {
         let LoadedReplicas { disk, replicas, cluster, replicated_kinds } = loaded;
-        let replicated_kinds = replicated_kinds.unwrap_or_else(|| ReplicatedKindsByGroup::new(kinds));
         let (owner, has_disk) = ((me.clone(), clock), disk.is_some());
         let shared = Shared {
             transfers: Transfers::new(clock.now(), me.clone(), pace),
@@ -163,15 +158,15 @@ impl Replication {
         }
         self.shared.replicas.handle_generation(snapshot.generation);
         self.handle_cluster(snapshot);
-        if let Some(disk) = &self.shared.disk {
-            disk.store_snapshot(snapshot);
-        }
+        self.cluster_kinds().handle_snapshot(snapshot);
+        let numbering = self.cluster_kinds().numbering();
+        self.store_snapshot(snapshot, numbering.as_ref());
         let now = self.now();
         let leaving = self.departures().leaving(snapshot);
         let mut unneeded = Vec::new();
         let index = snapshot.member_index(self.shared.me.as_str()).map(|at| at as u32);
         for (partition, assignment) in snapshot.partitions() {
-            if !self.is_replicated(partition.group) {
+            if !snapshot.has_log(partition, numbering.as_ref()) {
                 continue;
             }
             let wanted = index.is_some_and(|me| assignment.copies.contains(&me));
@@ -203,6 +198,7 @@ impl Replication {
         self.shared.replicas.handle_generation_left();
         self.delete_all_replicas();
         self.shared.in_sync_updates.handle_left();
+        self.cluster_kinds().handle_left();
         *self.shared.replicas.cluster() = None;
     }
 
@@ -375,6 +371,9 @@ impl Replication {
         if !self.shared.replicas.kinds().of(GroupId::Users).any_can_merge() {
             return states;
         }
+        if let Some(stored) = self.stored_snapshot() {
+            self.cluster_kinds().adopt_before_leaving(&stored);
+        }
         let deadline = Instant::now() + EXPORT_WITHIN;
         for replica in self.replicas() {
             let partition = replica.partition;
@@ -413,7 +412,7 @@ impl Replication {
                     Err(why) => {
                         tracing::warn!(
                             %partition, %kind, error = %why,
-                            "state cannot be serialised, it is not transferred to the joined cluster"
+                            "state cannot be exported, it is not transferred to the joined cluster"
                         );
                     }
                 }

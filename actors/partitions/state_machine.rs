@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::PartitionId;
-use tumen_core::partitions::entry::{Change, Changes, KindIndex, TooManyChanges};
+use tumen_core::partitions::entry::{Change, Changes, KindId, TooManyChanges};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
@@ -127,15 +127,15 @@ pub trait DurableLog: Send + Sync + 'static {
 /// Collects the changes of one worker until they are logged.
 #[derive(Clone)]
 pub struct ChangeBuffer {
-    kind: KindIndex,
+    kind: KindId,
     changes: Changes,
     log: Arc<dyn DurableLog>,
 }
 
 impl ChangeBuffer {
-    /// Creates the buffer of the worker with this index among the group's kinds.
-    pub fn new(kind: KindIndex, log: Arc<dyn DurableLog>) -> Self {
-        Self { kind, changes: Changes::default(), log }
+    /// Creates the buffer of the worker that log entries name by this id.
+    pub fn new(kind: impl Into<KindId>, log: Arc<dyn DurableLog>) -> Self {
+        Self { kind: kind.into(), changes: Changes::default(), log }
     }
 
     /// Encoding of changes that every member can read.
@@ -161,7 +161,7 @@ impl ChangeBuffer {
             return Err(TooManyChanges);
         }
         apply();
-        self.changes.push_change(Change { kind: self.kind, encoding, bytes })
+        self.changes.push_change(Change { kind: self.kind.clone(), encoding, bytes })
     }
 
     /// Removes and returns the changes since the last call.

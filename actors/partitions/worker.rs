@@ -185,8 +185,7 @@ pub struct Kinds {
 }
 
 impl Kinds {
-    /// Checks these kinds against each other and sorts them by name. The entities' kind comes last: log entries name
-    /// kinds by their index, which must not change when an application gets its first entity.
+    /// Checks these kinds against each other and sorts them by name. The entities' kind comes last.
     pub fn new(mut kinds: Vec<WorkerKind>) -> Result<Self, KindsError> {
         kinds.sort_by(|a, b| (a.runs_entities(), &a.name).cmp(&(b.runs_entities(), &b.name)));
         if let Some(pair) = kinds.windows(2).find(|pair| pair[0].name == pair[1].name) {

@@ -17,6 +17,7 @@ mod departure_tracker;
 mod drafting;
 mod expected_returns;
 mod follow_up;
+mod kinds;
 mod known_nodes;
 mod losses;
 mod probing;
@@ -26,6 +27,7 @@ mod setting_change;
 mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::config::{Config, CrashDetection, CreatePolicy, RebalancePolicy};
@@ -44,6 +46,7 @@ use crate::assignment::Strategy;
 use crate::cluster::configuration::Key;
 use crate::cluster::control::{Command, ControlState, InSyncUpdate, Outcome};
 use crate::cluster::draft::{Draft, Handover};
+use crate::cluster::kinds::KnownKinds;
 use crate::cluster::lease::{self, Grantor, ProposalId, Release, SnapshotId};
 use crate::cluster::member::{Member, NodeInfo, Status};
 use crate::cluster::snapshot::Snapshot;
@@ -129,6 +132,7 @@ pub struct Coordinator {
     strategies: Vec<Box<dyn Strategy>>,
     control: ControlState,
     known_nodes: KnownNodes,
+    kinds: Option<Arc<KnownKinds>>,
     grantor: Grantor,
     leading: Option<LeaderTerm>,
     leader: Option<NodeName>,
@@ -185,6 +189,7 @@ impl Coordinator {
             strategies,
             control: ControlState::default(),
             known_nodes: roster,
+            kinds: None,
             grantor,
             leading: None,
             leader: None,
@@ -569,7 +574,7 @@ impl Coordinator {
             return effects;
         }
         // A primary that released a partition for an abandoned draft serves it again under a new epoch.
-        if self.released_partitions(snapshot).is_empty() {
+        if self.released_partitions(snapshot).is_empty() && !self.lacks_kinds(snapshot) {
             return Vec::new();
         }
         self.repair_primaries(now, leading, snapshot, snapshot.members.clone())

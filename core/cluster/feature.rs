@@ -26,11 +26,13 @@ pub enum Feature {
     ControlBypass,
     /// The node reads state snapshots that are compressed as an LZ4 frame.
     StateFrames,
+    /// The node takes the numbers of kinds from its cluster, reads kinds by name, and keeps the data of kinds that it lacks.
+    KindNames,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -38,6 +40,7 @@ impl Feature {
         Self::CallChains,
         Self::ControlBypass,
         Self::StateFrames,
+        Self::KindNames,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -50,6 +53,7 @@ impl Feature {
             Self::CallChains => "call-chains",
             Self::ControlBypass => "control-bypass",
             Self::StateFrames => "state-frames",
+            Self::KindNames => "kind-names",
         }
     }
 

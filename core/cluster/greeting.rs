@@ -227,6 +227,14 @@ impl Greeting {
                 |mode: &Option<Mode>| mode.map_or_else(|| "the cluster's".into(), |mode| mode.to_string());
             compare(&format!("mode of {kind}"), shown(ours), shown(theirs));
         }
+        // A disposable cluster yields, and takes the other's numbering.
+        if let Some((_, numbering)) = self.numbering()
+            && !self.member_of.as_ref().is_some_and(ClusterSummary::is_disposable)
+            && numbering.is_misread_by(&theirs.info, &theirs.replicated_kinds())
+        {
+            let setting = "the list of replicated workers, which only tumen 0.1.2 or later can change,";
+            compare(setting, numbering.to_string(), theirs.replicated_kinds().to_string());
+        }
         found
     }
 }

@@ -13,6 +13,8 @@ pub enum Mark {
     InMemory,
     /// The node founds a cluster if it finds none, because it was started without the address of another node.
     Founds,
+    /// The program has a replicated worker or an entity.
+    Replicates,
 }
 
 impl Mark {
@@ -21,6 +23,7 @@ impl Mark {
         match self {
             Self::InMemory => "in-memory",
             Self::Founds => "founds",
+            Self::Replicates => "replicates",
         }
     }
 

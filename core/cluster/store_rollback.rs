@@ -32,7 +32,7 @@ const STORES_MAX: usize = 1024;
 /// Maximum number of stores that a greeting lists.
 const GREETING_MARKS_MAX: usize = 400;
 /// Prefix of a store's mark among the kinds of a greeting. The first release ignores such an entry.
-const MARK_PREFIX: &str = "tumen:store";
+pub(super) const MARK_PREFIX: &str = "tumen:store";
 
 /// The greatest mark received for each store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

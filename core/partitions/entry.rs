@@ -1,7 +1,7 @@
 //! Contents of one entry of a partition's log.
 //!
 //! All workers of a partition share its log, whatever their kind. Their changes are opaque bytes here, each with the
-//! index of the kind that can read them. An entry is applied as a whole or not at all.
+//! id of the kind that can read them. An entry is applied as a whole or not at all.
 //!
 //! ```text
 //! handler   commit(a) commit(b) ────────── returns         commit(c) durable() commit(d) ── returns
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::encoding::Encoding;
+use crate::ids::Kind;
 use crate::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use crate::partitions::request::{BODY_LEN_MAX, Reply};
 
@@ -26,18 +27,34 @@ pub const CHANGES_LEN_MAX: usize = 8 << 20;
 /// Maximum number of sessions that one entry ends, and of sessions whose replies it removes.
 pub const EXPIRED_MAX: usize = 1 << 10;
 
-/// Maximum length of an encoded entry in bytes: the largest changes, the largest reply, and their headers.
+/// Maximum length of an encoded entry in bytes: the largest changes, the largest reply, their headers, and the name of
+/// their kind. The changes of one entry come from one worker.
 pub const ENTRY_LEN_MAX: usize = CHANGES_LEN_MAX + CHANGES_MAX * 8 + BODY_LEN_MAX + 1024;
 
-/// Index of a worker's kind in the sorted list of the group's kinds.
+/// Index of a worker's kind in a list of replicated kinds: the cluster's in a log entry, otherwise the program's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KindIndex(pub u16);
+
+/// Identity of a kind in a log entry. [`Numbering`](crate::cluster::kinds::Numbering) translates it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum KindId {
+    /// A kind with which the cluster began, or the entities.
+    Index(KindIndex),
+    /// A kind that was added later.
+    Name(Kind),
+}
+
+impl From<KindIndex> for KindId {
+    fn from(index: KindIndex) -> Self {
+        Self::Index(index)
+    }
+}
 
 /// One change of one worker's state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Change {
     /// Kind of the worker.
-    pub kind: KindIndex,
+    pub kind: KindId,
     /// Encoding of the bytes.
     pub encoding: Encoding,
     /// The change, as the worker's `apply` reads it.
@@ -64,8 +81,8 @@ impl Changes {
     ///
     /// # Errors
     /// The entry has no room for the change.
-    pub fn push(&mut self, kind: KindIndex, bytes: Bytes) -> Result<(), TooManyChanges> {
-        self.push_change(Change { kind, encoding: Encoding::Positional, bytes })
+    pub fn push(&mut self, kind: impl Into<KindId>, bytes: Bytes) -> Result<(), TooManyChanges> {
+        self.push_change(Change { kind: kind.into(), encoding: Encoding::Positional, bytes })
     }
 
     /// Adds a change.

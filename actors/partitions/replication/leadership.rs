@@ -10,6 +10,7 @@
 //! ```
 
 pub(super) mod in_sync_updates;
+pub(super) mod kinds;
 pub(super) mod local_replica;
 pub(super) mod state;
 
@@ -25,8 +26,8 @@ use tumen_core::cluster::health::Told;
 use tumen_core::cluster::member::{Member, Status};
 use tumen_core::cluster::snapshot::{Assignment, Snapshot};
 use tumen_core::encoding::Encoding;
-use tumen_core::ids::{Epoch, NodeName, PartitionId};
-use tumen_core::partitions::entry::{Changes, Entry, KindIndex};
+use tumen_core::ids::{Epoch, GroupId, Kind, NodeName, PartitionId};
+use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::replica_set::Record;
@@ -50,8 +51,8 @@ const UPDATES_WITHIN: Duration = Duration::from_secs(5);
 impl Replication {
     /// This boot becomes primary of a partition, as this snapshot says.
     pub fn become_primary(&self, snapshot: &Snapshot, fence: Fence) {
-        let is_replicated = self.is_replicated(fence.partition.group);
-        let Some(assignment) = snapshot.assignment(fence.partition).filter(|_| is_replicated) else { return };
+        let has_log = self.has_log(snapshot, fence.partition);
+        let Some(assignment) = snapshot.assignment(fence.partition).filter(|_| has_log) else { return };
         let replica = self.shared.replicas.get_or_create(fence.partition);
         let (wanted, gone) = wanted_and_gone(snapshot, assignment);
         let mut out = ReplicaActions::default();
@@ -59,6 +60,24 @@ impl Replication {
         replica.become_primary(self.now(), (fence, mode), assignment.record(), wanted, gone, &mut out);
         replica.handle_leaving(self.now(), &self.departures().leaving(snapshot), &mut out);
         self.perform(&replica, out);
+    }
+
+    /// Returns whether a partition has a log under this snapshot. That doesn't depend on the kinds of this program.
+    pub fn has_log(&self, snapshot: &Snapshot, partition: PartitionId) -> bool {
+        snapshot.has_log(partition, self.cluster_kinds().numbering().as_ref())
+    }
+
+    /// The replicated kinds that must not run in the users' partitions under this snapshot, each with the reason.
+    pub fn held_kinds(&self, snapshot: &Snapshot) -> BTreeMap<Kind, &'static str> {
+        let kinds = self.shared.replicas.kinds().of(GroupId::Users);
+        let numbering = kinds.numbering();
+        let obstacle = |kind: &kinds::ReplicatedKind| match &numbering {
+            Some(numbering) => snapshot.kind_obstacle(numbering, &kind.name, kind.mode),
+            None => {
+                Some("its node cannot tell the kinds in the cluster's data apart, see `GET /ready` there")
+            }
+        };
+        kinds.iter().filter_map(|kind| Some((kind.name.clone(), obstacle(kind)?))).collect()
     }
 
     /// Waits until the partition is open under this fence.
@@ -79,7 +98,9 @@ impl Replication {
         if !is_open {
             return Err(CallError::Fenced { changed: false });
         }
-        Ok(WorkerLog { replication: self.clone(), replica, fence, kind, current_request: Arc::default() })
+        let id =
+            self.shared.replicas.kinds().of(fence.partition.group).id_of(kind).ok_or(CallError::NotReady)?;
+        Ok(WorkerLog { replication: self.clone(), replica, fence, kind, id, current_request: Arc::default() })
     }
 
     /// Sends the requested changes of the in-sync replicas of all partitions to the leader.
@@ -159,10 +180,12 @@ impl Replication {
 
     /// Replicas on this node that this program can't read, with kind, field and reason.
     pub fn unreadable(&self) -> BTreeMap<PartitionId, String> {
-        self.replicas()
-            .into_iter()
-            .filter_map(|replica| Some((replica.partition, replica.unreadable()?)))
-            .collect()
+        let problem = self.cluster_kinds().problem().map(|why| why.to_string());
+        let unreadable = |replica: Arc<LocalReplica>| {
+            let problem = problem.clone().filter(|_| replica.partition.group == GroupId::Users);
+            Some((replica.partition, problem.or_else(|| replica.unreadable())?))
+        };
+        self.replicas().into_iter().filter_map(unreadable).collect()
     }
 
     /// Health reports of this node's primaries about their partitions, by this snapshot.
@@ -230,7 +253,10 @@ pub struct WorkerLog {
     replication: Replication,
     replica: Arc<LocalReplica>,
     fence: Fence,
+    /// Index of the worker's kind in this program.
     kind: KindIndex,
+    /// Id of that kind in log entries.
+    id: KindId,
     current_request: Arc<Mutex<CurrentRequest>>,
 }
 
@@ -258,7 +284,7 @@ impl WorkerLog {
 
     /// Journal for the worker's changes.
     pub fn change_buffer(&self) -> ChangeBuffer {
-        ChangeBuffer::new(self.kind, Arc::new(self.clone()))
+        ChangeBuffer::new(self.kind(), Arc::new(self.clone()))
     }
 
     /// Decides whether to run the handler of a request. `now` may be slightly old.
@@ -275,9 +301,9 @@ impl WorkerLog {
         Ok(RunningRequest { log: self, identity })
     }
 
-    /// Index of the worker's kind in log entries.
-    pub(crate) const fn kind(&self) -> KindIndex {
-        self.kind
+    /// Id of the worker's kind in log entries.
+    pub(crate) fn kind(&self) -> KindId {
+        self.id.clone()
     }
 
     /// As [`Self::begin_request`], for a worker that runs several handlers at a time. Such a request logs no steps. It ends

@@ -11,8 +11,8 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replica_set::ReplicaId;
 use tumen_core::partitions::replication::{AckPolicy, Config};
 
+use super::leadership::kinds::ReplicatedKindsByGroup;
 use super::leadership::local_replica::{self, LocalReplica};
-use super::leadership::state::ReplicatedKindsByGroup;
 use crate::clock::{self, Clock};
 
 /// No snapshot has named this node's generation yet, so it accepts all.

@@ -33,6 +33,7 @@ use super::store::Disk;
 use super::transfer::PeerQueue;
 use super::transfer::schedule::Transfers;
 use crate::clock::Clock;
+use crate::partitions::ClusterKinds;
 use crate::partitions::delivery::AttemptOutcome;
 use crate::partitions::invariant_monitor::InvariantMonitor;
 use crate::partitions::lease_guard::LeaseGuard;
@@ -114,9 +115,9 @@ impl Replication {
         !self.shared.replicas.kinds().is_empty()
     }
 
-    /// Returns whether this group has a replicated kind here.
-    pub(super) fn is_replicated(&self, group: GroupId) -> bool {
-        !self.shared.replicas.kinds().of(group).is_empty()
+    /// The kinds of this node's program, peers and cluster.
+    pub fn cluster_kinds(&self) -> &ClusterKinds {
+        self.shared.replicas.kinds().cluster_kinds()
     }
 
     /// Carries out the effects of an event on a replica.

@@ -22,17 +22,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, Semaphore};
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::kinds::Numbering;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::store_rollback::StoreMark;
 use tumen_core::ids::{ClusterId, PartitionId};
 use tumen_core::partitions::replication::WriteNumber;
 
 use self::journal::{Journal, JournalRotation};
-use self::records::{RECORD_LEN_MAX, SNAPSHOT_KEY, StateRecord};
+use self::records::{OlderVersions, RECORD_LEN_MAX, StateRecord};
 use super::leadership::local_replica::{LocalReplica, ReplicaActions};
 use super::shared::Replication;
-use crate::codec;
-use crate::store::{Batch, Space, Store, StoreError};
+use crate::store::{Batch, Store, StoreError};
 use crate::task;
 
 /// Maximum number of batches that are on their way to the disk. While one is being written, the next one fills.
@@ -75,6 +76,8 @@ struct Queue {
     cluster: Option<ClusterId>,
     /// The newest snapshot, if the store doesn't have it yet.
     snapshot: Option<Arc<Snapshot>>,
+    /// Whether versions before 0.1.2 may open the store, if the store doesn't have that yet.
+    older_versions: Option<OlderVersions>,
     /// True if an answer waits for one of these changes.
     is_urgent: bool,
 }
@@ -128,13 +131,6 @@ impl Disk {
         self.wake.notify_one();
     }
 
-    /// Stores the newest snapshot. A node that isn't a voter has no other copy of it, and needs it to recover its
-    /// cluster.
-    pub(super) fn store_snapshot(&self, snapshot: &Arc<Snapshot>) {
-        self.with_queue(|queue| queue.snapshot = Some(Arc::clone(snapshot)));
-        self.wake.notify_one();
-    }
-
     /// Queues a replica whose log has become so long that its state must be written.
     pub(super) fn queue_state_write(&self, replica: &Arc<LocalReplica>) {
         self.state_queue.lock().unwrap_or_else(PoisonError::into_inner).push_back(Arc::clone(replica));
@@ -175,7 +171,7 @@ impl Disk {
 
     /// Takes all queued changes as one batch.
     fn take_batch(&self) -> Result<PreparedBatch, StoreError> {
-        let Queue { dirty, deleted, cluster, snapshot, .. } = self.with_queue(std::mem::take);
+        let Queue { dirty, deleted, cluster, snapshot, older_versions, .. } = self.with_queue(std::mem::take);
         // The journal comes first, because the store must never contain a change that the journal lacks.
         let rotated = self.journal.as_ref().map(|journal| journal.rotate(&dirty)).transpose();
         let (ahead_of_store, rotation) = rotated.map_err(|error| self.journal_error(&error))?.unzip();
@@ -186,6 +182,9 @@ impl Disk {
         }
         if let Some(snapshot) = snapshot {
             batch = records::put_snapshot(&snapshot, batch);
+        }
+        if let Some(older_versions) = older_versions {
+            batch = records::put_older_versions(older_versions, batch);
         }
         let mut writes = Vec::with_capacity(dirty.len());
         for replica in ahead_of_store.into_iter().flatten().chain(dirty) {
@@ -270,12 +269,36 @@ impl Replication {
         self.shared.disk.as_ref().map(|disk| &disk.store)
     }
 
+    /// Stores the newest snapshot with the cluster's numbering. A node that isn't a voter has no other copy of it, and
+    /// needs it to recover its cluster.
+    pub(super) fn store_snapshot(&self, snapshot: &Arc<Snapshot>, numbering: Option<&Numbering>) {
+        let Some(disk) = &self.shared.disk else { return };
+        let mut snapshot = Arc::clone(snapshot);
+        if let Some(numbering) = numbering.filter(|_| Numbering::recorded_in(&snapshot).is_none()) {
+            let mut completed = Snapshot::clone(&snapshot);
+            numbering.record_in(completed.members.iter_mut().map(|member| &mut member.info));
+            snapshot = Arc::new(completed.sealed());
+        }
+        // An older version with the kinds of this program would read the data as other kinds. A deploy can still be taken
+        // back while it has not replaced all older nodes.
+        let older_versions = match numbering {
+            Some(numbering) if *numbering == self.cluster_kinds().known().own_numbering() => {
+                Some(OlderVersions::Allowed)
+            }
+            Some(_) if snapshot.all_have(Feature::KindNames) => Some(OlderVersions::Refused),
+            Some(_) | None => None,
+        };
+        disk.with_queue(|queue| {
+            queue.snapshot = Some(snapshot);
+            queue.older_versions = older_versions.or(queue.older_versions);
+        });
+        disk.wake.notify_one();
+    }
+
     /// The newest snapshot that was stored for the cluster of these replicas.
     pub fn stored_snapshot(&self) -> Option<Arc<Snapshot>> {
         let cluster = (*self.shared.replicas.cluster())?;
-        let bytes = self.shared.disk.as_ref()?.store.read(Space::Node, SNAPSHOT_KEY).ok()??;
-        let snapshot: Snapshot = codec::decode(&bytes, usize::MAX).ok()?;
-        (snapshot.cluster == cluster && snapshot.validate().is_ok()).then(|| Arc::new(snapshot))
+        records::read_snapshot(&self.shared.disk.as_ref()?.store, cluster)
     }
 
     /// Progress mark of the store. Everything up to it is on disk.

@@ -22,6 +22,9 @@ use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Revision, Term
 use crate::partitions::replica_set::ReplicaId;
 use crate::time::{Moment, UnixMillis};
 
+/// Pause in proposals while the kinds in the data are unknown. A node that knows them may connect meanwhile.
+const UNKNOWN_KINDS_PAUSE: Duration = Duration::from_millis(500);
+
 /// Change of one partition between two snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
@@ -130,7 +133,8 @@ impl Coordinator {
                     (_, Some(_)) => false,
                 }
         };
-        self.known_nodes.present().filter(should_join).map(|seen| seen.info.clone()).collect()
+        let joining = self.known_nodes.present().filter(should_join).map(|seen| seen.info.clone());
+        joining.filter(|info| self.reads_kinds(snapshot, info)).collect()
     }
 
     /// Plans for joins, returns, departures, expiries and balance, if there is cause to.
@@ -329,7 +333,7 @@ impl Coordinator {
         draft: &Draft,
     ) -> Vec<Effect> {
         let released = self.released_partitions(snapshot);
-        let next = Snapshot {
+        let mut next = Snapshot {
             version: snapshot.version.next(),
             term: leading.term,
             leader: self.me.name().clone(),
@@ -338,6 +342,11 @@ impl Coordinator {
             computed_at: now.unix,
             ..snapshot.clone()
         };
+        if let Err(why) = self.record_kinds(snapshot, &mut next) {
+            self.last_error = Some(why.to_string());
+            self.proposals_paused_until = now.moment + UNKNOWN_KINDS_PAUSE;
+            return Vec::new();
+        }
         let next = next.sealed();
         match self.grantor.approve_proposal(now.moment, snapshot, &next) {
             Ok(proposal) => self.propose(next, Some(proposal)),
@@ -413,10 +422,11 @@ impl Coordinator {
     pub(super) fn first_snapshot(
         &self,
         founding: &Founding,
-        members: Vec<Member>,
+        mut members: Vec<Member>,
         term: Term,
         unix: UnixMillis,
     ) -> Result<Snapshot, AskError> {
+        self.record_first_kinds(&mut members);
         let mut groups = Vec::new();
         for (id, spec) in &founding.groups {
             let layout = self.compute_layout(spec, &members, None, None)?;

@@ -13,9 +13,9 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{CHANGES_MAX, Change, Changes, ENTRY_LEN_MAX, EXPIRED_MAX, Entry, Expiry, KindIndex};
+use super::{CHANGES_MAX, Change, Changes, ENTRY_LEN_MAX, EXPIRED_MAX, Entry, Expiry, KindId, KindIndex};
 use crate::encoding::Encoding;
-use crate::ids::{Epoch, Version};
+use crate::ids::{Epoch, Kind, Version};
 use crate::partitions::identity::{
     Fingerprint, KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
 };
@@ -65,6 +65,9 @@ const KEYED: u8 = 2;
 /// Added to the kind of a change that is written with field names. No kind has such a number, so the first release
 /// rejects the entry instead of misreading it.
 const NAMED: u64 = 1 << 16;
+/// Takes the place of the number of a kind that has none. Its name follows, or an empty text if it is the kind of the
+/// change before. Versions before 0.1.2 reject the entry.
+const BY_NAME: u64 = 1 << 17;
 
 impl Entry {
     /// Appends the encoded entry.
@@ -98,7 +101,11 @@ impl Entry {
 
     /// Estimates the encoded length, in bytes.
     pub fn len_hint(&self) -> usize {
-        let changes: usize = self.changes().iter().map(|change| change.bytes.len() + 8).sum();
+        let name_len = match self.changes().first() {
+            Some(Change { kind: KindId::Name(kind), .. }) => kind.as_str().len(),
+            _ => 0,
+        };
+        let changes = name_len + self.changes().iter().map(|change| change.bytes.len() + 8).sum::<usize>();
         match self {
             Self::Completed { reply, .. } => changes + reply.as_ref().map_or(64, Bytes::len) + 32,
             _ => changes + 32,
@@ -203,9 +210,17 @@ fn read_expiry(from: &mut Bytes) -> Result<Expiry, DecodeError> {
 
 fn put_changes(into: &mut BytesMut, changes: &Changes) {
     put_number(into, changes.as_slice().len() as u64);
+    let mut former = None;
     for Change { kind, encoding, bytes } in changes {
         let named = if *encoding == Encoding::Named { NAMED } else { 0 };
-        put_number(into, u64::from(kind.0) | named);
+        match kind {
+            KindId::Index(index) => put_number(into, u64::from(index.0) | named),
+            KindId::Name(name) => {
+                put_number(into, BY_NAME | named);
+                put_bytes(into, if former == Some(kind) { &[] } else { name.as_str().as_bytes() });
+            }
+        }
+        former = Some(kind);
         put_bytes(into, bytes);
     }
 }
@@ -220,13 +235,29 @@ fn read_changes(from: &mut Bytes) -> Result<Changes, DecodeError> {
     for _ in 0..count {
         let kind = read_number(from)?;
         let encoding = if kind & NAMED == 0 { Encoding::Positional } else { Encoding::Named };
-        let kind = u16::try_from(kind & !NAMED).map_err(|_| DecodeError::Bounds { what: "kind" })?;
+        let kind = match u16::try_from(kind & !NAMED) {
+            Ok(index) => KindId::Index(KindIndex(index)),
+            Err(_) if kind & !NAMED == BY_NAME => read_kind_name(from, changes.as_slice().last())?,
+            Err(_) => return Err(DecodeError::Bounds { what: "kind" }),
+        };
         let bytes = read_bytes(from)?;
         changes
-            .push_change(Change { kind: KindIndex(kind), encoding, bytes })
+            .push_change(Change { kind, encoding, bytes })
             .map_err(|_| DecodeError::Bounds { what: "length of changes" })?;
     }
     Ok(changes)
+}
+
+fn read_kind_name(from: &mut Bytes, before: Option<&Change>) -> Result<KindId, DecodeError> {
+    let name = read_bytes(from)?;
+    let name = std::str::from_utf8(&name).map_err(|_| DecodeError::Text)?;
+    let kind = match before.map(|change| &change.kind) {
+        Some(KindId::Name(former)) if name.is_empty() => Some(former.clone()),
+        // Each entry has exactly one encoding.
+        Some(KindId::Name(former)) if name == former.as_str() => None,
+        _ => Kind::new(name).ok(),
+    };
+    kind.map(KindId::Name).ok_or(DecodeError::Bounds { what: "kind" })
 }
 
 const OK: u8 = 0;
@@ -401,11 +432,15 @@ mod tests {
     }
 
     fn many_changes() -> impl Strategy<Value = Changes> {
-        proptest::collection::vec((any::<u16>(), any::<bool>(), blobs()), 0..5).prop_map(|list| {
+        let kinds = prop_oneof![
+            any::<u16>().prop_map(|index| KindId::Index(KindIndex(index))),
+            "[ab]{1,2}".prop_map(|name| KindId::Name(Kind::new(&name).unwrap())),
+        ];
+        proptest::collection::vec((kinds, any::<bool>(), blobs()), 0..5).prop_map(|list| {
             let mut changes = Changes::default();
             for (kind, named, bytes) in list {
                 let encoding = if named { Encoding::Named } else { Encoding::Positional };
-                changes.push_change(Change { kind: KindIndex(kind), encoding, bytes }).unwrap();
+                changes.push_change(Change { kind, encoding, bytes }).unwrap();
             }
             changes
         })

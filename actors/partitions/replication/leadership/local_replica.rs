@@ -49,7 +49,8 @@ use self::entry_buffer::EntryBuffer;
 pub(crate) use self::persistence::DiskState;
 use self::primary::{HeldReply, PrimaryState};
 use super::in_sync_updates::RequestedUpdate;
-use super::state::{ReplicatedKinds, State, StateError};
+use super::kinds::ReplicatedKinds;
+use super::state::{State, StateError};
 use crate::partitions::replication::phases::{MODES, Phases, ReplicationStats};
 use crate::partitions::replication::store::records::{StateRecord, StoredContents};
 use crate::partitions::replication::transfer::frames::ReplySlot;
@@ -195,7 +196,7 @@ impl LocalReplica {
         let replica =
             Self::build(partition, replica_log, state, Some(DiskState::of(contents)), config, kinds);
         let mut inner = replica.lock();
-        inner.state_error = state_error;
+        inner.state_error = state_error.or(inner.state_error.take());
         inner.begin_state();
         inner.apply_committed();
         drop(inner);
@@ -211,6 +212,7 @@ impl LocalReplica {
         kinds: ReplicatedKinds,
     ) -> Self {
         let (applied, role) = (state.applied(), Role::Secondary(Box::new(replica_log)));
+        let state_error = (!state.is_numbered()).then_some(StateError::Unnumbered);
         let state = Arc::new(Mutex::new(state));
         let inner = Inner {
             role,
@@ -221,7 +223,7 @@ impl LocalReplica {
             kinds,
             in_sync_store_id: None,
             last_primary: None,
-            state_error: None,
+            state_error,
             is_partial: false,
             hold: None,
             phases: Phases::default(),
@@ -596,8 +598,10 @@ impl LocalReplica {
             (Some(hold), Freshness::ConfirmedAt(at)) => Freshness::ConfirmedAt(at.min(hold.since)),
             (_, freshness) => freshness,
         };
-        if let Some(why) = &inner.state_error {
-            return (Err(CallError::WorkerFailed(why.to_string())), inner.applied, freshness);
+        match &inner.state_error {
+            None => {}
+            Some(StateError::Unnumbered) => return (Err(CallError::NotReady), inner.applied, freshness),
+            Some(why) => return (Err(CallError::WorkerFailed(why.to_string())), inner.applied, freshness),
         }
         let state = Arc::clone(&inner.state);
         drop(inner);
@@ -610,7 +614,8 @@ impl LocalReplica {
         let inner = self.lock();
         let stats = &mut stats[inner.config.mode as usize];
         stats.phases.add(&inner.phases);
-        stats.unusable += u64::from(inner.state_error.is_some());
+        stats.unusable +=
+            u64::from(inner.state_error.as_ref().is_some_and(|why| *why != StateError::Unnumbered));
         match &inner.role {
             Role::Primary(primary) if primary.logic.phase() < Phase::Serving => stats.opening += 1,
             Role::Primary(primary) => {
@@ -825,9 +830,23 @@ impl Inner {
         }
     }
 
+    /// Reads a state that waited for the cluster's numbering, if that is known by now. Returns whether it is usable.
+    #[cold]
+    fn read_unnumbered_state(&mut self) -> bool {
+        if self.state_error != Some(StateError::Unnumbered) || self.kinds.numbering().is_none() {
+            return false;
+        }
+        self.state_error = self.state.lock().unwrap_or_else(PoisonError::into_inner).read_again().err();
+        self.begin_state();
+        if matches!(&self.role, Role::Primary(primary) if primary.has_opened()) {
+            self.handle_opened();
+        }
+        self.state_error.is_none()
+    }
+
     /// Applies all committed entries.
     fn apply_committed(&mut self) {
-        if self.state_error.is_some() {
+        if self.state_error.is_some() && !self.read_unnumbered_state() {
             return;
         }
         let replica_log = match &self.role {

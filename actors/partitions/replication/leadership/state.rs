@@ -5,137 +5,34 @@
 //!        ───── state ▲ ▲ end        on their own forks of this state
 //!         commit index └ workers
 //! ```
+//!
+//! The data of a kind that this program lacks stays as bytes: its last state, and the changes since. State snapshots carry
+//! both, and a program that has the kind applies them.
 
+mod format;
+
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tumen_core::cluster::snapshot::Mode;
-use tumen_core::encoding::Encoding;
+use bytes::Bytes;
+use tumen_core::cluster::kinds::Numbering;
 use tumen_core::entities;
-use tumen_core::ids::{GroupId, Kind, PartitionId};
-use tumen_core::partitions::entry::{Entry, KindIndex};
+use tumen_core::ids::{Kind, PartitionId};
+use tumen_core::partitions::entry::{Change, Entry, KindId, KindIndex};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::session::Sessions;
 
+use self::format::KindData;
+use super::kinds::{ReplicatedKind, ReplicatedKinds};
 use crate::codec;
 use crate::partitions::replication::state_parts::StateParts;
-use crate::partitions::state_machine::{
-    Completeness, StateFormat, StateMachine, StateMachineFactory, StoredState,
-};
-use crate::partitions::worker::{Kinds, KindsByGroup, WorkerFactory, panic_text};
+use crate::partitions::state_machine::{Completeness, StateMachine};
+use crate::partitions::worker::panic_text;
 
-/// The replicated kinds of a node, sorted by name. Every node has the same list for a group.
-#[derive(Clone, Default)]
-pub(crate) struct ReplicatedKinds {
-    kinds: Arc<[ReplicatedKind]>,
-    common_encoding: CommonEncoding,
-}
-
-/// The replicated kinds of each group.
-#[derive(Clone, Default)]
-pub(crate) struct ReplicatedKindsByGroup {
-    users: ReplicatedKinds,
-    names: ReplicatedKinds,
-    common_encoding: CommonEncoding,
-}
-
-/// The encoding that every member of the newest snapshot can read. All clones share it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct CommonEncoding {
-    /// True if a member runs the first release. It is false until the first snapshot arrives.
-    is_positional: Arc<AtomicBool>,
-}
-
-impl CommonEncoding {
-    pub(crate) fn get(&self) -> Encoding {
-        if self.is_positional.load(Ordering::Relaxed) { Encoding::Positional } else { Encoding::Named }
-    }
-
-    pub(crate) fn set(&self, encoding: Encoding) {
-        self.is_positional.store(encoding == Encoding::Positional, Ordering::Relaxed);
-    }
-}
-
-impl ReplicatedKindsByGroup {
-    pub(crate) fn of(&self, group: GroupId) -> &ReplicatedKinds {
-        match group {
-            GroupId::Users => &self.users,
-            GroupId::Names => &self.names,
-        }
-    }
-
-    pub(crate) fn new(kinds: &KindsByGroup) -> Self {
-        let common_encoding = CommonEncoding::default();
-        let of = |kinds| ReplicatedKinds {
-            common_encoding: common_encoding.clone(),
-            ..ReplicatedKinds::of(kinds)
-        };
-        Self { users: of(&kinds.users), names: of(&kinds.names), common_encoding }
-    }
-
-    /// The present encoding of states, changes and messages.
-    pub(crate) const fn common_encoding(&self) -> &CommonEncoding {
-        &self.common_encoding
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.users.is_empty() && self.names.is_empty()
-    }
-}
-
-struct ReplicatedKind {
-    name: Kind,
-    can_merge: bool,
-    factory: StateMachineFactory,
-    messages: Box<[MessageId]>,
-    mode: Option<Mode>,
-}
-
-impl ReplicatedKinds {
-    pub(crate) fn of(kinds: &Kinds) -> Self {
-        let replicated = kinds.iter().filter_map(|kind| match &kind.factory {
-            WorkerFactory::Replicated(factory) => {
-                let messages = kind.messages.iter().map(|(id, _)| *id).collect();
-                let (name, can_merge, mode) = (kind.name.clone(), kind.can_merge, kind.mode);
-                Some(ReplicatedKind { name, can_merge, factory: Arc::clone(factory), messages, mode })
-            }
-            WorkerFactory::Unreplicated(_) => None,
-        });
-        Self { kinds: replicated.collect(), common_encoding: CommonEncoding::default() }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.kinds.is_empty()
-    }
-
-    /// Returns whether one of the kinds merges.
-    pub(crate) fn any_can_merge(&self) -> bool {
-        self.kinds.iter().any(|kind| kind.can_merge)
-    }
-
-    /// The kind's name, for messages.
-    fn name_of(&self, index: usize) -> &str {
-        self.kinds.get(index).map_or("a worker", |kind| kind.name.as_str())
-    }
-
-    /// Index of the kind that handles a message.
-    fn kind_of(&self, message: MessageId) -> Option<usize> {
-        self.kinds.iter().position(|kind| kind.messages.contains(&message))
-    }
-
-    /// Replication mode of this kind in a group with this mode.
-    pub(crate) fn mode_of(&self, index: KindIndex, group: Mode) -> Mode {
-        self.kinds.get(usize::from(index.0)).and_then(|kind| kind.mode).unwrap_or(group)
-    }
-
-    /// Mode of the log that all kinds share: the strictest of their modes.
-    pub(crate) fn mode_of_log(&self, group: Mode) -> Mode {
-        self.kinds.iter().map(|kind| kind.mode.unwrap_or(group)).max().unwrap_or(group)
-    }
-}
+/// Maximum length of the changes that a replica keeps for one kind that this program lacks, in bytes. It is half of what a
+/// state snapshot may have.
+const UNAPPLIED_LEN_MAX: usize = codec::STATE_LEN_MAX / 2;
 
 /// Reason why a replica's state is unusable. It stays unusable until another replica sends a state snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -154,6 +51,9 @@ pub(crate) enum StateError {
     /// The state can't be serialised.
     #[error("the state cannot be serialised: {0}")]
     Unwritable(String),
+    /// The state waits until this node knows which kind each number stands for.
+    #[error("this node does not know the kinds in its cluster's data yet")]
+    Unnumbered,
 }
 
 /// Serialised state of one worker, or the reason why there is none.
@@ -162,7 +62,15 @@ pub(crate) type SerialisedState = (Kind, Result<Bytes, String>);
 /// The state at one position of the log.
 pub(crate) struct State {
     kinds: ReplicatedKinds,
+    partition: PartitionId,
+    /// `None`: this node didn't know it when it created the state, which therefore reads nothing.
+    numbering: Option<Numbering>,
+    /// One for each kind of this program.
     state_machines: Vec<Box<dyn StateMachine>>,
+    /// For each of them, whether it has read a state or a change.
+    has_data: Vec<bool>,
+    /// Data of the kinds that this program lacks.
+    unregistered: BTreeMap<Kind, KindData>,
     sessions: Sessions,
     applied: LogPosition,
     /// True if fields of another program version were skipped since the last [`Self::take_partial`].
@@ -179,10 +87,14 @@ impl State {
             machine.attach_to_replica(partition);
             machine
         };
-        let state_machines = kinds.kinds.iter().map(make).collect();
+        let state_machines: Vec<_> = kinds.iter().map(make).collect();
         Self {
+            numbering: kinds.numbering(),
             kinds,
+            partition,
+            has_data: vec![false; state_machines.len()],
             state_machines,
+            unregistered: BTreeMap::new(),
             sessions: Sessions::default(),
             applied: LogPosition::ZERO,
             is_partial: false,
@@ -199,6 +111,21 @@ impl State {
         bytes: Bytes,
     ) -> Self {
         Self { applied, unread_bytes: Some(bytes), ..Self::new(kinds, partition) }
+    }
+
+    /// Returns whether the state was created with the cluster's numbering.
+    pub(crate) const fn is_numbered(&self) -> bool {
+        self.numbering.is_some()
+    }
+
+    /// Reads the bytes that waited for the cluster's numbering.
+    pub(crate) fn read_again(&mut self) -> Result<(), StateError> {
+        let (kinds, partition) = (self.kinds.clone(), self.partition);
+        *self = match self.unread_bytes.clone() {
+            Some(bytes) => Self::restore(kinds, partition, bytes)?,
+            None => Self::new(kinds, partition),
+        };
+        if self.is_numbered() { Ok(()) } else { Err(StateError::Unnumbered) }
     }
 
     /// Returns whether fields were skipped since the last call.
@@ -222,21 +149,46 @@ impl State {
             let state_error = |why: String| StateError::Entry { position, why };
             let entry = Entry::decode(data.clone()).map_err(|why| state_error(why.to_string()))?;
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
-                let index = usize::from(changes[0].kind.0);
-                let machine = self.state_machines.get_mut(index);
-                let machine =
-                    machine.ok_or_else(|| state_error("this node has no worker of its kind".into()))?;
-                let completeness = machine.apply_all(changes);
-                let completeness = completeness.map_err(|why| {
-                    state_error(format!("a change of {}: {why}", self.kinds.name_of(index)))
-                })?;
-                self.is_partial |= completeness == Completeness::Partial;
+                self.apply_changes(changes).map_err(state_error)?;
             }
             self.sessions.apply(position, &entry);
         }
         self.applied = position;
         self.notify_state_machines();
         Ok(())
+    }
+
+    /// Applies changes of one kind, or keeps them if this program lacks it.
+    #[inline]
+    fn apply_changes(&mut self, changes: &[Change]) -> Result<(), String> {
+        let numbering = self.numbering.as_ref().ok_or_else(|| StateError::Unnumbered.to_string())?;
+        let kind = numbering.kind_of(&changes[0].kind).ok_or_else(|| {
+            format!("its writer had more replicated workers than {numbering}, with which the cluster began")
+        })?;
+        if let Some(index) = self.kinds.index_of(kind) {
+            let completeness = self.state_machines[index].apply_all(changes);
+            let completeness = completeness.map_err(|why| format!("a change of {kind}: {why}"))?;
+            self.is_partial |= completeness == Completeness::Partial;
+            self.has_data[index] = true;
+            return Ok(());
+        }
+        let data = self.unregistered.entry(kind.clone()).or_insert_with(|| {
+            self.kinds.record_unregistered(kind);
+            KindData::default()
+        });
+        if data.changes_len() >= UNAPPLIED_LEN_MAX {
+            return Err(format!(
+                "this program lacks {kind}, whose changes have reached {UNAPPLIED_LEN_MAX} bytes"
+            ));
+        }
+        changes.iter().for_each(|change| data.push(change));
+        Ok(())
+    }
+
+    /// Returns whether a change belongs to this kind of the program.
+    pub(crate) fn is_of_kind(&self, change: &Change, index: KindIndex) -> bool {
+        let kind = self.numbering.as_ref().and_then(|numbering| numbering.kind_of(&change.kind));
+        kind.and_then(|kind| self.kinds.index_of(kind)) == Some(usize::from(index.0))
     }
 
     /// Informs the workers that their state belongs to a replica, and of its position.
@@ -268,27 +220,29 @@ impl State {
         let unwritable = |why: String| StateError::Unwritable(why);
         let sessions = codec::encode_state(&(self.applied, &self.sessions));
         let sessions = sessions.map_err(|why| unwritable(why.to_string()))?;
-        let encoding = self.kinds.common_encoding.get();
-        let mut states = Vec::with_capacity(self.state_machines.len());
-        for (index, machine) in self.state_machines.iter().enumerate() {
-            let state = machine.write_state(encoding);
-            let state = state.map_err(|why| unwritable(format!("{}: {why}", self.kinds.name_of(index))))?;
-            // Until the first entity is stored, a program without entities can read the snapshot.
-            if !(state.bytes.is_empty() && self.kinds.name_of(index) == entities::WORKER_KIND) {
-                states.push(state);
+        // A state without a numbering is empty, and so equals that of a cluster whose kinds all came later.
+        let numbering = self.numbering.clone().unwrap_or_else(|| Numbering::new([]));
+        let mut kinds = self.unregistered.clone();
+        for ((kind, machine), has_data) in self.kinds.iter().zip(&self.state_machines).zip(&self.has_data) {
+            // Until they have data, older versions can read a snapshot of a program with further kinds.
+            if !has_data && !numbering.workers().contains(&kind.name) {
+                continue;
+            }
+            let state = machine.write_state(self.kinds.encoding());
+            let state = state.map_err(|why| unwritable(format!("{}: {why}", kind.name)))?;
+            if !(state.bytes.is_empty() && kind.name.as_str() == entities::WORKER_KIND) {
+                kinds.insert(kind.name.clone(), KindData::of(state));
             }
         }
-        let sessions_len = Bytes::copy_from_slice(&(sessions.len() as u64).to_le_bytes());
-        let count = Bytes::copy_from_slice(&(states.len() as u16).to_le_bytes());
-        let mut parts = vec![sessions_len, sessions, count];
-        parts.extend(states.into_iter().flat_map(|state| [header_of(&state), state.bytes]));
+        let mut parts = vec![Bytes::copy_from_slice(&(sessions.len() as u64).to_le_bytes()), sessions];
+        format::write(&numbering, kinds, &mut parts);
         Ok(StateParts(parts))
     }
 
     /// Serialises the state of each worker that merges, unless it equals that of a new worker. If that fails, the entry
     /// has the reason.
     pub(crate) fn export(&self) -> Vec<SerialisedState> {
-        let mergeable = self.kinds.kinds.iter().zip(&self.state_machines).filter(|(kind, _)| kind.can_merge);
+        let mergeable = self.kinds.iter().zip(&self.state_machines).filter(|(kind, _)| kind.can_merge);
         let serialised = mergeable.filter_map(|(kind, machine)| {
             let serialise = || {
                 let (bytes, empty) = (machine.snapshot()?, (kind.factory)().snapshot()?);
@@ -299,7 +253,8 @@ impl State {
             let serialised = catch_unwind(AssertUnwindSafe(serialise)).unwrap_or_else(panicked);
             Some((kind.name.clone(), serialised.transpose()?))
         });
-        serialised.collect()
+        let lacking = |kind: &Kind| (kind.clone(), Err("this program lacks the kind".to_owned()));
+        serialised.chain(self.unregistered.keys().map(lacking)).collect()
     }
 
     /// Reads the state that [`Self::snapshot`] wrote.
@@ -311,71 +266,34 @@ impl State {
         let truncated = || StateError::Snapshot("it is truncated".into());
         let unreadable = |why: String| StateError::Snapshot(why);
         let mut state = Self::new(kinds, partition);
-        let sessions = take_part(&mut bytes).ok_or_else(truncated)?;
+        let numbering = state.numbering.clone().ok_or(StateError::Unnumbered)?;
+        let sessions = format::take_part(&mut bytes).ok_or_else(truncated)?;
         (state.applied, state.sessions) =
             codec::read_state(&sessions).map_err(|why| unreadable(why.to_string()))?;
-        let kind_count = usize::from(bytes.try_get_u16_le().map_err(|_| truncated())?);
-        if kind_count != state.state_machines.len()
-            && state.kinds.name_of(kind_count) != entities::WORKER_KIND
-        {
-            let here = state.state_machines.len();
-            return Err(unreadable(format!("it has {kind_count} kinds of workers, this node has {here}")));
+        if state.applied == LogPosition::ZERO {
+            return Ok(state);
         }
-        for (index, machine) in state.state_machines.iter_mut().take(kind_count).enumerate() {
-            let stored = take_state(&mut bytes).ok_or_else(truncated)?;
-            let completeness = machine.read_state(&stored);
-            let completeness =
-                completeness.map_err(|why| unreadable(format!("{}: {why}", state.kinds.name_of(index))))?;
-            state.is_partial |= completeness == Completeness::Partial;
-        }
-        if bytes.has_remaining() {
-            return Err(unreadable(format!("it is followed by {} unexpected bytes", bytes.len())));
+        for (kind, data) in format::read(&numbering, bytes).map_err(unreadable)? {
+            state.restore_kind(&kind, data).map_err(|why| unreadable(format!("{kind}: {why}")))?;
         }
         Ok(state)
     }
-}
 
-/// Flag in the length of a worker's state. A description of the format follows it. No state is that long, so
-/// the first release refuses it and doesn't misread it.
-const HAS_FORMAT: u64 = 1 << 63;
-
-fn take_part(bytes: &mut Bytes) -> Option<Bytes> {
-    let len = bytes.try_get_u64_le().ok()?;
-    take(bytes, len)
-}
-
-/// The bytes that precede a worker's state.
-fn header_of(StoredState { format, bytes: state }: &StoredState) -> Bytes {
-    let mut bytes = BytesMut::new();
-    match format {
-        None => bytes.put_u64_le(state.len() as u64),
-        Some(StateFormat { version, encoding }) => {
-            bytes.put_u64_le(state.len() as u64 | HAS_FORMAT);
-            bytes.put_u32_le(*version);
-            bytes.put_u8(u8::from(*encoding == Encoding::Named));
+    /// Reads the data of one kind, or keeps it if this program lacks the kind.
+    fn restore_kind(&mut self, kind: &Kind, data: KindData) -> Result<(), String> {
+        let Some(index) = self.kinds.index_of(kind) else {
+            self.kinds.record_unregistered(kind);
+            self.unregistered.insert(kind.clone(), data.detached());
+            return Ok(());
+        };
+        let (stored, changes) = data.into_parts(KindId::Name(kind.clone()));
+        if let Some(stored) = stored {
+            self.is_partial |= self.state_machines[index].read_state(&stored)? == Completeness::Partial;
+            self.has_data[index] = true;
         }
+        for change in changes {
+            self.apply_changes(&[change.ok_or("its changes are truncated")?])?;
+        }
+        Ok(())
     }
-    bytes.freeze()
-}
-
-fn take_state(bytes: &mut Bytes) -> Option<StoredState> {
-    let len = bytes.try_get_u64_le().ok()?;
-    let format = match len & HAS_FORMAT {
-        0 => None,
-        _ => {
-            let version = bytes.try_get_u32_le().ok()?;
-            let encoding = match bytes.try_get_u8().ok()? {
-                0 => Encoding::Positional,
-                1 => Encoding::Named,
-                _ => return None,
-            };
-            Some(StateFormat { version, encoding })
-        }
-    };
-    Some(StoredState { format, bytes: take(bytes, len & !HAS_FORMAT)? })
-}
-
-fn take(bytes: &mut Bytes, len: u64) -> Option<Bytes> {
-    let len = usize::try_from(len).ok()?;
-    (len <= bytes.len()).then(|| bytes.split_to(len))
 }

@@ -22,24 +22,23 @@ use super::journal::{self, Journal, MissingWrites};
 use super::records::{self, CLUSTER_KEY, DISTRUSTED_KEY, Damage, ReadError, StoredContents, StoredReplica};
 use crate::clock::{self, Clock};
 use crate::codec;
+use crate::partitions::ClusterKinds;
+use crate::partitions::replication::leadership::kinds::{ReplicatedKinds, ReplicatedKindsByGroup};
 use crate::partitions::replication::leadership::local_replica::{LocalReplica, ReplicaActions};
-use crate::partitions::replication::leadership::state::{
-    ReplicatedKinds, ReplicatedKindsByGroup, State, StateError,
-};
+use crate::partitions::replication::leadership::state::{State, StateError};
 use crate::partitions::worker::KindsByGroup;
 use crate::store::{
     self, Batch, JournalPosition, PreviousExit, REPLICAS_FILE_NAME, Space, Store, StoreError,
 };
 
 /// Input of [`Replication::new`](crate::partitions::Replication::new).
-#[derive(Default)]
 pub struct LoadedReplicas {
     pub(crate) disk: Option<Disk>,
     pub(crate) replicas: BTreeMap<PartitionId, Arc<LocalReplica>>,
     /// Cluster to which these replicas belong.
     pub(crate) cluster: Option<ClusterId>,
     /// The node's replicated kinds.
-    pub(crate) replicated_kinds: Option<ReplicatedKindsByGroup>,
+    pub(crate) replicated_kinds: ReplicatedKindsByGroup,
 }
 
 impl std::fmt::Debug for LoadedReplicas {
@@ -62,20 +61,20 @@ impl LoadedReplicas {
     pub async fn load(
         data_dir: Option<&Path>,
         node: &NodeName,
-        kinds: &KindsByGroup,
+        (kinds, cluster_kinds): (&KindsByGroup, ClusterKinds),
         config: &Config,
         clock: Clock,
     ) -> Result<Self, LoadError> {
-        let replicated_kinds = ReplicatedKindsByGroup::new(kinds);
+        let replicated_kinds = ReplicatedKindsByGroup::new(kinds, cluster_kinds);
         let Some(data_dir) = data_dir.filter(|_| !replicated_kinds.is_empty()) else {
-            return Ok(Self::default());
+            return Ok(Self { disk: None, replicas: BTreeMap::new(), cluster: None, replicated_kinds });
         };
         let (dir, name, config) = (data_dir.to_owned(), node.clone(), config.clone());
         let moved_kinds = replicated_kinds.clone();
         let blocking =
             tokio::task::spawn_blocking(move || read_replicas(&dir, &name, &moved_kinds, &config, clock));
         let why = match blocking.await {
-            Ok(Ok(loaded)) => return Ok(Self { replicated_kinds: Some(replicated_kinds), ..loaded }),
+            Ok(Ok(loaded)) => return Ok(loaded),
             Ok(Err(LoadFailure::Fatal(why))) => return Err(LoadError(why)),
             Ok(Err(LoadFailure::Damaged(why))) => why,
             // The database panicked because of what it found.
@@ -87,7 +86,8 @@ impl LoadedReplicas {
         let journal = begin_journal(data_dir, &store, Batch::new()).map_err(|failure| match failure {
             LoadFailure::Fatal(why) | LoadFailure::Damaged(why) => LoadError(why),
         })?;
-        Ok(Self { disk: Some(Disk::new(store, journal, 0, 1)), ..Self::default() })
+        let disk = Some(Disk::new(store, journal, 0, 1));
+        Ok(Self { disk, replicas: BTreeMap::new(), cluster: None, replicated_kinds })
     }
 }
 
@@ -156,6 +156,11 @@ fn read_replicas(
     // True if no acknowledged entry can be missing.
     let is_whole = missing.is_ok();
     let journal = begin_journal(data_dir, &store, missing_changes(&store, missing.unwrap_or_default())?)?;
+    let cluster = store.read(Space::Node, CLUSTER_KEY)?;
+    let cluster = cluster.and_then(|bytes| codec::decode(&bytes, 64).ok());
+    if let Some(snapshot) = cluster.and_then(|cluster| records::read_snapshot(&store, cluster)) {
+        kinds.cluster_kinds().handle_stored(snapshot);
+    }
     let (mut replicas, mut newest, mut damaged) = (BTreeMap::new(), 0, Vec::new());
     for partition in records::partitions(&store)? {
         let found = match records::read_replica(&store, partition) {
@@ -198,14 +203,12 @@ fn read_replicas(
             LoadFailure::Damaged(error.to_string())
         })?;
     }
-    let cluster = store.read(Space::Node, CLUSTER_KEY)?;
-    let cluster = cluster.and_then(|bytes| codec::decode(&bytes, 64).ok());
     tracing::info!(replicas = replicas.len(), rebuilt, ?previous, is_whole, "replicas loaded from disk");
     Ok(LoadedReplicas {
         disk: Some(Disk::new(store, journal, newest, rebuilt)),
         replicas,
         cluster,
-        replicated_kinds: None,
+        replicated_kinds: kinds.clone(),
     })
 }
 

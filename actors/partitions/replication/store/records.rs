@@ -12,6 +12,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -43,7 +44,16 @@ pub(super) const CLUSTER_KEY: &[u8] = b"cluster";
 /// Key that exists if the store is older than other nodes remember.
 pub(super) const DISTRUSTED_KEY: &[u8] = b"distrusted";
 /// Key of the newest snapshot.
-pub(super) const SNAPSHOT_KEY: &[u8] = b"plan";
+const SNAPSHOT_KEY: &[u8] = b"plan";
+/// A partition that no cluster has. Versions before 0.1.2 refuse to start if they can't read its record.
+const BARRIER: PartitionId = PartitionId { group: GroupId::Users, index: u32::MAX };
+
+/// Whether versions before 0.1.2 may open the store.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum OlderVersions {
+    Allowed,
+    Refused,
+}
 
 /// Record of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -330,6 +340,20 @@ pub(super) fn put_snapshot(snapshot: &Snapshot, batch: Batch) -> Batch {
     }
 }
 
+/// Reads the stored snapshot, if it is an intact one of this cluster.
+pub(super) fn read_snapshot(store: &Store, cluster: ClusterId) -> Option<Arc<Snapshot>> {
+    let snapshot: Snapshot = codec::decode(&store.read(Space::Node, SNAPSHOT_KEY).ok()??, usize::MAX).ok()?;
+    (snapshot.cluster == cluster && snapshot.validate().is_ok()).then(|| Arc::new(snapshot))
+}
+
+/// Stores whether versions before 0.1.2 may open the store.
+pub(super) fn put_older_versions(older_versions: OlderVersions, batch: Batch) -> Batch {
+    match older_versions {
+        OlderVersions::Allowed => delete(BARRIER, batch),
+        OlderVersions::Refused => batch.put(Space::Replicas, &replica_key(BARRIER), codec::encode(&())),
+    }
+}
+
 /// Adds one part of a state.
 pub(super) fn put_chunk(
     partition: PartitionId,
@@ -405,7 +429,7 @@ pub(super) fn partitions(store: &Store) -> Result<Vec<PartitionId>, StoreError> 
             let found = store.scan_damaged(space, from..vec![u8::MAX; KEY_LEN], 0)?;
             let Some((key, _)) = found.into_iter().next() else { break };
             let partition = partition_of(&key);
-            all.extend(partition);
+            all.extend(partition.filter(|partition| *partition != BARRIER));
             // An unknown key means that the disk changed it.
             from = partition.map_or_else(|| [&key[..], &[0]].concat(), keys_end);
         }

@@ -273,7 +273,7 @@ impl LocalReplica {
     pub(crate) fn unreadable(&self) -> Option<String> {
         match &self.lock().state_error {
             Some(why @ (StateError::Entry { .. } | StateError::Snapshot(_))) => Some(why.to_string()),
-            Some(StateError::Unwritable(_)) | None => None,
+            Some(StateError::Unwritable(_) | StateError::Unnumbered) | None => None,
         }
     }
 

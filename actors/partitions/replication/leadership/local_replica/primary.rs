@@ -101,7 +101,7 @@ impl LocalReplica {
             let entry =
                 Entry::decode(data.clone()).map_err(|why| CallError::WorkerFailed(why.to_string()))?;
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
-                if changes[0].kind == kind {
+                if state.is_of_kind(&changes[0], kind) {
                     machine.apply_all(changes).map_err(CallError::WorkerFailed)?;
                 }
             }
@@ -435,6 +435,11 @@ impl PrimaryState {
             immediate_replies: Vec::new(),
             commit_waiters: Vec::new(),
         }
+    }
+
+    /// Returns whether the partition has opened under this epoch.
+    pub(super) const fn has_opened(&self) -> bool {
+        self.sessions.is_some()
     }
 
     /// The disk failed or the replica was deleted: nothing is logged from now on.

@@ -1,0 +1,70 @@
+//! Takes the place of a replicated worker that must not run yet, and refuses its messages with the reason.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use ractor::{Actor, ActorProcessingErr, ActorRef};
+use tumen_core::ids::Kind;
+use tumen_core::partitions::request::CallError;
+
+use super::merging;
+use super::partition_worker::PartitionWorkerMsg;
+use super::request_counters::BatchCounters;
+use super::worker_table::WorkerSlot;
+
+/// The actor in the place of one partition's worker.
+pub(super) struct HeldWorker {
+    pub(super) kind: Kind,
+    pub(super) why: &'static str,
+    /// Number of messages in its mailbox.
+    pub(super) waiting: Arc<AtomicUsize>,
+    /// True if another replicated worker of the partition starts, and will open client sessions.
+    pub(super) has_sessions: bool,
+}
+
+impl Actor for HeldWorker {
+    type Msg = PartitionWorkerMsg;
+    type State = Option<Arc<WorkerSlot>>;
+    type Arguments = ();
+
+    async fn pre_start(&self, _: ActorRef<Self::Msg>, (): ()) -> Result<Self::State, ActorProcessingErr> {
+        Ok(None)
+    }
+
+    async fn handle(
+        &self,
+        _: ActorRef<Self::Msg>,
+        message: Self::Msg,
+        state: &mut Self::State,
+    ) -> Result<(), ActorProcessingErr> {
+        match message {
+            PartitionWorkerMsg::AssignSlot(slot) => {
+                slot.handle_started(None);
+                *state = Some(slot);
+            }
+            PartitionWorkerMsg::Deliver(batch) => {
+                self.waiting.fetch_sub(batch.len(), Ordering::Relaxed);
+                let Some(slot) = state else { return Ok(()) };
+                let mut counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
+                for mut delivery in batch {
+                    delivery.count_with(counters.detach_request());
+                    // A state that is refused for good would never be merged.
+                    let may_retry = delivery.message == merging::message_id()
+                        || (self.has_sessions && delivery.is_session_request());
+                    delivery.reply(Err(if may_retry { CallError::NotReady } else { self.refusal() }));
+                }
+            }
+            PartitionWorkerMsg::HandOver(_) | PartitionWorkerMsg::Alarm => {}
+        }
+        Ok(())
+    }
+}
+
+impl HeldWorker {
+    fn refusal(&self) -> CallError {
+        let Self { kind, why, .. } = self;
+        CallError::Rejected(format!(
+            "{kind} does not run yet: {why}; nothing changed; retry after the deploy"
+        ))
+    }
+}

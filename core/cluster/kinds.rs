@@ -1,0 +1,398 @@
+//! The lasting identity of replicated kinds: which kind a number in a log stands for, and when a kind may run.
+//!
+//! ```text
+//!  kinds with which the cluster began, sorted, then the entities ─▶ 0, 1, 2    as 0.1.0 and 0.1.1 number them
+//!  every later kind ──────────────────────────────────────────────▶ its name    in each log entry and state snapshot
+//! ```
+//!
+//! The [`Numbering`] of a cluster never changes, and every snapshot records it. Versions before 0.1.2 recorded none, so
+//! [`KnownKinds`] derives it from what their nodes announced.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use super::feature::Feature;
+use super::greeting::Greeting;
+use super::mark::Mark;
+use super::member::{Member, NodeInfo};
+use super::snapshot::{Mode, Snapshot};
+use super::store_rollback::MARK_PREFIX;
+use crate::entities::WORKER_KIND;
+use crate::ids::{ClusterId, GroupId, Kind, NodeBoot, NodeName, PartitionId};
+use crate::partitions::entry::{KindId, KindIndex};
+
+/// Prefix of the service that announces a kind of child.
+pub const CHILD_PREFIX: &str = "child:";
+/// Prefix of the service by which a snapshot records the numbering. Every version stores and forwards services.
+const RECORD_PREFIX: &str = "+kinds=";
+/// Prefix of the entries among a greeting's modes that carry the numbering. Older versions ignore them.
+const GREETING_PREFIX: &str = "tumen.kinds:";
+/// Number of bytes of a numbering in one such entry, which has the length limit of a kind.
+const GREETING_PART_LEN: usize = 96;
+
+/// The kinds that log entries and state snapshots of one cluster name by a number.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Numbering {
+    /// The replicated workers, sorted, and then the entities' kind.
+    kinds: Arc<[Kind]>,
+}
+
+impl Numbering {
+    /// Numbers these replicated kinds. The entities have the last number, whether they are among them or not.
+    pub fn new(kinds: impl IntoIterator<Item = Kind>) -> Self {
+        let workers: BTreeSet<Kind> = kinds.into_iter().filter(|kind| kind.as_str() != WORKER_KIND).collect();
+        Self { kinds: workers.into_iter().chain(Kind::new(WORKER_KIND)).collect() }
+    }
+
+    /// The numbering that a snapshot records. `None`: no leader of version 0.1.2 or later has recorded one.
+    pub fn recorded_in(snapshot: &Snapshot) -> Option<Self> {
+        let mut services = snapshot.members.iter().flat_map(|member| &member.info.services);
+        Self::decode(services.find_map(|service| service.strip_prefix(RECORD_PREFIX))?)
+    }
+
+    /// Records the numbering among the services of the first member, and removes any other record.
+    pub fn record_in<'a>(&self, members: impl IntoIterator<Item = &'a mut NodeInfo>) {
+        for (at, NodeInfo { services, .. }) in members.into_iter().enumerate() {
+            services.retain(|service| !service.starts_with(RECORD_PREFIX));
+            if at == 0 {
+                services.push(format!("{RECORD_PREFIX}{}", self.encode()));
+                services.sort();
+            }
+        }
+    }
+
+    /// The kinds in the order of their numbers.
+    pub fn kinds(&self) -> &[Kind] {
+        &self.kinds
+    }
+
+    /// The kinds without that of the entities.
+    pub fn workers(&self) -> &[Kind] {
+        &self.kinds[..self.kinds.len() - 1]
+    }
+
+    /// Returns how log entries name a kind.
+    pub fn id_of(&self, kind: &Kind) -> KindId {
+        let index = (0..=u16::MAX).zip(self.kinds()).find(|(_, numbered)| *numbered == kind);
+        index.map_or_else(|| KindId::Name(kind.clone()), |(index, _)| KindIndex(index).into())
+    }
+
+    /// Returns the kind that a log entry names. `None`: no kind has this number.
+    #[inline]
+    pub fn kind_of<'a>(&'a self, id: &'a KindId) -> Option<&'a Kind> {
+        match id {
+            KindId::Index(index) => self.kinds.get(usize::from(index.0)),
+            KindId::Name(kind) => Some(kind),
+        }
+    }
+
+    /// Returns whether a node with these replicated kinds would read the numbers as other kinds. Before 0.1.2 a node
+    /// numbers its own kinds. A witness holds no data.
+    pub fn is_misread_by(&self, node: &NodeInfo, replicated: &Self) -> bool {
+        !node.has(Feature::KindNames) && node.weight > 0 && self != replicated
+    }
+
+    /// Writes each name after its length, as in `5:bonus7:credits`. All these characters are valid in a kind.
+    fn encode(&self) -> String {
+        self.workers().iter().map(|kind| format!("{}:{kind}", kind.as_str().len())).collect()
+    }
+
+    fn decode(mut text: &str) -> Option<Self> {
+        let mut kinds = Vec::new();
+        while !text.is_empty() {
+            let (len, rest) = text.split_once(':')?;
+            let (name, rest) = rest.split_at_checked(len.parse().ok()?)?;
+            kinds.push(Kind::new(name).ok()?);
+            text = rest;
+        }
+        Some(Self::new(kinds))
+    }
+}
+
+impl fmt::Display for Numbering {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<&str> = self.workers().iter().map(Kind::as_str).collect();
+        write!(f, "[{}]", names.join(", "))
+    }
+}
+
+impl Greeting {
+    /// Adds the numbering of the sender's cluster.
+    #[must_use]
+    pub fn with_numbering(mut self, cluster: ClusterId, numbering: &Numbering) -> Self {
+        let text = format!("{:x}:{}", cluster.0, numbering.encode());
+        let parts = text.as_bytes().chunks(GREETING_PART_LEN).map(String::from_utf8_lossy);
+        let entries = parts.filter_map(|part| Kind::new(&format!("{GREETING_PREFIX}{part}")).ok());
+        self.modes.extend(entries.map(|entry| (entry, None)));
+        self
+    }
+
+    /// The sender's cluster and its numbering, if the sender knows them.
+    pub fn numbering(&self) -> Option<(ClusterId, Numbering)> {
+        let text: String =
+            self.modes.iter().filter_map(|(kind, _)| kind.as_str().strip_prefix(GREETING_PREFIX)).collect();
+        let (cluster, kinds) = text.split_once(':')?;
+        Some((ClusterId(u64::from_str_radix(cluster, 16).ok()?), Numbering::decode(kinds)?))
+    }
+
+    /// The replicated kinds of the sender's program.
+    pub fn replicated_kinds(&self) -> Numbering {
+        let is_kind =
+            |kind: &Kind| ![GREETING_PREFIX, MARK_PREFIX].iter().any(|p| kind.as_str().starts_with(p));
+        Numbering::new(self.modes.iter().map(|(kind, _)| kind.clone()).filter(is_kind))
+    }
+}
+
+/// Reason why the kinds in a cluster's data can't be told apart.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnknownNumbering {
+    /// The former program had a kind that this one lacks. If it was replicated, it shifted the numbers of the others.
+    #[error(
+        "tumen 0.1.1 or older stored this cluster's data without the names of its kinds, and {node} then had the \
+         worker `{kind}`, which this program lacks; nothing changed; deploy a program that still has `{kind}`, and \
+         remove it in the next deploy"
+    )]
+    Removed {
+        /// A node that ran the former program.
+        node: NodeName,
+        /// The kind.
+        kind: String,
+    },
+    /// Nodes of an older version have different replicated kinds.
+    #[error(
+        "nodes of tumen 0.1.1 or older have different replicated workers, {} on {} and {} on {}, and read each \
+         other's data as other kinds; nothing changed; run the program that wrote the data on all nodes, then upgrade",
+        .0.1, .0.0, .1.1, .1.0
+    )]
+    Differ((NodeName, Numbering), (NodeName, Numbering)),
+    /// No node is known that wrote the data.
+    #[error(
+        "tumen 0.1.1 or older stored this cluster's data without the names of its kinds, and no node that wrote it is \
+         known here; nothing changed; start a node with the former program or with its data directory"
+    )]
+    NoWriter,
+    /// This node read its replicas with another numbering than the cluster records.
+    #[error(
+        "this node took the first replicated workers of its cluster for {ours}, but the cluster records {recorded}; \
+         restart it with an empty data directory"
+    )]
+    Contradicted {
+        /// The numbering that this node used.
+        ours: Numbering,
+        /// The cluster's.
+        recorded: Numbering,
+    },
+}
+
+/// What one node knows about the kinds of its own program, of its peers and of its cluster.
+#[derive(Clone, Debug, Default)]
+pub struct KnownKinds {
+    /// The kinds of this program. `true`: it is replicated.
+    own: BTreeMap<Kind, bool>,
+    peers: BTreeMap<NodeBoot, PeerKinds>,
+    /// The snapshot that this node found on its disk, if it records no numbering.
+    stored: Option<Arc<Snapshot>>,
+    adopted: Option<(ClusterId, Numbering)>,
+}
+
+/// The kinds in the greeting of a connected node.
+#[derive(Clone, Debug)]
+struct PeerKinds {
+    replicated: Numbering,
+    adopted: Option<(ClusterId, Numbering)>,
+}
+
+impl KnownKinds {
+    /// Starts with the kinds of this program. `true`: the kind is replicated.
+    pub fn new(own: impl IntoIterator<Item = (Kind, bool)>) -> Self {
+        Self { own: own.into_iter().collect(), ..Self::default() }
+    }
+
+    /// This snapshot was stored beside the replicas on this node.
+    pub fn handle_stored(&mut self, snapshot: Arc<Snapshot>) {
+        match Numbering::recorded_in(&snapshot) {
+            Some(numbering) => self.adopted = Some((snapshot.cluster, numbering)),
+            None => self.stored = Some(snapshot),
+        }
+    }
+
+    /// A session with a node opened.
+    pub fn handle_peer_up(&mut self, peer: &Greeting) {
+        let kinds = PeerKinds { replicated: peer.replicated_kinds(), adopted: peer.numbering() };
+        self.peers.insert(peer.info.id.clone(), kinds);
+    }
+
+    /// The session with a node ended.
+    pub fn handle_peer_down(&mut self, peer: &NodeBoot) {
+        self.peers.remove(peer);
+    }
+
+    /// Adopts the numbering of a snapshot's cluster. A numbering that isn't recorded is derived only from a snapshot that
+    /// names this boot, because any other may be outdated.
+    ///
+    /// # Errors
+    /// This node can't use the replicas of the users' partitions.
+    pub fn handle_snapshot(&mut self, snapshot: &Snapshot, me: &NodeBoot) -> Result<(), UnknownNumbering> {
+        self.adopted.take_if(|(cluster, _)| *cluster != snapshot.cluster);
+        if Numbering::recorded_in(snapshot).is_none() && !snapshot.names(me) {
+            return Ok(());
+        }
+        self.adopt(snapshot)
+    }
+
+    /// Adopts the numbering of a snapshot's cluster, whether the snapshot names this boot or not.
+    ///
+    /// # Errors
+    /// As [`Self::handle_snapshot`].
+    pub fn adopt(&mut self, snapshot: &Snapshot) -> Result<(), UnknownNumbering> {
+        let numbering = self.numbering_of(snapshot)?;
+        let (_, ours) = self.adopted.get_or_insert_with(|| (snapshot.cluster, numbering.clone()));
+        if *ours != numbering {
+            return Err(UnknownNumbering::Contradicted { ours: ours.clone(), recorded: numbering });
+        }
+        Ok(())
+    }
+
+    /// This node left its cluster and deleted its replicas.
+    pub fn handle_left(&mut self) {
+        (self.stored, self.adopted) = (None, None);
+    }
+
+    /// The cluster and the numbering with which this node reads its replicas.
+    pub const fn adopted(&self) -> Option<&(ClusterId, Numbering)> {
+        self.adopted.as_ref()
+    }
+
+    /// The numbering that a version before 0.1.2 would use for this program.
+    pub fn own_numbering(&self) -> Numbering {
+        Numbering::new(
+            self.own.iter().filter(|(_, is_replicated)| **is_replicated).map(|(kind, _)| kind.clone()),
+        )
+    }
+
+    /// Returns the numbering for a new cluster of these members. Nodes of older versions can't adapt, so theirs comes first.
+    pub fn first_numbering(&self, members: &[Member]) -> Numbering {
+        let holders = members.iter().map(|member| &member.info).filter(|info| info.weight > 0);
+        let first = holders.min_by_key(|info| info.has(Feature::KindNames));
+        let greeted = first.and_then(|info| self.peers.get(&info.id));
+        greeted.map_or_else(|| self.own_numbering(), |peer| peer.replicated.clone())
+    }
+
+    /// Returns the numbering of a snapshot's cluster.
+    ///
+    /// # Errors
+    /// None is recorded, and the data may have been written with different ones.
+    pub fn numbering_of(&self, snapshot: &Snapshot) -> Result<Numbering, UnknownNumbering> {
+        let mut adopted = self.adopted.iter().chain(self.peers.values().flat_map(|peer| &peer.adopted));
+        let adopted = || Some(adopted.find(|(cluster, _)| *cluster == snapshot.cluster)?.1.clone());
+        if let Some(numbering) = Numbering::recorded_in(snapshot).or_else(adopted) {
+            return Ok(numbering);
+        }
+        let mut writers = older_holders(snapshot);
+        if let Some(stored) = &self.stored
+            && writers.is_empty()
+            && stored.cluster == snapshot.cluster
+        {
+            writers = older_holders(stored);
+        }
+        let has_data = snapshot.users().assignments.iter().any(|assignment| !assignment.members.is_empty());
+        let greeted =
+            |info: &&NodeInfo| Some((info.name().clone(), self.peers.get(&info.id)?.replicated.clone()));
+        let mut found: Vec<_> = writers.iter().filter_map(greeted).collect();
+        if found.is_empty() {
+            let infer = |info: &&NodeInfo| Ok((info.name().clone(), self.infer_numbering(info, has_data)?));
+            found = writers.iter().map(infer).collect::<Result<_, _>>()?;
+        }
+        let Some(first) = found.first() else {
+            return if has_data { Err(UnknownNumbering::NoWriter) } else { Ok(self.own_numbering()) };
+        };
+        match found.iter().find(|(_, numbering)| *numbering != first.1) {
+            Some(other) => Err(UnknownNumbering::Differ(first.clone(), other.clone())),
+            None => Ok(first.1.clone()),
+        }
+    }
+
+    /// Returns whether a node may become a member: it reads the data of this snapshot's cluster as the right kinds.
+    pub fn admits(&self, snapshot: &Snapshot, node: &NodeInfo) -> bool {
+        let peer = self.peers.get(&node.id).filter(|_| !node.has(Feature::KindNames));
+        peer.is_none_or(|peer| {
+            !self
+                .numbering_of(snapshot)
+                .is_ok_and(|numbering| numbering.is_misread_by(node, &peer.replicated))
+        })
+    }
+
+    /// Derives the numbering of a node that no longer runs. A snapshot lists its workers, but not which of them were
+    /// replicated. These are taken to be the same as in this program.
+    fn infer_numbering(&self, node: &NodeInfo, has_data: bool) -> Result<Numbering, UnknownNumbering> {
+        let mut replicated = Vec::new();
+        for name in node.hosted().filter(|name| *name != WORKER_KIND) {
+            match Kind::new(name).ok().and_then(|kind| self.own.get_key_value(&kind)) {
+                Some((kind, true)) => replicated.push(kind.clone()),
+                None if has_data && !name.starts_with(CHILD_PREFIX) => {
+                    return Err(UnknownNumbering::Removed { node: node.name().clone(), kind: name.clone() });
+                }
+                Some((_, false)) | None => {}
+            }
+        }
+        Ok(Numbering::new(replicated))
+    }
+}
+
+/// The members that hold data and run a version before 0.1.2: those that may serve, if there are any.
+fn older_holders(snapshot: &Snapshot) -> Vec<&NodeInfo> {
+    let older = || {
+        let members = snapshot.members.iter();
+        members.filter(|member| member.info.weight > 0 && !member.info.has(Feature::KindNames))
+    };
+    let any_serves = older().any(|member| member.status.may_serve());
+    older().filter(|member| member.status.may_serve() == any_serves).map(|member| &member.info).collect()
+}
+
+impl Snapshot {
+    /// Returns whether the users' partitions have to keep replicated state from now on, because a member brings the first
+    /// replicated kind. An older version without such a kind wouldn't open its partitions.
+    pub fn gets_replicated_state(&self) -> bool {
+        !self.users().spec.replicated
+            && self.members.iter().any(|member| member.info.shows(Mark::Replicates))
+            && self.all_have(Feature::KindNames)
+    }
+
+    /// Returns whether a partition has a log. Older versions keep one for their replicated kinds even if the group's
+    /// settings don't provide for it.
+    pub fn has_log(&self, partition: PartitionId, numbering: Option<&Numbering>) -> bool {
+        partition.group != GroupId::Users
+            || self.users().spec.replicated
+            || numbering.is_some_and(|numbering| !numbering.workers().is_empty())
+            || self.assignment(partition).is_some_and(|assignment| !assignment.members.is_empty())
+    }
+
+    /// Returns the reason why a replicated kind with this mode of its own must not run in the users' partitions yet.
+    pub fn kind_obstacle(
+        &self,
+        numbering: &Numbering,
+        kind: &Kind,
+        mode: Option<Mode>,
+    ) -> Option<&'static str> {
+        let spec = &self.users().spec;
+        let is_allowed = match numbering.id_of(kind) {
+            KindId::Index(_) => spec.replicated || !numbering.workers().is_empty(),
+            KindId::Name(_) => spec.replicated && self.all_have(Feature::KindNames),
+        };
+        if !is_allowed {
+            return Some("it is new in this cluster, and needs tumen 0.1.2 or later on all nodes");
+        }
+        // A replica waits for its disk only if a kind of its own program demands that.
+        let lacks_kind = |member: &Member| {
+            member.status.may_serve()
+                && member.info.weight > 0
+                && member.info.hosted().all(|hosted| hosted != kind.as_str())
+        };
+        (mode == Some(Mode::Strong) && spec.mode != Mode::Strong && self.members.iter().any(lacks_kind))
+            .then_some("its mode `strong` needs all nodes to register it")
+    }
+}
+
+#[cfg(test)]
+mod tests;
