@@ -29,5 +29,5 @@ pub mod request_stats;
 pub mod routing;
 pub mod session;
 #[cfg(test)]
-mod test_snapshots;
+pub(crate) mod test_snapshots;
 pub mod transfers;

@@ -750,6 +750,9 @@ fn log_failure(state: &mut AssignmentCoordinatorState) {
     if let Some(error) = state.coordinator.take_strategy_failure() {
         tracing::error!(%error, "assignment strategy failed, the current snapshot stays");
     }
+    if let Some(error) = state.coordinator.take_kinds_failure() {
+        tracing::error!(%error, "kinds in the cluster's data are unknown, no node is admitted");
+    }
     let error = state.coordinator.last_error();
     if error != state.logged.as_deref() {
         tracing::debug!(error, "snapshot not proposed or refused, retrying");

@@ -54,7 +54,9 @@ impl Actor for HeldWorker {
                     delivery.reply(Err(if may_retry { CallError::NotReady } else { self.refusal() }));
                 }
             }
-            PartitionWorkerMsg::HandOver(_) | PartitionWorkerMsg::Alarm => {}
+            PartitionWorkerMsg::HandOver(_)
+            | PartitionWorkerMsg::NodeStopping(_)
+            | PartitionWorkerMsg::Alarm => {}
         }
         Ok(())
     }

@@ -46,7 +46,7 @@ use crate::assignment::Strategy;
 use crate::cluster::configuration::Key;
 use crate::cluster::control::{Command, ControlState, InSyncUpdate, Outcome};
 use crate::cluster::draft::{Draft, Handover};
-use crate::cluster::kinds::KnownKinds;
+use crate::cluster::kinds::{KnownKinds, UnknownNumbering};
 use crate::cluster::lease::{self, Grantor, ProposalId, Release, SnapshotId};
 use crate::cluster::member::{Member, NodeInfo, Status};
 use crate::cluster::snapshot::Snapshot;
@@ -133,6 +133,8 @@ pub struct Coordinator {
     control: ControlState,
     known_nodes: KnownNodes,
     kinds: Option<Arc<KnownKinds>>,
+    /// Reason why no snapshot can be made for lack of the numbering, until it is logged.
+    kinds_failure: Option<UnknownNumbering>,
     grantor: Grantor,
     leading: Option<LeaderTerm>,
     leader: Option<NodeName>,
@@ -190,6 +192,7 @@ impl Coordinator {
             control: ControlState::default(),
             known_nodes: roster,
             kinds: None,
+            kinds_failure: None,
             grantor,
             leading: None,
             leader: None,

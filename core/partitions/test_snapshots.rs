@@ -6,15 +6,15 @@ use crate::ids::*;
 use crate::partitioner::Partitioner;
 use crate::time::UnixMillis;
 
-pub(super) fn boot(node: &str, boot: u64) -> NodeBoot {
+pub(crate) fn boot(node: &str, boot: u64) -> NodeBoot {
     NodeBoot::new(NodeName::new(node).unwrap(), Boot(boot))
 }
 
 /// A group, and for each of its partitions the indexes of the members with replicas, and the epoch.
-pub(super) type GroupAssignments = (GroupId, Vec<(Vec<u32>, u64)>);
+pub(crate) type GroupAssignments = (GroupId, Vec<(Vec<u32>, u64)>);
 
 /// Creates a snapshot with these members, sorted by name, and these groups.
-pub(super) fn test_snapshot(
+pub(crate) fn test_snapshot(
     version: u64,
     members: &[(NodeBoot, Status)],
     groups: &[GroupAssignments],

@@ -26,6 +26,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
+use serde::Serialize;
 use tumen_core::Kind;
 
 use self::records::{Page, Subject};
@@ -45,14 +46,21 @@ const FORMAT: u32 = 1;
 /// characters per byte.
 const RECORDS_LEN_MAX: usize = 26 << 20;
 
-pub(super) async fn contents(
-    State(app): State<AppState>,
-) -> Result<Json<shapes::BackupContents>, ErrorResponse> {
+/// Body of `GET /backup`.
+#[derive(Serialize)]
+pub(super) struct Contents {
+    #[serde(flatten)]
+    contents: shapes::BackupContents,
+    #[serde(flatten)]
+    unregistered: shapes::UnregisteredKinds,
+}
+
+pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Contents>, ErrorResponse> {
     let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
     let kinds = app.node.replicated_kinds().iter();
     let kinds =
         kinds.map(|(kind, backs_up)| shapes::BackupKind { kind: kind.to_string(), backs_up: *backs_up });
-    Ok(Json(shapes::BackupContents {
+    let contents = shapes::BackupContents {
         format: FORMAT,
         cluster: snapshot.name.to_string(),
         id: snapshot.cluster.to_string(),
@@ -60,7 +68,10 @@ pub(super) async fn contents(
         partitions: snapshot.users().spec.partitions,
         mode: snapshot.users().spec.mode.to_string(),
         kinds: kinds.collect(),
-    }))
+    };
+    let unregistered = app.node.runtime().replication().cluster_kinds().unregistered();
+    let unregistered = unregistered.iter().map(ToString::to_string).collect();
+    Ok(Json(Contents { contents, unregistered: shapes::UnregisteredKinds { unregistered } }))
 }
 
 pub(super) async fn stored_example(

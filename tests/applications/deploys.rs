@@ -168,11 +168,3 @@ async fn the_first_entity_waits_for_the_end_of_its_deploy() {
     cluster.rolling_restart().await;
     assert_eq!(cluster.node(0).entity::<First>(&key).call(Visit).await.unwrap(), 1);
 }
-
-#[tokio::test]
-async fn a_cluster_that_was_founded_without_replicated_state_refuses_entities() {
-    let cluster = TestCluster::new(3).seed(6).start(|node| node).await;
-    cluster.deploy(first);
-    cluster.rolling_restart().await;
-    assert_fails(cluster.node(0).entity::<First>("ann").call(Visit).await, "found a new cluster");
-}

@@ -21,6 +21,8 @@ mod histories;
 mod http_bodies;
 mod http_client;
 mod http_schemas;
+mod kinds;
+mod kinds_on_disk;
 mod registry;
 mod reminder_clocks;
 mod stop_hooks;

@@ -190,8 +190,11 @@ impl Replication {
 
     /// Health reports of this node's primaries about their partitions, by this snapshot.
     pub fn health_reports(&self, snapshot: &Snapshot) -> BTreeMap<PartitionId, Told> {
+        let unreadable = self.unreadable();
         let report = |replica: Arc<LocalReplica>| {
-            Some((replica.partition, Told::of(&replica.report(alive_nodes(snapshot))?)))
+            let told = Told::of(&replica.report(alive_nodes(snapshot))?);
+            let is_unserved = told.state != State::Lost && unreadable.contains_key(&replica.partition);
+            Some((replica.partition, if is_unserved { told.unserved() } else { told }))
         };
         self.replicas().into_iter().filter_map(report).collect()
     }

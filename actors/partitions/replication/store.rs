@@ -281,8 +281,9 @@ impl Replication {
         }
         // An older version with the kinds of this program would read the data as other kinds. A deploy can still be taken
         // back while it has not replaced all older nodes.
+        let is_witness = snapshot.member(self.shared.me.as_str()).is_some_and(|me| me.info.weight == 0);
         let older_versions = match numbering {
-            Some(numbering) if *numbering == self.cluster_kinds().known().own_numbering() => {
+            Some(numbering) if is_witness || *numbering == self.cluster_kinds().known().own_numbering() => {
                 Some(OlderVersions::Allowed)
             }
             Some(_) if snapshot.all_have(Feature::KindNames) => Some(OlderVersions::Refused),

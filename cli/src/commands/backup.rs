@@ -12,7 +12,7 @@ use std::time::{Instant, SystemTime};
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
-use tumen::http::shapes::{BackupContents, EndOfRecords, ErrorBody};
+use tumen::http::shapes::{BackupContents, EndOfRecords, ErrorBody, UnregisteredKinds};
 use tumen_core::PartitionId;
 
 use super::archive::{CHUNK_LEN, FORMAT, FileInfo, Manifest, NewArchive, NewFile, next_line};
@@ -53,6 +53,11 @@ pub(super) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
             unsupported.join(", "),
             without.join(" ")
         )));
+    }
+    for kind in client.get::<UnregisteredKinds>("/backup")?.value.unregistered {
+        eprintln!(
+            "warning: the cluster keeps data of {kind}, which its program no longer registers; the backup omits it"
+        );
     }
     let archive = Arc::new(NewArchive::new(&args.dir)?);
     let interrupted = Arc::clone(&archive);

@@ -343,7 +343,9 @@ impl Coordinator {
             ..snapshot.clone()
         };
         if let Err(why) = self.record_kinds(snapshot, &mut next) {
-            self.last_error = Some(why.to_string());
+            if self.last_error.replace(why.to_string()) != self.last_error {
+                self.kinds_failure = Some(why);
+            }
             self.proposals_paused_until = now.moment + UNKNOWN_KINDS_PAUSE;
             return Vec::new();
         }

@@ -14,6 +14,11 @@ impl Coordinator {
         self.kinds = Some(kinds);
     }
 
+    /// Returns the reason why the cluster's numbering is unknown, once.
+    pub const fn take_kinds_failure(&mut self) -> Option<UnknownNumbering> {
+        self.kinds_failure.take()
+    }
+
     /// Returns whether a node reads the cluster's data as the right kinds.
     pub(super) fn reads_kinds(&self, snapshot: &Snapshot, node: &NodeInfo) -> bool {
         self.kinds.as_ref().is_none_or(|kinds| kinds.admits(snapshot, node))

@@ -47,6 +47,13 @@ impl Told {
         }
     }
 
+    /// Returns the report of a primary whose program can't read the partition. Any other primary counts its own replica.
+    /// Older versions take the partition for one that opens.
+    #[must_use]
+    pub const fn unserved(self) -> Self {
+        Self { state: State::Opening, here: 0, ..self }
+    }
+
     /// Returns whether other nodes would assume the same state without this report.
     pub fn is_as_planned(&self, snapshot: &Snapshot, partition: PartitionId, lag_limit: u64) -> bool {
         let expected = snapshot
@@ -160,6 +167,7 @@ pub(super) fn partition_health(seen: &Seen<'_>) -> Vec<PartitionHealth> {
             _ if view.is_lost(id, assignment) => Standing::Lost,
             _ if view.primary(assignment).is_none() => Standing::Unserved,
             Some(State::Lost) => Standing::Lost,
+            Some(State::Opening) if told.is_some_and(|told| told.here == 0) => Standing::Unserved,
             Some(State::Opening) => Standing::Opening,
             Some(State::Stalled) => Standing::Stalled,
             Some(State::Releasing) => Standing::Releasing,

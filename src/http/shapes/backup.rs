@@ -21,6 +21,15 @@ pub struct BackupContents {
     pub kinds: Vec<BackupKind>,
 }
 
+/// Further field of the response to `GET /backup`: the data that no backup can contain.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UnregisteredKinds {
+    /// Kinds that an earlier release had and this one lacks, and whose data the answering node keeps.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unregistered: Vec<String>,
+}
+
 /// A kind of worker that keeps a state. Element of [`BackupContents`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupKind {
