@@ -80,14 +80,6 @@ impl ClusterKinds {
         inner.problem = problem;
     }
 
-    /// Lets a node that leaves its cluster read its replicas, although no snapshot has named this boot.
-    pub(super) fn adopt_before_leaving(&self, stored: &Snapshot) {
-        let mut inner = self.lock();
-        if inner.known.adopted().is_none() {
-            inner.problem = Arc::make_mut(&mut inner.known).adopt(stored).err();
-        }
-    }
-
     /// This node left its cluster and deleted its replicas.
     pub(super) fn handle_left(&self) {
         let mut inner = self.lock();

@@ -371,9 +371,6 @@ impl Replication {
         if !self.shared.replicas.kinds().of(GroupId::Users).any_can_merge() {
             return states;
         }
-        if let Some(stored) = self.stored_snapshot() {
-            self.cluster_kinds().adopt_before_leaving(&stored);
-        }
         let deadline = Instant::now() + EXPORT_WITHIN;
         for replica in self.replicas() {
             let partition = replica.partition;

@@ -238,14 +238,6 @@ impl KnownKinds {
         if Numbering::recorded_in(snapshot).is_none() && !snapshot.names(me) {
             return Ok(());
         }
-        self.adopt(snapshot)
-    }
-
-    /// Adopts the numbering of a snapshot's cluster, whether the snapshot names this boot or not.
-    ///
-    /// # Errors
-    /// As [`Self::handle_snapshot`].
-    pub fn adopt(&mut self, snapshot: &Snapshot) -> Result<(), UnknownNumbering> {
         let numbering = self.numbering_of(snapshot)?;
         let (_, ours) = self.adopted.get_or_insert_with(|| (snapshot.cluster, numbering.clone()));
         if *ours != numbering {

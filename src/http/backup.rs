@@ -203,7 +203,7 @@ async fn stream_records(app: AppState, subject: Subject) -> Result<Response, Err
     Ok(([(CONTENT_TYPE, lines)], Body::from_stream(pages)).into_response())
 }
 
-fn json_line(value: &impl serde::Serialize) -> Vec<u8> {
+fn json_line(value: &impl Serialize) -> Vec<u8> {
     let mut line = serde_json::to_vec(value).expect("our shapes have text keys and no failing parts");
     line.push(b'\n');
     line
