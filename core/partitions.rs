@@ -10,12 +10,14 @@
 //! identity       ids by which a repeated request is recognised
 //! entry          contents of one entry of a partition's log
 //! session        client sessions: each request takes effect once, however often it is sent
+//! content        content of a message with an idempotency key, whatever its bytes are
 //! transfers      limits for the number and the speed of state transfers
 //! replica_check  comparison of a partition's replicas
 //! request_stats  request statistics: every accepted request ends in exactly one way
 //! invariants     invariants that are checked continuously
 //! ```
 
+pub mod content;
 pub mod entry;
 pub mod fence;
 pub mod identity;

@@ -16,6 +16,7 @@ use tumen_core::names::directory::Refused;
 use tumen_core::names::placement_registry::NameTaken;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::{KEY_LEN_MAX, RouteError};
+use tumen_core::partitions::session::keys::KEYS_FULL;
 
 use crate::config::ConfigErrors;
 
@@ -58,6 +59,12 @@ pub enum Error {
          from a replica"
     )]
     Lost(String),
+    /// The call has a new idempotency key, and its partition has no room for it. Nothing changed.
+    #[error(
+        "overloaded: {KEYS_FULL}; nothing was changed. Calls without a key and retries of earlier calls continue. Retry later: \
+         a key expires an hour after its first use"
+    )]
+    KeysFull,
     /// The requested object does not exist. Nothing changed.
     #[error("{0}")]
     NotFound(String),
@@ -235,7 +242,7 @@ impl Error {
                 waits || failure.is_safe_to_retry()
             }
             Self::Route(why) => matches!(why, RouteError::NoPlan | RouteError::NoPrimary(_)),
-            Self::NoLeader | Self::Lost(_) => true,
+            Self::NoLeader | Self::Lost(_) | Self::KeysFull => true,
             Self::Refused(why) => matches!(
                 why,
                 AskError::NotLeader { .. }
@@ -295,7 +302,7 @@ impl Error {
             Self::Refused(AskError::NotLost { .. }) => "not_lost",
             Self::Refused(AskError::Unserved(_) | AskError::Unanswered { .. }) => "no_primary",
             Self::Refused(AskError::Overtaken(_)) => "overtaken",
-            Self::Refused(AskError::TooManyLosses(_)) => "overloaded",
+            Self::Refused(AskError::TooManyLosses(_)) | Self::KeysFull => "overloaded",
             Self::Refused(AskError::NotLeader { .. }) | Self::NoLeader => "no_leader",
             Self::NoAnswer => "timeout",
             Self::Stopped | Self::Ended(_) => "stopping",

@@ -17,7 +17,8 @@ use tumen_core::entities::EntityRecord;
 use self::schema::Schema;
 pub(crate) use self::text::{compact, embedded};
 use crate::error::{Error, Result};
-use crate::worker::{Message, decode, encode};
+use crate::node::KeyedContent;
+use crate::worker::{Message, decode, decode_message, encode};
 
 /// Converts the JSON arguments of a kind of child into the encoding of its start function, or returns the error.
 pub(crate) type ReadArgs = fn(&str) -> Result<Bytes, String>;
@@ -51,6 +52,8 @@ pub(crate) struct JsonRoute {
     pub(crate) message_name: &'static str,
     pub(crate) is_idempotent: bool,
     read_message: fn(&[u8], &Schema, Encoding) -> Result<Bytes, String>,
+    /// Reads the content of an encoded message, for a call with an idempotency key.
+    pub(crate) read_content: fn(Receiver, &[u8], Encoding) -> Result<Box<KeyedContent>>,
     pub(crate) write_reply: fn(&[u8], Encoding) -> Result<Vec<u8>, String>,
     schemas: LazyLock<[Schema; 2]>,
 }
@@ -64,6 +67,13 @@ impl JsonRoute {
             message_name: M::name(),
             is_idempotent: M::IDEMPOTENT,
             read_message: convert::<M>,
+            read_content: |receiver, bytes, encoding| {
+                let message = decode_message::<M>(bytes, encoding)?;
+                match receiver {
+                    Receiver::Worker => KeyedContent::for_worker(&message, encoding),
+                    Receiver::EntityHandler | Receiver::EntityQuery => KeyedContent::for_entity(&message),
+                }
+            },
             write_reply: |bytes, encoding| {
                 let reply: M::Reply = decode(bytes, encoding).map_err(|why| why.to_string())?;
                 serde_json::to_vec(&reply).map_err(|why| why.to_string())

@@ -46,6 +46,8 @@ pub struct HealthInputs {
     pub reports: BTreeMap<PartitionId, Told>,
     /// Number of entries that may wait for other replicas.
     pub lag_limit: u64,
+    /// Reasons that other components have found.
+    pub reported: Vec<Reason>,
 }
 
 /// Returns the node's present information. `None`: the node is stopping, and needs no further checks.
@@ -104,17 +106,20 @@ impl Health {
     fn check(&self, inputs: &HealthInputs) -> (Vec<Change>, Duration) {
         let now = self.shared.clock.now();
         let mut monitor = self.shared.monitor.lock().unwrap_or_else(PoisonError::into_inner);
-        let (assessment, changes) = monitor.look(&Seen {
-            now,
-            me: &self.shared.me,
-            plan: inputs.snapshot.as_deref(),
-            led: inputs.has_leader,
-            leased: inputs.has_lease,
-            reached: &inputs.reachable,
-            lost: &inputs.lost,
-            told: &inputs.reports,
-            lag_limit: inputs.lag_limit,
-        });
+        let (assessment, changes) = monitor.look_with(
+            &Seen {
+                now,
+                me: &self.shared.me,
+                plan: inputs.snapshot.as_deref(),
+                led: inputs.has_leader,
+                leased: inputs.has_lease,
+                reached: &inputs.reachable,
+                lost: &inputs.lost,
+                told: &inputs.reports,
+                lag_limit: inputs.lag_limit,
+            },
+            &inputs.reported,
+        );
         self.shared.last.send_replace(Some((now, assessment)));
         (changes, monitor.next_look())
     }

@@ -51,6 +51,8 @@ pub(super) struct HandlerResult {
     pub(super) record: Option<EntityRecord>,
     /// The object, unless it must be loaded again.
     pub(super) entity: Option<Box<dyn LiveEntity>>,
+    /// True if the reply is an error of the runtime, and not the result of the application's handler.
+    pub(super) is_refused: bool,
 }
 
 impl HandlerRun {
@@ -69,13 +71,14 @@ impl HandlerRun {
             tracing::warn!(entity = ?id, error = why, "handler of an entity failed, its changes are rolled back");
             CallError::WorkerFailed(format!("{why}; the entity's own state is unchanged"))
         };
+        let is_refused = matches!(ended, Ok(Ok(Err(_))));
         let why = match ended {
             Ok(Ok(Ok(result))) => return (id, result),
             Ok(Ok(Err(why))) => why,
             Ok(Err(panic)) => failed(format!("it panicked: {}", panic_text(&*panic))),
             Err(_) => failed(format!("it did not return within {within:?} (Entity::HANDLE_WITHIN)")),
         };
-        (id, HandlerResult { reply: Err(why), record: None, entity: None })
+        (id, HandlerResult { reply: Err(why), record: None, entity: None, is_refused })
     }
 
     async fn handle(self) -> Result<HandlerResult, CallError> {
@@ -94,14 +97,16 @@ impl HandlerRun {
             entity.scope().log.make_durable(Changes::default()).await?;
         }
         let is_last = matches!(trigger, Trigger::Deactivate);
+        entity.scope().has_handler_begun = false;
         let reply = entity.handle(trigger).await;
+        let is_refused = reply.is_err() && !entity.scope().has_handler_begun;
         let record = match (next_record(&kind, &mut *entity, stored.as_ref()), &reply) {
             (Ok(record), Ok(_)) | (Ok(record @ None), Err(_)) => record,
-            (_, Err(why)) => return Err(why.clone()),
+            (_, Err(_)) => return Ok(HandlerResult { reply, record: None, entity: None, is_refused }),
             (Err(why), Ok(_)) => return Err(CallError::Rejected(format!("{why}; the entity is unchanged"))),
         };
         let stays = !is_last && !entity.scope().is_deleted;
-        Ok(HandlerResult { reply, record, entity: stays.then_some(entity) })
+        Ok(HandlerResult { reply, record, entity: stays.then_some(entity), is_refused })
     }
 }
 

@@ -441,7 +441,7 @@ impl EntityHost {
             return delivery.reply(Err(malformed()));
         };
         body.advance(start);
-        match self.services.log.begin_concurrent(self.now.1, &delivery) {
+        match self.services.log.begin_concurrent(self.now.1, &mut delivery) {
             Ok(()) => self.begin(id, Cause::Call(Box::new(delivery)), Trigger::Message(message, body)),
             Err(outcome) => delivery.send_outcome(outcome),
         }
@@ -463,6 +463,7 @@ impl EntityHost {
                 reminders: stored.as_ref().map(EntityRecord::reminders).unwrap_or_default(),
                 is_deleted: false,
                 former_timers: activation.timers.timers(),
+                has_handler_begun: false,
             }),
         };
         let mut callers = CallChain::EMPTY;
@@ -487,7 +488,7 @@ impl EntityHost {
     }
 
     /// Logs the result of a handler. The object stays only if it equals the stored entity afterwards.
-    fn finish(&mut self, id: &Arc<str>, HandlerResult { reply, record, entity }: HandlerResult) {
+    fn finish(&mut self, id: &Arc<str>, HandlerResult { reply, record, entity, is_refused }: HandlerResult) {
         let Some(activation) = self.active.get_mut(id) else { return };
         let Some(cause) = activation.running.take() else { return };
         let has_failed = reply.is_err();
@@ -499,7 +500,10 @@ impl EntityHost {
         }
         let is_reminder = matches!(cause, Cause::Reminder);
         let request = match (cause, reply) {
-            (Cause::Call(delivery), reply) => Some((*delivery, reply)),
+            (Cause::Call(mut delivery), reply) => {
+                delivery.is_refused = is_refused;
+                Some((*delivery, reply))
+            }
             (Cause::Reminder, Err(why)) => return self.postpone_reminder(id, &why),
             (_, Err(why)) => {
                 tracing::warn!(entity = ?id, error = %why, "timer or hook of an entity failed");
@@ -535,7 +539,7 @@ impl EntityHost {
     }
 
     /// Replaces entities by the records of a backup.
-    fn handle_restore(&mut self, delivery: Delivery) {
+    fn handle_restore(&mut self, mut delivery: Delivery) {
         let parts: Option<Vec<Bytes>> = codec::decode_body(&delivery.body).ok();
         let decode = |parts: Vec<Bytes>| parts.iter().map(|part| EntityRecord::decode(part)).collect();
         let Some(records): Option<Vec<_>> = parts.and_then(decode) else {
@@ -548,7 +552,7 @@ impl EntityHost {
         if records.iter().any(|record| self.is_busy(record.id())) {
             return delivery.reply(Err(CallError::Overloaded));
         }
-        if let Err(outcome) = self.services.log.begin_concurrent(self.now.1, &delivery) {
+        if let Err(outcome) = self.services.log.begin_concurrent(self.now.1, &mut delivery) {
             return delivery.send_outcome(outcome);
         }
         if self.records.commit(&self.services.log, &records, Some((delivery, Ok(Bytes::new())))).is_ok() {
@@ -585,8 +589,8 @@ impl EntityHost {
     }
 
     /// Rejects a call, unless it repeats one that was carried out.
-    fn reject(&self, delivery: Delivery, why: CallError) {
-        match self.services.log.begin_concurrent(self.now.1, &delivery) {
+    fn reject(&self, mut delivery: Delivery, why: CallError) {
+        match self.services.log.begin_concurrent(self.now.1, &mut delivery) {
             Ok(()) => {
                 self.services.log.abandon_concurrent(&delivery);
                 delivery.reply(Err(why));

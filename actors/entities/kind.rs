@@ -132,4 +132,6 @@ pub struct EntityScope {
     pub is_deleted: bool,
     /// Timers of the former object, which a rollback dropped. They replace those with the same names after `on_activate`.
     pub former_timers: Option<Arc<dyn EntityTimers>>,
+    /// True once the application's handler has received the present message.
+    pub has_handler_begun: bool,
 }

@@ -91,7 +91,8 @@ impl Records {
         let changes = match self.changes(log, records) {
             Ok(changes) => changes,
             Err(why) => {
-                if let Some((delivery, _)) = request {
+                if let Some((mut delivery, _)) = request {
+                    delivery.is_refused = true;
                     log.finish_concurrent(delivery, Changes::default(), Err(why.clone()))?;
                 }
                 return Err(why);

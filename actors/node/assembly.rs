@@ -339,6 +339,7 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
         lifecycle.spawn_until_stopping(members_store::follow(file, me, loopback, snapshots, members));
     }
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_lost());
+    lifecycle.spawn_until_stopping(Arc::clone(reports).follow_full_keys());
     lifecycle.spawn_until_stopping(periodic_checks::follow_connectivity(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_unreadable(runtime.ports.coordinator.clone()));
     if parts.identity.each_side_serves() {

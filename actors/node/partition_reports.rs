@@ -11,6 +11,8 @@
 //! updates follow the snapshot. A report counts while the snapshot has that primary under the same epoch. A partition that
 //! matches the snapshot is not reported, so a cluster at rest sends no reports.
 
+mod full_keys;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -120,6 +122,7 @@ impl PartitionReports {
             lost,
             reports,
             lag_limit: self.replication.lag_max(),
+            reported: self.full_keys().into_iter().collect(),
         }
     }
 

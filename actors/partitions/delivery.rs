@@ -19,6 +19,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::request_stats::Ending;
 use tumen_core::partitions::session::RequestVerdict;
 use tumen_core::partitions::session::control::SessionControl;
+use tumen_core::partitions::session::keys::{KeyNote, WITH_NOTE};
 
 use super::request_counters::PartitionCounters;
 use crate::codec;
@@ -119,6 +120,10 @@ pub struct Delivery {
     pub identity: Option<RequestIdentity>,
     /// The handlers that wait for the answer.
     pub callers: CallChain,
+    /// The note of its idempotency key, until the request begins.
+    pub(crate) key_note: Option<Box<KeyNote>>,
+    /// True if the runtime refused the message. An idempotency key stays unused then.
+    pub(crate) is_refused: bool,
     reply_target: Option<ReplyTarget>,
     is_begun: bool,
     /// Counts the end of this message, unless its batch does.
@@ -159,6 +164,8 @@ impl Delivery {
             deadline,
             identity,
             callers: CallChain::EMPTY,
+            key_note: None,
+            is_refused: false,
             reply_target: Some(ReplyTarget::Local(to)),
             is_begun: false,
             counters: None,
@@ -179,6 +186,8 @@ impl Delivery {
             deadline,
             identity: None,
             callers: CallChain::EMPTY,
+            key_note: None,
+            is_refused: false,
             reply_target,
             is_begun: false,
             counters: None,
@@ -199,6 +208,8 @@ impl Delivery {
             deadline,
             identity,
             callers: CallChain::EMPTY,
+            key_note: None,
+            is_refused: false,
             reply_target: Some(ReplyTarget::Remote(to)),
             is_begun: false,
             counters: None,
@@ -219,6 +230,16 @@ impl Delivery {
             && let Some(inner) = CallChain::unwrap(&mut self.body)
         {
             (self.message, self.callers) = inner;
+        }
+    }
+
+    /// Unpacks a message that carries the note of its idempotency key. A malformed one keeps a type that no actor handles.
+    #[inline]
+    pub(crate) fn unwrap_key_note(&mut self) {
+        if self.message == WITH_NOTE
+            && let Some((message, note)) = KeyNote::unwrap(&mut self.body)
+        {
+            (self.message, self.key_note) = (message, Some(Box::new(note)));
         }
     }
 

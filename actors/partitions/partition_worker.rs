@@ -312,7 +312,7 @@ impl PartitionWorker {
                 context.now = self.lease_guard.now();
                 continue;
             }
-            let request = match log.begin_request(context.now, delivery.identity) {
+            let request = match log.begin_request(context.now, Some(&mut delivery)) {
                 Ok(request) => request,
                 Err(outcome) => {
                     delivery.send_outcome(outcome);
@@ -345,7 +345,7 @@ fn finish_replicated(
     now: Moment,
     worker: &mut dyn RunningWorker,
     request: RunningRequest<'_>,
-    delivery: Delivery,
+    mut delivery: Delivery,
     handled: std::thread::Result<Reply>,
 ) -> Result<(), String> {
     let changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
@@ -359,6 +359,7 @@ fn finish_replicated(
             (Err(CallError::WorkerFailed(format!("it panicked: {why}"))), Err(why))
         }
     };
+    delivery.is_refused = reply.is_err() && worker.has_refused();
     match request.finish_at(now, delivery, changes, reply) {
         // The worker's state has changes that the log lacks.
         Err(why) if changed => Err(why.to_string()),

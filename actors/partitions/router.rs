@@ -14,6 +14,7 @@
 //! repetition ([`client_session`]). [`retry`] decides for all calls when they are sent again.
 
 mod client_session;
+mod keyed_call;
 mod retry;
 mod state_transfer;
 
@@ -41,8 +42,11 @@ use tumen_core::partitions::identity::{KeyDigest, KeyLenError, LogPosition, Requ
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Header, MessageId, Reply};
 use tumen_core::partitions::routing::{RouteError, RoutingTable};
 use tumen_core::partitions::session::control::SessionControl;
+use tumen_core::partitions::session::keys::WITH_NOTE;
 
 use self::client_session::{ClientSessions, NumberedSlot};
+use self::keyed_call::KeyDetails;
+pub use self::keyed_call::KeyedMessage;
 use self::retry::RetryPolicy;
 pub use self::state_transfer::StateTransferReport;
 use self::state_transfer::StateTransfers;
@@ -98,7 +102,7 @@ impl Default for CallOptions {
 
 /// A name that the sender chooses for one message. The worker applies messages with the same key once and returns the
 /// first reply to each of them. It remembers a key for at least an hour. A different message with the same key is
-/// refused.
+/// refused. A key belongs to one entity, or to one kind of worker and one key of a call: others may use it too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 // Stored as bytes, because the alignment of a `u128` would enlarge the future of every call.
 pub struct IdempotencyKey([u8; 16]);
@@ -207,7 +211,14 @@ impl Router {
         body: Bytes,
         options: CallOptions,
     ) -> impl Future<Output = Reply> + Send + use<'a> {
-        self.execute(Call { target: Target::Key(key), message, body, options, position: None })
+        self.execute(Call {
+            target: Target::Key(key),
+            message,
+            body,
+            options,
+            position: None,
+            key_details: None,
+        })
     }
 
     /// Like [`Self::call`]. If the worker is replicated, it also stores in `position` the position of the last log entry
@@ -223,7 +234,14 @@ impl Router {
         options: CallOptions,
         position: &'a Mutex<LogPosition>,
     ) -> impl Future<Output = Reply> + Send + use<'a> {
-        self.execute(Call { target: Target::Key(key), message, body, options, position: Some(position) })
+        self.execute(Call {
+            target: Target::Key(key),
+            message,
+            body,
+            options,
+            position: Some(position),
+            key_details: None,
+        })
     }
 
     /// Calls the worker of a partition.
@@ -237,7 +255,14 @@ impl Router {
         body: Bytes,
         options: CallOptions,
     ) -> impl Future<Output = Reply> + Send + use<'_> {
-        self.execute(Call { target: Target::Partition(partition), message, body, options, position: None })
+        self.execute(Call {
+            target: Target::Partition(partition),
+            message,
+            body,
+            options,
+            position: None,
+            key_details: None,
+        })
     }
 
     /// Like [`Self::call_with_position`], for the worker of a partition.
@@ -258,6 +283,7 @@ impl Router {
             body,
             options,
             position: Some(position),
+            key_details: None,
         })
     }
 
@@ -427,12 +453,17 @@ impl Router {
         if let Err(cycle) = self.check_cycle(&callers, &header) {
             return (table.version(), Err(cycle));
         }
+        let with_note = call.key_details.filter(|_| table.reads_key_notes(primary));
+        let with_note = with_note.map(|details| details.note.wrap(call.message, &call.body));
+        let (header, body) = with_note
+            .as_ref()
+            .map_or((header, &call.body), |body| (Header { message: WITH_NOTE, ..header }, body));
         let pending = if primary.boot == self.shared.me.boot && primary.node == self.shared.me.node {
-            self.send_local(header, call.body.clone(), callers, deadline)
+            self.send_local(header, body.clone(), callers, deadline)
         } else if callers.is_empty() || !table.all_read_call_chains() {
-            self.send_remote(&primary.node, header, &call.body, deadline)
+            self.send_remote(&primary.node, header, body, deadline)
         } else {
-            let body = callers.wrap(call.message, &call.body);
+            let body = callers.wrap(header.message, body);
             self.send_remote(&primary.node, Header { message: CHAINED, ..header }, &body, deadline)
         };
         (table.version(), Ok(pending))
@@ -513,10 +544,11 @@ impl Router {
         let (to, reply) = oneshot::channel();
         let mut delivery = Delivery::local(header.message, body, deadline.instant(), header.identity, to);
         delivery.callers = callers;
+        delivery.unwrap_key_note();
         let Some(delivery) = self.serve_for_slot(header.fence, delivery) else {
             return PendingReply::Local(reply, None);
         };
-        let kind = self.kind_for(header.fence.partition.group, header.message);
+        let kind = self.kind_for(header.fence.partition.group, delivery.message);
         match kind.and_then(|kind| Ok((self.admit_slot(header.fence, self.now())?, kind))) {
             Ok((slot, kind)) => deliver(&slot, kind, vec![delivery]),
             Err(failure) => delivery.reply(Err(failure)),
@@ -593,6 +625,7 @@ struct Call<'a> {
     options: CallOptions,
     /// Receives the position on which the reply depends, if the caller asked for it.
     position: Option<&'a Mutex<LogPosition>>,
+    key_details: Option<&'a KeyDetails>,
 }
 
 impl Call<'_> {
@@ -618,8 +651,12 @@ impl Call<'_> {
     }
 }
 
-enum Target<'a> {
+/// Receiver of a call.
+#[derive(Clone, Copy, Debug)]
+pub enum Target<'a> {
+    /// The worker that serves this key in the users' group.
     Key(&'a [u8]),
+    /// The worker of this partition.
     Partition(PartitionId),
 }
 
@@ -725,6 +762,7 @@ impl Serve for Router {
             };
             let mut delivery = Delivery::remote(message, body, deadline, identity, reply);
             delivery.unwrap_chain();
+            delivery.unwrap_key_note();
             if is_for_slot(&delivery) {
                 let Some(for_worker) = self.serve_for_slot(fence, delivery) else { continue };
                 delivery = for_worker;

@@ -40,6 +40,11 @@ pub trait RunningWorker: Send + 'static {
     /// Handles one message completely. The runtime never runs two handlers of a worker at the same time.
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply>;
 
+    /// Returns whether the last message failed before the application's handler began.
+    fn has_refused(&self) -> bool {
+        false
+    }
+
     /// The buffer to which its handlers commit. `None` for a worker without replicated state.
     fn change_buffer(&mut self) -> Option<&mut ChangeBuffer> {
         None

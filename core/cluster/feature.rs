@@ -28,11 +28,13 @@ pub enum Feature {
     StateFrames,
     /// The node takes the numbers of kinds from its cluster, reads kinds by name, and keeps the data of kinds that it lacks.
     KindNames,
+    /// The node reads calls whose idempotency key has a note.
+    KeyNotes,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -41,6 +43,7 @@ impl Feature {
         Self::ControlBypass,
         Self::StateFrames,
         Self::KindNames,
+        Self::KeyNotes,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -54,6 +57,7 @@ impl Feature {
             Self::ControlBypass => "control-bypass",
             Self::StateFrames => "state-frames",
             Self::KindNames => "kind-names",
+            Self::KeyNotes => "key-notes",
         }
     }
 

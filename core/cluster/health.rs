@@ -197,6 +197,11 @@ impl Monitor {
 
     /// Runs one check. Returns the present state, and the changes since the last check.
     pub fn look(&mut self, seen: &Seen<'_>) -> (Arc<Assessment>, Vec<Change>) {
+        self.look_with(seen, &[])
+    }
+
+    /// As [`Self::look`], with reasons that other components have found.
+    pub fn look_with(&mut self, seen: &Seen<'_>, reported: &[Reason]) -> (Arc<Assessment>, Vec<Change>) {
         self.forget_departed(seen);
         let partitions = partitions::partition_health(seen);
         let balance = self.balance_of(seen.plan);
@@ -204,6 +209,7 @@ impl Monitor {
         found
             .extend(partitions::partition_problems(&partitions, seen.lag_limit, |code| self.is_raised(code)));
         found.extend(balance_problems(&balance));
+        found.extend_from_slice(reported);
         self.record_findings(seen.now, !seen.leased, found);
         let reasons: Vec<Reason> =
             self.findings.values().filter(|one| one.is_raised).map(|one| one.reason.clone()).collect();

@@ -91,10 +91,18 @@ impl KeyDigest {
     }
 }
 
-/// XXH3-64 of a request's type and body. A request with a known key and another fingerprint is rejected.
+/// XXH3-64 of a request's type and body. A request with a known key and another fingerprint is rejected,
+/// unless its [note](super::session::keys) shows the same content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Fingerprint(pub u64);
+
+impl Fingerprint {
+    /// Fingerprint of the request `message` with this body.
+    pub fn of(message: MessageId, body: &[u8]) -> Self {
+        Self(XxHash3_64::oneshot_with_seed(message.0, body))
+    }
+}
 
 /// A request with an idempotency key, which the caller chose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -123,7 +131,7 @@ impl Keyed {
 
     /// Same as [`Self::new`], with a key that was already checked.
     pub fn with_digest(key: KeyDigest, message: MessageId, body: &[u8]) -> Self {
-        Self { key, fingerprint: Fingerprint(XxHash3_64::oneshot_with_seed(message.0, body)) }
+        Self { key, fingerprint: Fingerprint::of(message, body) }
     }
 }
 

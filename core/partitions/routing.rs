@@ -50,6 +50,8 @@ pub struct RoutingTable {
     users: Option<GroupRoutes>,
     names: Option<GroupRoutes>,
     all_read_call_chains: bool,
+    /// The nodes that lack [`Feature::KeyNotes`].
+    without_key_notes: Vec<NodeBoot>,
     entity_obstacle: Option<String>,
 }
 
@@ -80,6 +82,7 @@ impl Default for RoutingTable {
             users: None,
             names: None,
             all_read_call_chains: false,
+            without_key_notes: Vec::new(),
             entity_obstacle: None,
         }
     }
@@ -104,6 +107,10 @@ impl RoutingTable {
             users: snapshot.group(GroupId::Users).map(routes),
             names: snapshot.group(GroupId::Names).map(routes),
             all_read_call_chains: snapshot.all_have(Feature::CallChains),
+            without_key_notes: (snapshot.members.iter())
+                .filter(|member| !member.info.has(Feature::KeyNotes))
+                .map(|member| member.id().clone())
+                .collect(),
             entity_obstacle: entities::obstacle(snapshot),
         }
     }
@@ -116,6 +123,11 @@ impl RoutingTable {
     /// True if every member reads calls that carry their call chain.
     pub const fn all_read_call_chains(&self) -> bool {
         self.all_read_call_chains
+    }
+
+    /// True if this member reads calls whose idempotency key has a note.
+    pub fn reads_key_notes(&self, node: &NodeBoot) -> bool {
+        !self.without_key_notes.contains(node)
     }
 
     /// Version of the snapshot, or zero before the first one.

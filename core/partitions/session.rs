@@ -8,7 +8,7 @@
 //!
 //! [`Sessions`] is part of the partition's replicated state, and only log entries change it. It is therefore as durable
 //! as the workers' data and always consistent with it. [`open_requests`] contains the state that only the primary has, and
-//! [`client`] the client's side. (See RIFL, Lee et al. 2015, and section 6.3 of Ongaro's thesis.)
+//! [`client`] the client's side. [`keys`] finds the record of an idempotency key. (See RIFL, Lee et al. 2015, and section 6.3 of Ongaro's thesis.)
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,6 +28,7 @@ use stored_reply::StoredReply;
 
 pub mod client;
 pub mod control;
+pub mod keys;
 pub mod open_requests;
 mod results;
 mod stored_reply;
@@ -44,8 +45,8 @@ pub struct SessionLimits {
     /// Maximum total length of the replies that one session keeps, in bytes. Default 1 MiB. The last reply may exceed
     /// it.
     pub session_bytes_max: usize,
-    /// Maximum total length of the replies that all sessions and keys keep, in bytes. Default 64 MiB. It must be at
-    /// least twice `session_bytes_max`.
+    /// Maximum total length of the replies that all sessions keep, in bytes. Default 64 MiB. It must be at least twice
+    /// `session_bytes_max`. Keys have the same amount for themselves, so they never take the room of sessions.
     pub bytes_max: usize,
     /// Maximum number of idempotency keys. Default 65,536.
     pub keys_max: usize,
@@ -196,7 +197,10 @@ pub struct Sessions {
     // Indexes and totals, computed from the fields above.
     by_nonce: BTreeMap<u128, SessionId>,
     keys_by_age: BTreeMap<LogPosition, KeyDigest>,
-    bytes: usize,
+    session_bytes: usize,
+    key_bytes: usize,
+    /// Number of the records in `keys` that are notes.
+    notes_len: usize,
 }
 
 /// Serialised form of [`Sessions`] in a state snapshot. It contains lists instead of maps, because the keys of a map
@@ -242,9 +246,10 @@ impl From<SerializedSessions> for Sessions {
         let by_nonce = sessions.iter().map(|(id, session)| (session.nonce, *id)).collect();
         let keys_by_age =
             keys.iter().map(|(digest, key): (_, &KeyRecord)| (key.first_seen, *digest)).collect();
-        let of_sessions: usize = sessions.values().map(|session| session.bytes).sum();
-        let of_keys: usize = keys.values().map(|key| key.result.bytes_len()).sum();
-        Self { sessions, keys, by_nonce, keys_by_age, bytes: of_sessions + of_keys }
+        let session_bytes = sessions.values().map(|session| session.bytes).sum();
+        let key_bytes = keys.values().map(|key| key.result.bytes_len()).sum();
+        let notes_len = keys.values().filter(|key| key.fingerprint == keys::NOTE).count();
+        Self { sessions, keys, by_nonce, keys_by_age, session_bytes, key_bytes, notes_len }
     }
 }
 
@@ -278,17 +283,18 @@ impl Sessions {
         for id in &expiry.sessions {
             if let Some(session) = self.sessions.remove(id) {
                 self.by_nonce.remove(&session.nonce);
-                self.bytes -= session.bytes;
+                self.session_bytes -= session.bytes;
             }
         }
         for (id, lowest) in &expiry.answered {
             if let Some(session) = self.sessions.get_mut(id) {
-                self.bytes -= session.forget_below(*lowest);
+                self.session_bytes -= session.forget_below(*lowest);
             }
         }
         while let Some(oldest) = self.keys_by_age.first_entry().filter(|o| *o.key() <= expiry.keys_through) {
             if let Some(key) = self.keys.remove(&oldest.remove()) {
-                self.bytes -= key.result.bytes_len();
+                self.key_bytes -= key.result.bytes_len();
+                self.notes_len -= usize::from(key.fingerprint == keys::NOTE);
             }
         }
     }
@@ -306,13 +312,13 @@ impl Sessions {
         // The session may have ended while its request was running. The changes of the request stay, and its reply is
         // dropped.
         let Some(session) = self.sessions.get_mut(&numbered.session) else { return };
-        self.bytes -= session.forget_below(numbered.lowest);
+        self.session_bytes -= session.forget_below(numbered.lowest);
         let known = session.results.get(numbered.number);
         // The first reply stays, because the client may already have received it.
         if numbered.number >= session.lowest && !matches!(known, Some(RecordedResult::Replied { .. })) {
             let (added, removed) = (result.bytes_len(), known.map_or(0, RecordedResult::bytes_len));
             session.bytes = session.bytes + added - removed;
-            self.bytes = self.bytes + added - removed;
+            self.session_bytes = self.session_bytes + added - removed;
             session.results.insert(numbered.number, result);
         }
     }
@@ -324,10 +330,11 @@ impl Sessions {
                 let key = KeyRecord { fingerprint: keyed.fingerprint, first_seen: position, result };
                 self.keys.insert(keyed.key, key);
                 self.keys_by_age.insert(position, keyed.key);
-                self.bytes += added;
+                self.key_bytes += added;
+                self.notes_len += usize::from(keyed.fingerprint == keys::NOTE);
             }
             Some(key) if key.result == RecordedResult::InDoubt && key.fingerprint == keyed.fingerprint => {
-                self.bytes = self.bytes + added - key.result.bytes_len();
+                self.key_bytes = self.key_bytes + added - key.result.bytes_len();
                 key.result = result;
             }
             Some(_) => {}
@@ -361,12 +368,17 @@ impl Sessions {
 
     /// Number of recorded keys.
     pub fn keys_len(&self) -> usize {
-        self.keys.len()
+        self.keys.len() - self.notes_len
+    }
+
+    /// True if there is no room for another key.
+    pub fn are_keys_full(&self, limits: &SessionLimits) -> bool {
+        self.keys_len() >= limits.keys_max || self.key_bytes >= limits.bytes_max
     }
 
     /// Memory for all replies of sessions and keys, in bytes.
     pub const fn bytes_len(&self) -> usize {
-        self.bytes
+        self.session_bytes + self.key_bytes
     }
 
     /// Checks a request against the log, on a replica whose log is committed up to `commit_position`.
@@ -401,7 +413,7 @@ impl Sessions {
         let is_full = number != lowest
             && session.bytes >= limits.session_bytes_max
             && session.bytes_from(*lowest) >= limits.session_bytes_max;
-        if is_full || number - lowest >= limits.window || self.bytes >= limits.bytes_max {
+        if is_full || number - lowest >= limits.window || self.session_bytes >= limits.bytes_max {
             return RequestVerdict::Overloaded;
         }
         RequestVerdict::Run
@@ -416,9 +428,7 @@ impl Sessions {
         match self.keys.get(&keyed.key) {
             Some(key) if key.fingerprint != keyed.fingerprint => RequestVerdict::KeyReused,
             Some(key) => key.result.verdict(commit_position),
-            None if self.keys.len() >= limits.keys_max || self.bytes >= limits.bytes_max => {
-                RequestVerdict::Overloaded
-            }
+            None if self.are_keys_full(limits) => RequestVerdict::Overloaded,
             None => RequestVerdict::Run,
         }
     }

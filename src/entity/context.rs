@@ -115,6 +115,7 @@ pub(super) fn run_handler<'a, E: EntityHandler<M>, M: Message>(
     Box::pin(async move {
         let message = decode_message::<M>(&body, Encoding::Named)?;
         drop(body);
+        cx.scope.has_handler_begun = true;
         let reply = entity.handle(message, cx).await.map_err(Error::into_call_error)?;
         encode_reply::<M>(&reply, Encoding::Named)
     })

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::request::MessageId;
 
 use super::traits::{Entity, EntityHandler, EntityQuery};
 use crate::error::{Error, Result};
-use crate::node::{EncodedMessage, Node, ReplicaRead};
+use crate::node::{EncodedMessage, KeyedContent, Node, ReplicaRead};
 use crate::worker::{Message, encode_named_after};
 
 /// A reference to the entity of the kind `E` with one key, on whichever node it runs. To pass it in a message, send its key.
@@ -52,7 +52,7 @@ impl<E: Entity> EntityRef<E> {
         self.send(CALL, message, self.node.call_options())
     }
 
-    /// Calls with another deadline, or with an idempotency key. All entities of a partition share their idempotency keys.
+    /// Calls with another deadline, or with an idempotency key. Each entity has its own idempotency keys.
     ///
     /// # Errors
     /// As [`Self::call`].
@@ -103,12 +103,20 @@ impl<E: Entity> EntityRef<E> {
         message: M,
         options: CallOptions,
     ) -> impl Future<Output = Result<M::Reply>> + Send {
-        let body = self.envelope(&message).map_err(Box::new);
+        let keyed = options.idempotency_key.map(|_| KeyedContent::for_entity(&message)).transpose();
+        let prepared = self.envelope(&message).and_then(|body| Ok((body, keyed?))).map_err(Box::new);
         drop(message);
         async move {
-            let (node, key, body) = (&self.node, &*self.key, body.map_err(|error| *error)?);
+            let (node, key, (body, keyed)) = (&self.node, &*self.key, prepared.map_err(|error| *error)?);
             node.check_not_lost(|| node.partition_of(key))?;
-            let reply = node.runtime().router().call(key, request, body, options).await;
+            let reply = match keyed {
+                Some(keyed) => {
+                    node.call_keyed(Target::Key(key), (request, body, Encoding::Named), keyed, options, None)
+                        .await
+                        .0
+                }
+                None => node.runtime().router().call(key, request, body, options).await,
+            };
             node.check_cause(&reply, || node.partition_of(key))?;
             EncodedMessage::reply(Encoding::Named, reply).decode::<M>()
         }

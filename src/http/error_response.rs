@@ -135,6 +135,7 @@ fn status_of(error: &Error) -> StatusCode {
             | AskError::NotReleased { .. },
         )
         | Error::Lost(_)
+        | Error::KeysFull
         | Error::NoLeader
         | Error::Stopped
         | Error::Ended(_) => StatusCode::SERVICE_UNAVAILABLE,

@@ -4,6 +4,7 @@ use axum::extract::{Request, State};
 use axum::http::Uri;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
+use tumen_actors::partitions::router::Target;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::request::{BODY_LEN_MAX, MessageId};
@@ -31,6 +32,12 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
             route.name
         ))
     })?;
+    if route.receiver == Receiver::EntityQuery {
+        // Some clients send a key with every POST, and a query needs none.
+        options.idempotency_key = None;
+    }
+    let keyed =
+        options.idempotency_key.map(|_| (route.read_content)(route.receiver, &body, encoding)).transpose()?;
     let message = MessageId::of(route.message_name).in_encoding(encoding);
     let (message, body) = if route.receiver == Receiver::Worker {
         check_key(key.as_bytes())?;
@@ -42,11 +49,18 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
         envelope.extend_from_slice(&body);
         (if route.receiver == Receiver::EntityQuery { QUERY } else { CALL }, envelope.into())
     };
-    if message == QUERY {
-        // Some clients send a key with every POST, and a query needs none.
-        options.idempotency_key = None;
-    }
-    let reply = app.node.call_encoded(key.as_bytes(), message, body, options).await?;
+    let (key, node) = (key.as_bytes(), &app.node);
+    let (reply, encoding) = match keyed {
+        None => (node.call_encoded(key, message, body, options).await?, encoding),
+        Some(mut keyed) => {
+            keyed.source = Some(json.into());
+            node.check_not_lost(|| node.partition_of(key))?;
+            let (reply, encoding) =
+                node.call_keyed(Target::Key(key), (message, body, encoding), keyed, options, None).await;
+            node.check_cause(&reply, || node.partition_of(key))?;
+            (reply.map_err(Error::from)?, encoding)
+        }
+    };
     let json = (route.write_reply)(&reply, encoding);
     Ok(json_response(json.map_err(|why| Error::failed(format!("the reply has no JSON form: {why}")))?))
 }

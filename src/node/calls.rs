@@ -4,14 +4,17 @@
 //!  message ─ encoding that every member can read ─▶ EncodedMessage { id, body } ─ send ─▶ EncodedReply ─ decode ─▶ reply
 //! ```
 
+use std::sync::Mutex;
+
 use bytes::Bytes;
-use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
+use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::partitions::session::KEY_REUSED;
 
 use super::handle::Node;
+use super::keyed_calls::KeyedContent;
 use crate::error::{Error, Result};
 use crate::worker::{Message, check_key, decode, encode};
 
@@ -59,16 +62,17 @@ impl Node {
             };
             self.check_not_lost(|| self.partition_of(key.as_ref()))?;
             // `EncodedMessage::send` does the same with a larger future.
-            let reply = loop {
-                let reply = self
-                    .runtime()
+            let reply = if let Some(keyed) = encoded.keyed.take() {
+                let message = (encoded.id, std::mem::take(&mut encoded.body), encoded.encoding);
+                let reply;
+                (reply, encoded.encoding) =
+                    self.call_keyed(Target::Key(key.as_ref()), message, keyed, options, None).await;
+                reply
+            } else {
+                self.runtime()
                     .router()
                     .call(key.as_ref(), encoded.id, std::mem::take(&mut encoded.body), options)
-                    .await;
-                let Some(positional) = encoded.positional.take_if(|_| is_key_reused(&reply)) else {
-                    break reply;
-                };
-                ((encoded.id, encoded.body), encoded.encoding) = (*positional, Encoding::Positional);
+                    .await
             };
             self.check_cause(&reply, || self.partition_of(key.as_ref()))?;
             EncodedReply { body: reply, encoding: encoded.encoding }.decode::<M>()
@@ -84,8 +88,7 @@ impl Node {
         let options = with_idempotence::<M>(self.call_options());
         let encoded = EncodedMessage::of(self, &message, &options)?;
         self.check_not_lost(|| Ok(partition))?;
-        let router = self.runtime().router();
-        let reply = encoded.send(|id, body| router.call_partition(partition, id, body, options)).await;
+        let reply = encoded.send(self, Target::Partition(partition), options, &Mutex::default()).await;
         self.check_cause(&reply.body, || Ok(partition))?;
         reply.decode::<M>()
     }
@@ -122,10 +125,8 @@ pub(crate) struct EncodedMessage {
     pub(crate) id: MessageId,
     pub(crate) body: Bytes,
     encoding: Encoding,
-    /// The same message without field names, if the call has an idempotency key. The first attempt may have been sent in
-    /// this encoding, before the last node of the first release was replaced. The cluster then recognises the repetition
-    /// only by these bytes.
-    positional: Option<Box<(MessageId, Bytes)>>,
+    /// The content, if the call has an idempotency key.
+    keyed: Option<Box<KeyedContent>>,
 }
 
 /// The encoded reply to a message.
@@ -140,33 +141,41 @@ impl EncodedMessage {
     pub(crate) fn new<M: Message>(node: &Node, message: &M) -> Result<Self> {
         let encoding = if M::IS_BUILT_IN { Encoding::Positional } else { node.runtime().encoding() };
         let (id, body) = encode_with_id(message, encoding)?;
-        Ok(Self { id, body, encoding, positional: None })
+        Ok(Self { id, body, encoding, keyed: None })
     }
 
     /// Encodes a message for a call with these options.
     #[inline]
     pub(crate) fn of<M: Message>(node: &Node, message: &M, options: &CallOptions) -> Result<Self> {
         let mut encoded = Self::new(node, message)?;
-        if options.idempotency_key.is_some() && encoded.encoding == Encoding::Named {
-            encoded.positional = encode_with_id(message, Encoding::Positional).ok().map(Box::new);
+        if options.idempotency_key.is_some() {
+            encoded.keyed = Some(KeyedContent::for_worker(message, encoded.encoding)?);
         }
         Ok(encoded)
     }
 
-    /// Sends the message and waits for the reply.
-    pub(crate) async fn send<F: Future<Output = Reply>>(
+    /// Sends the message and waits for the reply. `position` receives the position on which the reply depends.
+    pub(crate) async fn send(
         self,
-        send: impl Fn(MessageId, Bytes) -> F,
+        node: &Node,
+        target: Target<'_>,
+        options: CallOptions,
+        position: &Mutex<LogPosition>,
     ) -> EncodedReply {
-        let Self { id, body, encoding, positional } = self;
-        let body = send(id, body).await;
-        match positional {
-            Some(positional) if is_key_reused(&body) => {
-                let (id, bytes) = *positional;
-                EncodedReply { body: Box::pin(send(id, bytes)).await, encoding: Encoding::Positional }
+        let Self { id, body, encoding, keyed } = self;
+        let router = node.runtime().router();
+        let (body, encoding) = match (keyed, target) {
+            (Some(keyed), _) => {
+                node.call_keyed(target, (id, body, encoding), keyed, options, Some(position)).await
             }
-            _ => EncodedReply { body, encoding },
-        }
+            (None, Target::Key(key)) => {
+                (router.call_with_position(key, id, body, options, position).await, encoding)
+            }
+            (None, Target::Partition(partition)) => {
+                (router.call_partition_with_position(partition, id, body, options, position).await, encoding)
+            }
+        };
+        EncodedReply { body, encoding }
     }
 
     /// Creates the reply to a message that was sent in another way.
@@ -196,12 +205,6 @@ impl EncodedReply {
         decode(&body, self.encoding)
             .map_err(|why| Error::failed(format!("the reply to {name:?} cannot be read: {why}")))
     }
-}
-
-/// Returns true if another message had the same idempotency key.
-#[inline]
-fn is_key_reused(reply: &Reply) -> bool {
-    matches!(reply, Err(CallError::Rejected(why)) if why == KEY_REUSED)
 }
 
 #[inline(always)]

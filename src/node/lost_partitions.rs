@@ -6,7 +6,8 @@ use tokio::time::Instant;
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::requests::{AcceptLossOutcome, ClusterReply, ClusterRequest};
 use tumen_core::partitions::replication::Report;
-use tumen_core::partitions::request::Reply;
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::session::keys::KEYS_FULL;
 use tumen_core::{GroupId, PartitionId};
 
 use super::handle::Node;
@@ -79,13 +80,14 @@ impl Node {
         }
     }
 
-    /// Returns the loss as the error of a failed call if the partition is lost now and the call changed nothing.
+    /// Returns the cause of a failed call that changed nothing, if it has an error of its own.
     pub(crate) fn check_cause(
         &self,
         reply: &Reply,
         partition: impl FnOnce() -> Result<PartitionId>,
     ) -> Result<()> {
         match reply {
+            Err(CallError::Rejected(why)) if why == KEYS_FULL => Err(Error::KeysFull),
             Err(failure) if !failure.maybe_changed() => self.check_not_lost(partition),
             Ok(_) | Err(_) => Ok(()),
         }

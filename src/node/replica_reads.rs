@@ -12,7 +12,7 @@ use super::handle::Node;
 use crate::error::Result;
 use crate::worker::Message;
 use crate::worker::check_key;
-use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::partitions::router::{CallOptions, Target};
 
 /// A reply of a replica, with its log position and its age.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,9 +60,7 @@ impl Node {
         self.check_not_lost(|| self.partition_of(key))?;
         let position = Mutex::new(LogPosition::ZERO);
         let options = with_idempotence::<M>(options);
-        let router = self.runtime().router();
-        let reply =
-            encoded.send(|id, body| router.call_with_position(key, id, body, options, &position)).await;
+        let reply = encoded.send(self, Target::Key(key), options, &position).await;
         self.check_cause(&reply.body, || self.partition_of(key))?;
         let LogPosition { epoch, sequence } = *position.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(WithPosition { value: reply.decode::<M>()?, epoch, sequence })
@@ -84,10 +82,7 @@ impl Node {
         self.check_not_lost(|| Ok(partition))?;
         let position = Mutex::new(LogPosition::ZERO);
         let options = with_idempotence::<M>(options);
-        let router = self.runtime().router();
-        let reply = encoded
-            .send(|id, body| router.call_partition_with_position(partition, id, body, options, &position))
-            .await;
+        let reply = encoded.send(self, Target::Partition(partition), options, &position).await;
         self.check_cause(&reply.body, || Ok(partition))?;
         let LogPosition { epoch, sequence } = *position.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(WithPosition { value: reply.decode::<M>()?, epoch, sequence })

@@ -31,11 +31,20 @@ pub struct Context<W> {
     pub(super) has_committed: bool,
     pub(super) node: OwnNode,
     pub(super) timers: Timers<RunHandler<W>>,
+    /// True once the application's handler has received the present message.
+    pub(super) has_handler_begun: bool,
 }
 
 impl<W> Context<W> {
     pub(super) const fn new(info: WorkerInfo, node: OwnNode) -> Self {
-        Self { info, changes: None, has_committed: false, node, timers: Timers::new() }
+        Self {
+            info,
+            changes: None,
+            has_committed: false,
+            has_handler_begun: false,
+            node,
+            timers: Timers::new(),
+        }
     }
 
     /// The node follows when the worker is promoted.
@@ -44,6 +53,7 @@ impl<W> Context<W> {
             info,
             changes: Some(changes),
             has_committed: false,
+            has_handler_begun: false,
             node: OwnNode::default(),
             timers: Timers::new(),
         }
@@ -99,7 +109,7 @@ pub(super) fn run_handler<'a, W: Handle<M>, M: Message>(
         let timers = cx.timers.checkpoint();
         let message = decode_message::<M>(&body, encoding)?;
         drop(body);
-        cx.has_committed = false;
+        (cx.has_committed, cx.has_handler_begun) = (false, true);
         let result = worker.handle(message, cx).await;
         if result.is_err() && !cx.has_committed {
             cx.timers.roll_back(timers);

@@ -164,7 +164,12 @@ struct PrimaryWorker<W> {
 
 impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+        self.running.cx.has_handler_begun = false;
         self.running.handle(message, body)
+    }
+
+    fn has_refused(&self) -> bool {
+        !self.running.cx.has_handler_begun
     }
 
     fn change_buffer(&mut self) -> Option<&mut ChangeBuffer> {

@@ -33,3 +33,16 @@ impl HttpClient {
         self.0.call(request.body(body.into()).unwrap()).await.unwrap()
     }
 }
+
+/// Sends a request to one node, and returns the status and the body of the response.
+pub(crate) async fn http(
+    cluster: &TestCluster,
+    node: usize,
+    request: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> (u16, String) {
+    let client = HttpClient(TowerToHyperService::new(cluster.http_routes(node)));
+    let (head, body) = client.open(request, headers, body.to_owned()).await.into_parts();
+    (head.status.as_u16(), String::from_utf8(to_bytes(body, usize::MAX).await.unwrap().into()).unwrap())
+}

@@ -21,6 +21,7 @@ mod histories;
 mod http_bodies;
 mod http_client;
 mod http_schemas;
+mod idempotency_keys;
 mod kinds;
 mod kinds_on_disk;
 mod registry;

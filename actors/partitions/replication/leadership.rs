@@ -188,6 +188,15 @@ impl Replication {
         self.replicas().into_iter().filter_map(unreadable).collect()
     }
 
+    /// Partitions that this node leads and that have no room for another idempotency key, sorted.
+    pub fn partitions_with_full_keys(&self) -> Vec<PartitionId> {
+        self.replicas()
+            .into_iter()
+            .filter(|replica| replica.are_keys_full())
+            .map(|replica| replica.partition)
+            .collect()
+    }
+
     /// Health reports of this node's primaries about their partitions, by this snapshot.
     pub fn health_reports(&self, snapshot: &Snapshot) -> BTreeMap<PartitionId, Told> {
         let unreadable = self.unreadable();
@@ -297,9 +306,10 @@ impl WorkerLog {
     pub fn begin_request(
         &self,
         now: Moment,
-        identity: Option<RequestIdentity>,
+        mut delivery: Option<&mut Delivery>,
     ) -> Result<RunningRequest<'_>, AttemptOutcome> {
-        self.replica.begin_request(now, &self.fence, identity.as_ref())?;
+        self.replica.begin_request(now, &self.fence, delivery.as_deref_mut())?;
+        let identity = delivery.and_then(|delivery| delivery.identity);
         self.set_current_request(CurrentRequest { identity, has_logged_steps: false });
         Ok(RunningRequest { log: self, identity })
     }
@@ -311,8 +321,12 @@ impl WorkerLog {
 
     /// As [`Self::begin_request`], for a worker that runs several handlers at a time. Such a request logs no steps. It ends
     /// with [`Self::finish_concurrent`] or [`Self::abandon_concurrent`].
-    pub(crate) fn begin_concurrent(&self, now: Moment, delivery: &Delivery) -> Result<(), AttemptOutcome> {
-        self.replica.begin_request(now, &self.fence, delivery.identity.as_ref())
+    pub(crate) fn begin_concurrent(
+        &self,
+        now: Moment,
+        delivery: &mut Delivery,
+    ) -> Result<(), AttemptOutcome> {
+        self.replica.begin_request(now, &self.fence, Some(delivery))
     }
 
     /// See [`RunningRequest::finish`].

@@ -92,8 +92,10 @@ impl Router {
     ) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
             if let Some(key) = call.options.idempotency_key {
-                let tracked =
-                    TrackedIdentity::Keyed(Keyed::with_digest(key.digest(), call.message, &call.body));
+                let tracked = TrackedIdentity::Keyed(match call.key_details {
+                    Some(details) => Keyed { key: key.digest(), fingerprint: details.fingerprint },
+                    None => Keyed::with_digest(key.digest(), call.message, &call.body),
+                });
                 return match self.send_until_known(call, tracked, deadline, None).await {
                     CallOutcome::Reply(reply) => reply,
                     CallOutcome::RetryInNewSession => Err(CallError::NotReady),
@@ -242,6 +244,7 @@ impl Router {
             body: encode_request(request),
             options,
             position: None,
+            key_details: None,
         };
         drop(self.send_attempt(&call, None, Deadline::after(options.within)));
     }

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Config;
 use crate::ids::{NodeName, PartitionId};
+use crate::partitions::session::SessionLimits;
+use crate::partitions::session::keys::KEYS_FULL;
 
 /// Health status. The worse of two is the greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -143,6 +145,8 @@ pub enum Reason {
         /// Number of such partitions.
         partitions: u64,
     },
+    /// These partitions have no room for another idempotency key, and refuse calls with a new one.
+    KeysFull(Troubled),
 }
 
 impl Reason {
@@ -167,6 +171,7 @@ impl Reason {
             Self::PrimariesUneven { .. } => "primaries_uneven",
             Self::CopiesUneven { .. } => "copies_uneven",
             Self::ZonesShared { .. } => "zones_shared",
+            Self::KeysFull(_) => "keys_full",
         }
     }
 
@@ -198,6 +203,7 @@ impl Reason {
             | Self::PartitionsStalled(_)
             | Self::PartitionsOpening(_)
             | Self::CopiesMissing { .. }
+            | Self::KeysFull(_)
             | Self::CopiesJoining { .. } => About::Partitions,
             Self::CopiesBehind(_) | Self::WritesRefused(_) => About::Lag,
             Self::PrimariesUneven { .. } | Self::CopiesUneven { .. } | Self::ZonesShared { .. } => {
@@ -221,6 +227,7 @@ impl Reason {
             | Self::PartitionsUnserved(troubled)
             | Self::PartitionsStalled(troubled)
             | Self::PartitionsOpening(troubled)
+            | Self::KeysFull(troubled)
             | Self::CopiesMissing { troubled, .. }
             | Self::CopiesJoining { troubled, .. }
             | Self::CopiesBehind(Lag { troubled, .. })
@@ -244,6 +251,14 @@ impl Reason {
                 vec![("entries", lag.entries), ("limit", lag.limit), ("partitions", lag.troubled.partitions)]
             }
             Self::PrimariesUneven { moves } | Self::CopiesUneven { moves } => vec![("moves", *moves)],
+            Self::KeysFull(troubled) => {
+                let SessionLimits { keys_max, bytes_max, .. } = SessionLimits::default();
+                vec![
+                    ("bytes_limit", bytes_max as u64),
+                    ("limit", keys_max as u64),
+                    ("partitions", troubled.partitions),
+                ]
+            }
             Self::ZonesShared { partitions } => vec![("partitions", *partitions)],
             Self::NoPlan
             | Self::NotMember
@@ -346,6 +361,13 @@ impl fmt::Display for Reason {
             Self::WritesRefused(Lag { troubled, entries, .. }) => {
                 let first = troubled.first;
                 write!(f, "{first} refuses writes: {entries} entries wait for other replicas")
+            }
+            Self::KeysFull(one) => {
+                write!(
+                    f,
+                    "calls with a new idempotency key are refused in {}, until older keys expire: {KEYS_FULL}",
+                    of(one)
+                )
             }
             Self::PrimariesUneven { moves } => {
                 write!(f, "primaries are unevenly distributed: {moves} have to move")

@@ -4,7 +4,7 @@
 //! ```text
 //! check ──Run──▶ running ────────┬─ committed ─────────▶ Completed in the log: Sessions keeps it
 //!                                ├─ committed nothing ─▶ kept here, until the client acknowledges the reply
-//!                                └─ with a key ────────▶ Completed in the log, in every case
+//!                                └─ with a key ────────▶ Completed in the log, unless the runtime refused it
 //! ```
 //!
 //! A handler that committed nothing leaves no trace on the replicas. The primary must still not run it twice. Otherwise
@@ -19,9 +19,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+use super::keys::{FirstUse, KeyConflict, KeyNote};
 use super::{RecordedResult, RequestVerdict, SessionLimits, Sessions};
-use crate::partitions::entry::{EXPIRED_MAX, Expiry};
-use crate::partitions::identity::{LogPosition, NumberedRequest, RequestIdentity, SessionId};
+use crate::partitions::entry::{EXPIRED_MAX, Entry, Expiry};
+use crate::partitions::identity::{
+    KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
+};
 use crate::partitions::request::Reply;
 use crate::time::Moment;
 
@@ -72,6 +75,8 @@ pub struct OpenRequests {
     limits: SessionLimits,
     /// Requests whose handlers have not returned: about one for each kind of worker.
     running: Vec<RequestIdentity>,
+    /// Notes of the running requests that have one.
+    running_notes: BTreeMap<KeyDigest, (Keyed, KeyNote)>,
     clients: BTreeMap<SessionId, ClientActivity>,
     /// Samples of the newest key's position over time, the oldest first. Keys up to a sample are at least as old as the
     /// sample.
@@ -95,7 +100,13 @@ pub enum OpenDecision {
 impl OpenRequests {
     /// Creates the state of a primary that has just adopted its log.
     pub const fn new(limits: SessionLimits) -> Self {
-        Self { limits, running: Vec::new(), clients: BTreeMap::new(), key_samples: VecDeque::new() }
+        Self {
+            limits,
+            running: Vec::new(),
+            running_notes: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            key_samples: VecDeque::new(),
+        }
     }
 
     /// Checks a request to open a session.
@@ -139,6 +150,51 @@ impl OpenRequests {
             self.running.push(*identity);
         }
         verdict
+    }
+
+    /// As [`Self::check`], for a request whose key has a note. Also returns the identity that the request has from now on.
+    ///
+    /// # Errors
+    /// The request may not use its key.
+    pub fn check_noted(
+        &mut self,
+        now: Moment,
+        sessions: &Sessions,
+        commit_position: LogPosition,
+        request: Keyed,
+        note: KeyNote,
+    ) -> Result<(Keyed, RequestVerdict), KeyConflict> {
+        let keyed = note.identify(request, |key| self.first_use(key).or_else(|| sessions.first_use(key)))?;
+        let verdict = self.check(now, sessions, commit_position, &RequestIdentity::Keyed(keyed));
+        if verdict == RequestVerdict::Run {
+            self.running_notes.insert(keyed.key, (keyed, note));
+        }
+        Ok((keyed, verdict))
+    }
+
+    /// The running request with this key.
+    fn first_use(&self, key: KeyDigest) -> Option<FirstUse> {
+        if let Some((keyed, note)) = self.running_notes.get(&key) {
+            return Some(FirstUse::Noted(keyed.fingerprint, note.clone()));
+        }
+        self.running.iter().find_map(|running| match running {
+            RequestIdentity::Keyed(keyed) if keyed.key == key => {
+                Some(FirstUse::WithoutNote(keyed.fingerprint))
+            }
+            RequestIdentity::Keyed(_) | RequestIdentity::Numbered(_) => None,
+        })
+    }
+
+    /// Returns the note to log at `position`, if the next entry is the first one of this running request.
+    pub fn note_before(&self, sessions: &Sessions, keyed: &Keyed, position: LogPosition) -> Option<Entry> {
+        let (_, note) =
+            self.running_notes.get(&keyed.key).filter(|_| !sessions.keys.contains_key(&keyed.key))?;
+        Some(note.entry(keyed.key, LogPosition::new(position.epoch, position.sequence + 1)))
+    }
+
+    /// True if there is no room for another key.
+    pub fn are_keys_full(&self, sessions: &Sessions) -> bool {
+        sessions.are_keys_full(&self.limits)
     }
 
     fn check_numbered(
@@ -201,6 +257,9 @@ impl OpenRequests {
         if let Some(at) = self.running.iter().position(|running| is_same_request(running, identity)) {
             self.running.swap_remove(at);
         }
+        if let RequestIdentity::Keyed(keyed) = identity {
+            self.running_notes.remove(&keyed.key);
+        }
     }
 
     /// The handler will never return, and no reply was sent. Its logged steps leave the request in doubt. Without
@@ -261,7 +320,7 @@ impl OpenRequests {
 
     /// Once half of the memory is used, acknowledged replies that the log still contains are removed.
     fn acknowledged_replies(&self, sessions: &Sessions) -> Vec<(SessionId, u64)> {
-        if sessions.bytes_len() < self.limits.bytes_max / 2 {
+        if sessions.session_bytes < self.limits.bytes_max / 2 {
             return Vec::new();
         }
         let removable = |(id, client): (&SessionId, &ClientActivity)| {

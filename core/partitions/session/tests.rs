@@ -313,3 +313,119 @@ fn a_refused_opening_fails_all_waiting_requests() {
     let stopped = Effect::Fail { ticket: RequestTicket(2), failure: CallError::NotReady };
     assert_eq!(client.handle_end(), [stopped]);
 }
+
+/// A primary that logs requests with an idempotency key.
+struct KeyedLog {
+    sessions: Sessions,
+    requests: OpenRequests,
+    end: u64,
+}
+
+impl KeyedLog {
+    fn new(limits: SessionLimits) -> Self {
+        Self { sessions: Sessions::default(), requests: OpenRequests::new(limits), end: 0 }
+    }
+
+    fn append(&mut self, entry: &Entry) {
+        self.end += 1;
+        self.sessions.apply(at(self.end), entry);
+    }
+
+    /// Sends a message with the key `k` in these bytes. If it runs, its reply is the name of its owner.
+    fn send(
+        &mut self,
+        owner: &'static str,
+        message: u8,
+        bytes: &[u8],
+    ) -> Result<RequestVerdict, keys::KeyConflict> {
+        let request = Keyed::new(b"k", MessageId(1), bytes).unwrap();
+        let (keyed, verdict) = self.requests.check_noted(
+            seconds(0),
+            &self.sessions,
+            COMMITTED,
+            request,
+            note(owner, message),
+        )?;
+        if verdict == RequestVerdict::Run {
+            self.append(&self.requests.note_before(&self.sessions, &keyed, at(self.end + 1)).unwrap());
+            self.append(&record(RequestIdentity::Keyed(keyed), owner.as_bytes()));
+            self.requests.handle_logged(&RequestIdentity::Keyed(keyed));
+        }
+        Ok(verdict)
+    }
+}
+
+fn note(owner: &str, message: u8) -> keys::KeyNote {
+    let content = crate::partitions::content::Content::of(&message).unwrap();
+    keys::KeyNote::new("account", owner.as_bytes(), content.digest("pay", crate::encoding::Encoding::Named))
+}
+
+fn with_bytes(bytes: &[u8]) -> RequestIdentity {
+    RequestIdentity::Keyed(Keyed::new(b"k", MessageId(1), bytes).unwrap())
+}
+
+fn answered(sequence: u64, reply: &'static str) -> RequestVerdict {
+    RequestVerdict::Answered { at: at(sequence), reply: Ok(reply.into()) }
+}
+
+#[test]
+fn a_key_with_a_note_is_found_by_a_release_that_knows_no_notes() {
+    let mut log = KeyedLog::new(default_limits());
+    assert_eq!(log.send("ann", 1, b"one order"), Ok(RequestVerdict::Run));
+    assert_eq!(
+        log.sessions.check(&default_limits(), COMMITTED, &with_bytes(b"one order")),
+        answered(2, "ann")
+    );
+    assert_eq!(log.send("ben", 1, b"one order"), Ok(RequestVerdict::Run));
+    assert_eq!(log.send("ann", 1, b"another order"), Ok(answered(2, "ann")));
+    assert_eq!(log.send("ben", 1, b"another order"), Ok(answered(4, "ben")));
+    assert_eq!(log.send("ben", 2, b"more"), Err(keys::KeyConflict::OtherRequest));
+    assert_eq!(log.sessions.keys_len(), 2);
+    // The key of the second owner outlives that of the first.
+    log.append(&Entry::Expire(Expiry { keys_through: at(2), ..Expiry::default() }));
+    assert_eq!(log.send("ben", 1, b"another order"), Ok(answered(4, "ben")));
+    log.append(&Entry::Expire(Expiry { keys_through: at(4), ..Expiry::default() }));
+    assert_eq!(log.sessions, Sessions::default());
+}
+
+#[test]
+fn a_key_without_a_note_never_runs_again_unless_the_runtime_had_refused_it() {
+    let mut log = KeyedLog::new(default_limits());
+    // A failover cut the log off between a note and its key.
+    log.append(&note("ben", 9).entry(KeyDigest::of(b"k").unwrap(), LogPosition::new(Epoch::ZERO, 2)));
+    log.append(&record(with_bytes(b"first"), b"old"));
+    assert_eq!(log.send("ann", 1, b"first"), Ok(answered(2, "old")));
+    let conflict = log.send("ann", 1, b"other").unwrap_err();
+    assert_eq!(conflict, keys::KeyConflict::Undecided(Fingerprint::of(MessageId(1), b"first")));
+    assert_eq!(keys::KeyConflict::of(&Err(conflict.into())), Some(conflict));
+
+    for (why, is_refusal) in
+        [("account does not accept messages of type 07; nothing changed", true), ("no money", false)]
+    {
+        let mut log = KeyedLog::new(default_limits());
+        let reply = Err(CallError::Rejected(why.into()));
+        log.append(&Entry::Completed { identity: with_bytes(b"first"), changes: Changes::default(), reply });
+        assert_eq!(log.send("ann", 1, b"first") == Ok(RequestVerdict::Run), is_refusal);
+        assert_ne!(log.send("ann", 1, b"first"), Ok(RequestVerdict::Run));
+    }
+}
+
+#[test]
+fn full_keys_leave_sessions_their_room_and_expire() {
+    for limits in [
+        SessionLimits { keys_max: 2, ..default_limits() },
+        SessionLimits { bytes_max: 400, ..default_limits() },
+    ] {
+        let mut log = KeyedLog::new(limits.clone());
+        let verdicts = ["ann", "ben", "cy"].map(|owner| log.send(owner, 1, b"").unwrap());
+        assert_eq!(verdicts, [RequestVerdict::Run, RequestVerdict::Run, RequestVerdict::Overloaded]);
+        log.append(&Entry::OpenSession { nonce: 1 });
+        let numbered = NumberedRequest { session: SessionId(at(log.end)), number: 1, lowest: 1 };
+        assert_eq!(
+            log.sessions.check(&limits, COMMITTED, &RequestIdentity::Numbered(numbered)),
+            RequestVerdict::Run
+        );
+        log.append(&Entry::Expire(Expiry { keys_through: at(2), ..Expiry::default() }));
+        assert_eq!(log.send("cy", 1, b""), Ok(RequestVerdict::Run));
+    }
+}

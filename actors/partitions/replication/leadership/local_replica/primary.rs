@@ -12,8 +12,9 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::replication::{AppendError, Body, Effect, Phase, Primary, ReplicaLog};
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::session::keys::KEYS_FULL;
 use tumen_core::partitions::session::open_requests::OpenRequests;
-use tumen_core::partitions::session::{SessionLimits, Sessions};
+use tumen_core::partitions::session::{RequestVerdict, SessionLimits, Sessions};
 use tumen_core::time::Moment;
 
 use super::entry_buffer::EntryBuffer;
@@ -109,22 +110,39 @@ impl LocalReplica {
         Ok(machine)
     }
 
-    /// Decides whether to run the handler of a request.
+    /// Decides whether to run the handler of a request. A request whose key has a note may get another identity.
     pub(crate) fn begin_request(
         &self,
         now: Moment,
         fence: &Fence,
-        identity: Option<&RequestIdentity>,
+        delivery: Option<&mut Delivery>,
     ) -> Result<(), AttemptOutcome> {
         let mut inner = self.lock();
-        let room = inner.config.pending_entries_max;
+        // A note needs an entry of its own.
+        let has_note = delivery.as_ref().is_some_and(|delivery| delivery.key_note.is_some());
+        let room = inner.config.pending_entries_max.saturating_sub(u64::from(has_note));
         let primary = inner.serving_mut(fence).map_err(|why| AttemptOutcome::Reply(Err(why)))?;
         if primary.logic.own_replica().last().sequence - primary.logic.quorum_index() >= room {
             return Err(AttemptOutcome::Reply(Err(CallError::Overloaded)));
         }
-        let (Some(identity), Some(sessions)) = (identity, &primary.sessions) else { return Ok(()) };
+        let (Some(Delivery { identity: Some(identity), key_note, .. }), Some(sessions)) =
+            (delivery, &primary.sessions)
+        else {
+            return Ok(());
+        };
         let commit_index = position_of(primary.logic.own_replica(), primary.logic.commit_index());
-        let verdict = primary.open_requests.check(now, sessions, commit_index, identity);
+        let verdict = match (&mut *identity, key_note.take()) {
+            (RequestIdentity::Keyed(keyed), Some(note)) => {
+                let checked = primary.open_requests.check_noted(now, sessions, commit_index, *keyed, *note);
+                let verdict;
+                (*keyed, verdict) = checked.map_err(|conflict| AttemptOutcome::Final(conflict.into()))?;
+                if verdict == RequestVerdict::Overloaded {
+                    return Err(AttemptOutcome::Final(CallError::Rejected(KEYS_FULL.into())));
+                }
+                verdict
+            }
+            (identity, _) => primary.open_requests.check(now, sessions, commit_index, identity),
+        };
         match (AttemptOutcome::from_verdict(verdict), identity) {
             (None, _) => Ok(()),
             (Some(AttemptOutcome::SessionExpired), RequestIdentity::Numbered(request))
@@ -168,6 +186,7 @@ impl LocalReplica {
         };
         let identity = delivery.identity;
         let is_logged = match (&identity, &primary.sessions) {
+            _ if delivery.is_refused && !changed && !has_logged_steps => false,
             (Some(identity), Some(sessions)) => primary.open_requests.is_logged(sessions, identity, changed),
             _ => changed,
         };
@@ -340,6 +359,12 @@ impl LocalReplica {
         });
     }
 
+    /// Returns whether this replica is primary and has no room for another idempotency key.
+    pub(crate) fn are_keys_full(&self) -> bool {
+        let Role::Primary(primary) = &self.lock().role else { return false };
+        primary.sessions.as_ref().is_some_and(|sessions| primary.open_requests.are_keys_full(sessions))
+    }
+
     /// Removes expired sessions and idempotency keys.
     pub(crate) fn expire_sessions(&self, now: Moment, out: &mut ReplicaActions) {
         self.with(out, |inner, effects, _| {
@@ -486,6 +511,12 @@ impl PrimaryState {
         if self.is_closed {
             // The disk would not accept the entry.
             return Err(CallError::NotReady);
+        }
+        if let (Some(RequestIdentity::Keyed(keyed)), Some(sessions)) = (entry.identity(), &self.sessions) {
+            let next = LogPosition::new(fence.epoch, self.logic.own_replica().last().sequence + 1);
+            if let Some(note) = self.open_requests.note_before(sessions, keyed, next) {
+                self.append(fence, &note)?;
+            }
         }
         let data = match entry {
             Entry::Completed { .. } => self.entry_buffer.write(entry.len_hint(), |into| entry.encode(into)),

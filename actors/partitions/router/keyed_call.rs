@@ -1,0 +1,58 @@
+//! Calls whose idempotency key has a note, by which the primary knows the key's owner and the content of the message.
+
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use tumen_core::entities::requests::{CALL, Envelope};
+use tumen_core::partitions::content::Digest;
+use tumen_core::partitions::identity::{Fingerprint, LogPosition};
+use tumen_core::partitions::request::{MessageId, Reply};
+use tumen_core::partitions::session::keys::KeyNote;
+
+use super::{Call, CallOptions, Router, Target};
+
+/// A message for a call with an idempotency key.
+#[derive(Clone, Debug)]
+pub struct KeyedMessage {
+    /// Type of the message.
+    pub id: MessageId,
+    /// The message.
+    pub body: Bytes,
+    /// Hashes of its content.
+    pub digest: Digest,
+    /// Hash of its bytes, by which a key without a note recognises it.
+    pub fingerprint: Fingerprint,
+}
+
+/// What a call sends besides its idempotency key.
+pub(super) struct KeyDetails {
+    pub(super) note: KeyNote,
+    pub(super) fingerprint: Fingerprint,
+}
+
+impl Router {
+    /// Like [`Self::call_with_position`], for a call with an idempotency key. The key belongs to the called entity, or to
+    /// the kind of worker and the key of the call.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub async fn call_keyed(
+        &self,
+        target: Target<'_>,
+        KeyedMessage { id, body, digest, fingerprint }: KeyedMessage,
+        options: CallOptions,
+        position: Option<&Mutex<LogPosition>>,
+    ) -> Reply {
+        let kinds = &self.shared.kinds.users;
+        let kind = match id {
+            CALL => Envelope::decode(&body).map(|envelope| envelope.kind),
+            _ => kinds.index_for(id).and_then(|at| kinds.iter().nth(at)).map(|kind| kind.name.as_str()),
+        };
+        let key = match target {
+            Target::Key(key) => key,
+            Target::Partition(_) => &[],
+        };
+        let details = KeyDetails { note: KeyNote::new(kind.unwrap_or_default(), key, digest), fingerprint };
+        self.execute(Call { target, message: id, body, options, position, key_details: Some(&details) }).await
+    }
+}

@@ -1,0 +1,196 @@
+//! Idempotency keys: a key belongs to one owner, and a repetition is recognised by the content of its message.
+//!
+//! ```text
+//!  log    .. note{owner, digest} · Completed{key, fingerprint, changes, reply} ..
+//!
+//!  first owner of a key in the partition ─▶ recorded under the key
+//!  each further owner ────────────────────▶ recorded under hash(key, owner)
+//! ```
+//!
+//! Releases before 0.1.2 record a key with the hash of its request's bytes. That record stays as it is, so they answer a
+//! retry after a cluster has gone back to them. Owner and digest are in a note, which they take for another key: they
+//! replicate it, and let it expire together with its key. A note is logged directly before its key and names that position.
+//! So no key lacks its note after a failover, and a note without its key is never found.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use twox_hash::{XxHash3_64, XxHash3_128};
+
+use super::{KEY_REUSED, KeyRecord, RecordedResult, Sessions};
+use crate::partitions::content::Digest;
+use crate::partitions::entry::{Changes, Entry};
+use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition, RequestIdentity};
+use crate::partitions::request::{CallError, MessageId, Reply};
+use crate::wire::stable_hash;
+
+/// Type of a message that carries a [`KeyNote`]. The value is arbitrary, but must never change.
+pub const WITH_NOTE: MessageId = MessageId(0x7475_6d65_6e2e_6b6e);
+
+/// Fingerprint of every note. The value is arbitrary, but must never change.
+pub(super) const NOTE: Fingerprint = Fingerprint(0x7475_6d65_6e2e_6e6f);
+
+/// Error text for a new key in a partition that has no room for it.
+pub const KEYS_FULL: &str =
+    "the partition stores as many idempotency keys as it may: 65,536 keys, or 64 MiB of their replies";
+
+const UNDECIDED: &str = "this idempotency key was used for another request, or for this one with other bytes; a release \
+    before 0.1.2 took part in the first call and stored too little to tell; nothing changed now; check whether the first call \
+    took effect before you choose another key; fingerprint ";
+
+/// Parts of the runtime's own refusals, which releases before 0.1.2 store as replies.
+const FORMER_REFUSALS: [&str; 5] = [
+    " does not accept messages of type ",
+    "\" cannot be read: ",
+    "the entities of this partition have reached ",
+    "the state cannot be encoded: ",
+    " bytes, and an entity has at most ",
+];
+
+/// The owner of a key, and the content of its request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyNote {
+    owner: u64,
+    digest: Digest,
+}
+
+impl KeyNote {
+    /// Creates the note for a call to this kind of entity or worker. `key` is the key of the call, and empty if the call
+    /// goes to a partition.
+    pub fn new(kind: &str, key: &[u8], digest: Digest) -> Self {
+        Self { owner: XxHash3_64::oneshot_with_seed(stable_hash(kind.as_bytes()), key), digest }
+    }
+
+    /// Returns the body of a [`WITH_NOTE`] message.
+    pub fn wrap(&self, message: MessageId, body: &[u8]) -> Bytes {
+        let mut into = self.encode();
+        into.put_u64_le(message.0);
+        into.put_slice(body);
+        into.freeze()
+    }
+
+    /// Removes what [`Self::wrap`] added from `body`. `None`: it is malformed.
+    pub fn unwrap(body: &mut Bytes) -> Option<(MessageId, Self)> {
+        let note = Self::decode(body)?;
+        Some((MessageId(body.try_get_u64_le().ok()?), note))
+    }
+
+    fn encode(&self) -> BytesMut {
+        let mut into = BytesMut::new();
+        into.put_u64_le(self.owner);
+        self.digest.encode(&mut into);
+        into
+    }
+
+    fn decode(bytes: &mut Bytes) -> Option<Self> {
+        Some(Self { owner: bytes.try_get_u64_le().ok()?, digest: Digest::decode(bytes)? })
+    }
+
+    /// The entry to log directly before the first entry of `key`, which gets the position `key_at`.
+    pub(super) fn entry(&self, key: KeyDigest, key_at: LogPosition) -> Entry {
+        let identity = RequestIdentity::Keyed(Keyed { key: note_key(key, key_at), fingerprint: NOTE });
+        Entry::Completed { identity, changes: Changes::default(), reply: Ok(self.encode().freeze()) }
+    }
+
+    /// Returns the identity under which the request is recorded, or will be. `first_use` looks a key up.
+    pub(super) fn identify(
+        &self,
+        request: Keyed,
+        first_use: impl Fn(KeyDigest) -> Option<FirstUse>,
+    ) -> Result<Keyed, KeyConflict> {
+        let own_key = derived_key(request.key, &self.owner.to_le_bytes());
+        let (key, first) = match (first_use(own_key), first_use(request.key)) {
+            (Some(first), _) => (own_key, first),
+            (None, None) => return Ok(request),
+            (None, Some(FirstUse::Noted(fingerprint, note))) if note.owner == self.owner => {
+                (request.key, FirstUse::Noted(fingerprint, note))
+            }
+            (None, Some(first @ FirstUse::WithoutNote(_))) => (request.key, first),
+            (None, Some(FirstUse::Noted(..) | FirstUse::Refused)) => {
+                return Ok(Keyed { key: own_key, ..request });
+            }
+        };
+        match first {
+            FirstUse::Noted(fingerprint, note)
+                if fingerprint == request.fingerprint || note.digest.matches(&self.digest) =>
+            {
+                Ok(Keyed { key, fingerprint })
+            }
+            FirstUse::WithoutNote(fingerprint) if fingerprint == request.fingerprint => {
+                Ok(Keyed { key, fingerprint })
+            }
+            FirstUse::WithoutNote(fingerprint) => Err(KeyConflict::Undecided(fingerprint)),
+            FirstUse::Noted(..) | FirstUse::Refused => Err(KeyConflict::OtherRequest),
+        }
+    }
+}
+
+/// The request that used a key first.
+pub(super) enum FirstUse {
+    Noted(Fingerprint, KeyNote),
+    /// Its caller or its primary ran a release before 0.1.2.
+    WithoutNote(Fingerprint),
+    /// Such a primary refused it, and stored the refusal.
+    Refused,
+}
+
+/// Reason why a request may not use its key. Nothing changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyConflict {
+    /// The key belongs to another request.
+    OtherRequest,
+    /// The key has no note, and belongs to a request with this fingerprint. That may be the same request with other bytes.
+    Undecided(Fingerprint),
+}
+
+impl KeyConflict {
+    /// Returns the conflict that a reply reports.
+    pub fn of(reply: &Reply) -> Option<Self> {
+        let Err(CallError::Rejected(why)) = reply else { return None };
+        match why.strip_prefix(UNDECIDED) {
+            Some(digits) => u64::from_str_radix(digits, 16).ok().map(Fingerprint).map(Self::Undecided),
+            None => (why == KEY_REUSED).then_some(Self::OtherRequest),
+        }
+    }
+}
+
+impl From<KeyConflict> for CallError {
+    fn from(conflict: KeyConflict) -> Self {
+        Self::Rejected(match conflict {
+            KeyConflict::OtherRequest => KEY_REUSED.into(),
+            KeyConflict::Undecided(Fingerprint(fingerprint)) => format!("{UNDECIDED}{fingerprint:016x}"),
+        })
+    }
+}
+
+impl Sessions {
+    pub(super) fn first_use(&self, key: KeyDigest) -> Option<FirstUse> {
+        let record = self.keys.get(&key)?;
+        let note = self.keys.get(&note_key(key, record.first_seen)).and_then(KeyRecord::reply);
+        Some(match note.and_then(|note| KeyNote::decode(&mut note.ok()?)) {
+            Some(note) => FirstUse::Noted(record.fingerprint, note),
+            None if record.reply().is_some_and(|reply| is_former_refusal(&reply)) => FirstUse::Refused,
+            None => FirstUse::WithoutNote(record.fingerprint),
+        })
+    }
+}
+
+impl KeyRecord {
+    fn reply(&self) -> Option<Reply> {
+        match &self.result {
+            RecordedResult::Replied { reply, .. } => Some(reply.clone().into()),
+            RecordedResult::InDoubt => None,
+        }
+    }
+}
+
+fn is_former_refusal(reply: &Reply) -> bool {
+    matches!(reply, Err(CallError::Rejected(why)) if FORMER_REFUSALS.iter().any(|part| why.contains(part)))
+}
+
+fn note_key(key: KeyDigest, LogPosition { epoch, sequence }: LogPosition) -> KeyDigest {
+    derived_key(key, &[epoch.0.to_le_bytes(), sequence.to_le_bytes()].concat())
+}
+
+/// Users' keys are hashed without a seed, so none of them has the same digest.
+fn derived_key(key: KeyDigest, more: &[u8]) -> KeyDigest {
+    KeyDigest(XxHash3_128::oneshot_with_seed(NOTE.0, &[&key.0.to_le_bytes(), more].concat()))
+}
