@@ -1,4 +1,4 @@
-//! Tests of single replicas and primaries. `replication_model` and `replication_storm` test the protocol as a whole.
+//! Tests of single replicas and primaries. The models in `core/tests/models` test the protocol as a whole.
 
 use bytes::Bytes;
 

@@ -4,7 +4,7 @@
 //! The world of each broken rule is explored until a violation appears. With the real state machine, this world and
 //! some larger ones are explored to a depth that `TUMEN_MODEL_DEPTH` sets. By default all of them together take some
 //! seconds, and `.ci/full` explores each for up to two minutes.
-//! Storms cover larger worlds (`replication_storm`).
+//! Storms cover larger worlds (`storm`).
 
 mod calm;
 mod check;

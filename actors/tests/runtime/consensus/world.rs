@@ -20,7 +20,7 @@ use tumen_core::cluster::proposed_snapshot::ProposedSnapshot;
 use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
 use tumen_core::cluster::voters::Voters;
 use tumen_core::ids::{
-    ClusterId, ClusterName, Epoch, Generation, GroupId, Life, NodeName, Revision, Term, Version,
+    ClusterId, ClusterName, Epoch, Generation, GroupId, NodeName, Revision, Term, Version,
 };
 use tumen_core::partitioner::Partitioner;
 use tumen_core::time::{Moment, UnixMillis};

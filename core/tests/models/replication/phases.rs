@@ -7,8 +7,8 @@
 //!                                            └ may be acknowledged from here on
 //! ```
 //!
-//! Each case consists of explicit steps, which show its purpose. `replication_model` covers all orders in small worlds,
-//! and `replication_storm` long random ones. The properties that must hold after every step are checked here too.
+//! Each case consists of explicit steps, which show its purpose. The parent module covers all orders in small worlds,
+//! and `storm` long random ones. The properties that must hold after every step are checked here too.
 
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::partitions::replication::wire::Request;
