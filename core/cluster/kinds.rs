@@ -188,17 +188,21 @@ pub enum UnknownNumbering {
 /// What one node knows about the kinds of its own program, of its peers and of its cluster.
 #[derive(Clone, Debug, Default)]
 pub struct KnownKinds {
-    /// The kinds of this program. `true`: it is replicated.
-    own: BTreeMap<Kind, bool>,
+    own: Program,
     peers: BTreeMap<NodeBoot, PeerKinds>,
     /// The snapshot that this node found on its disk, if it records no numbering.
     stored: Option<Arc<Snapshot>>,
     adopted: Option<(ClusterId, Numbering)>,
 }
 
+/// The kinds of workers in one program. `true`: the kind is replicated.
+type Program = BTreeMap<Kind, bool>;
+
 /// The kinds in the greeting of a connected node.
 #[derive(Clone, Debug)]
 struct PeerKinds {
+    /// `None` for a witness.
+    program: Option<Program>,
     replicated: Numbering,
     adopted: Option<(ClusterId, Numbering)>,
 }
@@ -219,7 +223,11 @@ impl KnownKinds {
 
     /// A session with a node opened.
     pub fn handle_peer_up(&mut self, peer: &Greeting) {
-        let kinds = PeerKinds { replicated: peer.replicated_kinds(), adopted: peer.numbering() };
+        let replicated = peer.replicated_kinds();
+        let hosted = peer.info.hosted().filter_map(|name| Kind::new(name).ok());
+        let program = hosted.map(|kind| (kind.clone(), replicated.kinds().contains(&kind)));
+        let program = (peer.info.weight > 0).then(|| program.collect());
+        let kinds = PeerKinds { program, replicated, adopted: peer.numbering() };
         self.peers.insert(peer.info.id.clone(), kinds);
     }
 
@@ -315,21 +323,34 @@ impl KnownKinds {
         })
     }
 
-    /// Derives the numbering of a node that no longer runs. A snapshot lists its workers, but not which of them were
-    /// replicated. These are taken to be the same as in this program.
+    /// Derives the numbering of a node that no longer runs, by this program or else by that of a peer. This node may be a
+    /// witness, which needs none of the application's kinds.
     fn infer_numbering(&self, node: &NodeInfo, has_data: bool) -> Result<Numbering, UnknownNumbering> {
-        let mut replicated = Vec::new();
-        for name in node.hosted().filter(|name| *name != WORKER_KIND) {
-            match Kind::new(name).ok().and_then(|kind| self.own.get_key_value(&kind)) {
-                Some((kind, true)) => replicated.push(kind.clone()),
-                None if has_data && !name.starts_with(CHILD_PREFIX) => {
-                    return Err(UnknownNumbering::Removed { node: node.name().clone(), kind: name.clone() });
-                }
-                Some((_, false)) | None => {}
-            }
-        }
-        Ok(Numbering::new(replicated))
+        infer_numbering(node, &self.own, has_data).or_else(|why| {
+            let mut programs = self.peers.values().flat_map(|peer| &peer.program);
+            programs.find_map(|program| infer_numbering(node, program, has_data).ok()).ok_or(why)
+        })
     }
+}
+
+/// A snapshot lists the workers of a node, but not which of them are replicated. These are taken to be the same as in
+/// `program`.
+fn infer_numbering(
+    node: &NodeInfo,
+    program: &Program,
+    has_data: bool,
+) -> Result<Numbering, UnknownNumbering> {
+    let mut replicated = Vec::new();
+    for name in node.hosted().filter(|name| *name != WORKER_KIND) {
+        match Kind::new(name).ok().and_then(|kind| program.get_key_value(&kind)) {
+            Some((kind, true)) => replicated.push(kind.clone()),
+            None if has_data && !name.starts_with(CHILD_PREFIX) => {
+                return Err(UnknownNumbering::Removed { node: node.name().clone(), kind: name.clone() });
+            }
+            Some((_, false)) | None => {}
+        }
+    }
+    Ok(Numbering::new(replicated))
 }
 
 /// The members that hold data and run a version before 0.1.2: those that may serve, if there are any.

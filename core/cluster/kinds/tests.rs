@@ -88,6 +88,15 @@ fn without_a_running_older_node_the_numbering_follows_from_its_services() {
 }
 
 #[test]
+fn a_witness_infers_the_numbering_by_the_program_of_a_peer() {
+    let (former, mut witness) = (cluster(&[&["cache", "credits"]]), program(&["kv"], &[]));
+    assert!(matches!(witness.numbering_of(&former), Err(UnknownNumbering::Removed { .. })));
+    let upgraded = cluster(&[&[], &["bonus", "cache", "credits", NEW]]);
+    witness.handle_peer_up(&greeting(&upgraded, 1, &["bonus", "credits"]));
+    assert_eq!(witness.numbering_of(&former), Ok(numbering(&["credits"])));
+}
+
+#[test]
 fn a_running_older_node_tells_which_of_its_workers_are_replicated() {
     let snapshot = cluster(&[&["bonus", "credits", "gone"], &["bonus", "credits", NEW]]);
     let mut known = program(&["bonus", "credits"], &[]);
