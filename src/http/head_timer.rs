@@ -37,7 +37,7 @@ impl HeadTimer {
     }
 
     fn is_crowded(&self) -> bool {
-        self.slots.available_permits() < self.limits.connections_max / 2
+        self.limits.connections_max - self.slots.available_permits() > self.limits.connections_allowed() / 2
     }
 }
 

@@ -1,11 +1,12 @@
 //! Accepts a limited number of connections and passes their requests to the router.
 //!
 //! ```text
-//!  accept ─▶ free slot? ─ no ─▶ 503, closed
+//!  accept ─▶ free slot? ─ no ─▶ one request: a probe is answered, any other gets 503
 //!               └ yes ─▶ head in time? ─▶ routes ─▶ response read in time? ─▶ next request
 //!  stop ───▶ no new requests ─▶ requests under way finish ─▶ deadline ─▶ connections are closed
 //! ```
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -13,36 +14,45 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::Request;
+use axum::http::{Request, StatusCode};
+use axum::response::IntoResponse;
+use futures_util::future::{Either, ready};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tumen_actors::transport::tls::{TLS_HANDSHAKE, Tls};
 
 use super::audit_layer::{ClientAddress, Encrypted};
+use super::error_response::ErrorResponse;
 use super::head_timer::HeadTimer;
-use super::shapes::ErrorBody;
-use super::socket::{self, Socket, Stream};
+use super::socket::{Socket, Stream};
+use crate::open_files;
 
 /// Delay before the next connection is accepted after an error, for example if the process has too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Number of clients above the limit of connections that receive an error response at the same time. Further connections are
-/// closed without a response.
-const REJECTIONS_MAX: usize = 64;
+/// Number of connections above the limit that may send one request. A further one closes the oldest, so that silent clients
+/// cannot keep probes out.
+const SURPLUS_MAX: usize = 64;
+
+/// Number of connections that are allowed under any limit of open files.
+const CONNECTIONS_MIN: usize = 16;
+
+/// Paths that are served above the limit. A probe that fails would restart a healthy node, or take its clients away.
+const PROBES: [&str; 2] = ["/health", "/ready"];
 
 /// Limits for clients.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Maximum number of concurrent connections.
+    /// Maximum number of concurrent connections, if the limit of open files allows them.
     pub(crate) connections_max: usize,
     /// Maximum time in which the head of a request must arrive, and the first byte on a new connection.
     pub(crate) head_within: Duration,
@@ -61,6 +71,13 @@ impl Default for Limits {
             idle_within: Duration::from_secs(75),
             stalled_after: Duration::from_secs(30),
         }
+    }
+}
+
+impl Limits {
+    /// Number of concurrent connections that fit into the limit of open files.
+    pub(super) fn connections_allowed(&self) -> usize {
+        self.connections_max.min(open_files::http_share().saturating_sub(SURPLUS_MAX).max(CONNECTIONS_MIN))
     }
 }
 
@@ -86,13 +103,20 @@ impl Server {
         stopping: CancellationToken,
     ) -> io::Result<Self> {
         let address = listener.local_addr()?;
+        let allowed = limits.connections_allowed();
+        if allowed < limits.connections_max {
+            tracing::warn!(
+                allowed,
+                usual = limits.connections_max,
+                "HTTP connections limited to fit the limit of open files; raise it with `ulimit -n` or LimitNOFILE"
+            );
+        }
         let server = Self { address, stopping, tasks: TaskTracker::new(), abort: CancellationToken::new() };
         let acceptor = Acceptor {
             routes,
             limits,
             tls,
             slots: Arc::new(Semaphore::new(limits.connections_max)),
-            rejections: Arc::new(Semaphore::new(REJECTIONS_MAX)),
             stopping: server.stopping.clone(),
             abort: server.abort.clone(),
             tasks: server.tasks.clone(),
@@ -131,7 +155,6 @@ struct Acceptor {
     limits: Limits,
     tls: Option<Tls>,
     slots: Arc<Semaphore>,
-    rejections: Arc<Semaphore>,
     stopping: CancellationToken,
     abort: CancellationToken,
     tasks: TaskTracker,
@@ -139,6 +162,7 @@ struct Acceptor {
 
 impl Acceptor {
     async fn accept(self, listener: TcpListener) {
+        let mut surplus = VecDeque::new();
         loop {
             let accepted = tokio::select! {
                 biased;
@@ -146,11 +170,18 @@ impl Acceptor {
                 accepted = listener.accept() => accepted,
             };
             match accepted {
-                Ok((stream, client)) => match Arc::clone(&self.slots).try_acquire_owned() {
-                    Ok(slot) => {
-                        drop(self.tasks.spawn(self.clone().serve(stream, ClientAddress(client), slot)));
+                Ok((stream, client)) => match self.reserve_slot() {
+                    slot @ Some(_) => {
+                        drop(self.tasks.spawn(self.clone().serve(stream, ClientAddress(client), slot)))
                     }
-                    Err(_) => self.reject(stream),
+                    None => {
+                        make_room(&mut surplus).await;
+                        surplus.push_back(self.tasks.spawn(self.clone().serve(
+                            stream,
+                            ClientAddress(client),
+                            None,
+                        )));
+                    }
                 },
                 // Either the client has disconnected already, or the process has too many open files. Both are temporary.
                 Err(error) => {
@@ -161,12 +192,17 @@ impl Acceptor {
         }
     }
 
-    async fn serve(self, stream: TcpStream, client: ClientAddress, slot: OwnedSemaphorePermit) {
+    fn reserve_slot(&self) -> Option<OwnedSemaphorePermit> {
+        let used = self.limits.connections_max - self.slots.available_permits();
+        Arc::clone(&self.slots).try_acquire_owned().ok().filter(|_| used < self.limits.connections_allowed())
+    }
+
+    async fn serve(self, stream: TcpStream, client: ClientAddress, slot: Option<OwnedSemaphorePermit>) {
         let abort = self.abort.clone();
         tokio::select! {
             biased;
             () = abort.cancelled() => {}
-            () = self.serve_requests(stream, client) => {}
+            () = self.serve_requests(stream, client, slot.is_some()) => {}
         }
         drop(slot);
     }
@@ -187,7 +223,7 @@ impl Acceptor {
         result.inspect_err(|error| tracing::debug!(%error, "TLS handshake of an HTTP client failed")).ok()
     }
 
-    async fn serve_requests(self, stream: TcpStream, client: ClientAddress) {
+    async fn serve_requests(self, stream: TcpStream, client: ClientAddress, has_slot: bool) {
         // Responses are small. Nagle's algorithm would only delay them.
         drop(stream.set_nodelay(true));
         let Some(stream) = self.negotiate(stream).await else { return };
@@ -197,13 +233,19 @@ impl Acceptor {
         let io = TokioIo::new(socket);
         let routes = TowerToHyperService::new(self.routes);
         let service = service_fn(move |mut request: Request<Incoming>| {
+            if !has_slot && !PROBES.contains(&request.uri().path()) {
+                let message = "too many connections; retry later";
+                let refusal = ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message);
+                return Either::Left(ready(Ok(refusal.into_response())));
+            }
             request.extensions_mut().insert(client);
             if is_encrypted {
                 request.extensions_mut().insert(Encrypted);
             }
-            routes.call(request)
+            Either::Right(routes.call(request))
         });
         let mut connection = http1::Builder::new()
+            .keep_alive(has_slot)
             .timer(timer)
             // The timer ignores this value and applies the limits itself.
             .header_read_timeout(self.limits.head_within)
@@ -230,22 +272,17 @@ impl Acceptor {
             }
         }
     }
+}
 
-    /// Rejects a connection because there is no free slot. The client receives a response if one of a few additional slots
-    /// is free.
-    fn reject(&self, stream: TcpStream) {
-        let Ok(slot) = Arc::clone(&self.rejections).try_acquire_owned() else { return };
-        let this = self.clone();
-        self.tasks.spawn(async move {
-            let Some(mut stream) = this.negotiate(stream).await else { return };
-            let error = ErrorBody::unchanged("overloaded", "too many connections; retry later");
-            let response =
-                socket::format_response("HTTP/1.1 503 Service Unavailable\r\nretry-after: 1", &error);
-            if stream.write_all(&response).await.is_ok() {
-                Socket::new(stream, this.limits.stalled_after).linger().await;
-            }
-            drop(slot);
-        });
+/// Closes the oldest of the connections above the limit, if there are as many as allowed.
+async fn make_room(surplus: &mut VecDeque<JoinHandle<()>>) {
+    surplus.retain(|task| !task.is_finished());
+    if surplus.len() >= SURPLUS_MAX
+        && let Some(oldest) = surplus.pop_front()
+    {
+        oldest.abort();
+        // Its file is free only when the task has ended.
+        drop(oldest.await);
     }
 }
 

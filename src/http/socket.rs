@@ -149,7 +149,7 @@ fn with_error_body(bytes: &[u8]) -> Option<Bytes> {
 }
 
 /// Formats a response with its head. The connection ends after it.
-pub(super) fn format_response(status_line: &str, error: &ErrorBody) -> Bytes {
+fn format_response(status_line: &str, error: &ErrorBody) -> Bytes {
     let body = serde_json::to_string(error).expect("an error consists of text");
     let len = body.len();
     format!(

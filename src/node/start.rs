@@ -135,6 +135,7 @@ async fn start_node(
 }
 
 async fn open_ports(config: &Config, secrets: &Secrets) -> Result<Ports> {
+    crate::open_files::raise_limit();
     let listener = bind("the cluster port", &config.listen.0).await?;
     let http = match config.http.address() {
         Some(address) => Some(bind("the HTTP port", address).await?),

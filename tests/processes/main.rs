@@ -32,6 +32,7 @@ mod example_singleton;
 mod health;
 mod names;
 mod names_join;
+mod open_files;
 mod outage;
 mod partition_loss;
 mod random_restarts;

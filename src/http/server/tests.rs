@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use axum::routing::get;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 

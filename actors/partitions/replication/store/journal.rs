@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use tumen_core::ids::{Boot, PartitionId};
 use tumen_core::partitions::replication::DiskWrite;
@@ -129,10 +130,18 @@ impl Journal {
                 machine_boot: self.machine_boot.clone(),
                 records_before,
             };
-            writer.file = create_file(&self.directory, number, &header)?;
-            (writer.number, writer.records_before) = (number, records_before);
+            match create_file(&self.directory, number, &header) {
+                Ok(file) => {
+                    (writer.file, writer.number, writer.records_before) = (file, number, records_before)
+                }
+                // The next run skips the records that the store has, wherever in a file they end.
+                Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
+                    tracing::warn!(%error, "journal continues in its present file, raise the limit of open files");
+                }
+                Err(error) => return Err(error),
+            }
         }
-        let followed = JournalPosition { boot: self.run, records: writer.records_before };
+        let followed = JournalPosition { boot: self.run, records: writer.count };
         Ok((ahead_of_store, JournalRotation { number: writer.number, followed }))
     }
 

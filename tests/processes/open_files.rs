@@ -1,0 +1,88 @@
+//! A node under a low limit of open files keeps serving and answers probes.
+
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
+use tumen_harness::{Cluster, Http, Options, PATIENCE, check, ports, wait_until};
+
+fn start() -> Cluster {
+    let cluster =
+        Cluster::start(1, Options::default().disks().flags(&["--partitions", "4", "--mode", "sync"]));
+    cluster.wait_until_settled();
+    cluster
+}
+
+fn limit(cluster: &Cluster, files: u64) {
+    let pid = Pid::from_raw(i32::try_from(cluster.node(0).id().unwrap()).unwrap());
+    prlimit(pid, Resource::Nofile, Rlimit { current: Some(files), maximum: Some(files) }).unwrap();
+}
+
+/// A client that keeps its connection open.
+fn writer() -> ureq::Agent {
+    ureq::Agent::config_builder().proxy(None).timeout_global(Some(PATIENCE)).build().into()
+}
+
+/// Writes for several rounds of the disk writer, each of which begins a file of the journal.
+fn write(writer: &ureq::Agent, node: &str, value: &str) {
+    for nth in 0..10 {
+        std::thread::sleep(std::time::Duration::from_millis(30));
+        writer.put(format!("http://{node}/kv/{nth}")).send(value).unwrap().into_body().read_to_vec().unwrap();
+    }
+}
+
+#[test]
+fn idle_connections_leave_files_for_writes_and_probes() {
+    let own = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: own.maximum, ..own }).unwrap();
+    let (cluster, writer) = (start(), writer());
+    let node = &*cluster.node(0).http;
+    write(&writer, node, "a");
+    limit(&cluster, 1024);
+    let idle: Vec<TcpStream> = (0..1200).map(|_| TcpStream::connect(node).unwrap()).collect();
+    let refused = Http::new().get(node, "/kv/0").unwrap();
+    assert_eq!((refused.status, &*refused.code()), (503, "overloaded"));
+    for probe in ["/health", "/ready"] {
+        assert_eq!(Http::new().get(node, probe).unwrap().status, 200, "{probe}");
+    }
+    write(&writer, node, "a");
+    drop(idle);
+    wait_until("new clients are served", PATIENCE, || {
+        let answer = Http::new().get(node, "/kv/0")?;
+        check(answer.status == 200, || answer.text())
+    });
+}
+
+#[test]
+fn writes_continue_and_survive_a_crash_while_no_file_can_be_opened() {
+    let (mut cluster, writer) = (start(), writer());
+    let node = cluster.node(0).http.clone();
+    write(&writer, &node, "a");
+    limit(&cluster, 3);
+    write(&writer, &node, "b");
+    cluster.kill9(0);
+    cluster.launch(0);
+    cluster.wait_until_settled();
+    for key in 0..10 {
+        assert_eq!(Http::new().get(&node, &format!("/kv/{key}")).unwrap().text(), "b", "{key}");
+    }
+}
+
+#[test]
+fn a_node_raises_its_soft_limit() {
+    let (listen, address) = (ports::take(), ports::take());
+    let mut node = Command::new("sh")
+        .args(["-c", r#"ulimit -S -n 256; exec "$@""#, "sh", env!("CARGO_BIN_EXE_tumen"), "node"])
+        .env("XDG_STATE_HOME", tumen_harness::state_home())
+        .args(["--name", "node-1", "--listen", &listen, "--http", &address, "--end-with-stdin"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    let page = wait_until("it serves", PATIENCE, || Http::new().get(&address, "/metrics")).text();
+    node.kill().unwrap();
+    node.wait().unwrap();
+    let raised = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX).min(65_536);
+    assert!(page.contains(&format!("process_max_fds {raised}\n")), "{page}");
+}
