@@ -1,11 +1,17 @@
 //! The call chain of the handler that is running, with its trace. Calls read it, so that no handler has to pass it on. A
 //! task that a handler spawns has none.
 
+use std::panic::{AssertUnwindSafe, resume_unwind};
+
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tracing::instrument::Instrumented;
 use tracing::{Instrument, Span};
 use tumen_core::call_chain::{ActorLabel, CallChain};
+use tumen_core::partitions::request::Reply;
 use tumen_core::trace_context::TraceContext;
 
+use crate::partitions::call_durations::Outcome;
 use crate::trace::{self, Step};
 
 tokio::task_local! {
@@ -28,7 +34,7 @@ pub(crate) fn scope<F: Future>(
     actor: ActorLabel,
     mut callers: CallChain,
     handler: F,
-) -> impl Future<Output = F::Output> {
+) -> Instrumented<impl Future<Output = F::Output>> {
     let mut span = Span::none();
     if callers.trace().is_some() && trace::is_enabled() {
         let context;
@@ -40,29 +46,36 @@ pub(crate) fn scope<F: Future>(
 
 /// Runs a handler of the present scope's actor for which `callers` wait. Without callers this costs nothing.
 #[inline]
-pub(crate) fn called_by<'a, T: 'a>(callers: &CallChain, handler: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
+pub(crate) fn called_by<'a>(callers: &CallChain, handler: BoxFuture<'a, Reply>) -> BoxFuture<'a, Reply> {
     if callers.is_empty() {
         return handler;
     }
-    match HANDLER.try_with(|(actor, _)| actor.clone()) {
-        Ok(Some(actor)) => Box::pin(scope(actor, callers.clone(), handler)),
-        _ => handler,
+    let Ok(Some(actor)) = HANDLER.try_with(|(actor, _)| actor.clone()) else { return handler };
+    let handler = scope(actor, callers.clone(), handler);
+    if handler.span().is_none() {
+        return Box::pin(handler);
     }
+    let span = handler.span().clone();
+    Box::pin(AssertUnwindSafe(handler).catch_unwind().map(move |ended| {
+        let outcome = ended.as_ref().map_or(Outcome::Failed, |reply| Outcome::of(reply.as_ref().err()));
+        trace::end(&span, Step::Handle, outcome);
+        ended.unwrap_or_else(|panic| resume_unwind(panic))
+    }))
 }
 
 /// Runs `work` in a new span whose context its calls carry. Its parent is `remote`, or else the present span.
 pub fn traced<'a, T: 'a>(
     (step, name): (Step, &str),
-    remote: Option<TraceContext>,
+    remote: Option<&TraceContext>,
     work: impl Future<Output = T> + Send + 'a,
-    outcome: fn(&T) -> &'static str,
+    outcome: fn(&T) -> Outcome,
 ) -> BoxFuture<'a, T> {
     let (actor, callers) = HANDLER.try_with(Clone::clone).unwrap_or_default();
     let (span, context) = trace::begin(step, name, remote.or(callers.trace()));
     let callers = callers.with_trace(context);
     Box::pin(async move {
         let result = HANDLER.scope((actor, callers), work).instrument(span.clone()).await;
-        span.record("outcome", outcome(&result));
+        trace::end(&span, step, outcome(&result));
         result
     })
 }

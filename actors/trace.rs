@@ -14,9 +14,10 @@ use tumen_core::ids::NodeName;
 use tumen_core::trace_context::TraceContext;
 
 use crate::clock::random_u64;
+use crate::partitions::call_durations::Outcome;
 
 /// Gives a new span its parent in another process, if it has one, and returns the ids under which it is exported.
-pub type Exporter = fn(&Span, Option<TraceContext>) -> Option<TraceContext>;
+pub type Exporter = fn(&Span, Option<&TraceContext>) -> Option<TraceContext>;
 
 /// The exporter of this process. Without one, spans get random ids, and each logs its beginning.
 pub static EXPORTER: OnceLock<Exporter> = OnceLock::new();
@@ -41,29 +42,42 @@ pub fn is_enabled() -> bool {
 }
 
 /// Creates a span. Returns it with the context for the calls within it.
-pub(crate) fn begin(step: Step, name: &str, parent: Option<TraceContext>) -> (Span, TraceContext) {
+pub(crate) fn begin(step: Step, name: &str, parent: Option<&TraceContext>) -> (Span, TraceContext) {
     let node = NODE.get().map(NodeName::as_str);
     let span = match step {
         Step::Http => {
-            tracing::trace_span!(target: "tumen::trace", parent: None, "http", route = name, node, trace_id = Empty, outcome = Empty)
+            tracing::trace_span!(target: "tumen::trace", parent: None, "http", route = name, node, trace_id = Empty, outcome = Empty,
+                otel.kind = "server", otel.status_code = Empty)
         }
         Step::Call => {
-            tracing::trace_span!(target: "tumen::trace", "call", to = name, node, trace_id = Empty, outcome = Empty)
+            tracing::trace_span!(target: "tumen::trace", "call", to = name, node, trace_id = Empty, outcome = Empty,
+                otel.kind = "client", otel.status_code = Empty)
         }
         Step::Handle => {
-            tracing::trace_span!(target: "tumen::trace", parent: None, "handle", actor = name, node, trace_id = Empty)
+            tracing::trace_span!(target: "tumen::trace", parent: None, "handle", actor = name, node, trace_id = Empty, outcome = Empty,
+                otel.kind = "server", otel.status_code = Empty)
         }
     };
     // The parent of a call is the present span, which may be one of the application.
     let exported = EXPORTER.get().and_then(|exporter| exporter(&span, parent.filter(|_| step != Step::Call)));
+    let is_exported = exported.is_some();
     let context = exported.unwrap_or_else(|| {
         let span_id = random_u64().max(1);
         let trace_id = u128::from(random_u64()) << 64 | u128::from(span_id);
-        TraceContext { span_id, ..parent.unwrap_or(TraceContext { trace_id, span_id, is_sampled: true }) }
+        let root = TraceContext { trace_id, span_id, is_sampled: true, state: None };
+        TraceContext { span_id, ..parent.cloned().unwrap_or(root) }
     });
     span.record("trace_id", format_args!("{:032x}", context.trace_id));
-    if exported.is_none() {
+    if !is_exported {
         span.in_scope(|| tracing::trace!(target: "tumen::trace", "span begun"));
     }
     (span, context)
+}
+
+/// Records the end of a span's work. As OpenTelemetry specifies, a refusal is an error of the caller and not of the server.
+pub(crate) fn end(span: &Span, step: Step, outcome: Outcome) {
+    span.record("outcome", outcome.name());
+    if outcome != Outcome::Ok && (outcome != Outcome::Rejected || step == Step::Call) {
+        span.record("otel.status_code", "error");
+    }
 }

@@ -22,6 +22,9 @@ pub const CHAINED: MessageId = MessageId(0x7475_6d65_6e2e_6363);
 /// On the wire a trace context is one more label, with this prefix. No actor has such a label, so a node that doesn't know
 /// it passes it on.
 const TRACE_PREFIX: &str = "trace ";
+/// Prefix of the label with a `tracestate`. A node of 0.1.1 takes it for a malformed context, and keeps the last context that
+/// it reads. So this label comes first.
+const TRACE_STATE_PREFIX: &str = "trace state ";
 
 /// Readable name of an actor that runs one handler at a time. The label of an entity is its id.
 pub type ActorLabel = Arc<str>;
@@ -51,8 +54,8 @@ impl CallChain {
 
     /// The span that made the call, if it is traced.
     #[inline]
-    pub fn trace(&self) -> Option<TraceContext> {
-        self.0.as_ref()?.1
+    pub fn trace(&self) -> Option<&TraceContext> {
+        self.0.as_ref()?.1.as_ref()
     }
 
     /// Returns the same actors with another span.
@@ -70,7 +73,7 @@ impl CallChain {
     #[must_use]
     pub fn then(&self, actor: &ActorLabel) -> Self {
         let kept = &self.actors()[self.actors().len().saturating_sub(CHAIN_LEN_MAX - 1)..];
-        Self(Some(Arc::new((kept.iter().chain([actor]).cloned().collect(), self.trace()))))
+        Self(Some(Arc::new((kept.iter().chain([actor]).cloned().collect(), self.trace().cloned()))))
     }
 
     /// Checks that `target` can answer a call with this chain.
@@ -89,8 +92,10 @@ impl CallChain {
         let mut into = BytesMut::with_capacity(body.len() + 128);
         into.put_u64_le(message.0);
         let trace = self.trace().map(|trace| ActorLabel::from(format!("{TRACE_PREFIX}{trace}")));
-        into.put_u8((trace.iter().len() + self.actors().len()) as u8);
-        for actor in trace.iter().chain(self.actors()) {
+        let state = self.trace().and_then(|trace| trace.state.as_ref());
+        let state = state.map(|state| ActorLabel::from(format!("{TRACE_STATE_PREFIX}{state}")));
+        into.put_u8((state.iter().len() + trace.iter().len() + self.actors().len()) as u8);
+        for actor in state.iter().chain(&trace).chain(self.actors()) {
             into.put_u32_le(actor.len() as u32);
             into.put_slice(actor.as_bytes());
         }
@@ -101,13 +106,16 @@ impl CallChain {
     /// Removes what [`Self::wrap`] added from `body`. `None`: it is malformed.
     pub fn unwrap(body: &mut Bytes) -> Option<(MessageId, Self)> {
         let (message, count) = (MessageId(body.try_get_u64_le().ok()?), body.try_get_u8().ok()?);
-        let (mut actors, mut trace) = (Vec::new(), None);
+        let (mut actors, mut trace, mut state) = (Vec::new(), None, String::new());
         for _ in 0..count {
             let len = body.try_get_u32_le().ok()? as usize;
             let label = std::str::from_utf8(body.get(..len)?).ok()?;
-            match label.strip_prefix(TRACE_PREFIX) {
-                Some(context) => trace = TraceContext::parse(context),
-                None => actors.push(label.into()),
+            match (label.strip_prefix(TRACE_STATE_PREFIX), label.strip_prefix(TRACE_PREFIX)) {
+                (Some(entries), _) => entries.clone_into(&mut state),
+                (None, Some(context)) => {
+                    trace = TraceContext::parse(context).map(|trace| trace.with_state(&state))
+                }
+                (None, None) => actors.push(label.into()),
             }
             body.advance(len);
         }
@@ -142,8 +150,8 @@ mod tests {
 
     #[test]
     fn a_chain_is_bounded_and_reads_back_unless_it_is_truncated() {
-        let trace = TraceContext { trace_id: 1, span_id: 2, is_sampled: true };
-        let both = |len| [(len, chain(len)), (len, chain(len).with_trace(trace))];
+        let trace = TraceContext { trace_id: 1, span_id: 2, is_sampled: true, state: Some("a=1".into()) };
+        let both = |len| [(len, chain(len)), (len, chain(len).with_trace(trace.clone()))];
         for (len, chain) in [0, 1, 300].into_iter().flat_map(both) {
             assert_eq!(chain.actors().len(), len.min(CHAIN_LEN_MAX));
             let mut bytes = chain.wrap(MessageId(7), &[]);

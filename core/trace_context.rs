@@ -1,9 +1,16 @@
-//! The place of a span in a trace, in the `traceparent` notation of W3C Trace Context.
+//! The place of a span in a trace, in the `traceparent` and `tracestate` notation of W3C Trace Context.
 
 use std::fmt;
+use std::sync::Arc;
+
+/// Number of bytes and of entries of a `tracestate` that are passed on.
+const STATE_LEN_MAX: usize = 512;
+const STATE_ENTRIES_MAX: usize = 32;
+/// Entries with more bytes are the first to be dropped from a `tracestate` that is too long.
+const LONG_ENTRY_LEN: usize = 128;
 
 /// Identifies a span across processes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceContext {
     /// Id of the trace. Never zero.
     pub trace_id: u128,
@@ -11,6 +18,8 @@ pub struct TraceContext {
     pub span_id: u64,
     /// True if the trace is recorded.
     pub is_sampled: bool,
+    /// Entries of tracing vendors, as in `tracestate`.
+    pub state: Option<Arc<str>>,
 }
 
 impl TraceContext {
@@ -24,7 +33,26 @@ impl TraceContext {
         let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)? as u64, hex(2)?);
         let is_valid =
             version != 0xff && (version > 0 || fields.next().is_none()) && trace_id != 0 && span_id != 0;
-        is_valid.then_some(Self { trace_id, span_id, is_sampled: flags & 1 == 1 })
+        is_valid.then_some(Self { trace_id, span_id, is_sampled: flags & 1 == 1, state: None })
+    }
+
+    /// Adds a `tracestate`, unless it is malformed. One that is too long loses its long entries, and then its last ones.
+    #[must_use]
+    pub fn with_state(self, text: &str) -> Self {
+        let entries = text.split(',').map(str::trim_ascii).filter(|entry| !entry.is_empty());
+        let mut entries: Vec<&str> = entries.take(STATE_ENTRIES_MAX).collect();
+        let is_valid = |entry: &&str| {
+            entry.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+                && entry.split_once('=').is_some_and(|(key, value)| !key.is_empty() && !value.is_empty())
+        };
+        if !entries.iter().all(is_valid) {
+            return self;
+        }
+        while entries.iter().map(|entry| entry.len() + 1).sum::<usize>() > STATE_LEN_MAX + 1 {
+            let long = entries.iter().rposition(|entry| entry.len() > LONG_ENTRY_LEN);
+            entries.remove(long.unwrap_or(entries.len() - 1));
+        }
+        Self { state: (!entries.is_empty()).then(|| entries.join(",").into()), ..self }
     }
 }
 
@@ -39,10 +67,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_tracestate_is_normalised_bounded_or_dropped() {
+        let context = TraceContext { trace_id: 1, span_id: 1, is_sampled: true, state: None };
+        let state = |text: &str| context.clone().with_state(text).state.unwrap_or_default();
+        assert_eq!(&*state(" a=1 ,, b=2\t"), "a=1,b=2");
+        assert_eq!(&*state(&format!("a=1,b={},c=3", "x".repeat(600))), "a=1,c=3");
+        assert_eq!(state(&format!("a={},", "x".repeat(98)).repeat(9)).len(), 504);
+        for malformed in ["", "a", "a=1,=2", "a=é"] {
+            assert_eq!(&*state(malformed), "", "{malformed}");
+        }
+    }
+
+    #[test]
     fn only_a_whole_traceparent_is_read() {
-        let context = TraceContext { trace_id: 0xab, span_id: 0xcd, is_sampled: true };
+        let context = TraceContext { trace_id: 0xab, span_id: 0xcd, is_sampled: true, state: None };
         let text = context.to_string();
-        assert_eq!(TraceContext::parse(&text), Some(context));
+        assert_eq!(TraceContext::parse(&text).as_ref(), Some(&context));
         assert_eq!(TraceContext::parse(&format!("01{}-more", &text[2..])), Some(context));
         assert!((0..text.len()).all(|end| TraceContext::parse(&text[..end]).is_none()));
         for (from, to) in

@@ -19,7 +19,9 @@ use tumen_core::partitions::request::{CallError, Reply};
 
 use super::kind::{EntityKind, EntityScope, LiveEntity, Trigger};
 use crate::call_chain;
+use crate::partitions::call_durations::Outcome;
 use crate::partitions::worker::panic_text;
+use crate::trace::{self, Step};
 
 /// The entity for which a handler runs.
 pub(super) enum Instance {
@@ -61,6 +63,8 @@ impl HandlerRun {
         let within = self.kind.handle_within;
         let handler = pin!(self.handle());
         let handler = call_chain::scope(Arc::clone(&id), callers, handler);
+        let span = handler.span().clone();
+        let end_span = |error: Option<&CallError>| trace::end(&span, Step::Handle, Outcome::of(error));
         let mut handler = pin!(AssertUnwindSafe(handler).catch_unwind());
         // Most handlers never wait, and need no timer.
         let ended = match futures_util::poll!(&mut handler) {
@@ -73,11 +77,15 @@ impl HandlerRun {
         };
         let is_refused = matches!(ended, Ok(Ok(Err(_))));
         let why = match ended {
-            Ok(Ok(Ok(result))) => return (id, result),
+            Ok(Ok(Ok(result))) => {
+                end_span(result.reply.as_ref().err());
+                return (id, result);
+            }
             Ok(Ok(Err(why))) => why,
             Ok(Err(panic)) => failed(format!("it panicked: {}", panic_text(&*panic))),
             Err(_) => failed(format!("it did not return within {within:?} (Entity::HANDLE_WITHIN)")),
         };
+        end_span(Some(&why));
         (id, HandlerResult { reply: Err(why), record: None, entity: None, is_refused })
     }
 

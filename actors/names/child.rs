@@ -233,7 +233,8 @@ impl ChildActor {
             return Ok(());
         }
         let (message, body) = (delivery.message, delivery.take_body());
-        match AssertUnwindSafe(host.handle(message, body)).catch_unwind().await {
+        let handler = call_chain::called_by(&delivery.callers, host.handle(message, body));
+        match AssertUnwindSafe(handler).catch_unwind().await {
             // The value is taken first, and the lease is checked afterwards.
             Ok(reply) if self.lease_guard.is_open() => {
                 delivery.reply(reply);
@@ -291,8 +292,8 @@ impl Actor for ChildActor {
         match message {
             ChildMsg::Deliver(delivery) => {
                 self.mailbox_len.fetch_sub(1, Ordering::Relaxed);
-                let callers = delivery.callers.clone();
-                call_chain::scope(label.clone(), callers, self.handle_delivery(host, delivery)).await?;
+                call_chain::scope(label.clone(), CallChain::EMPTY, self.handle_delivery(host, delivery))
+                    .await?;
             }
             ChildMsg::Alarm => {
                 alarm.handle_received();

@@ -1,5 +1,6 @@
 //! `GET /events`: the node's events as server-sent events. `?from=N` continues with event number N. The header
-//! `Last-Event-ID` continues after the given event. `?names=true&prefix=P` adds the events of names and children.
+//! `Last-Event-ID` continues after the given event, and has precedence: an `EventSource` reconnects with its first URL.
+//! `?names=true&prefix=P` adds the events of names and children.
 //!
 //! ```text
 //!  the node's events, numbered and kept ─▶ ┬ id: boot-number ─▶ listener
@@ -53,8 +54,9 @@ pub(super) async fn events(
     let names =
         name_events::requested_prefix(&uri)?.map(|prefix| NameSubscription::listen(&app.node, prefix));
     let boot = format!("{:x}", app.node.id().boot.0);
-    let listener = match requested_start(&uri, &boot)? {
-        None => app.node.event_log().listen(last_event_number(&headers, &boot)),
+    let last = last_event_number(&headers, &boot);
+    let listener = match requested_start(&uri, &boot)?.filter(|_| last.is_none()) {
+        None => app.node.event_log().listen(last),
         Some(from) => {
             // A number from another run is never kept. 0 stands for it and is rejected below.
             let number = from.unwrap_or(0);

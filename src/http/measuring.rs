@@ -26,20 +26,26 @@ pub(super) async fn time(
     response
 }
 
-/// Middleware that continues the trace in the header `traceparent`, or begins one. Probes and scrapes begin none.
+/// Middleware that continues the trace in the headers `traceparent` and `tracestate`, or begins one. Probes and scrapes
+/// begin none.
 pub(super) async fn trace(request: Request, next: Next) -> Response {
     if !trace::is_enabled() {
         return next.run(request).await;
     }
     let parent =
         request.headers().get("traceparent").and_then(|value| TraceContext::parse(value.to_str().ok()?));
+    let parent = parent.map(|parent| {
+        let lines = request.headers().get_all("tracestate").iter();
+        parent.with_state(
+            &lines.map(|line| String::from_utf8_lossy(line.as_bytes())).collect::<Vec<_>>().join(","),
+        )
+    });
     if parent.is_none() && request.method() == Method::GET && !is_data_path(request.uri().path()) {
         return next.run(request).await;
     }
     let route = request.extensions().get().map_or("", MatchedPath::as_str);
     let name = format!("{} {route}", request.method());
-    call_chain::traced((Step::Http, &name), parent, next.run(request), |response| outcome(response).name())
-        .await
+    call_chain::traced((Step::Http, &name), parent.as_ref(), next.run(request), outcome).await
 }
 
 fn outcome(response: &Response) -> Outcome {

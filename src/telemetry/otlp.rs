@@ -29,7 +29,8 @@ static PROVIDER: OnceLock<SdkTracerProvider> = OnceLock::new();
 /// `tumen::trace=trace`. [`logs::init`](crate::logs::init) adds the layer by itself.
 ///
 /// The standard variables configure it, such as `OTEL_EXPORTER_OTLP_ENDPOINT`, `OTEL_SERVICE_NAME` and
-/// `OTEL_TRACES_SAMPLER`. `None`: no endpoint is set. At most 2,048 spans wait for the collector; further ones are dropped.
+/// `OTEL_TRACES_SAMPLER`. `None`: no endpoint is set, `OTEL_SDK_DISABLED` is `true`, or `OTEL_TRACES_EXPORTER` is `none`.
+/// At most 2,048 spans wait for the collector; further ones are dropped.
 ///
 /// ```
 /// use tracing_subscriber::prelude::*;
@@ -42,6 +43,10 @@ static PROVIDER: OnceLock<SdkTracerProvider> = OnceLock::new();
 /// # Errors
 /// A variable is invalid, or an `https` endpoint has no `OTEL_EXPORTER_OTLP_CERTIFICATE`. Nothing is exported.
 pub fn otlp_layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> Result<Option<impl Layer<S>>> {
+    let is_set_to = |name, value| std::env::var(name).is_ok_and(|set| set.trim().eq_ignore_ascii_case(value));
+    if is_set_to("OTEL_SDK_DISABLED", "true") || is_set_to("OTEL_TRACES_EXPORTER", "none") {
+        return Ok(None);
+    }
     let variable =
         |name| std::env::var(format!("OTEL_EXPORTER_OTLP_{name}")).ok().filter(|value| !value.is_empty());
     let Some(endpoint) = variable("TRACES_ENDPOINT").or_else(|| variable("ENDPOINT")) else {
@@ -75,10 +80,11 @@ pub(crate) async fn flush() {
 }
 
 /// See [`trace::Exporter`].
-fn link(span: &Span, parent: Option<TraceContext>) -> Option<TraceContext> {
-    if let Some(TraceContext { trace_id, span_id, is_sampled }) = parent {
-        let flags = TraceFlags::default().with_sampled(is_sampled);
-        let parent = SpanContext::new(trace_id.into(), span_id.into(), flags, true, TraceState::NONE);
+fn link(span: &Span, parent: Option<&TraceContext>) -> Option<TraceContext> {
+    if let Some(TraceContext { trace_id, span_id, is_sampled, state }) = parent {
+        let flags = TraceFlags::default().with_sampled(*is_sampled);
+        let state = state.as_ref().and_then(|state| state.parse().ok()).unwrap_or(TraceState::NONE);
+        let parent = SpanContext::new((*trace_id).into(), (*span_id).into(), flags, true, state);
         span.set_parent(Context::new().with_remote_span_context(parent)).ok()?;
     }
     let own = span.context().span().span_context().clone();
@@ -86,6 +92,7 @@ fn link(span: &Span, parent: Option<TraceContext>) -> Option<TraceContext> {
         trace_id: u128::from_be_bytes(own.trace_id().to_bytes()),
         span_id: u64::from_be_bytes(own.span_id().to_bytes()),
         is_sampled: own.is_sampled(),
+        state: Some(own.trace_state().header()).filter(|state| !state.is_empty()).map(Into::into),
     })
 }
 

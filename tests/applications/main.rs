@@ -20,6 +20,7 @@ mod entities;
 mod histories;
 mod http_bodies;
 mod http_client;
+mod http_events;
 mod http_schemas;
 mod idempotency_keys;
 mod kinds;

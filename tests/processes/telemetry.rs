@@ -1,11 +1,15 @@
 //! Traces at a collector and in logs, and the metrics that the files in `deploy` rely on.
 
+use std::io::Read;
 use std::sync::mpsc;
 
+use axum::http::HeaderMap;
 use bytes::Bytes;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
+use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
+use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use prost::Message;
 
 use crate::example_applications::start;
@@ -22,21 +26,85 @@ fn attribute<'a>(span: &'a Span, names: &[&str]) -> &'a str {
     }
 }
 
-#[test]
-fn one_call_over_three_nodes_is_one_trace() {
+/// Starts a collector. Returns its endpoint, and the spans of the trace with whether each arrived compressed.
+fn collector() -> (tokio::runtime::Runtime, String, mpsc::Receiver<(Span, bool)>) {
     let (runtime, address, (sender, exported)) =
         (tokio::runtime::Runtime::new().unwrap(), ports::take(), mpsc::channel());
-    let collect = move |body: Bytes| async move {
+    let collect = move |headers: HeaderMap, mut body: Bytes| async move {
+        let is_compressed = headers.get("content-encoding").is_some_and(|coding| coding == "gzip");
+        if is_compressed {
+            let mut plain = Vec::new();
+            flate2::read::GzDecoder::new(&body[..]).read_to_end(&mut plain).unwrap();
+            body = plain.into();
+        }
         let resources = ExportTraceServiceRequest::decode(body).unwrap().resource_spans.into_iter();
         let spans = resources.flat_map(|resource| resource.scope_spans).flat_map(|scope| scope.spans);
-        spans.filter(|span| span.trace_id == TRACE_ID.to_be_bytes()).for_each(|span| drop(sender.send(span)));
+        for span in spans.filter(|span| span.trace_id == TRACE_ID.to_be_bytes()) {
+            drop(sender.send((span, is_compressed)));
+        }
     };
     let listener = runtime.block_on(tokio::net::TcpListener::bind(&address)).unwrap();
     runtime.spawn(
         axum::serve(listener, axum::Router::new().route("/v1/traces", axum::routing::post(collect)))
             .into_future(),
     );
-    let endpoint = format!("http://{address}");
+    (runtime, format!("http://{address}"), exported)
+}
+
+/// Sends a traced message with a `tracestate` in two lines, and returns the status.
+fn post_traced(node: &str, path: &str, body: &str) -> u16 {
+    let agent: ureq::Agent =
+        ureq::Agent::config_builder().http_status_as_error(false).proxy(None).build().into();
+    let request = agent.post(format!("http://{node}{path}")).header(TRACEPARENT.0, TRACEPARENT.1);
+    request.header("tracestate", "a=1").header("tracestate", "b=2, c=3").send(body).unwrap().status().as_u16()
+}
+
+#[test]
+fn spans_have_kinds_errors_and_the_tracestate_and_arrive_compressed() {
+    let (_runtime, endpoint, exported) = collector();
+    let variables = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", &*endpoint),
+        ("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip"),
+        ("OTEL_BSP_SCHEDULE_DELAY", "100"),
+        ("TUMEN_MIN_NODES", "2"),
+        ("TUMEN_REPLICATION", "2"),
+        ("TUMEN_PARTITIONS", "4"),
+    ];
+    let (cluster, _) = start("cart", 2, false, &variables);
+    let path = format!("/entities/cart/{}/add", cluster.key_of(1));
+    assert_eq!(post_traced(&cluster.node(0).http, &path, r#"{"item": "absent", "count": 2}"#), 422);
+    let mut spans: Vec<_> = (0..5)
+        .map(|_| {
+            let (span, is_compressed) = exported.recv_timeout(PATIENCE).unwrap();
+            assert!(is_compressed && span.trace_state == "a=1,b=2,c=3", "{span:?}");
+            assert_eq!(attribute(&span, &["outcome"]), "rejected");
+            (span.name.clone(), span.kind(), span.status.unwrap_or_default().code())
+        })
+        .collect();
+    spans.sort();
+    spans.dedup();
+    let expected = [
+        ("call".to_owned(), SpanKind::Client, StatusCode::Error),
+        ("handle".to_owned(), SpanKind::Server, StatusCode::Unset),
+        ("http".to_owned(), SpanKind::Server, StatusCode::Unset),
+    ];
+    assert_eq!(spans, expected);
+}
+
+#[test]
+fn a_disabled_sdk_exports_nothing() {
+    let (_runtime, endpoint, exported) = collector();
+    let variables = [("OTEL_EXPORTER_OTLP_ENDPOINT", &*endpoint), ("OTEL_SDK_DISABLED", "TRUE")];
+    let (mut cluster, _) = start("cart", 1, false, &variables);
+    assert_eq!(post_traced(&cluster.node(0).http, "/entities/stock/tea/supply", r#"{"count": 5}"#), 200);
+    // A node that stops sends the spans that wait.
+    cluster.terminate(0);
+    assert!(exported.try_recv().is_err());
+}
+
+#[test]
+fn one_call_over_three_nodes_is_one_trace() {
+    let (_runtime, endpoint, exported) = collector();
     let variables = [
         ("OTEL_EXPORTER_OTLP_ENDPOINT", &*endpoint),
         ("OTEL_BSP_SCHEDULE_DELAY", "100"),
@@ -52,7 +120,7 @@ fn one_call_over_three_nodes_is_one_trace() {
         "2"
     );
 
-    let spans: Vec<Span> = (0..5).map(|_| exported.recv_timeout(PATIENCE).unwrap()).collect();
+    let spans: Vec<Span> = (0..5).map(|_| exported.recv_timeout(PATIENCE).unwrap().0).collect();
     let mut parent = &1_u64.to_be_bytes()[..];
     let expected = [
         ("node-1", "http"),
