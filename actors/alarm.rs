@@ -56,7 +56,11 @@ impl Alarm {
     /// Sends the message when a timer with this due time may run.
     pub(crate) fn set_for_timer(&mut self, due: Option<Instant>, lease_guard: &LeaseGuard) {
         self.set(due.map(|due| {
-            if lease_guard.is_open() { due } else { due.max(Instant::now() + LEASE_CHECK_EVERY) }
+            if lease_guard.allows_timers_at(lease_guard.now()) {
+                due
+            } else {
+                due.max(Instant::now() + LEASE_CHECK_EVERY)
+            }
         }));
     }
 
@@ -72,7 +76,8 @@ impl Alarm {
     }
 }
 
-/// Returns whether a timer with this due time runs now. Timers pause while their node has no lease.
+/// Returns whether a timer with this due time runs now. Timers pause while their node has no lease, and
+/// during a restore.
 pub(crate) fn is_timer_due(due: Option<Instant>, lease_guard: &LeaseGuard) -> bool {
-    due.is_some_and(|due| due <= Instant::now()) && lease_guard.is_open()
+    due.is_some_and(|due| due <= Instant::now()) && lease_guard.allows_timers_at(lease_guard.now())
 }

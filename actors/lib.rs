@@ -37,6 +37,7 @@ pub mod node;
 pub mod node_supervisor;
 pub mod partitions;
 pub mod private_files;
+pub mod restore_pause;
 pub mod store;
 pub mod subscription;
 mod task;

@@ -38,6 +38,7 @@ mod periodic_checks;
 mod raft_events;
 mod raft_node;
 mod recovering;
+mod restores;
 mod sessions;
 mod settings;
 mod side_changes;

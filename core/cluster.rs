@@ -27,6 +27,7 @@
 //! control            the replicated state and its commands
 //! configuration      the cluster's own values, the same on every node
 //! reserved_keys      the configuration keys that are reserved for tumen
+//! restore            the record of an unfinished restore
 //! health             health of the cluster, with reasons and numbers
 //! voters             which nodes vote in Raft
 //! election           when a voter stands for election
@@ -56,6 +57,7 @@ pub mod proposed_snapshot;
 pub mod recovery;
 pub mod requests;
 pub mod reserved_keys;
+pub mod restore;
 pub mod seed_refusals;
 pub mod settings;
 pub mod sides;

@@ -9,6 +9,7 @@ use tumen_actors::node::{ConfigFailure, LeaderRequestError, NotRecovered, StartE
 use tumen_actors::partitions::worker::KindsError;
 use tumen_core::cluster::configuration::{Invalid, Refused as NotWritten};
 use tumen_core::cluster::coordinator::AskError;
+use tumen_core::cluster::restore;
 use tumen_core::entities;
 use tumen_core::ids::NameError;
 use tumen_core::names::NameLenError;
@@ -65,6 +66,12 @@ pub enum Error {
          a key expires an hour after its first use"
     )]
     KeysFull,
+    /// A restore has not written all its records yet. Nothing changed.
+    #[error(
+        "a restore is unfinished, and the cluster handles no calls; nothing was changed; retry later; {}",
+        restore::ADVICE
+    )]
+    Restoring,
     /// The requested object does not exist. Nothing changed.
     #[error("{0}")]
     NotFound(String),
@@ -242,7 +249,7 @@ impl Error {
                 waits || failure.is_safe_to_retry()
             }
             Self::Route(why) => matches!(why, RouteError::NoPlan | RouteError::NoPrimary(_)),
-            Self::NoLeader | Self::Lost(_) | Self::KeysFull => true,
+            Self::NoLeader | Self::Lost(_) | Self::KeysFull | Self::Restoring => true,
             Self::Refused(why) => matches!(
                 why,
                 AskError::NotLeader { .. }
@@ -299,6 +306,7 @@ impl Error {
             Self::NotRecovered(NotRecovered::Better { .. }) => "newer_elsewhere",
             Self::NotRecovered(NotRecovered::Slow | NotRecovered::Failed(_)) => "not_recovered",
             Self::Lost(_) => "lost",
+            Self::Restoring => "restoring",
             Self::Refused(AskError::NotLost { .. }) => "not_lost",
             Self::Refused(AskError::Unserved(_) | AskError::Unanswered { .. }) => "no_primary",
             Self::Refused(AskError::Overtaken(_)) => "overtaken",

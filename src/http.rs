@@ -38,6 +38,7 @@ mod process;
 mod recovery;
 mod registry;
 mod responses;
+mod restore;
 mod routes;
 mod seeds;
 mod server;

@@ -35,6 +35,7 @@ mod partitions;
 mod recovery;
 mod replica_reads;
 mod replicas;
+mod restores;
 mod secrets;
 mod settings;
 mod signals;

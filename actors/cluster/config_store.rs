@@ -20,6 +20,8 @@ use tumen_core::cluster::configuration::{Change, Configuration, Entry, Followed,
 use tumen_core::ids::{ClusterId, ConfigVersion};
 use tumen_core::wire::stable_hash;
 
+use crate::restore_pause::RestorePause;
+
 /// This node's replica of the configuration. Cheap to clone; all clones share the same data.
 #[derive(Clone, Default)]
 pub struct ConfigStore {
@@ -35,6 +37,7 @@ struct Shared {
     newest: watch::Sender<(Option<ClusterId>, ConfigVersion)>,
     /// Held while the next view is created.
     update_lock: Mutex<()>,
+    restore_pause: RestorePause,
 }
 
 /// The configuration at one moment.
@@ -60,6 +63,11 @@ thread_local! {
 }
 
 impl ConfigStore {
+    /// Creates an empty store that passes each configuration to `restore_pause`, before any reader sees it.
+    pub(crate) fn new(restore_pause: RestorePause) -> Self {
+        Self { shared: Arc::new(Shared { restore_pause, ..Shared::default() }) }
+    }
+
     /// Returns the entry under a key. Never waits.
     pub fn get(&self, key: &str) -> Option<Entry> {
         self.with_entry(key, |entry| entry.cloned())
@@ -174,6 +182,7 @@ impl ConfigStore {
     }
 
     fn store_view(&self, view: ConfigView) {
+        self.shared.restore_pause.handle_configuration(&view.configuration);
         let stamp = view.stamp;
         self.shared.view.store(Arc::new(view));
         self.shared.stamp.store(stamp, Ordering::Release);

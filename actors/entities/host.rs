@@ -297,7 +297,7 @@ impl EntityHost {
         self.running.len() < RUNNING_FOR_TIMERS_MAX
             && self.now.0 >= self.paused_until
             && self.services.slot.is_open()
-            && self.services.lease_guard.is_open_at(self.now.1)
+            && self.services.lease_guard.allows_timers_at(self.now.1)
     }
 
     fn is_busy(&self, id: &str) -> bool {

@@ -70,6 +70,10 @@ impl Actor for EntityWorker {
             }
             (PartitionWorkerMsg::Deliver(batch), Some(host)) => host.handle_batch(batch),
             (PartitionWorkerMsg::Alarm, Some(host)) => host.handle_alarm(),
+            (PartitionWorkerMsg::NodeStopping(_), _) if self.lease_guard.restore_pause().blocks_timers() => {}
+            (PartitionWorkerMsg::HandOver(_), host) if self.lease_guard.restore_pause().blocks_calls() => {
+                *host = None
+            }
             (PartitionWorkerMsg::NodeStopping(done), Some(host)) => host.handle_node_stopping(done),
             (PartitionWorkerMsg::HandOver(done), Some(host)) => {
                 if tokio::time::timeout(HAND_OVER_WITHIN, host.hand_over()).await.is_err() {

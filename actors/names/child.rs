@@ -17,6 +17,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 use tumen_core::call_chain::{ActorLabel, CallChain, child_label};
 use tumen_core::ids::{Kind, NodeBoot};
 use tumen_core::names::directory::VALUE_LEN_MAX;
@@ -28,6 +29,7 @@ use crate::alarm::{Alarm, is_timer_due};
 use crate::call_chain;
 use crate::partitions::LeaseGuard;
 use crate::partitions::delivery::Delivery;
+use crate::task;
 
 /// Maximum duration of a factory call.
 pub const START_WITHIN: Duration = Duration::from_secs(20);
@@ -208,11 +210,47 @@ pub(super) struct ChildActor {
 /// State of a running child.
 pub(super) struct ChildState {
     host: Box<dyn ChildHost>,
+    /// Set if the start waits for a restore, with the task that wakes the child afterwards.
+    deferred: Option<Box<(ChildStartInfo, AbortOnDropHandle<()>)>>,
     label: ActorLabel,
     alarm: Alarm,
 }
 
+/// Takes the place of a child whose start waits for a restore. The child keeps its name meanwhile.
+struct NotStarted {
+    handed: Bytes,
+}
+
+impl ChildHost for NotStarted {
+    fn handle(&mut self, _: MessageId, _: Bytes) -> BoxFuture<'_, Reply> {
+        Box::pin(async { Err(CallError::NotReady) })
+    }
+
+    fn stop(&mut self, _: bool) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(async { Some(self.handed.clone()).filter(|handed| !handed.is_empty()) })
+    }
+}
+
 impl ChildActor {
+    async fn start(
+        &self,
+        label: &ActorLabel,
+        start_info: ChildStartInfo,
+    ) -> Result<Box<dyn ChildHost>, ChildStartError> {
+        let made = AssertUnwindSafe(async { (self.factory)(start_info).await }).catch_unwind();
+        let made = call_chain::scope(label.clone(), CallChain::EMPTY, made);
+        match tokio::time::timeout(START_WITHIN, made).await {
+            Ok(Ok(Ok(host))) => Ok(host),
+            Ok(Ok(Err(FactoryError::Ignored))) => Err(ChildStartError::Ignored),
+            Ok(Ok(Err(FactoryError::Failed(why)))) => Err(ChildStartError::Failed(why)),
+            Ok(Err(panic)) => {
+                let why = crate::partitions::partition_worker::panic_text(&*panic);
+                Err(ChildStartError::Failed(format!("it panicked: {why}")))
+            }
+            Err(_) => Err(ChildStartError::TimedOut),
+        }
+    }
+
     fn fail(&self, why: ChildStartError) -> ActorProcessingErr {
         let text = why.to_string();
         *self.start_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
@@ -230,6 +268,10 @@ impl ChildActor {
         }
         if !self.lease_guard.is_open() {
             delivery.reply(Err(self.lease_guard.refusal()));
+            return Ok(());
+        }
+        if self.lease_guard.restore_pause().blocks_calls() {
+            delivery.reply(Err(CallError::NotReady));
             return Ok(());
         }
         let (message, body) = (delivery.message, delivery.take_body());
@@ -264,31 +306,44 @@ impl Actor for ChildActor {
         myself: ActorRef<Self::Msg>,
         start_info: ChildStartInfo,
     ) -> Result<Self::State, ActorProcessingErr> {
-        let made = AssertUnwindSafe(async { (self.factory)(start_info).await }).catch_unwind();
         let label = child_label(&self.name);
-        let made = call_chain::scope(label.clone(), CallChain::EMPTY, made);
-        match tokio::time::timeout(START_WITHIN, made).await {
-            Ok(Ok(Ok(host))) => {
-                let mut alarm = Alarm::new(myself, || ChildMsg::Alarm);
-                alarm.set(host.next_timer());
-                Ok(ChildState { host, label, alarm })
-            }
-            Ok(Ok(Err(FactoryError::Ignored))) => Err(self.fail(ChildStartError::Ignored)),
-            Ok(Ok(Err(FactoryError::Failed(why)))) => Err(self.fail(ChildStartError::Failed(why))),
-            Ok(Err(panic)) => {
-                let why = crate::partitions::partition_worker::panic_text(&*panic);
-                Err(self.fail(ChildStartError::Failed(format!("it panicked: {why}"))))
-            }
-            Err(_) => Err(self.fail(ChildStartError::TimedOut)),
-        }
+        let pause = self.lease_guard.restore_pause().clone();
+        let (host, deferred): (Box<dyn ChildHost>, _) = if pause.blocks_calls() {
+            let myself = myself.clone();
+            let waker = AbortOnDropHandle::new(task::spawn(async move {
+                loop {
+                    pause.wait_for_calls().await;
+                    // Another restore may begin before the child has read this, so it is repeated.
+                    if myself.cast(ChildMsg::Alarm).is_err() {
+                        return;
+                    }
+                    tokio::time::sleep(START_WITHIN).await;
+                }
+            }));
+            (Box::new(NotStarted { handed: start_info.handed.clone() }), Some(Box::new((start_info, waker))))
+        } else {
+            (self.start(&label, start_info).await.map_err(|why| self.fail(why))?, None)
+        };
+        let mut alarm = Alarm::new(myself, || ChildMsg::Alarm);
+        alarm.set(host.next_timer());
+        Ok(ChildState { host, deferred, label, alarm })
     }
 
     async fn handle(
         &self,
         myself: ActorRef<Self::Msg>,
         message: Self::Msg,
-        ChildState { host, label, alarm }: &mut Self::State,
+        ChildState { host, deferred, label, alarm }: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
+        let may_start =
+            || !self.lease_guard.restore_pause().blocks_calls() && !matches!(message, ChildMsg::Stop { .. });
+        if let Some(deferred) = deferred.take_if(|_| may_start()) {
+            match Box::pin(self.start(label, deferred.0)).await {
+                Ok(started) => *host = started,
+                Err(ChildStartError::Ignored) => myself.stop(None),
+                Err(why) => return Err(why.to_string().into()),
+            }
+        }
         match message {
             ChildMsg::Deliver(delivery) => {
                 self.mailbox_len.fetch_sub(1, Ordering::Relaxed);

@@ -30,8 +30,8 @@ use super::settings::Settings;
 use super::sides::Sides;
 use super::store_rollback::{RollbackDetector, StoreMemory};
 use super::{
-    environment, founding, periodic_checks, raft_events, sessions, side_changes, snapshot_distribution,
-    supervision,
+    environment, founding, periodic_checks, raft_events, restores, sessions, side_changes,
+    snapshot_distribution, supervision,
 };
 use crate::cluster::consensus;
 use crate::cluster::health_monitor::Health;
@@ -194,6 +194,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         hub.clone(),
         Arc::clone(&view),
         replication.clone(),
+        lease_guard.restore_pause().clone(),
     ));
     let parts = Arc::new(NodeParts {
         admission: Admission::new(
@@ -340,6 +341,7 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
     }
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_lost());
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_full_keys());
+    lifecycle.spawn_until_stopping(restores::follow(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(periodic_checks::follow_connectivity(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_unreadable(runtime.ports.coordinator.clone()));
     if parts.identity.each_side_serves() {

@@ -91,8 +91,11 @@ impl ClusterIdentity {
             cluster_name,
             consistency,
             snapshots,
+            client_writes: ClientWrites {
+                store: ConfigStore::new(lease_guard.restore_pause().clone()),
+                state: Mutex::default(),
+            },
             lease_guard,
-            client_writes: ClientWrites::default(),
             stored_cluster: Mutex::new(stored_cluster),
             founded_cluster: Mutex::default(),
             stranded: AtomicBool::new(false),

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::MissedTickBehavior;
 use tumen_core::Moment;
 use tumen_core::cluster::coordinator::UnreadableReplicas;
-use tumen_core::cluster::health::Told;
+use tumen_core::cluster::health::{Reason, Told};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::{Message, Topic};
 use tumen_core::ids::{Epoch, NodeBoot, PartitionId};
@@ -37,6 +37,7 @@ use crate::cluster::health_monitor::HealthInputs;
 use crate::cluster::pubsub::Hub;
 use crate::codec;
 use crate::partitions::Replication;
+use crate::restore_pause::RestorePause;
 use crate::transport;
 
 /// Interval between checks for lost partitions, and for unreadable replicas.
@@ -81,6 +82,7 @@ pub(super) struct PartitionReports {
     hub: Hub,
     view: Arc<ClusterView>,
     replication: Replication,
+    restore_pause: RestorePause,
     /// This node's last report on the topic `health`.
     last_health_report: Mutex<HealthReport>,
 }
@@ -92,8 +94,9 @@ impl PartitionReports {
         hub: Hub,
         view: Arc<ClusterView>,
         replication: Replication,
+        restore_pause: RestorePause,
     ) -> Self {
-        Self { id, clock, hub, view, replication, last_health_report: Mutex::default() }
+        Self { id, clock, hub, view, replication, restore_pause, last_health_report: Mutex::default() }
     }
 
     /// Returns this node's view of the cluster's health, and reports the state of its own partitions.
@@ -114,6 +117,10 @@ impl PartitionReports {
             Some(snapshot) => connectivity.view(snapshot, &lost).leader(&self.id.node, leader),
             None => leader,
         };
+        let restore = self
+            .restore_pause
+            .restore()
+            .map(|it| Reason::RestoreUnfinished { stage: it.stage, source: it.source });
         HealthInputs {
             snapshot,
             has_leader: leader.is_some(),
@@ -122,7 +129,7 @@ impl PartitionReports {
             lost,
             reports,
             lag_limit: self.replication.lag_max(),
-            reported: self.full_keys().into_iter().collect(),
+            reported: self.full_keys().into_iter().chain(restore).collect(),
         }
     }
 

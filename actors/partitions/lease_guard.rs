@@ -16,6 +16,7 @@ use tumen_core::partitions::request::CallError;
 
 use super::serving_log::ServingLog;
 use crate::clock::Clock;
+use crate::restore_pause::RestorePause;
 
 /// After this time without a lease, calls return `NoQuorum` instead of `NotReady`.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
@@ -37,6 +38,7 @@ pub struct LeaseGuard {
     created_at: Moment,
     clock: Clock,
     serving_log: ServingLog,
+    restore_pause: RestorePause,
 }
 
 impl LeaseGuard {
@@ -49,6 +51,7 @@ impl LeaseGuard {
             created_at: clock.now(),
             clock,
             serving_log,
+            restore_pause: RestorePause::default(),
         }
     }
 
@@ -72,6 +75,16 @@ impl LeaseGuard {
     /// The node's clock.
     pub const fn clock(&self) -> Clock {
         self.clock
+    }
+
+    /// The other reason for which a node runs nothing. Each actor that checks the lease checks this too.
+    pub const fn restore_pause(&self) -> &RestorePause {
+        &self.restore_pause
+    }
+
+    /// Returns whether timers and reminders may run at this time.
+    pub fn allows_timers_at(&self, now: Moment) -> bool {
+        self.is_open_at(now) && !self.restore_pause.blocks_timers()
     }
 
     /// The present time, for [`Self::is_open_at`].

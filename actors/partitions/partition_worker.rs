@@ -5,6 +5,7 @@
 //! ```
 
 mod merging;
+mod starting;
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -79,6 +80,9 @@ pub struct PartitionWorker {
 #[allow(missing_debug_implementations, reason = "the worker is the user's")]
 pub struct PartitionWorkerState {
     worker: Box<dyn RunningWorker>,
+    /// True if the worker's start hooks have run.
+    is_started: bool,
+    info: WorkerInfo,
     slot: Option<Arc<WorkerSlot>>,
     /// The partition's log, if the worker is replicated.
     log: Option<WorkerLog>,
@@ -119,6 +123,7 @@ impl PartitionWorker {
             }
             PartitionWorkerMsg::Alarm => self.handle_alarm(state).await?,
             PartitionWorkerMsg::NodeStopping(done) => drop(done),
+            PartitionWorkerMsg::HandOver(_) if !state.is_started => {}
             PartitionWorkerMsg::HandOver(done) => {
                 if let Err(why) = Box::pin(self.hand_over(state)).await {
                     let partition =
@@ -139,7 +144,7 @@ impl PartitionWorker {
                     return Ok(());
                 };
                 let counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
-                let mut context = BatchContext::start(&self.lease_guard, counters);
+                let mut context = BatchContext::start(&self.lease_guard, counters, state.is_started);
                 let Some(log) = &state.log else {
                     return self.handle_batch(&mut state.worker, slot, &mut batch, &mut context).await;
                 };
@@ -251,7 +256,13 @@ impl PartitionWorker {
 
     /// Returns an error if the message must not be handled.
     fn admit(&self, slot: &WorkerSlot, delivery: &Delivery, context: &BatchContext) -> Result<(), CallError> {
-        slot.admit(&self.lease_guard, delivery, (context.instant(), context.now))
+        slot.admit(&self.lease_guard, delivery, (context.instant(), context.now))?;
+        // The restore may have ended since this batch began.
+        if context.is_started || slot.admits_during_restore(delivery) {
+            Ok(())
+        } else {
+            Err(CallError::NotReady)
+        }
     }
 
     /// Sends the replies that are ready, if slot and lease still allow it.
@@ -371,15 +382,17 @@ fn finish_replicated(
 /// time here, so the clock isn't read more often.
 struct BatchContext {
     counters: BatchCounters,
+    /// True if the worker's start hooks have run.
+    is_started: bool,
     start_instant: Instant,
     start: Moment,
     now: Moment,
 }
 
 impl BatchContext {
-    fn start(lease_guard: &LeaseGuard, counters: BatchCounters) -> Self {
+    fn start(lease_guard: &LeaseGuard, counters: BatchCounters, is_started: bool) -> Self {
         let now = lease_guard.now();
-        Self { counters, start_instant: Instant::now(), start: now, now }
+        Self { counters, is_started, start_instant: Instant::now(), start: now, now }
     }
 
     fn reply(&mut self, delivery: &mut Delivery, reply: Reply) {
@@ -405,25 +418,26 @@ impl Actor for PartitionWorker {
     ) -> Result<Self::State, ActorProcessingErr> {
         let label = worker_label(&self.kind.name, worker_info.partition());
         let alarm = Alarm::new(myself, || PartitionWorkerMsg::Alarm);
-        match &self.kind.factory {
-            WorkerFactory::Unreplicated(starter) => Ok(PartitionWorkerState {
-                worker: starter(worker_info).await?,
-                slot: None,
-                log: None,
-                label,
-                alarm,
-            }),
+        let log = match &self.kind.factory {
+            WorkerFactory::Unreplicated(_) => None,
             WorkerFactory::Replicated(_) => {
-                let log = self.replication.open_worker_log(worker_info.fence, self.kind_index).await?;
-                let mut worker = log.state_machine()?.into_worker(worker_info, log.change_buffer());
-                call_chain::scope(label.clone(), CallChain::EMPTY, worker.promote()).await?;
-                let changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
-                if !changes.is_empty() {
-                    log.append_changes(changes)?;
-                }
-                Ok(PartitionWorkerState { worker, slot: None, log: Some(log), label, alarm })
+                Some(self.replication.open_worker_log(worker_info.fence, self.kind_index).await?)
             }
+        };
+        let worker = starting::create(&worker_info, log.as_ref())?;
+        let mut state = PartitionWorkerState {
+            worker,
+            is_started: false,
+            info: worker_info,
+            slot: None,
+            log,
+            label,
+            alarm,
+        };
+        if self.must_start_or_stop(&state) {
+            self.start_or_stop(&mut state).await?;
         }
+        Ok(state)
     }
 
     async fn handle(
@@ -432,6 +446,9 @@ impl Actor for PartitionWorker {
         message: Self::Msg,
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
+        if self.must_start_or_stop(state) {
+            Box::pin(self.start_or_stop(state)).await?;
+        }
         // The future is large. Pinned here, it isn't copied into each wrapper.
         call_chain::scope(state.label.clone(), CallChain::EMPTY, pin!(self.handle_message(message, state)))
             .await?;
@@ -444,7 +461,9 @@ impl Actor for PartitionWorker {
         _: ActorRef<Self::Msg>,
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        state.worker.stop().await;
+        if state.is_started {
+            state.worker.stop().await;
+        }
         Ok(())
     }
 }

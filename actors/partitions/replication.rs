@@ -277,7 +277,8 @@ impl Replication {
             return (Err(CallError::NoPartition(why)), LogPosition::ZERO, None);
         };
         let read_at = self.now();
-        let (reply, position, freshness) = replica.query(read_at, message, body);
+        let (reply, position, freshness) =
+            replica.query(read_at, message, body, self.shared.lease_guard.restore_pause());
         if !self.write_journal([&replica]) {
             return (Err(CallError::NotReady), position, None);
         }
@@ -430,7 +431,10 @@ impl Replication {
                 let mut out = ReplicaActions::default();
                 replica.handle_timer(now, &mut out);
                 if expires {
-                    replica.expire_sessions(now, &mut out);
+                    // The mark of a restore is a session.
+                    if !self.shared.lease_guard.restore_pause().blocks_calls() {
+                        replica.expire_sessions(now, &mut out);
+                    }
                     self.repeat_release(&replica);
                 }
                 self.perform(&replica, out);

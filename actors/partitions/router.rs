@@ -15,6 +15,7 @@
 
 mod client_session;
 mod keyed_call;
+mod restores;
 mod retry;
 mod state_transfer;
 
@@ -35,6 +36,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, Sleep, sleep_until};
 use tumen_core::Moment;
 use tumen_core::call_chain::{CHAINED, CallChain, worker_label};
+use tumen_core::cluster::restore;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, GroupId, Kind, NodeBoot, NodeName, PartitionId, Version};
 use tumen_core::partitions::fence::Fence;
@@ -519,6 +521,11 @@ impl Router {
             });
             return None;
         }
+        if delivery.message == restore::CONFIRM {
+            let reply = self.confirm_restore(&slot, &delivery.body);
+            delivery.reply(reply);
+            return None;
+        }
         // Until the partition is open, a request about a session waits for the first replicated worker.
         let Some(log) = slot.log() else { return Some(delivery) };
         delivery.count_with(BatchCounters::accept(Arc::clone(slot.counters()), 1).detach_request());
@@ -633,7 +640,8 @@ impl Call<'_> {
         match self.target {
             Target::Key(_) => true,
             Target::Partition(partition) => {
-                partition.group == GroupId::Users && self.message != SessionControl::message()
+                partition.group == GroupId::Users
+                    && ![SessionControl::message(), restore::CONFIRM].contains(&self.message)
             }
         }
     }
@@ -714,7 +722,7 @@ fn no_deduplication_error() -> CallError {
 }
 
 fn is_for_slot(delivery: &Delivery) -> bool {
-    delivery.message == LIST_WORKERS || delivery.is_session_request()
+    matches!(delivery.message, LIST_WORKERS | restore::CONFIRM) || delivery.is_session_request()
 }
 
 /// Sends messages to the worker of a kind. If the slot has none, the dropped deliveries answer `NotReady`.

@@ -10,14 +10,16 @@ use ractor::ActorRef;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tumen_core::Moment;
-use tumen_core::ids::{Epoch, Kind, PartitionId};
+use tumen_core::cluster::restore;
+use tumen_core::entities::requests::RESTORE;
+use tumen_core::ids::{Epoch, GroupId, Kind, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::CallError;
 
 use super::delivery::Delivery;
 use super::invariant_monitor::InvariantMonitor;
 use super::lease_guard::LeaseGuard;
-use super::merging::MergeCounters;
+use super::merging::{self, MergeCounters};
 use super::partition_worker::PartitionWorkerMsg;
 use super::promotions::Promotions;
 use super::replication::WorkerLog;
@@ -129,7 +131,20 @@ impl WorkerSlot {
         if !lease_guard.is_open_at(now) {
             return Err(lease_guard.refusal());
         }
+        if lease_guard.restore_pause().blocks_calls() && !self.admits_during_restore(delivery) {
+            // A rejection would be wrong for a repetition of a call that was carried out before the restore began.
+            return Err(CallError::NotReady);
+        }
         Ok(())
+    }
+
+    /// Returns whether a message is handled while a restore writes its records. Such a message runs no handler.
+    #[cold]
+    pub(crate) fn admits_during_restore(&self, delivery: &Delivery) -> bool {
+        self.fence.partition.group != GroupId::Users
+            || [RESTORE, merging::message_id()].contains(&delivery.message)
+            || delivery.is_session_request()
+            || self.workers.iter().any(|worker| restore::write_id(worker.kind.as_str()) == delivery.message)
     }
 
     /// Request counts of the partition.
@@ -214,6 +229,14 @@ impl WorkerTable {
         let mut slots: Vec<_> = self.slots.iter().map(|slot| Arc::clone(&slot)).collect();
         slots.sort_unstable_by_key(|slot| slot.fence.partition);
         slots
+    }
+
+    /// Makes all workers check whether they may run.
+    pub(crate) fn wake_workers(&self) {
+        for slot in self.slots() {
+            // A worker that just stopped has nothing to check.
+            slot.workers.iter().for_each(|worker| drop(worker.actor.cast(PartitionWorkerMsg::Alarm)));
+        }
     }
 
     /// The slot of a partition, under any epoch.

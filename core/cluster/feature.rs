@@ -30,11 +30,13 @@ pub enum Feature {
     KindNames,
     /// The node reads calls whose idempotency key has a note.
     KeyNotes,
+    /// The node runs nothing while a restore is unfinished.
+    RestorePause,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -44,6 +46,7 @@ impl Feature {
         Self::StateFrames,
         Self::KindNames,
         Self::KeyNotes,
+        Self::RestorePause,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -58,6 +61,7 @@ impl Feature {
             Self::StateFrames => "state-frames",
             Self::KindNames => "kind-names",
             Self::KeyNotes => "key-notes",
+            Self::RestorePause => "restore-pause",
         }
     }
 

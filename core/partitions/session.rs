@@ -16,6 +16,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::restore;
+use crate::ids::{ConfigVersion, Generation};
 use crate::partitions::entry::encoding::put_reply;
 use crate::partitions::entry::{Entry, Expiry};
 use crate::partitions::identity::{
@@ -344,6 +346,16 @@ impl Sessions {
     /// The session that was opened with this nonce.
     pub fn session_with_nonce(&self, nonce: u128) -> Option<SessionId> {
         self.by_nonce.get(&nonce).copied()
+    }
+
+    /// The version of the configuration that the newest [mark of a restore](restore) demands, or zero. A recovered cluster
+    /// may have gone back to an older version, so only marks of this generation count, if it is known.
+    pub fn restore_mark(&self, generation: Option<Generation>) -> ConfigVersion {
+        let marks = generation.map_or(restore::MARKS, |generation| {
+            restore::mark(generation, ConfigVersion::ZERO)
+                ..=restore::mark(generation, ConfigVersion(u64::MAX))
+        });
+        ConfigVersion(self.by_nonce.range(marks).next_back().map_or(0, |(nonce, _)| *nonce as u64))
     }
 
     /// True if the session is open.

@@ -90,6 +90,7 @@ impl<E: Entity> EntityRef<E> {
     where
         E: EntityQuery<M>,
     {
+        self.node.check_not_restoring()?;
         let (body, within) = (self.envelope(&message)?, self.node.config().call_deadline);
         let read = self.node.runtime().replica_reads().read(&self.key, QUERY, body, max_age, within).await?;
         let value = EncodedMessage::reply(Encoding::Named, Ok(read.body)).decode::<M>()?;
@@ -108,7 +109,7 @@ impl<E: Entity> EntityRef<E> {
         drop(message);
         async move {
             let (node, key, (body, keyed)) = (&self.node, &*self.key, prepared.map_err(|error| *error)?);
-            node.check_not_lost(|| node.partition_of(key))?;
+            node.check_served(|| node.partition_of(key))?;
             let reply = match keyed {
                 Some(keyed) => {
                     node.call_keyed(Target::Key(key), (request, body, Encoding::Named), keyed, options, None)

@@ -8,6 +8,8 @@
 //!  POST /backup/{config|meta|children}?existing=count|keep|replace
 //! ```
 //!
+//! Records are written during a [restore](super::restore), whose id is the parameter `restore`.
+//!
 //! A node reads the next page of records after the client has received the page before. Neither side holds more than a few
 //! MiB.
 
@@ -28,13 +30,14 @@ use bytes::Bytes;
 use futures_util::stream;
 use serde::Serialize;
 use tumen_core::Kind;
+use tumen_core::cluster::restore::Stage;
 
 use self::records::{Page, Subject};
 use self::restoring::Existing;
 use super::app::{AppState, no_snapshot};
 use super::error_response::ErrorResponse;
-use super::kv;
 use super::shapes::{self, EndOfRecords, ErrorBody, KeptByKind, Restored};
+use super::{kv, restore};
 use crate::error::{Error, Result};
 use crate::state::user_partition;
 use crate::text::text_of;
@@ -105,11 +108,13 @@ pub(super) async fn read_subject(
 pub(super) async fn restore_kind(
     State(app): State<AppState>,
     kind: Result<Path<String>, PathRejection>,
+    uri: Uri,
     body: Body,
 ) -> Result<Json<Restored>, ErrorResponse> {
     let Path(kind) = kind.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
     let kind = find_kind(&app, &kind)?;
     let (lines, _permit) = kv::read_body(&app, body, RECORDS_LEN_MAX, "this part of the backup").await?;
+    restore::check_piece(&app, &uri, Stage::Data)?;
     Ok(Json(restoring::restore_parts(&app.node, &kind, &lines).await?))
 }
 
@@ -120,7 +125,12 @@ pub(super) async fn restore_subject(
     body: Body,
 ) -> Result<Json<Restored>, ErrorResponse> {
     let subject = find_subject(subject)?;
-    let existing = match uri.query() {
+    let existing = match uri
+        .query()
+        .unwrap_or_default()
+        .split('&')
+        .find(|pair| !pair.is_empty() && !pair.starts_with("restore="))
+    {
         Some("existing=count") => Existing::Count,
         None | Some("existing=keep") => Existing::Keep,
         Some("existing=replace") => Existing::Replace,
@@ -130,6 +140,11 @@ pub(super) async fn restore_subject(
         }
     };
     let (lines, _permit) = kv::read_body(&app, body, RECORDS_LEN_MAX, "this part of the backup").await?;
+    restore::check_piece(
+        &app,
+        &uri,
+        if matches!(subject, Subject::Children) { Stage::Children } else { Stage::Data },
+    )?;
     match restoring::restore(&app.node, &subject, &lines, existing).await {
         Ok(done) => Ok(Json(done)),
         Err(failed) => {
@@ -174,6 +189,7 @@ struct RecordStream {
 
 /// Sends all records of a subject. An error on the first page is an error response. A later error becomes the last line.
 async fn stream_records(app: AppState, subject: Subject) -> Result<Response, ErrorResponse> {
+    app.node.check_not_restoring()?;
     let page = Page::read(&app.node, &subject, Bytes::new()).await?;
     let first = Some(RecordStream { app, subject, page, records: 0 });
     let pages = stream::unfold(first, |previous| async move {

@@ -136,6 +136,7 @@ fn status_of(error: &Error) -> StatusCode {
         )
         | Error::Lost(_)
         | Error::KeysFull
+        | Error::Restoring
         | Error::NoLeader
         | Error::Stopped
         | Error::Ended(_) => StatusCode::SERVICE_UNAVAILABLE,

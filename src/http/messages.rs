@@ -54,7 +54,7 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
         None => (node.call_encoded(key, message, body, options).await?, encoding),
         Some(mut keyed) => {
             keyed.source = Some(json.into());
-            node.check_not_lost(|| node.partition_of(key))?;
+            node.check_served(|| node.partition_of(key))?;
             let (reply, encoding) =
                 node.call_keyed(Target::Key(key), (message, body, encoding), keyed, options, None).await;
             node.check_cause(&reply, || node.partition_of(key))?;

@@ -39,6 +39,7 @@ use super::process;
 use super::recovery;
 use super::registry;
 use super::responses::{self, count, tagged_by_content, tagged_by_view};
+use super::restore;
 use super::seeds;
 use super::settings;
 use super::shapes;
@@ -103,6 +104,8 @@ pub(crate) fn routes(node: Node, stopping: CancellationToken) -> Router {
         .route("/backup/kinds/{kind}", get(backup::stored_example).post(backup::restore_kind))
         .route("/backup/kinds/{kind}/{partition}", get(backup::read_kind))
         .route("/backup/{subject}", get(backup::read_subject).post(backup::restore_subject))
+        .route("/restore", get(restore::show).post(restore::begin).delete(restore::end))
+        .route("/restore/children", post(restore::begin_children))
         .route("/events", get(events::events))
         .route("/console/stream", get(console::stream))
         .route("/topics", get(exchange::topics))

@@ -25,7 +25,10 @@ mod settings;
 
 /// Response to `POST /children/{name}/echo`, sent by a child of the built-in kind `echo`.
 pub use crate::names::echo::Echoed;
-pub use backup::{BackupContents, BackupKind, EndOfRecords, KeptByKind, Restored, UnregisteredKinds};
+pub use backup::{
+    BackupContents, BackupKind, BeginRestore, EndOfRecords, KeptByKind, RestoreStage, RestoreStatus,
+    Restored, UnfinishedRestore, UnregisteredKinds,
+};
 pub use configuration::{ConfigEntries, ConfigEntry, ConfigNews, ConfigWritten};
 pub use draining::{Departed, DrainProgress, OrderDrain, SetWeight, Undrained, WeightSet};
 pub use events::{Event, Rejoined};

@@ -1,16 +1,21 @@
 //! Reads and writes the state of replicated workers in parts, without knowing their types.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use tokio::time::Instant;
 use tumen_actors::partitions::Kinds;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::restore::{CONFIRM, Confirm};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{Page, RESTORE, SCAN, Scan};
+use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId};
-use tumen_core::{Kind, PartitionId, entities};
+use tumen_core::{ConfigVersion, Kind, PartitionId, entities};
 
 use super::entity_records::read_record;
 use super::handle::Node;
@@ -63,7 +68,8 @@ impl Node {
             return self.read_entity_parts(kind, partition, &after, len_max).await;
         }
         let body = encode_backup(&ReadParts { after, len_max }).map_err(Error::rejected)?;
-        let reply = self.call_until_served(kind, partition, read_id(kind.as_str()), body).await?;
+        let (reply, _) =
+            self.call_until_served(kind.as_str(), partition, read_id(kind.as_str()), body).await?;
         decode_backup(&reply).map_err(|why| Error::failed(format!("parts of {kind} cannot be read: {why}")))
     }
 
@@ -78,7 +84,7 @@ impl Node {
         let after = String::from_utf8_lossy(after).into_owned();
         let scan = Scan { prefix: String::new(), after, len_max, with_records: true };
         let body = encode(&scan, Encoding::Positional).map_err(Error::rejected)?;
-        let reply = self.call_until_served(kind, partition, SCAN, body).await?;
+        let (reply, _) = self.call_until_served(kind.as_str(), partition, SCAN, body).await?;
         let Page { items, more } = decode(&reply, Encoding::Positional).map_err(Error::rejected)?;
         let part = |change: Bytes| Ok(Part { key: read_record(&change)?.id().to_owned().into(), change });
         Ok(Parts { parts: items.into_iter().map(part).collect::<Result<_>>()?, more })
@@ -122,7 +128,7 @@ impl Node {
                     true => (RESTORE, encode(&changes, Encoding::Positional)),
                     false => (write_id(kind.as_str()), encode_backup(&WriteParts { changes })),
                 };
-                self.call_until_served(kind, partition, message, body.map_err(Error::rejected)?).await?;
+                self.write_durably(kind, partition, message, body.map_err(Error::rejected)?).await?;
             }
             Ok::<_, Error>(())
         };
@@ -130,23 +136,54 @@ impl Node {
         join_all(calls.into_iter().map(write)).await.into_iter().collect()
     }
 
-    /// Repeats a request until the partition has a primary that answers. Both kinds of requests can be repeated without
-    /// harm.
-    async fn call_until_served(
+    /// Repeats a write until a write quorum has it. In the mode `async` a failover could otherwise lose it.
+    async fn write_durably(
         &self,
         kind: &Kind,
         partition: PartitionId,
         message: MessageId,
         body: Bytes,
-    ) -> Result<Bytes> {
+    ) -> Result<()> {
+        let can_confirm = self.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::RestorePause));
         let begun = Instant::now();
+        while begun.elapsed() < 2 * RETRY_TIMEOUT {
+            let (_, LogPosition { epoch, sequence }) =
+                self.call_until_served(kind.as_str(), partition, message, body.clone()).await?;
+            if !can_confirm
+                || self.confirm(partition, Confirm { version: ConfigVersion::ZERO, epoch, sequence }).await?
+                    == epoch
+            {
+                return Ok(());
+            }
+        }
+        Err(CallError::Timeout { maybe_applied: true }.into())
+    }
+
+    /// Repeats a request until the partition has a primary that answers. The request must do no harm if it is repeated.
+    /// Returns the reply with its position.
+    pub(super) async fn call_until_served(
+        &self,
+        kind: &str,
+        partition: PartitionId,
+        message: MessageId,
+        body: Bytes,
+    ) -> Result<(Bytes, LogPosition)> {
+        let (begun, position) = (Instant::now(), Mutex::default());
         loop {
             self.check_not_lost(|| Ok(partition))?;
+            if ![RESTORE, CONFIRM, write_id(kind)].contains(&message) {
+                self.check_not_restoring()?;
+            }
             let options = CallOptions { idempotent: true, ..self.call_options() };
-            let reply =
-                self.runtime().router().call_partition(partition, message, body.clone(), options).await;
+            let reply = self
+                .runtime()
+                .router()
+                .call_partition_with_position(partition, message, body.clone(), options, &position)
+                .await;
             match reply {
-                Ok(reply) => return Ok(reply),
+                Ok(reply) => {
+                    return Ok((reply, position.into_inner().unwrap_or_else(PoisonError::into_inner)));
+                }
                 Err(CallError::Rejected(why)) if why.contains(&message.to_string()) => {
                     let name =
                         self.snapshot().and_then(|snapshot| Partition::of(&*snapshot, partition.index));

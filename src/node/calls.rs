@@ -60,7 +60,7 @@ impl Node {
                 Ok(ref mut encoded) => encoded,
                 Err(error) => return Err(*error),
             };
-            self.check_not_lost(|| self.partition_of(key.as_ref()))?;
+            self.check_served(|| self.partition_of(key.as_ref()))?;
             // `EncodedMessage::send` does the same with a larger future.
             let reply = if let Some(keyed) = encoded.keyed.take() {
                 let message = (encoded.id, std::mem::take(&mut encoded.body), encoded.encoding);
@@ -87,7 +87,7 @@ impl Node {
         self.check_partition(partition)?;
         let options = with_idempotence::<M>(self.call_options());
         let encoded = EncodedMessage::of(self, &message, &options)?;
-        self.check_not_lost(|| Ok(partition))?;
+        self.check_served(|| Ok(partition))?;
         let reply = encoded.send(self, Target::Partition(partition), options, &Mutex::default()).await;
         self.check_cause(&reply.body, || Ok(partition))?;
         reply.decode::<M>()
@@ -101,7 +101,7 @@ impl Node {
         body: Bytes,
         options: CallOptions,
     ) -> Result<Bytes> {
-        self.check_not_lost(|| self.partition_of(key))?;
+        self.check_served(|| self.partition_of(key))?;
         let reply = self.runtime().router().call(key, message, body, options).await;
         self.check_cause(&reply, || self.partition_of(key))?;
         Ok(reply?)

@@ -137,7 +137,7 @@ impl Node {
         request: MessageId,
         body: Bytes,
     ) -> Result<R> {
-        self.check_not_lost(|| Ok(partition))?;
+        self.check_served(|| Ok(partition))?;
         let reply =
             self.runtime().router().call_partition(partition, request, body, self.call_options()).await?;
         decode(&reply, Encoding::Positional)

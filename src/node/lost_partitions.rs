@@ -65,8 +65,15 @@ impl Node {
         self.runtime().partition_report(partition, REPORT_WITHIN).await
     }
 
+    /// Returns an error if the partition is lost, or if a restore is writing its records.
+    #[inline]
+    pub(crate) fn check_served(&self, partition: impl FnOnce() -> Result<PartitionId>) -> Result<()> {
+        self.check_not_restoring()?;
+        self.check_not_lost(partition)
+    }
+
     /// Returns an error if the partition is lost.
-    pub(crate) fn check_not_lost(&self, partition: impl FnOnce() -> Result<PartitionId>) -> Result<()> {
+    pub(super) fn check_not_lost(&self, partition: impl FnOnce() -> Result<PartitionId>) -> Result<()> {
         if !self.runtime().has_lost_partitions() {
             return Ok(());
         }
@@ -88,7 +95,7 @@ impl Node {
     ) -> Result<()> {
         match reply {
             Err(CallError::Rejected(why)) if why == KEYS_FULL => Err(Error::KeysFull),
-            Err(failure) if !failure.maybe_changed() => self.check_not_lost(partition),
+            Err(failure) if !failure.maybe_changed() => self.check_served(partition),
             Ok(_) | Err(_) => Ok(()),
         }
     }

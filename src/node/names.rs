@@ -326,6 +326,7 @@ impl Node {
         }
         let call = async move {
             let begun = Instant::now();
+            self.check_not_restoring()?;
             self.add_call_chain(name, &mut encoded)?;
             let result = match self.names().call_with(name, encoded.id, encoded.body, options).await {
                 Ok(body) => Ok(Ok(body)),
@@ -371,6 +372,7 @@ impl Node {
     }
 
     pub(crate) fn cast_named<M: Message>(&self, name: &Name, message: M) -> Result<()> {
+        self.check_not_restoring()?;
         let EncodedMessage { id, body, .. } = EncodedMessage::new(self, &message)?;
         drop(message);
         self.names().cast(name, id, body, with_idempotence::<M>(self.call_options())).map_err(call_error)

@@ -57,7 +57,7 @@ impl Node {
         check_key(key)?;
         let encoded = EncodedMessage::of(self, &message, &options)?;
         drop(message);
-        self.check_not_lost(|| self.partition_of(key))?;
+        self.check_served(|| self.partition_of(key))?;
         let position = Mutex::new(LogPosition::ZERO);
         let options = with_idempotence::<M>(options);
         let reply = encoded.send(self, Target::Key(key), options, &position).await;
@@ -79,7 +79,7 @@ impl Node {
         self.check_partition(partition)?;
         let encoded = EncodedMessage::of(self, &message, &options)?;
         drop(message);
-        self.check_not_lost(|| Ok(partition))?;
+        self.check_served(|| Ok(partition))?;
         let position = Mutex::new(LogPosition::ZERO);
         let options = with_idempotence::<M>(options);
         let reply = encoded.send(self, Target::Partition(partition), options, &position).await;
@@ -128,6 +128,7 @@ impl Node {
     ) -> Result<ReplicaRead<M::Reply>> {
         let key = key.as_ref();
         check_key(key)?;
+        self.check_not_restoring()?;
         let encoded = EncodedMessage::new(self, &message)?;
         let (within, encoding) = (self.config().call_deadline, encoded.encoding());
         let reply =

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+pub(crate) use tumen_core::cluster::restore::write_id;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
@@ -102,11 +103,6 @@ pub(crate) struct WriteParts {
 /// must depend on the kind.
 pub(crate) fn read_id(kind: &str) -> MessageId {
     MessageId::of(&format!("tumen.backup.read:{kind}")).in_encoding(ENCODING)
-}
-
-/// Returns the id of the message [`WriteParts`] for this kind.
-pub(crate) fn write_id(kind: &str) -> MessageId {
-    MessageId::of(&format!("tumen.backup.write:{kind}")).in_encoding(ENCODING)
 }
 
 /// Encodes [`ReadParts`], [`WriteParts`] and [`Parts`].

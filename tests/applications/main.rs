@@ -27,6 +27,7 @@ mod kinds;
 mod kinds_on_disk;
 mod registry;
 mod reminder_clocks;
+mod restores;
 mod stop_hooks;
 mod timer_rollback;
 mod timers;

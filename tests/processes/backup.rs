@@ -239,12 +239,17 @@ fn kinds_without_a_backup_are_named_and_a_damaged_file_is_found() {
     let (done, _, printed_errors) = apps.tumen(&["restore", dir, "--overwrite"]);
     assert!(!done && printed_errors.contains("the bank is closed"), "{printed_errors}");
     assert!(
-        printed_errors.contains("1 of carts") && printed_errors.contains("repeat it with --overwrite"),
+        printed_errors.contains("1 of carts") && printed_errors.contains("continue with the same command"),
         "{printed_errors}"
     );
-    assert_eq!((apps.nodes[0].ask("add ann 0"), apps.nodes[0].ask("open")), ("7".into(), "open".into()));
-    let (done, printed, printed_errors) = apps.tumen(&["restore", dir, "--overwrite"]);
+    assert_eq!((apps.nodes[0].ask("add ann 2"), apps.nodes[0].ask("open")), ("9".into(), "open".into()));
+    for command in ["status", "doctor"] {
+        assert!(apps.tumen(&[command]).1.contains("tumen restore --abandon"), "{command}");
+    }
+    let (done, printed, printed_errors) = apps.tumen(&["restore", dir]);
     assert!(done && printed.contains("1 of children"), "{printed}{printed_errors}");
+    assert_eq!(apps.nodes[0].ask("add ann 0"), "9", "the data was complete, and is not written again");
+    assert!(apps.tumen(&["restore", "--abandon"]).1.contains("no restore is unfinished"));
     assert_eq!(apps.nodes[0].ask("terms billing"), format!("EUR {}", u128::MAX));
 
     std::fs::remove_file(path.join("backup.json")).unwrap();

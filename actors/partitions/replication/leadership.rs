@@ -26,7 +26,7 @@ use tumen_core::cluster::health::Told;
 use tumen_core::cluster::member::{Member, Status};
 use tumen_core::cluster::snapshot::{Assignment, Snapshot};
 use tumen_core::encoding::Encoding;
-use tumen_core::ids::{Epoch, GroupId, Kind, NodeName, PartitionId};
+use tumen_core::ids::{ConfigVersion, Epoch, GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
@@ -87,19 +87,20 @@ impl Replication {
     pub async fn open_worker_log(&self, fence: Fence, kind: KindIndex) -> Result<WorkerLog, CallError> {
         let replica = self.replica(fence.partition).ok_or(CallError::NotReady)?;
         let mut status = replica.primary_status();
-        let reached = status
+        let reached = *status
             .wait_for(|status| {
                 status.fence != Some(fence) || status.phase.is_none_or(|phase| phase >= Phase::Serving)
             })
             .await
             .map_err(|_| CallError::NotReady)?;
         let is_open = reached.fence == Some(fence) && reached.phase == Some(Phase::Serving);
-        drop(reached);
         if !is_open {
             return Err(CallError::Fenced { changed: false });
         }
         let id =
             self.shared.replicas.kinds().of(fence.partition.group).id_of(kind).ok_or(CallError::NotReady)?;
+        // Without this version the node may not know that the log has a part of a restore.
+        self.shared.lease_guard.restore_pause().wait_for_version(replica.restore_mark(&fence)?).await;
         Ok(WorkerLog { replication: self.clone(), replica, fence, kind, id, current_request: Arc::default() })
     }
 
@@ -386,6 +387,20 @@ impl WorkerLog {
         let logged = self.replica.append_entry(self.replication.now(), &self.fence, entry, &mut out);
         self.replication.perform(&self.replica, out);
         logged
+    }
+
+    /// Logs the mark of the restore with this id, unless the log has it. Returns whether a write quorum has the mark and the
+    /// entries up to `sequence`.
+    pub(crate) fn confirm_restore(
+        &self,
+        id: Option<ConfigVersion>,
+        sequence: u64,
+    ) -> Result<bool, CallError> {
+        let mut out = ReplicaActions::default();
+        let confirmed =
+            self.replica.confirm_restore(self.replication.now(), &self.fence, id, sequence, &mut out);
+        self.replication.perform(&self.replica, out);
+        confirmed
     }
 
     /// Handles a client's message about its session.

@@ -56,6 +56,11 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         // Lost partitions are the most urgent problem, so they come first.
         found.insert(0, loss_finding(&lost));
     }
+    if let Some(restore) = super::restore::unfinished(client)? {
+        let what = format!("The restore of {} is unfinished: {}.", restore.source, restore.stage.effect());
+        let advice = "If `tumen restore` has ended, continue with the same command, or end it with `tumen restore --abandon`.";
+        found.insert(0, Finding { code: "restore_unfinished", what, advice });
+    }
     if let Some(what) = two_clusters(client)? {
         let advice = "First save the data of the cluster that you remove: `tumen backup DIR`.";
         found.insert(0, Finding { code: "two_clusters", what, advice });

@@ -141,6 +141,9 @@ pub(super) enum OperatorCommand {
     ///
     /// The command first verifies all checksums. It writes nothing if workers of a restored kind already have data, or if a
     /// different value or child exists under a name from the backup; see --overwrite.
+    ///
+    /// The application pauses until the restore has ended: calls are refused, and no reminder, timer or hook runs. This lasts
+    /// through failovers and restarts. Continue an interrupted restore with the same command, or end it with --abandon.
     Restore(restore::RestoreArgs),
     /// Export the cluster's nodes, partitions and kv data to a file, or import the kv data of such a file. `tumen backup`
     /// covers all other data.
@@ -293,6 +296,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         not_ready_because: Option<&'a str>,
         #[serde(skip_serializing_if = "Option::is_none")]
         two_clusters: Option<&'a str>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        restore: Option<&'a tumen::http::shapes::UnfinishedRestore>,
     }
     let response = client.get::<Cluster>("/cluster")?;
     let nodes = all_nodes(&response);
@@ -301,6 +306,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let violations = violations(client)?.violations;
     let lost = lost_partitions(client)?;
     let two_clusters = founding::two_clusters(client)?;
+    let restore = restore::unfinished(client)?;
     if json {
         let because = unready.as_deref();
         let lost = lost.iter().map(|partition| &*partition.id).collect();
@@ -311,6 +317,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             ready,
             not_ready_because: because,
             two_clusters: two_clusters.as_deref(),
+            restore: restore.as_ref(),
             lost,
         };
         return Ok(print_line(serde_json::to_string(&status).map_err(io::Error::from)?)?);
@@ -338,6 +345,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     }
     if let Some(two_clusters) = two_clusters {
         print_line(format_args!("{:<12}{two_clusters}", "CONFLICT"))?;
+    }
+    if let Some(restore) = restore {
+        print_line(format_args!("{:<12}{}", "RESTORE", restore.message))?;
     }
     if violations > 0 {
         print_line(format_args!(

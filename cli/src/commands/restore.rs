@@ -1,7 +1,7 @@
-//! `tumen restore`: writes a backup into a cluster through ordinary writes.
+//! `tumen restore`: writes a backup into a cluster while its application pauses.
 //!
 //! ```text
-//! backup.json ─▶ checksums ─▶ check for existing data ─▶ pieces in parallel ─▶ workers, config, meta, then children
+//! backup.json ─▶ checksums ─▶ check for existing data ─▶ begin ─▶ workers, config, meta ─▶ children ─▶ end
 //! ```
 
 use std::io::BufRead;
@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use indicatif::{HumanCount, ProgressBar};
 use serde::Serialize;
-use tumen::http::shapes::{KeptByKind, Restored};
+use tumen::http::shapes::{
+    BeginRestore, KeptByKind, RestoreStage, RestoreStatus, Restored, UnfinishedRestore,
+};
 
 use super::archive::{Archive, FileInfo, Records};
 use super::backup::{CONCURRENCY, SUBJECTS, bar, check_without, contents, file_table};
@@ -29,7 +31,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
     /// Directory written by `tumen backup`.
-    dir: PathBuf,
+    #[arg(required_unless_present = "abandon")]
+    dir: Option<PathBuf>,
+    /// End an unfinished restore. The application continues with the records that were written so far.
+    #[arg(long, conflicts_with_all = ["dir", "overwrite", "dry_run", "without"])]
+    abandon: bool,
     /// Overwrite existing values under the same keys, and replace different children with the same names. All other data of
     /// the cluster stays.
     #[arg(long)]
@@ -59,7 +65,10 @@ struct FileResult {
 
 pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     let begun = Instant::now();
-    let archive = Archive::open(&args.dir)?;
+    let Some(dir) = args.dir.as_ref().filter(|_| !args.abandon) else {
+        return abandon(client, args.common.json);
+    };
+    let archive = Archive::open(dir)?;
     let files = &archive.manifest.files;
     let known: Vec<&str> = files.iter().map(FileInfo::about).chain(SUBJECTS).collect();
     check_without(&args.without, &known)?;
@@ -73,7 +82,11 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     };
     let files: Vec<&FileInfo> = files.iter().filter(is_wanted).collect();
     check_kinds(client, &files)?;
-    check_others(client, &archive, &files, args.overwrite)?;
+    let source = std::path::absolute(dir).unwrap_or_else(|_| dir.clone()).display().to_string();
+    let backup = format!("{}@{}", archive.manifest.id, archive.manifest.begun_at_ms);
+    let begin = BeginRestore { backup, source: Some(source), overwrite: args.overwrite };
+    let continues = check_unfinished(client, &begin)?;
+    check_others(client, &archive, &files, args.overwrite || continues)?;
     if args.dry_run {
         let wanted: Vec<FileInfo> = files.into_iter().cloned().collect();
         if args.common.json {
@@ -87,14 +100,18 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     let counts = FileResults::default();
     let interrupted = Arc::clone(&counts);
     on_interrupt(move || format!("interrupted: {}", interrupted_text(&interrupted)));
-    let writing =
-        bar(files.iter().map(|file| file.records).sum(), "{msg} {bar:30} {pos}/{len} records, {elapsed}");
-    for file in files {
-        writing.set_message(file.about().to_owned());
-        restore(client, &archive, file, args.overwrite, &counts, &writing)
-            .map_err(|why| CliError::Backup(format!("{why}; {}", interrupted_text(&counts))))?;
-    }
-    writing.finish_and_clear();
+    let begin = serde_json::to_vec(&begin).map_err(std::io::Error::from)?;
+    let written = client
+        .post_bytes("/restore", &begin)
+        .and_then(|begun| write_files(client, &archive, &files, begun.value, &counts));
+    written.map_err(|why| match unfinished(client) {
+        Ok(None) => why,
+        Ok(Some(_)) => CliError::Backup(format!("{why}; {}", interrupted_text(&counts))),
+        Err(_) => CliError::Backup(format!(
+            "{why}; unless `tumen status` shows otherwise, {}",
+            interrupted_text(&counts)
+        )),
+    })?;
     let counts = counts.lock().unwrap_or_else(PoisonError::into_inner).clone();
     if args.common.json {
         return Ok(print_line(serde_json::json!({ "restored": counts, "dry_run": false }))?);
@@ -105,7 +122,7 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
             "{left} records were not written, because other clients wrote to their keys in the meantime"
         ))?;
     }
-    let (dir, seconds) = (args.dir.display(), begun.elapsed().as_secs_f32());
+    let (dir, seconds) = (dir.display(), begun.elapsed().as_secs_f32());
     Ok(print_line(format_args!("{dir}: restored {} in {seconds:.1} s", written_text(&counts)))?)
 }
 
@@ -125,7 +142,77 @@ fn written_text(counts: &[FileResult]) -> String {
 fn interrupted_text(counts: &FileResults) -> String {
     let counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
     let written = written_text(&counts);
-    format!("the restore is incomplete, with {written} written; repeat it with --overwrite")
+    format!(
+        "the restore is unfinished, with {written} written, and the application pauses; continue with the same command, or end it with `tumen restore --abandon`"
+    )
+}
+
+/// Returns the unfinished restore. Nodes of older versions have none.
+pub(super) fn unfinished(client: &Client) -> Result<Option<UnfinishedRestore>, CliError> {
+    match client.get::<RestoreStatus>("/restore") {
+        Ok(status) => Ok(status.value.unfinished),
+        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(None),
+        Err(CliError::Unexpected { .. }) => Ok(None),
+        Err(why) => Err(why),
+    }
+}
+
+/// Returns whether this command continues an unfinished restore.
+///
+/// # Errors
+/// The node cannot pause for a restore, or the restore of another backup is unfinished.
+fn check_unfinished(client: &Client, begin: &BeginRestore) -> Result<bool, CliError> {
+    match client.get::<RestoreStatus>("/restore").map(|status| status.value.unfinished) {
+        Ok(Some(other)) if other.backup != begin.backup && !begin.overwrite => {
+            Err(CliError::Backup(format!(
+                "the restore of another backup, {}, is unfinished. Nothing was changed. Continue it, end it with --abandon, or write this backup over its data with --overwrite",
+                other.source
+            )))
+        }
+        Ok(unfinished) => Ok(unfinished.is_some()),
+        Err(CliError::Rejected(why)) if why.code == "not_found" => Err(CliError::Backup(format!(
+            "the node at {} runs a release before 0.1.2, whose application would run on half-restored data. Nothing was changed. Upgrade all nodes first",
+            client.base()
+        ))),
+        Err(why) => Err(why),
+    }
+}
+
+fn abandon(client: &Client, json: bool) -> Result<(), CliError> {
+    let restore = unfinished(client)?;
+    if let Some(restore) = &restore {
+        client.delete(&format!("/restore?restore={}", restore.id))?;
+    }
+    Ok(match restore {
+        restore if json => {
+            print_line(serde_json::json!({ "abandoned": restore.map(|restore| restore.source) }))
+        }
+        Some(UnfinishedRestore { source, .. }) => print_line(format_args!(
+            "the restore of {source} is abandoned; the application continues with a part of that backup"
+        )),
+        None => print_line("no restore is unfinished; nothing was changed"),
+    }?)
+}
+
+/// Writes the files that a restore still lacks, and ends it.
+fn write_files(
+    client: &Client,
+    archive: &Archive,
+    files: &[&FileInfo],
+    mut unfinished: UnfinishedRestore,
+    counts: &FileResults,
+) -> Result<(), CliError> {
+    let (children, data): (Vec<&FileInfo>, Vec<&FileInfo>) =
+        files.iter().partition(|file| file.subject.as_deref() == Some("children"));
+    let writing =
+        bar(files.iter().map(|file| file.records).sum(), "{msg} {bar:30} {pos}/{len} records, {elapsed}");
+    if unfinished.stage == RestoreStage::Data {
+        data.iter().try_for_each(|file| restore(client, archive, file, &unfinished, counts, &writing))?;
+        unfinished = client.post_bytes(&format!("/restore/children?restore={}", unfinished.id), b"")?.value;
+    }
+    children.iter().try_for_each(|file| restore(client, archive, file, &unfinished, counts, &writing))?;
+    writing.finish_and_clear();
+    client.delete(&format!("/restore?restore={}", unfinished.id))
 }
 
 /// Checks that the cluster hosts all kinds of workers whose state is in the backup.
@@ -208,16 +295,17 @@ fn restore(
     client: &Client,
     archive: &Archive,
     file: &FileInfo,
-    overwrite: bool,
+    &UnfinishedRestore { id, overwrite, .. }: &UnfinishedRestore,
     counts: &FileResults,
     bar: &ProgressBar,
 ) -> Result<(), CliError> {
+    bar.set_message(file.about().to_owned());
     let existing = match (&file.kind, overwrite) {
         (Some(_), _) => "",
-        (None, true) => "?existing=replace",
-        (None, false) => "?existing=keep",
+        (None, true) => "&existing=replace",
+        (None, false) => "&existing=keep",
     };
-    let path = path(file) + existing;
+    let path = format!("{}?restore={id}{existing}", path(file));
     let at = {
         let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
         counts.push(FileResult { what: file.about().to_owned(), ..FileResult::default() });

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Config;
+use crate::cluster::restore;
 use crate::ids::{NodeName, PartitionId};
 use crate::partitions::session::SessionLimits;
 use crate::partitions::session::keys::KEYS_FULL;
@@ -147,6 +148,13 @@ pub enum Reason {
     },
     /// These partitions have no room for another idempotency key, and refuse calls with a new one.
     KeysFull(Troubled),
+    /// A restore has begun, and has neither ended nor been abandoned.
+    RestoreUnfinished {
+        /// Its progress.
+        stage: restore::Stage,
+        /// Place of the backup.
+        source: String,
+    },
 }
 
 impl Reason {
@@ -172,6 +180,7 @@ impl Reason {
             Self::CopiesUneven { .. } => "copies_uneven",
             Self::ZonesShared { .. } => "zones_shared",
             Self::KeysFull(_) => "keys_full",
+            Self::RestoreUnfinished { .. } => "restore_unfinished",
         }
     }
 
@@ -183,6 +192,7 @@ impl Reason {
             | Self::PartitionsLost(_)
             | Self::PartitionsUnserved(_)
             | Self::PartitionsStalled(_)
+            | Self::RestoreUnfinished { .. }
             | Self::WritesRefused(_) => Status::Critical,
             _ => Status::Degraded,
         }
@@ -204,6 +214,7 @@ impl Reason {
             | Self::PartitionsOpening(_)
             | Self::CopiesMissing { .. }
             | Self::KeysFull(_)
+            | Self::RestoreUnfinished { .. }
             | Self::CopiesJoining { .. } => About::Partitions,
             Self::CopiesBehind(_) | Self::WritesRefused(_) => About::Lag,
             Self::PrimariesUneven { .. } | Self::CopiesUneven { .. } | Self::ZonesShared { .. } => {
@@ -266,6 +277,7 @@ impl Reason {
             | Self::NoLease
             | Self::NodeLost { .. }
             | Self::NodeAway { .. }
+            | Self::RestoreUnfinished { .. }
             | Self::NodeUnreachable { .. } => Vec::new(),
         }
     }
@@ -361,6 +373,9 @@ impl fmt::Display for Reason {
             Self::WritesRefused(Lag { troubled, entries, .. }) => {
                 let first = troubled.first;
                 write!(f, "{first} refuses writes: {entries} entries wait for other replicas")
+            }
+            Self::RestoreUnfinished { stage, source } => {
+                write!(f, "the restore of {source} is unfinished: {}; {}", stage.effect(), restore::ADVICE)
             }
             Self::KeysFull(one) => {
                 write!(

@@ -1,6 +1,7 @@
-//! JSON types of `/backup`, which `tumen backup` and `tumen restore` use.
+//! JSON types of `/backup` and `/restore`, which `tumen backup` and `tumen restore` use.
 
 use serde::{Deserialize, Serialize};
+pub use tumen_core::cluster::restore::Stage as RestoreStage;
 
 /// Response to `GET /backup`: the data that can be backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,4 +68,41 @@ pub struct Restored {
 pub struct EndOfRecords {
     /// Number of records.
     pub end: u64,
+}
+
+/// Body of `POST /restore`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BeginRestore {
+    /// Name of the backup. An unfinished restore of the same name is continued.
+    pub backup: String,
+    /// Place of the backup, which health and status show. Default: its name.
+    #[serde(default)]
+    pub source: Option<String>,
+    /// `true` if the restore replaces existing values, and an unfinished restore of another backup.
+    #[serde(default)]
+    pub overwrite: bool,
+}
+
+/// Response to `GET /restore`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreStatus {
+    /// The unfinished restore. `null` if there is none.
+    pub unfinished: Option<UnfinishedRestore>,
+}
+
+/// A restore that has begun. Response to `POST /restore` and `POST /restore/children`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnfinishedRestore {
+    /// Number for the parameter `restore` of the next requests. It changes with each of the two requests.
+    pub id: u64,
+    /// `data` while records are written, then `children`.
+    pub stage: RestoreStage,
+    /// Name of the backup.
+    pub backup: String,
+    /// Place of the backup.
+    pub source: String,
+    /// `true` if the restore replaces existing values.
+    pub overwrite: bool,
+    /// Its effect and the ways out, for people.
+    pub message: String,
 }

@@ -31,7 +31,7 @@ use tokio::sync::{oneshot, watch};
 use tumen_core::cluster::control::InSyncUpdate;
 use tumen_core::cluster::recovery::HeldReplica;
 use tumen_core::cluster::snapshot::Mode;
-use tumen_core::ids::{Epoch, Generation, Life, NodeBoot, NodeName, PartitionId};
+use tumen_core::ids::{Epoch, Generation, GroupId, Life, NodeBoot, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_check::Found;
@@ -54,6 +54,7 @@ use super::state::{State, StateError};
 use crate::partitions::replication::phases::{MODES, Phases, ReplicationStats};
 use crate::partitions::replication::store::records::{StateRecord, StoredContents};
 use crate::partitions::replication::transfer::frames::ReplySlot;
+use crate::restore_pause::RestorePause;
 
 /// Effects to carry out after the lock is released.
 #[derive(Default)]
@@ -581,6 +582,7 @@ impl LocalReplica {
         now: Moment,
         message: MessageId,
         body: Bytes,
+        pause: &RestorePause,
     ) -> (Reply, LogPosition, Freshness) {
         let inner = self.lock();
         let freshness = match &inner.role {
@@ -606,6 +608,11 @@ impl LocalReplica {
         let state = Arc::clone(&inner.state);
         drop(inner);
         let state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.partition.group == GroupId::Users
+            && (!pause.has_version(state.sessions().restore_mark(None)) || pause.blocks_calls())
+        {
+            return (Err(CallError::NotReady), state.applied(), freshness);
+        }
         (state.query(message, body), state.applied(), freshness)
     }
 

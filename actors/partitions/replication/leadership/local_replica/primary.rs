@@ -5,8 +5,9 @@ use std::sync::PoisonError;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use tumen_core::cluster::restore;
 use tumen_core::cluster::snapshot::Mode;
-use tumen_core::ids::{NodeName, PartitionId};
+use tumen_core::ids::{ConfigVersion, NodeName, PartitionId};
 use tumen_core::partitions::entry::{Changes, Entry, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
@@ -357,6 +358,37 @@ impl LocalReplica {
                 effects.extend(primary.logic.handle_appended(now));
             }
         });
+    }
+
+    /// Returns the version of the configuration that a node needs before it runs workers on this log.
+    pub(crate) fn restore_mark(&self, fence: &Fence) -> Result<ConfigVersion, CallError> {
+        let inner = self.lock();
+        let sessions = inner.serving(fence)?.sessions.as_ref();
+        Ok(sessions.map_or(ConfigVersion::ZERO, |sessions| sessions.restore_mark(Some(fence.generation))))
+    }
+
+    /// See [`WorkerLog::confirm_restore`](crate::partitions::replication::WorkerLog::confirm_restore).
+    pub(crate) fn confirm_restore(
+        &self,
+        now: Moment,
+        fence: &Fence,
+        id: Option<ConfigVersion>,
+        mut sequence: u64,
+        out: &mut ReplicaActions,
+    ) -> Result<bool, CallError> {
+        self.with(out, |inner, effects, _| {
+            let primary = inner.serving_mut(fence)?;
+            if let Some(nonce) = id.map(|id| restore::mark(fence.generation, id)) {
+                let known = primary.sessions.as_ref().ok_or(CallError::NotReady)?.session_with_nonce(nonce);
+                let mark = match known {
+                    Some(SessionId(position)) => position,
+                    None => primary.append(fence, &Entry::OpenSession { nonce })?,
+                };
+                effects.extend(primary.logic.handle_appended(now));
+                sequence = sequence.max(mark.sequence);
+            }
+            Ok(primary.logic.quorum_index() >= sequence)
+        })
     }
 
     /// Returns whether this replica is primary and has no room for another idempotency key.

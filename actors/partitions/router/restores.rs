@@ -1,0 +1,28 @@
+//! A primary's confirmation that it follows a restore.
+
+use bytes::Bytes;
+use tumen_core::cluster::restore;
+use tumen_core::partitions::request::{CallError, Reply};
+
+use super::Router;
+use crate::codec;
+use crate::partitions::worker_table::WorkerSlot;
+
+impl Router {
+    /// Answers a [`restore::Confirm`].
+    pub(super) fn confirm_restore(&self, slot: &WorkerSlot, body: &[u8]) -> Reply {
+        let restore::Confirm { version, epoch, sequence } =
+            codec::decode_body(body).map_err(|why| CallError::Rejected(why.to_string()))?;
+        let pause = self.shared.lease_guard.restore_pause();
+        if !pause.has_version(version) || !slot.has_started() {
+            return Err(CallError::NotReady);
+        }
+        let id =
+            pause.restore().filter(|restore| restore.stage == restore::Stage::Data).map(|restore| restore.id);
+        let sequence = if epoch == slot.fence().epoch { sequence } else { 0 };
+        let is_confirmed = slot.log().map_or(Ok(true), |log| log.confirm_restore(id, sequence))?;
+        is_confirmed
+            .then(|| Bytes::copy_from_slice(&slot.fence().epoch.0.to_le_bytes()))
+            .ok_or(CallError::NotReady)
+    }
+}

@@ -1,0 +1,74 @@
+//! Pauses the application on this node while a restore is unfinished. A check reads one flag.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::watch;
+use tumen_core::cluster::configuration::Configuration;
+use tumen_core::cluster::restore::{Restore, Stage};
+use tumen_core::ids::ConfigVersion;
+
+/// The unfinished restore in this node's configuration. Cheap to clone; all clones share the same state.
+#[derive(Clone, Debug, Default)]
+pub struct RestorePause {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    blocks_calls: AtomicBool,
+    blocks_timers: AtomicBool,
+    restore: watch::Sender<Option<Restore>>,
+    /// Published last, so that the other fields are at least as new.
+    version: watch::Sender<ConfigVersion>,
+}
+
+impl RestorePause {
+    /// The node has another configuration.
+    pub(crate) fn handle_configuration(&self, configuration: &Configuration) {
+        let restore = Restore::of(configuration);
+        self.shared.blocks_timers.store(restore.is_some(), Ordering::SeqCst);
+        let blocks_calls = restore.as_ref().is_some_and(|restore| restore.stage == Stage::Data);
+        self.shared.blocks_calls.store(blocks_calls, Ordering::SeqCst);
+        self.shared.restore.send_if_modified(|known| std::mem::replace(known, restore) != *known);
+        self.shared.version.send_replace(configuration.version());
+    }
+
+    /// Returns whether handlers and hooks must not run, and children must not start.
+    #[inline]
+    pub fn blocks_calls(&self) -> bool {
+        self.shared.blocks_calls.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether timers and reminders must wait. This holds until the restore has ended.
+    #[inline]
+    pub fn blocks_timers(&self) -> bool {
+        self.shared.blocks_timers.load(Ordering::SeqCst)
+    }
+
+    /// Returns the restore, if there is one.
+    pub fn restore(&self) -> Option<Restore> {
+        self.shared.restore.borrow().clone()
+    }
+
+    /// Subscribes to the restore.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Restore>> {
+        self.shared.restore.subscribe()
+    }
+
+    /// Returns whether the node has this version of the configuration. Check it before the flags.
+    pub(crate) fn has_version(&self, version: ConfigVersion) -> bool {
+        version == ConfigVersion::ZERO || *self.shared.version.borrow() >= version
+    }
+
+    /// Waits until the node has this version of the configuration.
+    pub(crate) async fn wait_for_version(&self, version: ConfigVersion) {
+        // The sender lives as long as `self`.
+        drop(self.shared.version.subscribe().wait_for(|known| *known >= version).await);
+    }
+
+    /// Waits until calls may run.
+    pub(crate) async fn wait_for_calls(&self) {
+        drop(self.subscribe().wait_for(|_| !self.blocks_calls()).await);
+    }
+}

@@ -1,0 +1,134 @@
+//! The committed record of an unfinished restore. While it exists, nothing runs on the data.
+//!
+//! ```text
+//!  none ─ begin ─▶ Data ─ all records written ─▶ Children ─ all started ─▶ none
+//!                   └────────────────────────────────┴─ abandoned ─────────▶
+//! ```
+//!
+//! The record is a reserved key of the configuration, so it survives restarts. A node may receive it late. Therefore each
+//! partition logs a *mark* before the first restored record: the version of the configuration that a node must have before
+//! it runs anything on that log. The mark is a client session with a special nonce, which every release replicates.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use super::configuration::{Configuration, Json, Key};
+use crate::encoding::Encoding;
+use crate::ids::{ConfigVersion, Epoch, Generation};
+use crate::partitions::request::MessageId;
+
+/// The reserved key.
+const KEY: &str = "tumen:restore";
+/// Maximum number of characters in the name of a backup, and in its source.
+const TEXT_LEN_MAX: usize = 512;
+
+/// Type of a [`Confirm`] request. The value is arbitrary, but must never change.
+pub const CONFIRM: MessageId = MessageId(0x7475_6d65_6e2e_7263);
+
+/// The highest 48 bits of a mark's nonce. The generation and the version follow.
+const MARK: u128 = 0x7265_7374_6f72 << 80;
+/// The nonces of all marks.
+pub(crate) const MARKS: RangeInclusive<u128> = MARK..=MARK | ((1 << 80) - 1);
+
+/// The ways out of an unfinished restore, for errors and health.
+pub const ADVICE: &str = "if `tumen restore` has ended, continue with the same command, or let the cluster run on the data \
+    that it has with `tumen restore --abandon`";
+
+/// An unfinished restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restore {
+    /// Version of the record. It changes with the stage, and when the restore is continued.
+    pub id: ConfigVersion,
+    /// Its progress.
+    pub stage: Stage,
+    /// True if it replaces the cluster's own values and children.
+    pub overwrite: bool,
+    /// Name by which a second attempt recognises the backup.
+    pub backup: String,
+    /// Place of the backup, for people.
+    pub source: String,
+}
+
+/// Progress of a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Stage {
+    /// Records are being written. No handler, hook, timer or reminder runs, and no child starts.
+    Data,
+    /// All records are written, and the children of the backup start. Timers and reminders still wait, because they may
+    /// need these children.
+    Children,
+}
+
+impl Stage {
+    /// What waits in this stage, for people.
+    pub const fn effect(self) -> &'static str {
+        match self {
+            Self::Data => "calls are refused, and nothing runs",
+            Self::Children => "all data is written, but children are missing, and timers and reminders wait",
+        }
+    }
+}
+
+impl Restore {
+    /// Reads the record.
+    pub fn of(configuration: &Configuration) -> Option<Self> {
+        let entry = configuration.get(KEY)?;
+        let mut parts = entry.value.as_str().trim_matches('"').split('|');
+        let mut next = || parts.next().unwrap_or_default();
+        Some(Self {
+            id: entry.version,
+            // A stage of a later release pauses everything.
+            stage: if next() == "children" { Stage::Children } else { Stage::Data },
+            overwrite: next() == "overwrite",
+            backup: next().to_owned(),
+            source: next().to_owned(),
+        })
+    }
+
+    /// The reserved key of the record.
+    pub fn key() -> Key {
+        Key::new(KEY).expect("a short name")
+    }
+
+    /// The value of that key.
+    pub fn value(&self) -> Json {
+        let stage = if self.stage == Stage::Data { "data" } else { "children" };
+        let existing = if self.overwrite { "overwrite" } else { "keep" };
+        let text = format!("\"{stage}|{existing}|{}|{}\"", storable(&self.backup), storable(&self.source));
+        Json::new(&text).expect("a short text without quotes")
+    }
+
+    /// Returns whether this is a restore of the backup with this name.
+    pub fn is_of(&self, backup: &str) -> bool {
+        self.backup == storable(backup)
+    }
+}
+
+fn storable(text: &str) -> String {
+    let letters = text.chars().take(TEXT_LEN_MAX);
+    letters.map(|letter| if letter.is_control() || "\"\\|".contains(letter) { '?' } else { letter }).collect()
+}
+
+/// Asks a partition's primary to confirm that it has a version of the configuration, and that a write quorum has the mark
+/// and the log up to `sequence`. The reply is its epoch, or `NotReady`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Confirm {
+    /// Version of the configuration.
+    pub version: ConfigVersion,
+    /// Epoch in which the entry was written. A primary of another epoch doesn't wait for it.
+    pub epoch: Epoch,
+    /// Sequence number of an entry in the partition's log.
+    pub sequence: u64,
+}
+
+/// Returns the nonce of the mark for the restore with this id.
+pub fn mark(generation: Generation, id: ConfigVersion) -> u128 {
+    MARK | (u128::from(generation.0 & 0xffff) << 64) | u128::from(id.0)
+}
+
+/// Returns the type of the message that writes records of this kind of worker.
+pub fn write_id(kind: &str) -> MessageId {
+    MessageId::of(&format!("tumen.backup.write:{kind}")).in_encoding(Encoding::Named)
+}
