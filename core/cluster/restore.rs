@@ -132,3 +132,39 @@ pub fn mark(generation: Generation, id: ConfigVersion) -> u128 {
 pub fn write_id(kind: &str) -> MessageId {
     MessageId::of(&format!("tumen.backup.write:{kind}")).in_encoding(Encoding::Named)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::configuration::{ExpectedVersion, Write};
+    use crate::partitions::entry::Entry;
+    use crate::partitions::identity::LogPosition;
+    use crate::partitions::session::Sessions;
+
+    #[test]
+    fn a_record_reads_back_whatever_its_texts_are() {
+        let (backup, source) = ("a|b".to_owned(), "C:\\\"monday\"\n".to_owned());
+        let written =
+            Restore { id: ConfigVersion(1), stage: Stage::Children, overwrite: true, backup, source };
+        let mut all = Configuration::default();
+        assert_eq!(Restore::of(&all), None);
+        let (known, expected, value) = (all.version(), ExpectedVersion::Nothing, Some(written.value()));
+        all.write(&Write { id: 1, known, key: Restore::key(), expected, value }).unwrap();
+        let read = Restore::of(&all).unwrap();
+        assert!(read.is_of("a|b") && !read.is_of("a"));
+        assert_eq!(read, Restore { backup: "a?b".into(), source: "C:??monday??".into(), ..written });
+    }
+
+    #[test]
+    fn a_log_demands_the_version_of_its_newest_mark() {
+        let mut sessions = Sessions::default();
+        let marks =
+            [(1, 7), (1, 5), (0, 9)].map(|(generation, id)| mark(Generation(generation), ConfigVersion(id)));
+        for (sequence, nonce) in (1..).zip([0, u128::MAX].into_iter().chain(marks)) {
+            sessions.apply(LogPosition::new(Epoch(1), sequence), &Entry::OpenSession { nonce });
+        }
+        let demanded =
+            [Some(0), Some(1), Some(2), None].map(|it| sessions.restore_mark(it.map(Generation)).0);
+        assert_eq!(demanded, [9, 7, 0, 7]);
+    }
+}
