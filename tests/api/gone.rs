@@ -2,6 +2,7 @@
 //!
 //! The node is a process of this test binary, which runs as a node if the environment variable is set.
 
+use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
@@ -20,8 +21,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[derive(Default)]
 struct Slow;
 
+/// Names a file, which the handler creates when it begins.
 #[derive(Serialize, Deserialize)]
-struct Wait;
+struct Wait(PathBuf);
 
 impl Message for Wait {
     type Reply = ();
@@ -32,7 +34,8 @@ impl Worker for Slow {
 }
 
 impl Handle<Wait> for Slow {
-    async fn handle(&mut self, Wait: Wait, _: &mut Context<Self>) -> Result<()> {
+    async fn handle(&mut self, Wait(sign): Wait, _: &mut Context<Self>) -> Result<()> {
+        std::fs::write(sign, "").unwrap();
         tokio::time::sleep(2 * PATIENCE).await;
         Ok(())
     }
@@ -149,13 +152,16 @@ async fn a_call_in_flight_on_a_killed_node_fails_at_once_and_names_the_cause() {
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     };
+    let dir = tempfile::tempdir().unwrap();
+    let sign = dir.path().join("begun");
     let call = tokio::spawn({
-        let node = node.clone();
-        async move { node.call_partition(partition, Wait).await }
+        let (node, wait) = (node.clone(), Wait(sign.clone()));
+        async move { node.call_partition(partition, wait).await }
     });
-    // The handler is running by then. It would run for longer than the deadline of the call.
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    assert!(!call.is_finished());
+    while !sign.exists() && !call.is_finished() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert!(!call.is_finished(), "the handler runs");
     drop(other);
     let killed = Instant::now();
     let failed = call.await.unwrap().unwrap_err();

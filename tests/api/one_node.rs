@@ -96,7 +96,9 @@ static NODE: LazyLock<Node> = LazyLock::new(|| {
 fn lock_workers() -> MutexGuard<'static, ()> {
     static WORKERS: Mutex<()> = Mutex::new(());
     let guard = WORKERS.lock().unwrap_or_else(PoisonError::into_inner);
-    let ready = RUNTIME.block_on(async { tokio::time::timeout(PATIENCE, NODE.ready()).await });
+    // The first use of the node starts it, which must happen outside the runtime.
+    let node = &*NODE;
+    let ready = RUNTIME.block_on(async { tokio::time::timeout(PATIENCE, node.ready()).await });
     ready.unwrap_or_else(|_| panic!("{:?}", NODE.not_ready())).unwrap();
     guard
 }

@@ -67,6 +67,11 @@ pub fn example(name: &str) -> PathBuf {
     path
 }
 
+/// Chooses how much a test repeats: `quick` in `cargo test`, and `long` with `TUMEN_LONG`, which `.ci/full` sets.
+pub fn quick_or_long<T>(quick: T, long: T) -> T {
+    if std::env::var_os("TUMEN_LONG").is_some() { long } else { quick }
+}
+
 /// Polls `look` until it succeeds.
 ///
 /// # Panics

@@ -63,6 +63,7 @@ fn a_single_demo_run_ends_by_itself_and_succeeds() {
 }
 
 #[test]
+#[ignore = "a repetition: .ci/full runs it"]
 fn one_node_and_five_nodes_succeed_too() {
     let _alone = crate::alone();
     let one = once("1", "16");

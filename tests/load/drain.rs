@@ -2,12 +2,10 @@
 //! rebalancing, lost replicas are still replaced.
 
 use std::collections::BTreeMap;
-use std::thread;
-use std::time::Duration;
 
 use serde_json::Value as Json;
 use tumen_harness::node::bare;
-use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
+use tumen_harness::{Cluster, Options, PATIENCE, check, state_of, wait_until};
 
 /// Number of partitions per cluster.
 const PARTITIONS: u64 = 16;
@@ -94,7 +92,10 @@ fn a_node_is_drained_and_taken_back_and_leaves() {
 
     // The drain survives an interruption of the node and a change of the leader.
     cluster.freeze(node);
-    thread::sleep(Duration::from_secs(3));
+    wait_until("the others notice it", PATIENCE, || {
+        let shown = cluster.try_get(asked, "/cluster")?;
+        check(!matches!(state_of(&shown, &name), Some("up" | "leaving")), || shown.to_string())
+    });
     cluster.thaw(node);
     cluster.kill9(leader);
     cluster.launch(leader);
@@ -203,7 +204,12 @@ fn with_manual_rebalance_lost_replicas_are_replaced_and_joining_nodes_wait() {
     let joined = cluster.add(&[asked]);
     cluster.launch(joined);
     cluster.wait_until_settled();
-    thread::sleep(Duration::from_secs(2));
+    // A later snapshot shows that the leader has had its chance to move something.
+    let version = cluster.version(asked);
+    done(&cluster, asked, &format!("weight {} 101", cluster.node(asked).name));
+    wait_until("the next snapshot is there", PATIENCE, || {
+        check(cluster.version(asked) > version, String::new)
+    });
     assert_eq!(held(&cluster, asked, joined), (0, 0), "nobody asked for balance");
     done(&cluster, asked, "rebalance");
     cluster.wait_until_balanced();

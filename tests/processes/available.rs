@@ -9,8 +9,10 @@ use tumen_harness::{Cluster, Options, check, up, wait_until};
 
 /// Timeout of every step.
 const WITHIN: Duration = Duration::from_secs(90);
-/// Number of names.
-const NAMES: usize = 1_000;
+
+fn name_count() -> usize {
+    tumen_harness::quick_or_long(200, 1_000)
+}
 
 /// The node and the fence of each name, as seen by one node.
 fn shown(cluster: &Cluster, number: usize) -> Result<BTreeMap<String, (String, u64)>, String> {
@@ -28,7 +30,7 @@ fn all_on(cluster: &Cluster, number: usize, side: &[usize]) {
     wait_until("all names are held on this side", WITHIN, || {
         let shown = shown(cluster, number)?;
         let elsewhere = shown.values().filter(|(node, _)| !nodes.contains(node)).count();
-        check(shown.len() == NAMES && elsewhere == 0, || {
+        check(shown.len() == name_count() && elsewhere == 0, || {
             format!("{} names, {elsewhere} elsewhere", shown.len())
         })
     });
@@ -58,7 +60,7 @@ fn is_whole(cluster: &Cluster, side: &[usize]) -> Result<(), String> {
 }
 
 #[test]
-fn each_half_of_four_nodes_resolves_a_thousand_names_and_they_are_unique_after_the_merge() {
+fn each_half_of_four_nodes_resolves_all_names_and_they_are_unique_after_the_merge() {
     let flags = ["--consistency", "available", "--partitions", "8", "--lease", "5s"];
     let mut cluster = Cluster::prepare(4, Options::default().flags(&flags).proxies());
     cluster.start_all();
@@ -67,7 +69,7 @@ fn each_half_of_four_nodes_resolves_a_thousand_names_and_they_are_unique_after_t
         for at in 0..4 {
             let cluster = &cluster;
             scope.spawn(move || {
-                for n in (at..NAMES).step_by(4) {
+                for n in (at..name_count()).step_by(4) {
                     let order = json!({ "name": format!("n-{n}"), "kind": "echo", "args": "" });
                     wait_until("it is started", WITHIN, || {
                         let answer = cluster.http.post(&cluster.node(at).http, "/children", &order)?;
@@ -80,7 +82,7 @@ fn each_half_of_four_nodes_resolves_a_thousand_names_and_they_are_unique_after_t
     for number in 0..4 {
         all_on(&cluster, number, &[0, 1, 2, 3]);
     }
-    let sample: Vec<String> = (0..NAMES).step_by(50).map(|n| format!("n-{n}")).collect();
+    let sample: Vec<String> = (0..name_count()).step_by(50).map(|n| format!("n-{n}")).collect();
     let first: Vec<(String, u64)> = sample.iter().map(|name| echoed(&cluster, 0, name)).collect();
 
     for number in 0..2 {
@@ -111,7 +113,7 @@ fn each_half_of_four_nodes_resolves_a_thousand_names_and_they_are_unique_after_t
     wait_until("all agree on who holds each name", WITHIN, || {
         let each = (0..4).map(|number| shown(&cluster, number)).collect::<Result<Vec<_>, _>>()?;
         let same = each.iter().all(|shown| *shown == each[0]);
-        check(same && each[0].len() == NAMES, || {
+        check(same && each[0].len() == name_count(), || {
             let differs = |name: &&String| each.iter().any(|shown| shown.get(*name) != each[0].get(*name));
             let holders =
                 |name: &String| (name.clone(), each.iter().map(|shown| shown.get(name)).collect::<Vec<_>>());
@@ -136,7 +138,7 @@ fn each_half_of_four_nodes_resolves_a_thousand_names_and_they_are_unique_after_t
                 running += figure.ok_or("no such figure")?;
             }
         }
-        check((running - NAMES as f64).abs() < 0.5, || format!("{running} run"))
+        check((running - name_count() as f64).abs() < 0.5, || format!("{running} run"))
     });
 }
 

@@ -60,6 +60,7 @@ fn wait_until_five_vote(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "also shown on the simulated cluster: .ci/full runs it"]
 fn three_of_five_nodes_commit_configuration_and_two_return_the_true_outcome() {
     let mut cluster = Cluster::start(5, Options::default());
     wait_until_five_vote(&cluster);

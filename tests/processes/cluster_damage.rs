@@ -160,6 +160,7 @@ fn after_all_were_killed_and_one_disk_changed_bytes_nothing_acknowledged_is_miss
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn after_all_were_killed_in_sync_the_partitions_open_with_the_disks_contents() {
     let mut cluster = Cluster::start(3, Options::default().disks().flags(&["--mode", "sync"]));
     write_values(&cluster);

@@ -149,6 +149,7 @@ fn those_who_stop_in_good_order_hand_over_and_nobody_notices() {
 }
 
 #[test]
+#[ignore = "a repetition: .ci/full runs it"]
 fn ten_restarts_in_a_row_of_a_node_that_does_not_lead() {
     let mut cluster = Cluster::start(3, Options::default());
     let [_, victim] = leader_and_another(&cluster);
@@ -160,6 +161,7 @@ fn ten_restarts_in_a_row_of_a_node_that_does_not_lead() {
 }
 
 #[test]
+#[ignore = "a repetition: .ci/full runs it"]
 fn ten_restarts_in_a_row_of_whoever_leads() {
     let mut cluster = Cluster::start(3, Options::default());
     let id = cluster.get(0, "/cluster")["id"].clone();

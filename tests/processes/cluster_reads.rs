@@ -139,6 +139,7 @@ fn the_remaining_one_of_two_replicas_is_read_and_written() {
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn the_remaining_one_of_three_replicas_is_read_and_not_written() {
     all_but_one_gone(3);
 }

@@ -342,7 +342,10 @@ fn a_recovery_that_is_killed_is_either_undone_or_complete() {
         })
     };
     let mut cut_short = 0;
-    for delay in [0, 10, 25, 50, 100, 200].map(Duration::from_millis) {
+    for delay in tumen_harness::quick_or_long(vec![10, 100], vec![0, 10, 25, 50, 100, 200])
+        .into_iter()
+        .map(Duration::from_millis)
+    {
         if !is_cut_off(&cluster) {
             break;
         }
@@ -365,6 +368,7 @@ fn a_recovery_that_is_killed_is_either_undone_or_complete() {
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn the_second_of_two_goes_on_after_a_restart_too() {
     let mut cluster = start(2, Options::default().disks().flags(&["--mode", "sync"]));
     let writer = Writer::start(&cluster, 1);

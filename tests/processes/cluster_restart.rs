@@ -83,6 +83,7 @@ fn with_disks_the_version_goes_on_after_all_were_killed() {
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn with_disks_the_version_goes_on_after_all_stopped_in_good_order() {
     restart_all("sync", Cluster::terminate);
 }

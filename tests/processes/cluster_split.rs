@@ -59,6 +59,7 @@ fn split(cluster: &Cluster, lone: usize) {
 }
 
 #[test]
+#[ignore = "also shown on the simulated cluster: .ci/full runs it"]
 fn a_node_that_does_not_lead_is_cut_off() {
     let cluster = Cluster::start(3, Options::default().proxies());
     let leader = cluster.leader(0);

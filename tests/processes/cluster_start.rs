@@ -73,6 +73,7 @@ fn one_node_is_a_cluster() {
 }
 
 #[test]
+#[ignore = "a repetition: .ci/full runs it"]
 fn two_nodes_start_in_any_order() {
     start_in_order(&[0, 1]);
     start_in_order(&[1, 0]);
@@ -85,6 +86,7 @@ fn three_nodes_start_in_any_order() {
 }
 
 #[test]
+#[ignore = "a repetition: .ci/full runs it"]
 fn five_nodes_start_in_any_order() {
     start_in_order(&[4, 1, 3, 0, 2]);
 }

@@ -121,7 +121,7 @@ fn kill_all(mode: &str) {
     let mut cluster =
         Cluster::start(3, Options::default().disks().flags(&["--mode", mode, "--partitions", "16"]));
     let mut kept = Vec::new();
-    for round in 0..3 {
+    for round in 0..tumen_harness::quick_or_long(1, 3) {
         kept.extend(write_during(&mut cluster, round, |cluster| {
             (0..3).for_each(|number| cluster.kill9(number));
         }));

@@ -210,6 +210,7 @@ fn a_field_is_added_node_by_node() {
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn a_field_is_removed_node_by_node() {
     deploy("noted", "plain");
 }

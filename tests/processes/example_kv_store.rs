@@ -149,6 +149,7 @@ fn the_key_value_store_loses_nothing_in_sync() {
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn the_key_value_store_loses_nothing_in_strong() {
     nothing_stored_is_lost("strong", true);
 }

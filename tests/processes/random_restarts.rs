@@ -37,7 +37,7 @@ const KINDS: [(&str, bool); 6] =
 
 #[test]
 fn nodes_that_are_restarted_at_random_by_their_own_command_lines_stay_one_cluster_with_all_its_data() {
-    let (runs, seconds) = (env_number("TUMEN_RESTART_RUNS", 6), env_number("TUMEN_RESTART_SECONDS", 3));
+    let (runs, seconds) = (env_number("TUMEN_RESTART_RUNS", 1), env_number("TUMEN_RESTART_SECONDS", 3));
     let first = env_number("TUMEN_RESTART_SEED", 0);
     let at_once = env_number("TUMEN_RESTART_AT_ONCE", 1).max(1);
     thread::scope(|scope| {
@@ -82,7 +82,7 @@ fn restart_at_random(seed: u64, seconds: u64) {
 fn the_quick_start_stays_one_cluster_with_all_keys_when_node_1_is_killed_and_started_again_at_once() {
     let mut cluster = quick_start::prepare(&[], false);
     run(&mut cluster, 1, false, |cluster, kept| {
-        for _ in 0..env_number("TUMEN_QUICK_START_KILLS", 3) {
+        for _ in 0..env_number("TUMEN_QUICK_START_KILLS", 1) {
             kept.handle_kill();
             cluster.restart(0);
             kept.settle(cluster);

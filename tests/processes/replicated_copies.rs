@@ -142,6 +142,7 @@ fn of_three_replicas_one_may_be_lost_and_two_are_too_many() {
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn of_two_replicas_one_may_be_lost_and_two_are_too_many() {
     two_gone("2");
 }
@@ -175,7 +176,7 @@ fn of_two_replicas_the_one_that_lags_is_never_promoted() {
 
 #[test]
 fn a_replica_that_lost_its_store_does_not_count() {
-    let times: u32 = std::env::var("TUMEN_AMNESIA").map_or(3, |text| text.parse().unwrap());
+    let times: u32 = std::env::var("TUMEN_AMNESIA").map_or(1, |text| text.parse().unwrap());
     let mut cluster = start("3");
     let mut refused = 0;
     for time in 0..times {

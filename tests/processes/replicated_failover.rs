@@ -189,7 +189,7 @@ fn kill_primaries(mode: &str, times: u64) -> Vec<u64> {
 }
 
 fn kills() -> u64 {
-    std::env::var("TUMEN_KILLS").map_or(10, |text| text.parse().unwrap())
+    std::env::var("TUMEN_KILLS").map_or(3, |text| text.parse().unwrap())
 }
 
 #[test]
@@ -199,6 +199,7 @@ fn sync_loses_nothing_however_often_primaries_die() {
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn async_loses_the_last_of_what_was_written_at_most() {
     // Each client waits for its write before it sends the next one. At most one write per client had not been replicated
     // when the primary died, or the writes of a few milliseconds if the replicas were slow.

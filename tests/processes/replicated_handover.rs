@@ -18,7 +18,7 @@ const CLIENTS: usize = 8;
 const COUNTERS: usize = 12;
 
 fn handovers() -> u64 {
-    std::env::var("TUMEN_HANDOVERS").map_or(6, |text| text.parse().unwrap())
+    std::env::var("TUMEN_HANDOVERS").map_or(3, |text| text.parse().unwrap())
 }
 
 /// One client that increments various counters and retries until each result is certain.

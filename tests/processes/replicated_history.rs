@@ -23,12 +23,12 @@ fn options(mode: &str) -> Options {
 
 #[test]
 fn one_order_explains_all_replies_to_clients() {
-    run("sync", &options("sync"), env_number("TUMEN_HISTORY_RUNS", 2));
+    run("sync", &options("sync"), env_number("TUMEN_HISTORY_RUNS", 1));
 }
 
 #[test]
 fn with_disks_one_order_explains_all_replies_to_clients() {
-    run("strong", &options("strong").disks(), env_number("TUMEN_HISTORY_RUNS", 2).div_ceil(2));
+    run("strong", &options("strong").disks(), env_number("TUMEN_HISTORY_RUNS", 1).div_ceil(2));
 }
 
 fn run(mode: &str, options: &Options, runs: u64) {

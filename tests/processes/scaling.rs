@@ -114,21 +114,25 @@ fn scale_up_and_down(mode: &str, disks: bool) {
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn the_last_of_five_nodes_goes_on_writing_in_async() {
     scale_up_and_down("async", false);
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn the_last_of_five_nodes_goes_on_writing_in_sync() {
     scale_up_and_down("sync", false);
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn the_last_of_five_nodes_goes_on_writing_in_strong() {
     scale_up_and_down("strong", false);
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn the_last_of_five_nodes_with_disks_goes_on_writing_in_async() {
     scale_up_and_down("async", true);
 }
@@ -139,6 +143,7 @@ fn the_last_of_five_nodes_with_disks_goes_on_writing_in_sync() {
 }
 
 #[test]
+#[ignore = "another mode: .ci/full runs it"]
 fn the_last_of_five_nodes_with_disks_goes_on_writing_in_strong() {
     scale_up_and_down("strong", true);
 }

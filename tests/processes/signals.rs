@@ -329,6 +329,7 @@ fn levels_change_while_a_node_runs_for_all_modules_or_for_one() {
 }
 
 #[test]
+#[ignore = "a soak: .ci/full runs it"]
 fn a_node_that_dies_fills_no_log() {
     let mut cluster = Cluster::prepare(3, Options::default().flags(&["--partitions", "16"]));
     for number in 0..3 {

@@ -188,7 +188,7 @@ async fn agreed(nodes: &[Runtime], text: &str) -> Option<ActorAddress> {
 #[tokio::test(start_paused = true)]
 async fn the_conflict_rule_picks_one_holder_and_the_other_is_notified_and_keeps_running() {
     for (rule, elder_keeps) in [(ConflictPolicy::Oldest, true), (ConflictPolicy::Newest, false)] {
-        for elder_on in [0, 2] {
+        for elder_on in [0, 2].into_iter().take(tumen_harness::quick_or_long(1, 2)) {
             let world = SimulatedNetwork::new(20 + elder_on as u64, NetworkConditions::default());
             let nodes = halves(&world, || rule.into()).await;
             let (elder, younger) = (&nodes[elder_on], &nodes[2 - elder_on]);
@@ -278,7 +278,7 @@ async fn a_users_resolver_sees_both_holders_and_one_that_panics_frees_the_name()
 /// actor holds its name or has received the event that it lost it.
 #[tokio::test(start_paused = true)]
 async fn after_repeated_splits_each_name_has_one_holder_that_all_nodes_see() {
-    let runs = if std::env::var_os("TUMEN_TROUBLES").is_some() { 40 } else { 3 };
+    let runs = tumen_harness::quick_or_long(2, 40);
     let only: Option<u64> = std::env::var("TUMEN_SEED").ok().and_then(|seed| seed.parse().ok());
     for seed in only.map_or(0..runs, |seed| seed..seed + 1) {
         let world = SimulatedNetwork::new(9_000 + seed, NetworkConditions::default());

@@ -176,8 +176,8 @@ async fn two_of_five(freeze_leader: bool, wait: Duration) {
 #[tokio::test(start_paused = true)]
 async fn writes_on_two_of_five_nodes_report_the_true_outcome() {
     for freeze_leader in [true, false] {
-        for wait in [Duration::ZERO, Duration::from_millis(700), Duration::from_secs(10)] {
-            two_of_five(freeze_leader, wait).await;
+        for wait in tumen_harness::quick_or_long(vec![700], vec![0, 700, 10_000]) {
+            two_of_five(freeze_leader, Duration::from_millis(wait)).await;
         }
     }
 }

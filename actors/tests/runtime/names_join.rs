@@ -242,7 +242,7 @@ async fn children_continue_in_the_joined_cluster_except_temporary_ones() {
 /// Calls, starts and claims that are in progress when the clusters meet finish in the remaining cluster.
 #[tokio::test(start_paused = true)]
 async fn pending_requests_complete_in_the_cluster_that_remains() {
-    for seed in 0..8 {
+    for seed in 0..tumen_harness::quick_or_long(2, 8) {
         let world = SimulatedNetwork::new(730 + seed, NetworkConditions::default());
         let nodes = two_founders(&world).await;
         let joins = &nodes[1];
@@ -380,7 +380,7 @@ async fn a_node_whose_new_cluster_disappears_founds_another_and_keeps_its_names(
 /// it.
 #[tokio::test(start_paused = true)]
 async fn whenever_they_meet_each_name_has_one_holder_in_the_end() {
-    let runs = if std::env::var_os("TUMEN_TROUBLES").is_some() { 60 } else { 8 };
+    let runs = tumen_harness::quick_or_long(8, 60);
     for seed in 0..runs {
         let world = SimulatedNetwork::new(7000 + seed, NetworkConditions::default());
         let nodes = two_founders(&world).await;

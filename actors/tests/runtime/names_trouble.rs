@@ -20,9 +20,9 @@ use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 
 const WITHIN: Duration = Duration::from_secs(40);
 
-/// Number of runs: `some`, or `more` if `TUMEN_TROUBLES` is set.
+/// Number of runs: `some`, or `more` if `TUMEN_LONG` is set.
 fn troubles(some: u64, more: u64) -> u64 {
-    if std::env::var_os("TUMEN_TROUBLES").is_some() { more } else { some }
+    tumen_harness::quick_or_long(some, more)
 }
 
 fn name(text: &str) -> Name {

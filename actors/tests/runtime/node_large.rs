@@ -18,6 +18,7 @@ fn with(mut settings: Settings, partitions: u32, replication: u32) -> Settings {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "a soak: .ci/full runs it"]
 async fn three_nodes_share_65_536_partitions_with_three_replicas_each() {
     crate::nodes::show_logs();
     const PARTITIONS: u32 = 65_536;
