@@ -14,6 +14,7 @@
 //! | `timers` | the timers that a failed handler leaves behind |
 //! | `records` | the primary's records at the end of the log, and the reminders that are due |
 //! | `store` | the committed records on every replica, and reads |
+//! | `unreadable` | which stored entities this program can't read |
 //! | `deadlock` | cycles between handlers that different callers started |
 
 mod deadlock;
@@ -24,9 +25,11 @@ mod records;
 mod store;
 mod table;
 mod timers;
+mod unreadable;
 mod worker;
 
 pub use kind::{EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, LiveEntity, Trigger};
+pub(crate) use store::kinds_in;
 pub use store::worker_kind;
 pub use timers::EntityTimers;
 pub(crate) use worker::EntityWorker;

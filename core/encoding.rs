@@ -22,15 +22,19 @@ mod read;
 mod tag;
 #[cfg(test)]
 mod tests;
+mod tree;
+mod unknown;
 mod write;
 
 use std::fmt::{self, Display};
 
 pub use positional::{decode_positional, decode_prefix};
-pub use read::{DecodedValue, decode, decode_reporting_skipped, keep_unknown_fields};
+pub use read::{DecodedValue, decode, decode_reporting_skipped};
+pub use unknown::{KeptData, Rewrite, Rewrites, has_unknown, keep_unknown, resolve_duplicates, rewrite};
 pub use write::{encode, encode_into};
 
-/// Maximum nesting of structs, sequences, maps, variants and options. This depth fits into the 2 MiB stack of a thread.
+/// Maximum nesting of structs, sequences, maps, variants and options. A variant and its fields are one level. This depth
+/// fits into the 2 MiB stack of a thread.
 pub const DEPTH_MAX: u16 = 512;
 
 /// Encoding of a user's value.
@@ -53,6 +57,8 @@ struct ErrorDetails {
     /// Steps from the innermost to the outermost.
     path: Vec<PathSegment>,
     why: String,
+    /// Name of a field that occurs twice.
+    duplicate: Option<&'static str>,
 }
 
 #[derive(Debug)]
@@ -64,7 +70,12 @@ enum PathSegment {
 impl Error {
     #[cold]
     fn new(why: impl Display) -> Self {
-        Self(Box::new(ErrorDetails { path: Vec::new(), why: why.to_string() }))
+        Self(Box::new(ErrorDetails { path: Vec::new(), why: why.to_string(), duplicate: None }))
+    }
+
+    /// Name of the field that occurs twice, if that is the reason. See [`resolve_duplicates`].
+    pub fn duplicate(&self) -> Option<&'static str> {
+        self.0.duplicate
     }
 
     #[cold]
@@ -87,7 +98,7 @@ impl Error {
 
 impl Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ErrorDetails { path, why } = &*self.0;
+        let ErrorDetails { path, why, .. } = &*self.0;
         for (at, step) in path.iter().rev().enumerate() {
             match step {
                 PathSegment::Field(name) if at == 0 => write!(f, "field {name}")?,
@@ -111,5 +122,11 @@ impl serde::ser::Error for Error {
 impl serde::de::Error for Error {
     fn custom<T: Display>(why: T) -> Self {
         Self::new(why)
+    }
+
+    fn duplicate_field(field: &'static str) -> Self {
+        let mut error = Self::new(format_args!("duplicate field `{field}`"));
+        error.0.duplicate = Some(field);
+        error
     }
 }

@@ -22,6 +22,7 @@ pub mod entry;
 pub mod fence;
 pub mod identity;
 pub mod invariants;
+pub mod message_names;
 pub mod reconcile;
 pub mod replica_check;
 pub mod replica_set;

@@ -41,6 +41,7 @@ mod context;
 mod entity_ref;
 mod handlers;
 mod listing;
+mod state;
 mod traits;
 
 pub use context::EntityContext;

@@ -46,6 +46,7 @@ mod settings;
 pub mod shapes;
 mod socket;
 mod state;
+mod stored_entities;
 #[cfg(test)]
 pub(crate) mod testing;
 mod transfers;

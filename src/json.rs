@@ -2,6 +2,7 @@
 
 mod schema;
 mod text;
+pub(crate) mod untyped;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

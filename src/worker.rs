@@ -16,7 +16,8 @@ mod message;
 pub(crate) mod message_table;
 mod replicated;
 mod state_machine;
-mod stored;
+pub(crate) mod stored;
+mod unknown;
 
 pub use backup::Backup;
 pub use context::Context;

@@ -270,13 +270,13 @@ impl EntityHost {
         while let Poll::Ready(Some(search)) = self.searches.poll_next_unpin(&mut self.alarm.context()) {
             self.handle_search(search);
         }
-        let correction = self.correct_reminders();
+        let upkeep = self.correct_reminders().or(self.records.check_next(self.now.0));
         self.services.log.flush();
         let now = self.now.0;
         let until =
             |due: UnixMillis| Duration::from_millis(due.0.saturating_sub(self.unix().0)).min(SLEEP_MAX);
         let reminder = self.free_reminders().next().map(|(due, _)| now + until(due));
-        let next = reminder.into_iter().chain(correction).chain(self.checks.first().map(|(at, _)| *at)).min();
+        let next = reminder.into_iter().chain(upkeep).chain(self.checks.first().map(|(at, _)| *at)).min();
         let earliest = if self.may_begin_timers() { now } else { now + LEASE_CHECK_EVERY };
         self.alarm.set(next.map(|next| next.max(earliest)));
     }
@@ -494,6 +494,9 @@ impl EntityHost {
         let has_failed = reply.is_err();
         if has_failed {
             activation.kind.counters.failures.fetch_add(1, Ordering::Relaxed);
+            if entity.is_none() {
+                self.records.check_readable(id);
+            }
         }
         if matches!(cause, Cause::Deactivation) {
             activation.stop = None;
@@ -557,6 +560,7 @@ impl EntityHost {
         }
         if self.records.commit(&self.services.log, &records, Some((delivery, Ok(Bytes::new())))).is_ok() {
             records.iter().for_each(|record| self.remove(&record.id().into()));
+            records.iter().for_each(|record| self.records.check_readable(record.id()));
         }
     }
 

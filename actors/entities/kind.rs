@@ -37,6 +37,8 @@ pub struct EntityKind {
 pub struct EntityCounters {
     /// Number of stored entities.
     pub stored: AtomicI64,
+    /// Number of stored entities whose states this program can't read.
+    pub unreadable: AtomicU64,
     /// Number of active entities.
     pub active: AtomicI64,
     /// Number of activations so far.
@@ -67,7 +69,7 @@ impl EntityKinds {
     }
 }
 
-/// The code of a kind. Both functions may panic.
+/// The code of a kind. All functions may panic.
 pub trait EntityType: Send + Sync + 'static {
     /// Creates the live object of a stored entity, or of a new one.
     fn load(
@@ -78,6 +80,9 @@ pub trait EntityType: Send + Sync + 'static {
 
     /// Answers a query from the stored state, or from that of a new entity.
     fn query(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply;
+
+    /// Returns the reason if a stored state can't be read.
+    fn check(&self, stored: &EntityRecord) -> Result<(), String>;
 }
 
 /// An entity as an object in memory.

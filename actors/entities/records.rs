@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::requests::Envelope;
+use tumen_core::entities::requests::{Envelope, QUERY};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::kind::EntityKinds;
 use super::store::{EntityStore, malformed};
+use super::unreadable::UnreadableEntities;
 use crate::codec::STATE_LEN_MAX;
 use crate::partitions::StateMachine;
 use crate::partitions::delivery::Delivery;
@@ -24,6 +26,7 @@ pub(super) const LOOKUPS_TOGETHER: usize = 8;
 
 pub(super) struct Records {
     store: EntityStore,
+    unreadable: UnreadableEntities,
     reminders: BTreeSet<(UnixMillis, EntityRecord)>,
     /// Entities by [`Reminders::scheduled_at`](tumen_core::entities::Reminders::scheduled_at).
     scheduled: BTreeSet<(UnixMillis, EntityRecord)>,
@@ -33,7 +36,13 @@ impl Records {
     pub(super) fn new(store: EntityStore) -> Self {
         store.table.unordered().for_each(|record| count(&store.kinds, record, 1));
         let scheduled = store.table.unordered().filter_map(scheduled_entry).collect();
-        Self { reminders: store.table.unordered().filter_map(reminder_entry).collect(), scheduled, store }
+        let unreadable = UnreadableEntities::new(store.kinds.clone(), &store.table);
+        Self {
+            reminders: store.table.unordered().filter_map(reminder_entry).collect(),
+            scheduled,
+            unreadable,
+            store,
+        }
     }
 
     pub(super) const fn kinds(&self) -> &EntityKinds {
@@ -56,16 +65,35 @@ impl Records {
                 std::array::from_fn(|at| Envelope::decode(&group.get(at)?.body));
             let stored = queries.each_ref().map(|query| self.get(query.as_ref()?.id));
             let found = queries.iter().zip(stored).take(group.len());
-            replies.extend(
-                found.map(|(query, stored)| self.store.answer(query.as_ref().ok_or_else(malformed)?, stored)),
-            );
+            replies.extend(found.map(|(query, stored)| {
+                let query = query.as_ref().ok_or_else(malformed)?;
+                self.store.answer(query, stored).inspect_err(|_| self.check_readable(query.id))
+            }));
         }
         replies
     }
 
     /// Answers a request that only reads.
     pub(super) fn read(&self, message: MessageId, body: Bytes) -> Reply {
+        if message == QUERY
+            && let Some(query) = Envelope::decode(&body)
+        {
+            return self
+                .store
+                .answer(&query, self.get(query.id))
+                .inspect_err(|_| self.check_readable(query.id));
+        }
         self.store.query(message, body)
+    }
+
+    /// Counts an entity if its stored state can't be read.
+    pub(super) fn check_readable(&self, id: &str) {
+        self.get(id).into_iter().for_each(|stored| self.unreadable.check(stored));
+    }
+
+    /// Continues the check of all states. Returns the time at which to call this again.
+    pub(super) fn check_next(&mut self, now: Instant) -> Option<Instant> {
+        self.unreadable.check_next(&self.store.table, now)
     }
 
     /// The entities that have reminders, with the time of their first one, the earliest first.
@@ -132,6 +160,7 @@ impl Records {
 
     fn apply(&mut self, record: &EntityRecord) {
         let former = self.store.table.apply(record.clone());
+        self.unreadable.handle_replaced(record);
         if let Some(entry) = former.as_ref().and_then(reminder_entry) {
             self.reminders.remove(&entry);
             if let Some(entry) = scheduled_entry(&entry.1) {

@@ -1,5 +1,6 @@
 //! The committed entities of a partition on one replica, and the requests that only read them.
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,7 +17,9 @@ use super::kind::EntityKinds;
 use super::table::HashedTable;
 use crate::codec;
 use crate::partitions::worker::panic_text;
-use crate::partitions::{ChangeBuffer, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind};
+use crate::partitions::{
+    ChangeBuffer, Kinds, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind,
+};
 
 /// Maximum length of a page without its last entity, in bytes.
 const PAGE_LEN_MAX: usize = 1 << 20;
@@ -36,6 +39,14 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
     let name = Kind::new(WORKER_KIND).expect("the name is valid");
     let factory = WorkerFactory::Replicated(Arc::new(create));
     WorkerKind { name, messages, queries, mode: None, can_merge: false, factory }
+}
+
+/// Returns the kinds of entity that one of these workers runs.
+pub(crate) fn kinds_in(workers: &Kinds) -> EntityKinds {
+    let factory = workers.iter().find(|kind| kind.runs_entities()).map(|kind| &kind.factory);
+    let Some(WorkerFactory::Replicated(create)) = factory else { return EntityKinds::default() };
+    let store: Box<dyn Any> = create();
+    store.downcast::<EntityStore>().map(|store| store.kinds).unwrap_or_default()
 }
 
 /// The entities of a partition at one position of its log.

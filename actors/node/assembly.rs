@@ -195,6 +195,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         Arc::clone(&view),
         replication.clone(),
         lease_guard.restore_pause().clone(),
+        crate::entities::kinds_in(&kinds.users),
     ));
     let parts = Arc::new(NodeParts {
         admission: Admission::new(

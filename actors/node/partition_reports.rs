@@ -29,6 +29,7 @@ use tumen_core::ids::{Epoch, NodeBoot, PartitionId};
 use tumen_core::partitions::replication::State;
 
 use super::cluster_view::{ClusterView, LostPartitions};
+use super::entity_reports::EntityReports;
 use super::events::Event;
 use crate::actor_port::ActorPort;
 use crate::clock::Clock;
@@ -36,6 +37,7 @@ use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::health_monitor::HealthInputs;
 use crate::cluster::pubsub::Hub;
 use crate::codec;
+use crate::entities::EntityKinds;
 use crate::partitions::Replication;
 use crate::restore_pause::RestorePause;
 use crate::transport;
@@ -83,6 +85,7 @@ pub(super) struct PartitionReports {
     view: Arc<ClusterView>,
     replication: Replication,
     restore_pause: RestorePause,
+    entities: EntityReports,
     /// This node's last report on the topic `health`.
     last_health_report: Mutex<HealthReport>,
 }
@@ -95,8 +98,19 @@ impl PartitionReports {
         view: Arc<ClusterView>,
         replication: Replication,
         restore_pause: RestorePause,
+        entity_kinds: EntityKinds,
     ) -> Self {
-        Self { id, clock, hub, view, replication, restore_pause, last_health_report: Mutex::default() }
+        let entities = EntityReports::new(entity_kinds, hub.clone());
+        Self {
+            id,
+            clock,
+            hub,
+            view,
+            replication,
+            restore_pause,
+            entities,
+            last_health_report: Mutex::default(),
+        }
     }
 
     /// Returns this node's view of the cluster's health, and reports the state of its own partitions.
@@ -129,7 +143,7 @@ impl PartitionReports {
             lost,
             reports,
             lag_limit: self.replication.lag_max(),
-            reported: self.full_keys().into_iter().chain(restore).collect(),
+            reported: self.full_keys().into_iter().chain(restore).chain(self.entities.reason()).collect(),
         }
     }
 
@@ -238,7 +252,8 @@ impl PartitionReports {
         }
     }
 
-    /// Reports the unreadable replicas of this node, and passes the reports of all nodes to the coordinator.
+    /// Reports the unreadable replicas of this node, and passes the reports of all nodes to the coordinator. Also follows
+    /// the unreadable entities.
     pub(super) async fn follow_unreadable(self: Arc<Self>, coordinator: ActorPort<AssignmentCoordinatorMsg>) {
         let (mut own, mut reported) = (BTreeMap::new(), UnreadableReplicas::new());
         let mut ticks = tokio::time::interval(CHECK_EVERY);
@@ -253,6 +268,9 @@ impl PartitionReports {
             let mut all: UnreadableReplicas =
                 own.keys().map(|partition| (*partition, self.id.node.clone())).collect();
             let Some(snapshot) = self.view.snapshots.newest() else { continue };
+            if self.entities.refresh(&snapshot) {
+                self.view.health.request_check();
+            }
             for message in self.hub.current(&topic("unreadable")) {
                 let report = decode_report(&message, |_: &UnreadableReport| true);
                 let Some(report) = report else { continue };

@@ -52,6 +52,11 @@ pub trait StateMachine: Any + Send {
         Ok(StoredState { format: None, bytes: self.snapshot()? })
     }
 
+    /// As [`Self::write_state`], without data of another version that this program only keeps. Replicas compare these bytes.
+    fn write_known_state(&self, encoding: Encoding) -> Result<StoredState, String> {
+        self.write_state(encoding)
+    }
+
     /// Replaces the state by what [`Self::write_state`] wrote on any node. After an error nothing has changed.
     fn read_state(&mut self, state: &StoredState) -> Result<Completeness, String> {
         match state.format {

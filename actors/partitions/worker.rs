@@ -248,12 +248,17 @@ impl Kinds {
 
     /// Index in [`Self::iter`] of the kind that handles a message.
     pub fn index_for(&self, message: MessageId) -> Option<usize> {
-        self.by_message.get(&message).map(|(kind, _)| *kind)
+        self.find(message).map(|(kind, _)| *kind)
     }
 
     /// Effect of handling the message twice.
     pub fn duplicate_handling(&self, message: MessageId) -> DuplicateHandling {
-        self.by_message.get(&message).map_or(DuplicateHandling::AppliedTwice, |(_, handling)| *handling)
+        self.find(message).map_or(DuplicateHandling::AppliedTwice, |(_, handling)| *handling)
+    }
+
+    fn find(&self, message: MessageId) -> Option<&(usize, DuplicateHandling)> {
+        let moved = || message.find_moved(self.kinds.iter().flat_map(|kind| &kind.messages).copied());
+        self.by_message.get(&message).or_else(|| self.by_message.get(&moved()?))
     }
 
     /// Number of kinds.

@@ -19,6 +19,7 @@ mod configuration;
 mod demo;
 mod doctor;
 mod draining;
+mod entity;
 mod exchange;
 mod founding;
 mod health;

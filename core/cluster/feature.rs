@@ -32,11 +32,13 @@ pub enum Feature {
     KeyNotes,
     /// The node runs nothing while a restore is unfinished.
     RestorePause,
+    /// The node knows message types by their movable and exact ids.
+    MovableIds,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -47,6 +49,7 @@ impl Feature {
         Self::KindNames,
         Self::KeyNotes,
         Self::RestorePause,
+        Self::MovableIds,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -62,6 +65,7 @@ impl Feature {
             Self::KindNames => "kind-names",
             Self::KeyNotes => "key-notes",
             Self::RestorePause => "restore-pause",
+            Self::MovableIds => "movable-ids",
         }
     }
 

@@ -1,7 +1,7 @@
 //! Reader of values with named fields. The input comes from a disk or a peer and is checked while it is read. Bad input
 //! never causes a panic, and memory is reserved only for bytes that are present.
 
-mod unknown_fields;
+mod parse;
 
 use serde::de::value::{BorrowedStrDeserializer, SeqDeserializer};
 use serde::de::{
@@ -9,11 +9,11 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
-pub use self::unknown_fields::keep_unknown_fields;
+pub(super) use self::parse::parse;
 use super::known_names::KnownNames;
 use super::{DEPTH_MAX, Error, tag};
 
-/// A value, and a flag for skipped fields.
+/// A value, and flags for the data that its type doesn't know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DecodedValue<T> {
     /// The value.
@@ -21,6 +21,11 @@ pub struct DecodedValue<T> {
     /// True if the reader skipped a field that this program does not know, because another version of the program wrote
     /// it.
     pub has_skipped_fields: bool,
+    /// True if the reader found a variant that this program does not know, and took the `other` variant.
+    pub has_unknown_variant: bool,
+    /// True if the type read a struct without naming its fields, as `flatten`, `tag` and `untagged` types do. The reader
+    /// can't tell what they skip.
+    pub has_unchecked_fields: bool,
 }
 
 /// Reads a value that [`encode`](super::encode) wrote.
@@ -42,7 +47,8 @@ pub fn decode_reporting_skipped<'de, T: Deserialize<'de>>(
 ) -> Result<DecodedValue<T>, Error> {
     let mut reader = Reader::new(bytes);
     let value = reader.read_whole()?;
-    Ok(DecodedValue { value, has_skipped_fields: reader.has_skipped_fields })
+    let Reader { has_skipped_fields, has_unknown_variant, has_unchecked_fields, .. } = reader;
+    Ok(DecodedValue { value, has_skipped_fields, has_unknown_variant, has_unchecked_fields })
 }
 
 struct Reader<'de> {
@@ -50,8 +56,8 @@ struct Reader<'de> {
     names: KnownNames<'de>,
     depth: u16,
     has_skipped_fields: bool,
-    /// If requested: the length of the remaining input before each value that the type ignored.
-    skipped_at: Option<Vec<usize>>,
+    has_unknown_variant: bool,
+    has_unchecked_fields: bool,
 }
 
 /// Start of a value. For a value without nested values this is the whole value.
@@ -107,7 +113,14 @@ fn unexpected_end() -> Error {
 impl<'de> Reader<'de> {
     #[inline]
     const fn new(input: &'de [u8]) -> Self {
-        Self { input, names: KnownNames::new(), depth: 0, has_skipped_fields: false, skipped_at: None }
+        Self {
+            input,
+            names: KnownNames::new(),
+            depth: 0,
+            has_skipped_fields: false,
+            has_unknown_variant: false,
+            has_unchecked_fields: false,
+        }
     }
 
     /// Reads a value that takes the whole input.
@@ -259,6 +272,30 @@ impl<'de> Reader<'de> {
         Ok(value)
     }
 
+    /// True if the value with this head, which was just read, counts as a level of nesting. The writer counts at least as
+    /// many levels. It counts a variant with fields once, and that looks like a variant around a struct or a sequence.
+    #[inline]
+    fn is_level(&self, head: &Head<'de>) -> bool {
+        match head {
+            Head::Seq(_) | Head::Map(_) | Head::Struct(_) | Head::Some => true,
+            Head::Variant(_) => !matches!(
+                self.input.first(),
+                Some(tag::STRUCT..tag::NONE | &tag::LONG_STRUCT | &tag::LONG_SEQ)
+            ),
+            _ => false,
+        }
+    }
+
+    /// Reads the value of the variant with this name.
+    #[inline]
+    fn in_variant<T>(
+        &mut self,
+        name: &'de str,
+        read: impl FnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        if self.is_level(&Head::Variant(name)) { self.nested(read) } else { read(self) }
+    }
+
     /// True if another value belongs to the current sequence or map.
     #[inline]
     fn has_next(&mut self, left: &mut Option<usize>) -> bool {
@@ -283,7 +320,10 @@ impl<'de> Reader<'de> {
     }
 
     fn skip_rest(&mut self, head: Head<'de>) -> Result<(), Error> {
-        self.enter()?;
+        let depth = self.depth;
+        if self.is_level(&head) {
+            self.enter()?;
+        }
         match head {
             Head::Seq(mut left) => {
                 while self.has_next(&mut left) {
@@ -305,7 +345,7 @@ impl<'de> Reader<'de> {
             Head::Some | Head::Variant(_) => self.skip()?,
             _ => {}
         }
-        self.depth -= 1;
+        self.depth = depth;
         Ok(())
     }
 
@@ -370,13 +410,16 @@ impl<'de> Reader<'de> {
             Head::Text(text) => visitor.visit_borrowed_str(text),
             Head::Bytes(bytes) => visitor.visit_borrowed_bytes(bytes),
             Head::ByteSeq(_) | Head::Seq(_) => self.seq(head, false, visitor),
-            Head::Struct(_) | Head::Map(_) => self.map(head, visitor),
+            Head::Struct(_) | Head::Map(_) => {
+                self.has_unchecked_fields = true;
+                self.map(head, visitor)
+            }
             Head::None => visitor.visit_none(),
             Head::Some => self.nested(|reader| visitor.visit_some(reader)),
             Head::Unit => visitor.visit_unit(),
             // Other self-describing formats also present an enum in this form to a type that accepts any value.
             Head::UnitVariant(name) => visitor.visit_borrowed_str(name),
-            Head::Variant(name) => self.nested(|reader| {
+            Head::Variant(name) => self.in_variant(name, |reader| {
                 let mut fields = Fields { reader, left: 1, name: "" };
                 fields.name = name;
                 visitor.visit_map(SingleEntry { fields, is_key_read: false })
@@ -526,6 +569,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let head = self.head()?;
+        self.has_unchecked_fields |= matches!(head, Head::Struct(_) | Head::Map(None));
         self.map(head, visitor)
     }
 
@@ -535,22 +579,23 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        self.deserialize_map(visitor)
+        let head = self.head()?;
+        self.map(head, visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,
-        _: &'static [&'static str],
+        known: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
         match self.head()? {
             Head::UnitVariant(name) | Head::Text(name) => {
-                visitor.visit_enum(Variant { reader: self, name, has_value: false })
+                visitor.visit_enum(Variant { reader: self, name, known, has_value: false })
             }
-            Head::Variant(name) => {
-                self.nested(|reader| visitor.visit_enum(Variant { reader, name, has_value: true }))
-            }
+            Head::Variant(name) => self.in_variant(name, |reader| {
+                visitor.visit_enum(Variant { reader, name, known, has_value: true })
+            }),
             other => Err(Error::invalid_type(other.unexpected(), &visitor)),
         }
     }
@@ -560,9 +605,6 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if let Some(skipped_at) = &mut self.skipped_at {
-            skipped_at.push(self.input.len());
-        }
         self.skip()?;
         self.has_skipped_fields = true;
         visitor.visit_unit()
@@ -709,6 +751,8 @@ impl<'de> MapAccess<'de> for SingleEntry<'_, 'de> {
 struct Variant<'a, 'de> {
     reader: &'a mut Reader<'de>,
     name: &'de str,
+    /// Names of the type's variants.
+    known: &'static [&'static str],
     /// True if the variant has a value, which follows in the input.
     has_value: bool,
 }
@@ -729,6 +773,7 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
     /// Skips the value of the variant. It comes from a newer version of the type, or the variant matches
     /// `#[serde(other)]`.
     fn unit_variant(self) -> Result<(), Error> {
+        self.reader.has_unknown_variant |= !self.known.contains(&self.name);
         if self.has_value {
             self.reader.skip()?;
             self.reader.has_skipped_fields = true;

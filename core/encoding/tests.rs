@@ -115,6 +115,7 @@ proptest! {
         prop_assert!(decode::<Shape>(&named[..cut.index(named.len())]).is_err());
         prop_assert!(decode::<Shape>(&[&named[..], &[0]].concat()).is_err());
         serde::de::IgnoredAny::deserialize_from(&named);
+        prop_assert_eq!(&read::parse(&named).unwrap().encode(), &named);
         let mut appended = vec![7; 3];
         encode_into(&shape, &mut appended).unwrap();
         prop_assert_eq!(appended, [&[7; 3][..], &named].concat());
@@ -131,6 +132,7 @@ proptest! {
             bytes[at] = byte;
             drop(decode::<Shape>(&bytes));
             drop(decode::<serde_json::Value>(&bytes));
+            drop(keep_unknown(&bytes, encode(&shape).unwrap(), rewrite::<Shape>));
             drop(decode_positional::<Shape>(&bytes));
         }
     }
@@ -193,7 +195,8 @@ fn normal() -> u8 {
 fn fields_are_added_removed_renamed_and_widened() {
     let old = CartV1 { item: "tea".into(), count: 2, color: Some("green".into()) };
     let new = CartV2 { urgency: 3, product: "tea".into(), count: Some(2), notes: vec![] };
-    assert_eq!(decode_as::<_, CartV2>(&old), DecodedValue { value: new, has_skipped_fields: true });
+    let read = decode_as::<_, CartV2>(&old);
+    assert_eq!((read.value, read.has_skipped_fields), (new, true));
 
     let new = CartV2 { urgency: 9, product: "tea".into(), count: Some(2), notes: vec!["soon".into()] };
     let Err(why) = decode::<CartV1>(&encode(&new).unwrap()) else { panic!("there is no item") };
@@ -280,7 +283,8 @@ fn serdes_own_attributes_work() {
         ],
         rest: BTreeMap::from([("more".into(), serde_json::json!({"a": [1, -1, null, "x", 0.5]}))]),
     };
-    assert_eq!(decode_as::<_, Outer>(&outer), DecodedValue { value: outer, has_skipped_fields: false });
+    let read = decode_as::<_, Outer>(&outer);
+    assert_eq!((read.value, read.has_skipped_fields, read.has_unchecked_fields), (outer, false, true));
 }
 
 #[test]
@@ -369,4 +373,59 @@ fn what_is_nested_too_deeply_is_refused_within_a_threads_stack() {
         assert!(decode::<serde_json::Value>(&bytes).is_err());
         assert!(decode::<serde::de::IgnoredAny>(&bytes).is_err());
     }
+}
+
+/// One level of each kind of nesting.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum Level {
+    End,
+    Bytes(Vec<u8>),
+    Newtype(Box<Self>),
+    Tuple(u8, Box<Self>),
+    Fields { inner: Box<Self> },
+    Maybe(Option<Box<Self>>),
+    List(Vec<Self>),
+    Map(BTreeMap<u8, Self>),
+    Struct(Box<Wrapper>),
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Wrapper {
+    inner: Level,
+}
+
+#[test]
+fn each_reader_accepts_what_the_writer_writes_at_any_depth() {
+    let (mut written, mut refused) = (0, 0);
+    for seed in 0..400 {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        // Few kinds in one value, so that each of them also reaches the limit alone.
+        let kinds: Vec<u8> = (0..rng.random_range(1..4)).map(|_| rng.random_range(0..7)).collect();
+        let limit = usize::from(DEPTH_MAX) / rng.random_range(1..=2);
+        let depth =
+            if seed % 2 == 0 { rng.random_range(limit - 2..limit + 2) } else { rng.random_range(0..limit) };
+        let end = if rng.random() { Level::End } else { Level::Bytes((0..=255).collect()) };
+        let value = (0..depth).fold(end, |inner, _| match kinds[rng.random_range(0..kinds.len())] {
+            0 => Level::Newtype(inner.into()),
+            1 => Level::Tuple(0, inner.into()),
+            2 => Level::Fields { inner: inner.into() },
+            3 => Level::Maybe(Some(inner.into())),
+            4 => Level::List(vec![inner]),
+            5 => Level::Map([(0, inner)].into()),
+            _ => Level::Struct(Wrapper { inner }.into()),
+        });
+        let Ok(bytes) = encode(&value) else {
+            refused += 1;
+            continue;
+        };
+        written += 1;
+        assert!(decode::<Level>(&bytes).is_ok_and(|read| read == value), "seed {seed}");
+        assert!(decode::<serde::de::IgnoredAny>(&bytes).is_ok(), "seed {seed}: skipped");
+        assert!(
+            kinds.contains(&5) || decode::<serde_json::Value>(&bytes).is_ok(),
+            "seed {seed}: without its type"
+        );
+        assert!(read::parse(&bytes).is_ok_and(|tree| tree.encode() == bytes), "seed {seed}: as a tree");
+    }
+    assert!(written > 200 && refused > 50, "{written} written, {refused} refused");
 }

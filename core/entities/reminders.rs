@@ -138,6 +138,11 @@ impl Reminders {
         self.0.first()
     }
 
+    /// All reminders.
+    pub fn iter(&self) -> impl Iterator<Item = &Reminder> {
+        self.0.iter()
+    }
+
     /// The first reminder fires. If it repeats, it is due at its next time after `now`, so missed times count as one.
     pub fn handle_fired(&mut self, now: UnixMillis) {
         let Some(fired) = self.take_first().filter(|fired| fired.period_ms > 0) else { return };

@@ -50,6 +50,7 @@ pub struct RoutingTable {
     users: Option<GroupRoutes>,
     names: Option<GroupRoutes>,
     all_read_call_chains: bool,
+    all_know_movable_ids: bool,
     /// The nodes that lack [`Feature::KeyNotes`].
     without_key_notes: Vec<NodeBoot>,
     entity_obstacle: Option<String>,
@@ -82,6 +83,7 @@ impl Default for RoutingTable {
             users: None,
             names: None,
             all_read_call_chains: false,
+            all_know_movable_ids: false,
             without_key_notes: Vec::new(),
             entity_obstacle: None,
         }
@@ -107,6 +109,7 @@ impl RoutingTable {
             users: snapshot.group(GroupId::Users).map(routes),
             names: snapshot.group(GroupId::Names).map(routes),
             all_read_call_chains: snapshot.all_have(Feature::CallChains),
+            all_know_movable_ids: snapshot.all_have(Feature::MovableIds),
             without_key_notes: (snapshot.members.iter())
                 .filter(|member| !member.info.has(Feature::KeyNotes))
                 .map(|member| member.id().clone())
@@ -123,6 +126,11 @@ impl RoutingTable {
     /// True if every member reads calls that carry their call chain.
     pub const fn all_read_call_chains(&self) -> bool {
         self.all_read_call_chains
+    }
+
+    /// True if every member knows message types by their movable ids.
+    pub const fn all_know_movable_ids(&self) -> bool {
+        self.all_know_movable_ids
     }
 
     /// True if this member reads calls whose idempotency key has a note.

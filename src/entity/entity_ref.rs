@@ -13,7 +13,9 @@ use tumen_core::partitions::request::MessageId;
 
 use super::traits::{Entity, EntityHandler, EntityQuery};
 use crate::error::{Error, Result};
-use crate::node::{EncodedMessage, KeyedContent, Node, ReplicaRead};
+use crate::node::{
+    Address, EncodedMessage, Forms, KeyedContent, Node, ReplicaRead, readdressed, with_message_name,
+};
 use crate::worker::{Message, encode_named_after};
 
 /// A reference to the entity of the kind `E` with one key, on whichever node it runs. To pass it in a message, send its key.
@@ -91,8 +93,18 @@ impl<E: Entity> EntityRef<E> {
         E: EntityQuery<M>,
     {
         self.node.check_not_restoring()?;
-        let (body, within) = (self.envelope(&message)?, self.node.config().call_deadline);
-        let read = self.node.runtime().replica_reads().read(&self.key, QUERY, body, max_age, within).await?;
+        let ((body, moved), node) = (self.envelope(&message)?, &self.node);
+        let read = |body| {
+            node.runtime().replica_reads().read(&self.key, QUERY, body, max_age, node.config().call_deadline)
+        };
+        let read = match moved {
+            None => read(body).await,
+            Some(name) => {
+                let read = |_, id| read(readdressed((QUERY, &body), id).1);
+                Box::pin(node.try_paths((name, Encoding::Named), read, |reply| reply.as_ref().err())).await
+            }
+        };
+        let read = read.map_err(|failure| with_message_name(failure, M::name()))?;
         let value = EncodedMessage::reply(Encoding::Named, Ok(read.body)).decode::<M>()?;
         Ok(ReplicaRead { value, epoch: read.position.epoch, sequence: read.position.sequence, age: read.age })
     }
@@ -105,16 +117,25 @@ impl<E: Entity> EntityRef<E> {
         options: CallOptions,
     ) -> impl Future<Output = Result<M::Reply>> + Send {
         let keyed = options.idempotency_key.map(|_| KeyedContent::for_entity(&message)).transpose();
-        let prepared = self.envelope(&message).and_then(|body| Ok((body, keyed?))).map_err(Box::new);
+        let prepared = self
+            .envelope(&message)
+            .and_then(|(body, moved)| Ok((body, Forms::of(keyed?, moved))))
+            .map_err(Box::new);
         drop(message);
         async move {
-            let (node, key, (body, keyed)) = (&self.node, &*self.key, prepared.map_err(|error| *error)?);
+            let (node, key, (body, forms)) = (&self.node, &*self.key, prepared.map_err(|error| *error)?);
             node.check_served(|| node.partition_of(key))?;
-            let reply = match keyed {
-                Some(keyed) => {
-                    node.call_keyed(Target::Key(key), (request, body, Encoding::Named), keyed, options, None)
-                        .await
-                        .0
+            let reply = match forms {
+                Some(forms) => {
+                    node.call_in_forms(
+                        Target::Key(key),
+                        (request, body, Encoding::Named),
+                        forms,
+                        options,
+                        None,
+                    )
+                    .await
+                    .0
                 }
                 None => node.runtime().router().call(key, request, body, options).await,
             };
@@ -123,11 +144,13 @@ impl<E: Entity> EntityRef<E> {
         }
     }
 
-    fn envelope<M: Message>(&self, message: &M) -> Result<Bytes> {
+    /// Also returns [`Address::moved`].
+    fn envelope<M: Message>(&self, message: &M) -> Result<(Bytes, Option<&'static str>)> {
         let key = self.key();
         self.node.check_entity(E::KIND, key)?;
-        let id = MessageId::of(M::name()).in_encoding(Encoding::Named);
+        let Address { id, moved } = self.node.message_address(M::name(), Encoding::Named);
         encode_named_after(|buffer| Envelope::begin(E::KIND, key, id, buffer), message)
+            .map(|body| (body, moved))
             .map_err(|why| Error::rejected(format!("the message {:?} cannot be encoded: {why}", M::name())))
     }
 }

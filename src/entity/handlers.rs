@@ -1,7 +1,6 @@
 //! Conversion of a typed kind of entity into the untyped form that the runtime hosts.
 
 use std::any::type_name;
-use std::cmp::Ordering;
 use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
@@ -14,19 +13,20 @@ use tumen_actors::entities::{
     EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, LiveEntity, Trigger,
 };
 use tumen_core::Kind;
-use tumen_core::encoding::{self, DecodedValue, Encoding};
+use tumen_core::encoding::Encoding;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, run_handler};
+use super::state::{self, Surplus};
 use super::traits::{Entity, EntityHandler, EntityQuery};
 use crate::error::{Error, Result};
 use crate::json::{JsonRoute, Receiver};
 use crate::node::{Application, NodeCell};
 use crate::timers::Timers;
-use crate::worker::message_table::{MessageTable, SameName, SortedMessages, find_message};
-use crate::worker::{Message, StoredState, decode_message, encode_reply};
+use crate::worker::message_table::{MessageTable, SameName, SortedMessages, find_message, names_of};
+use crate::worker::{Message, decode_message, encode_reply};
 
 type AnswerQuery<E> = fn(&E, &[u8]) -> Reply;
 
@@ -114,6 +114,7 @@ pub(crate) fn register<E: Entity>(
         )
     };
     let (handlers, queries) = (handlers.sorted().map_err(same_name)?, queries.sorted().map_err(same_name)?);
+    application.message_names.extend([names_of(&handlers), names_of(&queries)]);
     let code = Box::new(TypedKind { handlers, queries, node: application.node() });
     application.json.routes.extend(routes);
     application.entities.push(Arc::new(EntityKind {
@@ -127,28 +128,8 @@ pub(crate) fn register<E: Entity>(
     Ok(())
 }
 
-/// Decodes a stored state, and migrates it if it is older.
-pub(super) fn read_state<E: Entity>(record: &EntityRecord) -> Result<DecodedValue<E>, CallError> {
-    let (version, bytes) = (record.version(), record.state());
-    let read = match version.cmp(&E::STATE_VERSION) {
-        Ordering::Equal => encoding::decode_reporting_skipped(bytes).map_err(|why| why.to_string()),
-        Ordering::Less => E::migrate(version, StoredState { bytes, encoding: Encoding::Named })
-            .map(|value| DecodedValue { value, has_skipped_fields: false })
-            .map_err(|why| why.to_string()),
-        Ordering::Greater => {
-            Err(format!("it has STATE_VERSION {version}, this program {}", E::STATE_VERSION))
-        }
-    };
-    read.map_err(|why| {
-        let id = record.id();
-        CallError::Rejected(format!(
-            "the state of {id:?} cannot be read: {why}; it stays stored; deploy a version that can read it"
-        ))
-    })
-}
-
 fn state_as_json<E: Entity>(record: &EntityRecord) -> Result<Vec<u8>> {
-    serde_json::to_vec(&read_state::<E>(record)?.value)
+    serde_json::to_vec(&state::read::<E>(record)?)
         .map_err(|why| Error::rejected(format!("the state of {:?} has no JSON form: {why}", record.id())))
 }
 
@@ -172,12 +153,12 @@ impl<E: Entity> EntityType for TypedKind<E> {
     ) -> BoxFuture<'_, Result<Box<dyn LiveEntity>, CallError>> {
         Box::pin(async move {
             let cx = EntityContext { scope, node: self.node.wait().await, timers: Timers::new() };
-            let (state, has_unknown_fields) = match &stored {
-                Some(record) => read_state::<E>(record).map(|read| (read.value, read.has_skipped_fields))?,
-                None => (E::create(cx.key()), false),
+            let (state, surplus) = match &stored {
+                Some(record) => state::load::<E>(record)?,
+                None => (E::create(cx.key()), Surplus::default()),
             };
             let handlers = Arc::clone(&self.handlers);
-            Ok(Box::new(TypedEntity { state, cx, handlers, has_unknown_fields }) as Box<dyn LiveEntity>)
+            Ok(Box::new(TypedEntity { state, cx, handlers, surplus }) as Box<dyn LiveEntity>)
         })
     }
 
@@ -185,9 +166,13 @@ impl<E: Entity> EntityType for TypedKind<E> {
         let found = find_message(&self.queries, query.message);
         let answer = found.ok_or_else(|| unknown_message(E::KIND, query.message, "queries"))?.function;
         match stored {
-            Some(record) => answer(&read_state(record)?.value, query.body),
+            Some(record) => answer(&state::read(record)?, query.body),
             None => answer(&E::create(query.key), query.body),
         }
+    }
+
+    fn check(&self, stored: &EntityRecord) -> Result<(), String> {
+        state::check::<E>(stored)
     }
 }
 
@@ -195,8 +180,7 @@ struct TypedEntity<E> {
     state: E,
     cx: EntityContext<E>,
     handlers: SortedMessages<RunHandler<E>>,
-    /// True if another version of the application has stored fields that `E` lacks.
-    has_unknown_fields: bool,
+    surplus: Surplus,
 }
 
 impl<E: Entity> LiveEntity for TypedEntity<E> {
@@ -225,13 +209,7 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
     }
 
     fn encode(&self, stored: Option<&EntityRecord>) -> Result<Vec<u8>, String> {
-        let state = encoding::encode(&self.state).and_then(|state| match stored {
-            Some(stored) if self.has_unknown_fields => {
-                encoding::keep_unknown_fields::<E>(stored.state(), &state)
-            }
-            _ => Ok(state),
-        });
-        state.map_err(|why| why.to_string())
+        state::write(&self.state, stored, self.surplus)
     }
 
     fn scope(&mut self) -> &mut EntityScope {

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 
 use futures_util::{Stream, StreamExt};
 
-use super::handlers::read_state;
+use super::state;
 use super::traits::Entity;
 use crate::error::Result;
 use crate::node::Node;
@@ -45,7 +45,18 @@ impl<E: Entity> Entities<E> {
     /// As [`EntityRef::query`](super::EntityRef::query).
     pub async fn get(&self, key: &str) -> Result<Option<E>> {
         let record = self.node.entity_record(E::KIND, key).await?;
-        record.map(|record| Ok(read_state(&record)?.value)).transpose()
+        record.map(|record| Ok(state::read(&record)?)).transpose()
+    }
+
+    /// Deletes an entity with its reminders, even if its state can't be read. No handler or hook runs. No effect if it isn't
+    /// stored.
+    ///
+    /// # Errors
+    /// As [`EntityRef::call`](super::EntityRef::call). [`CallError::Overloaded`](crate::CallError::Overloaded): a handler
+    /// of the entity is running.
+    pub async fn delete(&self, key: &str) -> Result<()> {
+        self.node.check_entity(E::KIND, key)?;
+        self.node.delete_entity(E::KIND, key).await
     }
 
     /// Counts the entities whose keys begin with `prefix`.
@@ -66,11 +77,12 @@ impl<E: Entity> Entities<E> {
     }
 
     /// Returns key and state of each entity whose key begins with `prefix`, one partition after the other. The stream
-    /// holds about 256 KiB at a time. It yields an error for each unreadable state and each partition that doesn't answer.
+    /// holds about 256 KiB at a time. It yields an error for each unreadable state and each partition that doesn't answer,
+    /// and then continues.
     pub fn export(&self, prefix: &str) -> impl Stream<Item = Result<(String, E)>> + Send + Unpin + use<E> {
         self.node.entity_records(E::KIND, prefix).map(|record| {
             let record = record?;
-            Ok((record.kind_and_key().1.to_owned(), read_state(&record)?.value))
+            Ok((record.kind_and_key().1.to_owned(), state::read(&record)?))
         })
     }
 }

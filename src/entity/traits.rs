@@ -31,6 +31,10 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     /// Time after which a handler or hook is cancelled and rolled back. Default: 30 s.
     const HANDLE_WITHIN: Duration = Duration::from_secs(30);
 
+    /// Whether each changed state is decoded once before it is stored. A handler then fails, and changes nothing, if it leaves
+    /// a state that can be written but not read. Default: `true`. Switch it off only to save that time.
+    const CHECKS_READ_BACK: bool = true;
+
     /// Creates the state of an entity that isn't stored. Default: [`Default::default`].
     fn create(key: &str) -> Self {
         let _ = key;

@@ -111,6 +111,7 @@ mod tests {
             (Method::POST, "/singletons/a/echo", false),
             (Method::PUT, "/config/a/echo", true),
             (Method::DELETE, "/singletons/echo", true),
+            (Method::DELETE, "/state/entities/cart/a", true),
             (Method::PUT, "/kv/a", false),
             (Method::PUT, "/kv", false),
             (Method::PUT, "/kvass", true),

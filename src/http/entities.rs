@@ -63,34 +63,39 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
     Ok(json_response(write_state(&record)?))
 }
 
-/// Streams one line for each entity. The last line is `{"end": COUNT}` or an error, so a client notices a partial export.
+/// Streams one line for each entity, with its state or the reason why it is skipped. The last line is `{"end": COUNT}` or an
+/// error, so a client notices a partial export.
 pub(super) async fn export(State(app): State<AppState>, uri: Uri) -> Result<Response, ErrorResponse> {
     let ((kind, write_state), PrefixQuery { prefix }) = (find_kind(&app, &uri, 2)?, query(&uri)?);
-    let lines =
-        stream::unfold(Some((app.node.entity_records(&kind, &prefix), 0_u64)), move |next| async move {
-            let (mut records, count) = next?;
-            let line = records.next().await.map(|record| {
-                let record = record?;
-                let (key, state) = (json!(record.kind_and_key().1), write_state(&record)?);
-                crate::Result::<_>::Ok(format!(
-                    "{{\"key\":{key},\"state\":{}}}",
-                    String::from_utf8_lossy(&state)
-                ))
-            });
-            let (line, next) = match line {
-                Some(Ok(line)) => (line, Some((records, count + 1))),
+    let lines = stream::unfold(
+        Some((app.node.entity_records(&kind, &prefix), 0_u64, 0_u64)),
+        move |next| async move {
+            let (mut records, count, skipped) = next?;
+            let (line, next) = match records.next().await {
+                Some(Ok(record)) => match (json!(record.kind_and_key().1), write_state(&record)) {
+                    (key, Ok(state)) => (
+                        format!("{{\"key\":{key},\"state\":{}}}", String::from_utf8_lossy(&state)),
+                        Some((records, count + 1, skipped)),
+                    ),
+                    (key, Err(why)) => (
+                        json!({ "key": key, "unreadable": why.to_string() }).to_string(),
+                        Some((records, count, skipped + 1)),
+                    ),
+                },
                 Some(Err(why)) => (
                     json!(super::shapes::ErrorBody::unchanged(why.code(), why.to_string())).to_string(),
                     None,
                 ),
-                None => (json!({ "end": count }).to_string(), None),
+                None if skipped == 0 => (json!({ "end": count }).to_string(), None),
+                None => (json!({ "end": count, "skipped": skipped }).to_string(), None),
             };
             Some((Ok::<_, Infallible>(line + "\n"), next))
-        });
+        },
+    );
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response())
 }
 
-fn query<T: serde::de::DeserializeOwned>(uri: &Uri) -> Result<T, ErrorResponse> {
+pub(super) fn query<T: serde::de::DeserializeOwned>(uri: &Uri) -> Result<T, ErrorResponse> {
     Ok(Query::try_from_uri(uri).map_err(|why| ErrorResponse::bad_request(why.body_text()))?.0)
 }
 

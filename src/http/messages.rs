@@ -7,13 +7,14 @@ use axum::response::{IntoResponse, Response};
 use tumen_actors::partitions::router::Target;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
-use tumen_core::partitions::request::{BODY_LEN_MAX, MessageId};
+use tumen_core::partitions::request::BODY_LEN_MAX;
 
 use super::app::AppState;
 use super::error_response::ErrorResponse;
 use super::kv;
 use crate::error::Error;
 use crate::json::{JsonRoute, Receiver};
+use crate::node::{Address, Forms, with_message_name};
 use crate::text;
 use crate::worker::check_key;
 
@@ -36,9 +37,12 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
         // Some clients send a key with every POST, and a query needs none.
         options.idempotency_key = None;
     }
-    let keyed =
+    let mut keyed =
         options.idempotency_key.map(|_| (route.read_content)(route.receiver, &body, encoding)).transpose()?;
-    let message = MessageId::of(route.message_name).in_encoding(encoding);
+    if let Some(keyed) = &mut keyed {
+        keyed.source = Some(json.into());
+    }
+    let Address { id: message, moved } = app.node.message_address(route.message_name, encoding);
     let (message, body) = if route.receiver == Receiver::Worker {
         check_key(key.as_bytes())?;
         (message, body)
@@ -50,17 +54,15 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
         (if route.receiver == Receiver::EntityQuery { QUERY } else { CALL }, envelope.into())
     };
     let (key, node) = (key.as_bytes(), &app.node);
-    let (reply, encoding) = match keyed {
-        None => (node.call_encoded(key, message, body, options).await?, encoding),
-        Some(mut keyed) => {
-            keyed.source = Some(json.into());
-            node.check_served(|| node.partition_of(key))?;
-            let (reply, encoding) =
-                node.call_keyed(Target::Key(key), (message, body, encoding), keyed, options, None).await;
-            node.check_cause(&reply, || node.partition_of(key))?;
-            (reply.map_err(Error::from)?, encoding)
+    node.check_served(|| node.partition_of(key))?;
+    let (reply, encoding) = match Forms::of(keyed, moved) {
+        None => (node.runtime().router().call(key, message, body, options).await, encoding),
+        Some(forms) => {
+            node.call_in_forms(Target::Key(key), (message, body, encoding), forms, options, None).await
         }
     };
+    node.check_cause(&reply, || node.partition_of(key))?;
+    let reply = reply.map_err(|failure| Error::from(with_message_name(failure, route.message_name)))?;
     let json = (route.write_reply)(&reply, encoding);
     Ok(json_response(json.map_err(|why| Error::failed(format!("the reply has no JSON form: {why}")))?))
 }

@@ -119,6 +119,8 @@ fn put_entities(page: &mut Page, node: &Node) {
     };
     let help = "Stored entities in the partitions that this node leads.";
     put("tumen_entities", Kind::Gauge, help, |of| of.stored.load(Relaxed).unsigned_abs());
+    let help = "Stored entities in these partitions that this program can't read.";
+    put("tumen_entities_unreadable", Kind::Gauge, help, |of| of.unreadable.load(Relaxed));
     let help = "Entities that are objects in this node's memory.";
     put("tumen_entities_active", Kind::Gauge, help, |of| of.active.load(Relaxed).unsigned_abs());
     let help = "Entities that this node has loaded or created.";

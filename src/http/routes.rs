@@ -44,6 +44,7 @@ use super::seeds;
 use super::settings;
 use super::shapes;
 use super::state;
+use super::stored_entities;
 use super::transfers;
 use crate::node::{Node, Partition, PartitionStats};
 use crate::worker::check_key;
@@ -130,6 +131,7 @@ pub(crate) fn routes(node: Node, stopping: CancellationToken) -> Router {
         .route("/entities/{kind}/{key}/{message}", post(messages::call))
         .route("/workers/{kind}/{key}/{message}", post(messages::call))
         .route("/state/entities/{kind}", get(entities::export))
+        .route("/state/entities/{kind}/{key}", get(stored_entities::show).delete(stored_entities::delete))
         .route("/openapi.json", get(openapi::show))
         .route("/kv", kv())
         .route("/kv/", kv())

@@ -23,7 +23,7 @@ use crate::error::{ChildError, Error};
 use crate::json::{ReadArgs, read_args};
 use crate::node::{Application, NodeCell};
 use crate::worker::Message;
-use crate::worker::message_table::{MessageTable, SameName, SortedMessages, find_message};
+use crate::worker::message_table::{MessageTable, SameName, SortedMessages, find_message, names_of};
 
 /// The messages that a child handles. The builder passes it to a closure: `.child::<Billing>(|c| c.receives::<Charge>())`.
 pub struct ChildHandlers<C> {
@@ -80,6 +80,7 @@ pub(crate) fn child_kind<C: Child>(
         register(ChildHandlers::empty()).table.sorted().map_err(|SameName { name, first, second }| {
             ChildError::Message { kind: C::KIND, name, first, second }
         })?;
+    application.message_names.push(names_of(&table));
     let node = application.node();
     let start = move |info: ChildStartInfo| -> BoxFuture<'static, Result<Box<dyn ChildHost>, FactoryError>> {
         Box::pin(start_child::<C>(Arc::clone(&table), node.clone(), info))

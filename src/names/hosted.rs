@@ -41,7 +41,7 @@ pub struct HostedActor<M> {
 /// The message types of one hosted actor.
 #[derive(Default)]
 struct Inbox {
-    by_message: RwLock<BTreeMap<MessageId, (Encoding, Deliver)>>,
+    by_message: RwLock<BTreeMap<MessageId, (&'static str, Encoding, Deliver)>>,
     /// Number of messages that wait for replies of the actor.
     in_flight: Arc<AtomicUsize>,
 }
@@ -58,16 +58,17 @@ impl Inbox {
         let deliver: Deliver =
             Arc::new(move |delivery, encoding| deliver(&to, &into, &in_flight, delivery, encoding));
         let mut by_message = self.by_message.write().unwrap_or_else(PoisonError::into_inner);
-        for encoding in [Encoding::Named, Encoding::Positional] {
-            by_message
-                .insert(MessageId::of(M::name()).in_encoding(encoding), (encoding, Arc::clone(&deliver)));
+        for (id, encoding) in MessageId::all_of(M::name()) {
+            by_message.insert(id, (M::name(), encoding, Arc::clone(&deliver)));
         }
     }
 
     fn deliver(&self, delivery: Delivery) {
-        let found =
-            self.by_message.read().unwrap_or_else(PoisonError::into_inner).get(&delivery.message).cloned();
-        let Some((encoding, deliver)) = found else {
+        let by_message = self.by_message.read().unwrap_or_else(PoisonError::into_inner);
+        let moved = || delivery.message.find_moved(by_message.iter().map(|(id, (name, ..))| (*id, *name)));
+        let found = by_message.get(&delivery.message).or_else(|| by_message.get(&moved()?)).cloned();
+        drop(by_message);
+        let Some((_, encoding, deliver)) = found else {
             let why = format!("the actor does not receive messages of type {}", delivery.message);
             return delivery.reply(Err(CallError::Rejected(why)));
         };
@@ -267,7 +268,8 @@ impl<M: Message> RemoteRef<M> {
         drop(message);
         let deadline = Deadline::after(node.config().call_deadline);
         let encoding = encoded.encoding();
-        let reply = node.names().call_actor(&self.address, encoded.id, encoded.body, deadline).await;
+        let call = |id, body| node.names().call_actor(&self.address, id, body, deadline);
+        let reply = encoded.send_with(node, call, |reply| reply.as_ref().err()).await;
         EncodedMessage::reply(encoding, reply).decode::<M>()
     }
 

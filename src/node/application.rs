@@ -16,6 +16,10 @@ pub(crate) struct Application {
     node: Option<NodeCell>,
     pub(crate) entities: Vec<Arc<EntityKind>>,
     pub(crate) json: JsonInterface,
+    /// Names of the messages that each kind of entity and of child must tell apart.
+    pub(crate) message_names: Vec<Vec<&'static str>>,
+    /// True if the node sends messages as it does beside members before 0.1.2, for a test.
+    pub(super) always_sends_paths: bool,
     /// Mistakes in the registrations, which the start reports.
     pub(crate) problems: Vec<String>,
 }
@@ -31,7 +35,14 @@ pub(crate) struct OwnNode(Option<Node>);
 impl Application {
     pub(super) const fn new() -> Self {
         let json = JsonInterface { routes: Vec::new(), states: BTreeMap::new() };
-        Self { node: None, entities: Vec::new(), json, problems: Vec::new() }
+        Self {
+            node: None,
+            entities: Vec::new(),
+            json,
+            message_names: Vec::new(),
+            always_sends_paths: false,
+            problems: Vec::new(),
+        }
     }
 
     /// For actors that run without a node.

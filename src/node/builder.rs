@@ -508,6 +508,14 @@ impl<C> Builder<C> {
         self
     }
 
+    /// Sends messages as the node does while a member runs a release before 0.1.2, for tumen's own tests.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    pub const fn send_message_paths(mut self) -> Self {
+        self.application.always_sends_paths = true;
+        self
+    }
+
     /// Calls a function as [`Self::on_cluster_event`] does, with the event in the form of `GET /events`.
     #[doc(hidden)]
     #[deprecated(note = "use `on_cluster_event`, whose events have ids in place of text")]

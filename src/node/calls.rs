@@ -15,6 +15,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::handle::Node;
 use super::keyed_calls::KeyedContent;
+use super::message_names::{Address, Forms, with_message_name};
 use crate::error::{Error, Result};
 use crate::worker::{Message, check_key, decode, encode};
 
@@ -62,11 +63,11 @@ impl Node {
             };
             self.check_served(|| self.partition_of(key.as_ref()))?;
             // `EncodedMessage::send` does the same with a larger future.
-            let reply = if let Some(keyed) = encoded.keyed.take() {
+            let reply = if let Some(forms) = encoded.forms.take() {
                 let message = (encoded.id, std::mem::take(&mut encoded.body), encoded.encoding);
                 let reply;
                 (reply, encoded.encoding) =
-                    self.call_keyed(Target::Key(key.as_ref()), message, keyed, options, None).await;
+                    self.call_in_forms(Target::Key(key.as_ref()), message, forms, options, None).await;
                 reply
             } else {
                 self.runtime()
@@ -125,8 +126,7 @@ pub(crate) struct EncodedMessage {
     pub(crate) id: MessageId,
     pub(crate) body: Bytes,
     encoding: Encoding,
-    /// The content, if the call has an idempotency key.
-    keyed: Option<Box<KeyedContent>>,
+    forms: Option<Box<Forms>>,
 }
 
 /// The encoded reply to a message.
@@ -139,19 +139,49 @@ impl EncodedMessage {
     /// Encodes a message for the nodes of this node's cluster.
     #[inline]
     pub(crate) fn new<M: Message>(node: &Node, message: &M) -> Result<Self> {
-        let encoding = if M::IS_BUILT_IN { Encoding::Positional } else { node.runtime().encoding() };
-        let (id, body) = encode_with_id(message, encoding)?;
-        Ok(Self { id, body, encoding, keyed: None })
+        Self::with_key(node, message, false)
     }
 
     /// Encodes a message for a call with these options.
     #[inline]
     pub(crate) fn of<M: Message>(node: &Node, message: &M, options: &CallOptions) -> Result<Self> {
-        let mut encoded = Self::new(node, message)?;
-        if options.idempotency_key.is_some() {
-            encoded.keyed = Some(KeyedContent::for_worker(message, encoded.encoding)?);
+        Self::with_key(node, message, options.idempotency_key.is_some())
+    }
+
+    #[inline(always)]
+    fn with_key<M: Message>(node: &Node, message: &M, has_key: bool) -> Result<Self> {
+        let name = M::name();
+        let (encoding, Address { id, moved }) = if M::IS_BUILT_IN {
+            (Encoding::Positional, Address { id: MessageId::of(name), moved: None })
+        } else {
+            let encoding = node.runtime().encoding();
+            (encoding, node.message_address(name, encoding))
+        };
+        let body = encode(message, encoding)
+            .map_err(|why| Error::rejected(format!("the message {name:?} {why}")))?;
+        let keyed = has_key.then(|| KeyedContent::for_worker(message, encoding)).transpose()?;
+        Ok(Self { id, body, encoding, forms: Forms::of(keyed, moved) })
+    }
+
+    /// Sends the message without an idempotency key, under each id that a member may know. See [`Node::try_paths`].
+    pub(crate) async fn send_with<T, F: Future<Output = T>>(
+        self,
+        node: &Node,
+        send: impl Fn(MessageId, Bytes) -> F,
+        refusal: fn(&T) -> Option<&CallError>,
+    ) -> T {
+        let Self { id, body, encoding, forms } = self;
+        match forms.and_then(|forms| forms.moved) {
+            None => send(id, body).await,
+            Some(name) => {
+                Box::pin(node.try_paths((name, encoding), |_, id| send(id, body.clone()), refusal)).await
+            }
         }
-        Ok(encoded)
+    }
+
+    /// The message's name, if a member may know it under another id. See [`Address::moved`].
+    pub(super) fn moved(&self) -> Option<&'static str> {
+        self.forms.as_ref()?.moved
     }
 
     /// Sends the message and waits for the reply. `position` receives the position on which the reply depends.
@@ -162,11 +192,11 @@ impl EncodedMessage {
         options: CallOptions,
         position: &Mutex<LogPosition>,
     ) -> EncodedReply {
-        let Self { id, body, encoding, keyed } = self;
+        let Self { id, body, encoding, forms } = self;
         let router = node.runtime().router();
-        let (body, encoding) = match (keyed, target) {
-            (Some(keyed), _) => {
-                node.call_keyed(target, (id, body, encoding), keyed, options, Some(position)).await
+        let (body, encoding) = match (forms, target) {
+            (Some(forms), _) => {
+                node.call_in_forms(target, (id, body, encoding), forms, options, Some(position)).await
             }
             (None, Target::Key(key)) => {
                 (router.call_with_position(key, id, body, options, position).await, encoding)
@@ -194,25 +224,10 @@ impl EncodedReply {
     #[inline]
     pub(crate) fn decode<M: Message>(self) -> Result<M::Reply> {
         let name = M::name();
-        let body = self.body.map_err(|failure| match failure {
-            // The receiver knows only the message's id. The caller gets its name.
-            CallError::Rejected(why) => {
-                let id = MessageId::of(name).in_encoding(self.encoding);
-                CallError::Rejected(why.replace(&id.to_string(), name))
-            }
-            other => other,
-        })?;
+        let body = self.body.map_err(|failure| with_message_name(failure, name))?;
         decode(&body, self.encoding)
             .map_err(|why| Error::failed(format!("the reply to {name:?} cannot be read: {why}")))
     }
-}
-
-#[inline(always)]
-fn encode_with_id<M: Message>(message: &M, encoding: Encoding) -> Result<(MessageId, Bytes)> {
-    let name = M::name();
-    let body =
-        encode(message, encoding).map_err(|why| Error::rejected(format!("the message {name:?} {why}")))?;
-    Ok((MessageId::of(name).in_encoding(encoding), body))
 }
 
 pub(crate) fn with_idempotence<M: Message>(options: CallOptions) -> CallOptions {

@@ -1,7 +1,8 @@
-//! Reads stored entities from the primaries, without knowing their types.
+//! Reads and deletes stored entities at the primaries, without knowing their types.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
@@ -11,8 +12,8 @@ use serde::de::DeserializeOwned;
 use tumen_actors::entities::EntityKinds;
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::requests::{COUNT, GET, Page, SCAN, Scan};
-use tumen_core::entities::{EntityRecord, KEY_LEN_MAX};
+use tumen_core::entities::requests::{COUNT, GET, Page, RESTORE, SCAN, Scan};
+use tumen_core::entities::{EntityRecord, KEY_LEN_MAX, split_id};
 use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
 
@@ -44,10 +45,33 @@ impl Node {
     ) -> BoxFuture<'a, Result<Option<EntityRecord>>> {
         Box::pin(async move {
             self.check_entity(kind, key)?;
-            let id = format!("{kind}/{key}").into();
-            let bytes = self.call_encoded(key.as_bytes(), GET, id, self.call_options()).await?;
-            (!bytes.is_empty()).then(|| read_record(&bytes)).transpose()
+            self.stored_entity(kind, key).await
         })
+    }
+
+    /// Reads an entity of any kind, also of one that is no longer registered.
+    pub(crate) async fn stored_entity(&self, kind: &str, key: &str) -> Result<Option<EntityRecord>> {
+        let id = format!("{kind}/{key}");
+        if self.entity_kinds().0.is_empty() || split_id(&id) != Some((kind, key)) {
+            return Ok(None);
+        }
+        let bytes = self.call_encoded(key.as_bytes(), GET, id.into(), self.call_options()).await?;
+        (!bytes.is_empty()).then(|| read_record(&bytes)).transpose()
+    }
+
+    /// Returns the reason if this program can't read an entity.
+    pub(crate) fn check_readable(&self, record: &EntityRecord) -> Result<(), String> {
+        let kind =
+            self.entity_kinds().get(record.kind_and_key().0).map_err(|_| "its kind is not registered")?;
+        catch_unwind(AssertUnwindSafe(|| kind.code.check(record)))
+            .unwrap_or_else(|_| Err("reading it panicked".into()))
+    }
+
+    /// Deletes an entity without a handler. The caller has checked the key.
+    pub(crate) async fn delete_entity(&self, kind: &str, key: &str) -> Result<()> {
+        let deletion = Bytes::copy_from_slice(EntityRecord::deletion(&format!("{kind}/{key}")).as_bytes());
+        let body = encode(&vec![deletion], Encoding::Positional).map_err(Error::rejected)?;
+        self.call_encoded(key.as_bytes(), RESTORE, body, self.call_options()).await.map(drop)
     }
 
     pub(crate) fn count_entities<'a>(&'a self, kind: &'a str, prefix: &'a str) -> BoxFuture<'a, Result<u64>> {

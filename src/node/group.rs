@@ -10,10 +10,12 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use tumen_actors::exchange::GroupInfo;
+use tumen_actors::transport::Deadline;
 use tumen_core::names::Name;
 
 use super::calls::EncodedMessage;
 use super::handle::Node;
+use super::message_names::is_unknown_type;
 use crate::error::{Error, Result};
 use crate::names::{HostedActor, RemoteRef};
 use crate::worker::Message;
@@ -131,10 +133,16 @@ impl<M: Message> Group<M> {
         let encoded = EncodedMessage::new(&self.node, &message)?;
         drop(message);
         let (encoding, exchange) = (encoded.encoding(), self.node.exchange()?);
+        let (moved, body, deadline) = (encoded.moved(), encoded.body, Deadline::after(within));
         let replies =
-            exchange.call_members(self.node.names(), &self.name, encoded.id, encoded.body, within).await;
+            exchange.call_members(self.node.names(), &self.name, encoded.id, body.clone(), within).await;
         let mut outcome = GroupReplies { replies: Vec::new(), silent: Vec::new() };
-        for (member, reply) in replies {
+        for (member, mut reply) in replies {
+            if let Some(name) = moved.filter(|_| reply.as_ref().is_err_and(is_unknown_type)) {
+                let call = |_, id| self.node.names().call_actor(&member, id, body.clone(), deadline);
+                reply =
+                    Box::pin(self.node.try_paths((name, encoding), call, |reply| reply.as_ref().err())).await;
+            }
             let member = RemoteRef::of(member);
             match EncodedMessage::reply(encoding, reply).decode::<M>() {
                 Ok(reply) => outcome.replies.push((member, reply)),

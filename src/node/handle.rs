@@ -20,6 +20,7 @@ use tumen_core::{Kind, NodeBoot, NodeName};
 
 use super::events::EventLog;
 use super::http_discovery::HttpDiscovery;
+use super::message_names::MessageNames;
 use super::secrets::{Secrets, SecretsReloaded};
 use crate::config::Config;
 use crate::error::{Error, Result};
@@ -52,6 +53,7 @@ pub(super) struct Inner {
     pub(super) replicated_kinds: BTreeMap<Kind, bool>,
     pub(super) entity_kinds: EntityKinds,
     pub(super) json: JsonInterface,
+    pub(super) message_names: MessageNames,
     pub(super) secrets: Secrets,
     /// `true` if the node was asked to stop and keeps running until load balancers have noticed.
     pub(super) is_shutting_down: AtomicBool,

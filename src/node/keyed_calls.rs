@@ -7,16 +7,17 @@
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use tumen_actors::partitions::router::{CallOptions, KeyedMessage, Target};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{CALL, Envelope};
 use tumen_core::partitions::content::Content;
 use tumen_core::partitions::identity::{Fingerprint, LogPosition};
+use tumen_core::partitions::message_names::enclosing_names;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::keys::KeyConflict;
 
 use super::handle::Node;
+use super::message_names::is_unknown_type;
 use crate::error::{Error, Result};
 use crate::worker::{Message, encode};
 
@@ -28,7 +29,7 @@ pub(crate) struct KeyedContent {
     pub(crate) source: Option<Bytes>,
     /// The same message without field names. The first attempt may have had this encoding, before the last node of 0.1.0
     /// was replaced. The stored reply has it too.
-    positional: Option<(MessageId, Bytes)>,
+    positional: Option<Bytes>,
 }
 
 impl KeyedContent {
@@ -44,35 +45,41 @@ impl KeyedContent {
     pub(crate) fn for_worker<M: Message>(message: &M, encoding: Encoding) -> Result<Box<Self>> {
         let mut keyed = Self::for_entity(message)?;
         if encoding == Encoding::Named {
-            keyed.positional =
-                encode(message, Encoding::Positional).ok().map(|body| (MessageId::of(M::name()), body));
+            keyed.positional = encode(message, Encoding::Positional).ok();
         }
         Ok(keyed)
     }
 
-    fn message(&self, id: MessageId, body: Bytes, encoding: Encoding) -> KeyedMessage {
+    fn message(&self, path: &str, id: MessageId, body: Bytes, encoding: Encoding) -> KeyedMessage {
         let mut digest = self.content.digest(self.name, encoding);
         if let Some(source) = &self.source {
             digest = digest.with_source(source);
         }
-        let (former_id, mut request, start) = self.former_request(id, &body, encoding);
+        let (former_id, mut request, start) = Self::former_request(path, id, &body, encoding);
         request.extend_from_slice(&body[start..]);
         KeyedMessage { fingerprint: Fingerprint::of(former_id, &request), id, body, digest }
     }
 
-    /// Returns whether the request with this fingerprint was this message, with other bytes.
+    /// Returns whether the request with this fingerprint was this message, with other bytes or in an enclosing module.
     fn had_fingerprint(&self, KeyedMessage { id, body, .. }: &KeyedMessage, stored: Fingerprint) -> bool {
-        let (former_id, mut request, start) = self.former_request(*id, body, Encoding::Named);
-        self.content.has_form(|form| {
-            request.truncate(start);
-            request.extend_from_slice(form);
-            Fingerprint::of(former_id, &request) == stored
+        [self.name.to_owned()].into_iter().chain(enclosing_names(self.name)).any(|path| {
+            let (former_id, mut request, start) = Self::former_request(&path, *id, body, Encoding::Named);
+            self.content.has_form(|form| {
+                request.truncate(start);
+                request.extend_from_slice(form);
+                Fingerprint::of(former_id, &request) == stored
+            })
         })
     }
 
     /// Returns the type of the request as releases before 0.1.2 send it, the bytes before its message, and their length.
-    fn former_request(&self, id: MessageId, body: &[u8], encoding: Encoding) -> (MessageId, Vec<u8>, usize) {
-        let (message, mut start) = (MessageId::of(self.name).in_encoding(encoding), Vec::new());
+    fn former_request(
+        path: &str,
+        id: MessageId,
+        body: &[u8],
+        encoding: Encoding,
+    ) -> (MessageId, Vec<u8>, usize) {
+        let (message, mut start) = (MessageId::of(path).in_encoding(encoding), Vec::new());
         let Some(envelope) = Envelope::decode(body).filter(|_| id == CALL) else {
             return (message, start, 0);
         };
@@ -83,34 +90,35 @@ impl KeyedContent {
 }
 
 impl Node {
-    /// Sends a message with an idempotency key. Returns the reply with its encoding.
-    pub(crate) fn call_keyed<'a>(
-        &'a self,
-        target: Target<'a>,
+    /// Sends a message with an idempotency key. `path` is the name that `id` stands for, if it may differ from the message's
+    /// own. Returns the reply with its encoding.
+    pub(super) async fn call_keyed(
+        &self,
+        target: Target<'_>,
         (id, body, encoding): (MessageId, Bytes, Encoding),
-        keyed: Box<KeyedContent>,
+        (keyed, path): (&KeyedContent, Option<&str>),
         options: CallOptions,
-        position: Option<&'a Mutex<LogPosition>>,
-    ) -> BoxFuture<'a, (Reply, Encoding)> {
-        Box::pin(async move {
-            let send = |message| self.runtime().router().call_keyed(target, message, options, position);
-            let message = keyed.message(id, body, encoding);
-            let reply = send(message.clone()).await;
-            let Some(conflict) = KeyConflict::of(&reply) else { return (reply, encoding) };
-            if let Some((id, body)) = keyed.positional.clone() {
-                let reply = send(keyed.message(id, body, Encoding::Positional)).await;
-                if KeyConflict::of(&reply).is_none() {
-                    return (reply, Encoding::Positional);
-                }
+        position: &Mutex<LogPosition>,
+    ) -> (Reply, Encoding) {
+        let send = |message| self.runtime().router().call_keyed(target, message, options, Some(position));
+        let path = path.unwrap_or(keyed.name);
+        let message = keyed.message(path, id, body, encoding);
+        let reply = send(message.clone()).await;
+        let Some(conflict) = KeyConflict::of(&reply) else { return (reply, encoding) };
+        if let Some(body) = keyed.positional.clone() {
+            let id = self.message_address(keyed.name, Encoding::Positional).id;
+            let reply = send(keyed.message(path, id, body, Encoding::Positional)).await;
+            if KeyConflict::of(&reply).is_none() && !reply.as_ref().is_err_and(is_unknown_type) {
+                return (reply, Encoding::Positional);
             }
-            match conflict {
-                KeyConflict::Undecided(fingerprint)
-                    if encoding == Encoding::Named && keyed.had_fingerprint(&message, fingerprint) =>
-                {
-                    (send(KeyedMessage { fingerprint, ..message }).await, encoding)
-                }
-                KeyConflict::Undecided(_) | KeyConflict::OtherRequest => (reply, encoding),
+        }
+        match conflict {
+            KeyConflict::Undecided(fingerprint)
+                if encoding == Encoding::Named && keyed.had_fingerprint(&message, fingerprint) =>
+            {
+                (send(KeyedMessage { fingerprint, ..message }).await, encoding)
             }
-        })
+            KeyConflict::Undecided(_) | KeyConflict::OtherRequest => (reply, encoding),
+        }
     }
 }

@@ -14,7 +14,7 @@ use tumen_actors::trace::{self, Step};
 use tumen_core::call_chain::{CHAINED, child_label};
 use tumen_core::names::directory::Refused;
 use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Spec};
-use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Reply};
+use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
 use tumen_core::{Kind, NodeBoot};
 
 use super::calls::{EncodedMessage, with_idempotence};
@@ -308,13 +308,15 @@ impl Node {
         let encoded = EncodedMessage::new(self, &message)?;
         drop(message);
         let (options, encoding) = (with_idempotence::<M>(self.call_options()), encoded.encoding());
-        EncodedMessage::reply(encoding, self.call_name_encoded(name, encoded, options).await?).decode::<M>()
+        let call = |id, body| self.call_name_encoded(name, (id, body), options);
+        let reply = encoded.send_with(self, call, |result| result.as_ref().ok()?.as_ref().err()).await?;
+        EncodedMessage::reply(encoding, reply).decode::<M>()
     }
 
     fn call_name_encoded<'a>(
         &'a self,
         name: &'a Name,
-        mut encoded: EncodedMessage,
+        message: (MessageId, Bytes),
         options: CallOptions,
     ) -> BoxFuture<'a, Result<Reply>> {
         fn outcome(result: &Result<Reply>) -> Outcome {
@@ -327,8 +329,8 @@ impl Node {
         let call = async move {
             let begun = Instant::now();
             self.check_not_restoring()?;
-            self.add_call_chain(name, &mut encoded)?;
-            let result = match self.names().call_with(name, encoded.id, encoded.body, options).await {
+            let (id, body) = self.with_call_chain(name, message)?;
+            let result = match self.names().call_with(name, id, body, options).await {
                 Ok(body) => Ok(Ok(body)),
                 Err(NameFailure::Call(failure)) if !matches!(failure, CallError::NoPartition(_)) => {
                     Ok(Err(failure))
@@ -345,16 +347,17 @@ impl Node {
     }
 
     /// Rejects a call to a child that waits for it. Any other call from a handler gets its chain, if there is room for it.
-    fn add_call_chain(&self, name: &Name, message: &mut EncodedMessage) -> Result<()> {
+    fn with_call_chain(&self, name: &Name, (id, body): (MessageId, Bytes)) -> Result<(MessageId, Bytes)> {
         let callers = call_chain::current();
         if !callers.is_empty() {
             callers.check(&child_label(name))?;
-            let body = callers.wrap(message.id, &message.body);
-            if self.runtime().router().routing_table().all_read_call_chains() && body.len() <= BODY_LEN_MAX {
-                (message.id, message.body) = (CHAINED, body);
+            let chained = callers.wrap(id, &body);
+            if self.runtime().router().routing_table().all_read_call_chains() && chained.len() <= BODY_LEN_MAX
+            {
+                return Ok((CHAINED, chained));
             }
         }
-        Ok(())
+        Ok((id, body))
     }
 
     /// Sends a message to the holder of a name, on whichever node it runs, and does not wait for a reply. `Ok` means that

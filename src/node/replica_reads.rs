@@ -9,6 +9,7 @@ use tumen_core::{Epoch, PartitionId};
 
 use super::calls::{EncodedMessage, with_idempotence};
 use super::handle::Node;
+use super::message_names::with_message_name;
 use crate::error::Result;
 use crate::worker::Message;
 use crate::worker::check_key;
@@ -131,8 +132,9 @@ impl Node {
         self.check_not_restoring()?;
         let encoded = EncodedMessage::new(self, &message)?;
         let (within, encoding) = (self.config().call_deadline, encoded.encoding());
-        let reply =
-            self.runtime().replica_reads().read(key, encoded.id, encoded.body, max_age, within).await?;
+        let read = |id, body| self.runtime().replica_reads().read(key, id, body, max_age, within);
+        let reply = encoded.send_with(self, read, |reply| reply.as_ref().err()).await;
+        let reply = reply.map_err(|failure| with_message_name(failure, M::name()))?;
         let (epoch, sequence, age) = (reply.position.epoch, reply.position.sequence, reply.age);
         Ok(ReplicaRead {
             value: EncodedMessage::reply(encoding, Ok(reply.body)).decode::<M>()?,

@@ -23,6 +23,7 @@ use super::cluster_settings;
 use super::events::{EventLog, delivery};
 use super::handle::{Inner, Node};
 use super::http_discovery::{self, HttpDiscovery};
+use super::message_names::MessageNames;
 use super::secrets::Secrets;
 use super::settings::{
     Addresses, ChildRegistrations, HostedCode, Placements, Ports, RuntimeHooks, Surroundings, connect,
@@ -67,6 +68,10 @@ async fn start_node(
         kinds.push(entities::worker_kind(entity_kinds.clone()));
     }
     let kinds = Kinds::new(kinds)?;
+    application
+        .message_names
+        .push(kinds.iter().flat_map(|kind| &kind.messages).map(|(_, name)| *name).collect());
+    let message_names = MessageNames::new(&application.message_names, application.always_sends_paths)?;
     if config.consistency.is_available() {
         let kinds: Vec<String> = kinds.unmergeable().map(ToString::to_string).collect();
         if !kinds.is_empty() {
@@ -107,6 +112,7 @@ async fn start_node(
         replicated_kinds,
         entity_kinds,
         json: application.json,
+        message_names,
         secrets,
         is_shutting_down: AtomicBool::new(false),
         stopping: stopping.clone(),

@@ -13,6 +13,7 @@ use tumen_core::{Epoch, NodeName, PartitionId};
 
 use super::handle::Handle;
 use super::message::{Message, decode_message, encode_reply};
+use super::unknown::UnknownData;
 use crate::error::Result;
 use crate::node::{Node, OwnNode};
 use crate::timers::{Schedule, Timers, timer_methods};
@@ -29,6 +30,7 @@ pub struct Context<W> {
     pub(super) changes: Option<ChangeBuffer>,
     /// True if the running handler has committed a change.
     pub(super) has_committed: bool,
+    pub(super) unknown: UnknownData,
     pub(super) node: OwnNode,
     pub(super) timers: Timers<RunHandler<W>>,
     /// True once the application's handler has received the present message.
@@ -42,6 +44,7 @@ impl<W> Context<W> {
             changes: None,
             has_committed: false,
             has_handler_begun: false,
+            unknown: UnknownData::NONE,
             node,
             timers: Timers::new(),
         }
@@ -54,6 +57,7 @@ impl<W> Context<W> {
             changes: Some(changes),
             has_committed: false,
             has_handler_begun: false,
+            unknown: UnknownData::NONE,
             node: OwnNode::default(),
             timers: Timers::new(),
         }

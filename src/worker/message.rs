@@ -48,10 +48,11 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     #[doc(hidden)]
     const IS_BUILT_IN: bool = false;
 
-    /// Returns the name of the type on the wire. Two types that one node handles must have different names.
+    /// Returns the name by which nodes recognise the type. Default: the path of the type in your code.
     ///
-    /// Default: the path of the type in your code. Set an explicit name before you move the type, or before you run nodes of
-    /// two builds in one cluster.
+    /// Crates and modules in the name don't count, so the type can move in a rolling deploy. If you rename the type, return
+    /// its former path here, such as `"shop::Add"`. Types that differ only in their modules are told apart by their paths.
+    /// Two types with one name are refused at the start.
     fn name() -> &'static str {
         std::any::type_name::<Self>()
     }

@@ -14,7 +14,7 @@ pub(crate) struct MessageTable<F> {
     entries: Vec<MessageEntry<F>>,
 }
 
-/// A message type in one encoding.
+/// A message type under one of its ids.
 pub(crate) struct MessageEntry<F> {
     pub(crate) id: MessageId,
     /// Encoding of the message and of its reply.
@@ -40,15 +40,14 @@ impl<F> MessageTable<F> {
         Self { entries: Vec::new() }
     }
 
-    /// Adds messages of type `M` in each encoding. No effect if they are registered already.
+    /// Adds messages of type `M` under each of their ids. No effect if they are registered already.
     pub(crate) fn add<M: Message>(&mut self, function: F)
     where
         F: Copy,
     {
         let (name, message) = (M::name(), TypeId::of::<M>());
         if !self.contains(message) {
-            for encoding in [Encoding::Positional, Encoding::Named] {
-                let id = MessageId::of(name).in_encoding(encoding);
+            for (id, encoding) in MessageId::all_of(name) {
                 let type_name = type_name::<M>();
                 self.entries.push(MessageEntry { id, encoding, name, message, type_name, function });
             }
@@ -80,12 +79,18 @@ impl<F> MessageTable<F> {
 
 impl<F> fmt::Debug for MessageTable<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = self.entries.iter().filter(|entry| entry.encoding == Encoding::Named);
+        let named = self.entries.iter().filter(|entry| entry.id == MessageId::of(entry.name));
         f.debug_list().entries(named.map(|entry| entry.name)).finish()
     }
 }
 
-/// Finds the entry of a received message.
+/// Returns the names of the messages, each several times.
+pub(crate) fn names_of<F>(entries: &[MessageEntry<F>]) -> Vec<&'static str> {
+    entries.iter().map(|entry| entry.name).collect()
+}
+
+/// Finds the entry of a received message, whose sender may have its type in another module.
 pub(crate) fn find_message<F>(entries: &[MessageEntry<F>], message: MessageId) -> Option<&MessageEntry<F>> {
-    entries.binary_search_by_key(&message, |entry| entry.id).ok().map(|at| &entries[at])
+    let find = |id| entries.binary_search_by_key(&id, |entry| entry.id).ok().map(|at| &entries[at]);
+    find(message).or_else(|| find(message.find_moved(entries.iter().map(|entry| (entry.id, entry.name)))?))
 }

@@ -16,7 +16,7 @@ use tumen_core::encoding::Encoding;
 
 use super::context::Context;
 use super::handle::Worker;
-use super::message::{Message, encode};
+use super::message::{Message, decode, encode};
 use super::stored::{self, StoredState};
 use crate::error::{Error, Result};
 
@@ -77,6 +77,10 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// `#[serde(default)]` for a new field, and `#[serde(alias = "..")]` for a renamed one. For other changes, raise this
     /// number and convert older states in [`Self::migrate`].
     const STATE_VERSION: u32 = 0;
+
+    /// Whether each change is decoded once before it is committed. [`Context::commit`] then refuses a change that can be
+    /// written but not read, which would stop all replicas. Default: `true`. Switch it off only to save that time.
+    const CHECKS_READ_BACK: bool = true;
 
     /// `true` if values of this kind always have the encoding of the first release, regardless of the members' versions.
     #[doc(hidden)]
@@ -192,14 +196,28 @@ impl<W: Replicated> Context<W> {
     /// later ones are sent when the guarantee of the durability mode holds for the change.
     ///
     /// # Errors
-    /// The change cannot be encoded, or the message has too many changes. This change was not applied. Earlier ones were.
+    /// The change cannot be encoded or read back, it would overwrite data of another version that this one doesn't know, or
+    /// the message has too many changes. This change was not applied. Earlier ones were.
     pub fn commit(&mut self, worker: &mut W, change: W::Change) -> Result<()> {
         let changes = self.changes.as_mut().ok_or_else(|| {
             Error::rejected("this worker is not registered as replicated, so it cannot commit changes")
         })?;
         let encoding = encoding_of::<W>(changes.encoding());
-        let bytes = encode(&change, encoding).map_err(|why| Error::rejected(format!("a change {why}")))?;
-        let committed = changes.commit_in(encoding, bytes, || worker.apply(change));
+        let refused = |why: String| Error::rejected(format!("a change {why}"));
+        let mut bytes = encode(&change, encoding).map_err(refused)?;
+        if W::CHECKS_READ_BACK && !W::IS_BUILT_IN {
+            decode::<W::Change>(&bytes, encoding)
+                .map_err(|why| refused(format!("would not read back: {why}")))?;
+        }
+        let mut completed = None;
+        if !self.unknown.is_empty() && encoding == Encoding::Named {
+            bytes = self.unknown.complete(worker, bytes).map_err(refused)?;
+            completed = Some(bytes.clone());
+        }
+        let committed = changes.commit_in(encoding, bytes, || {
+            worker.apply(change);
+            completed.iter().for_each(|change| self.unknown.handle_committed(change));
+        });
         self.has_committed |= committed.is_ok();
         committed.map_err(|why| Error::rejected(why.to_string()))
     }

@@ -11,7 +11,7 @@ use tumen_actors::partitions::state_machine::{
     ChangeBuffer, Completeness, StateFormat, StateMachine, StoredState as StoredBytes,
 };
 use tumen_actors::partitions::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
-use tumen_core::encoding::{DecodedValue, Encoding, decode_positional, decode_reporting_skipped};
+use tumen_core::encoding::{Encoding, decode_positional, decode_reporting_skipped};
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
@@ -21,7 +21,8 @@ use super::merge::MergeFunction;
 use super::message::decode;
 use super::message_table::find_message;
 use super::replicated::{Replicated, encoding_of};
-use super::stored::{StoredState, with_encoding};
+use super::stored::{Reading, StoredState, with_encoding};
+use super::unknown::UnknownData;
 use crate::error::Error;
 use crate::node::{Application, NodeCell};
 
@@ -35,6 +36,7 @@ pub(crate) fn replicated_kind<W: Replicated>(
     let create = move || -> Box<dyn StateMachine> {
         Box::new(TypedStateMachine {
             worker: W::default(),
+            unknown: UnknownData::NONE,
             table: Arc::clone(&table),
             merge,
             node: node.clone(),
@@ -54,9 +56,32 @@ pub(crate) fn replicated_kind<W: Replicated>(
 /// The worker on any replica.
 struct TypedStateMachine<W> {
     worker: W,
+    unknown: UnknownData,
     table: Table<W>,
     merge: Option<MergeFunction<W>>,
     node: NodeCell,
+}
+
+impl<W: Replicated> TypedStateMachine<W> {
+    fn write_with(&self, unknown: &UnknownData, encoding: Encoding) -> Result<StoredBytes, String> {
+        // A state without a version would be read as version 0.
+        let encoding = if W::STATE_VERSION > 0 { Encoding::Named } else { encoding_of::<W>(encoding) };
+        let (bytes, reading) = with_encoding(encoding, || self.worker.snapshot());
+        let bytes = bytes.map(|bytes| if reading.is_some() { unknown.add_to::<W>(bytes) } else { bytes });
+        let description = match encoding {
+            Encoding::Positional => None,
+            Encoding::Named => Some(StateFormat { version: W::STATE_VERSION, encoding }),
+        };
+        Ok(StoredBytes { format: description, bytes: bytes.map_err(|why| why.to_string())? })
+    }
+
+    #[inline]
+    fn apply_decoded(&mut self, change: &Change, (decoded, reading): (W::Change, Option<Reading>)) {
+        if let Some(reading) = reading {
+            self.unknown.record::<W>(&change.bytes, &decoded, reading);
+        }
+        self.worker.apply(decoded);
+    }
 }
 
 impl<W: Replicated> StateMachine for TypedStateMachine<W> {
@@ -66,26 +91,31 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
     }
 
     fn apply_all(&mut self, changes: &[Change]) -> Result<Completeness, String> {
-        let mut read = Completeness::Complete;
-        let mut next = |change: &Change| match change.encoding {
-            Encoding::Positional => decode_positional(&change.bytes).map_err(|why| why.to_string()),
+        let mut completeness = Completeness::Complete;
+        let mut read = |change: &Change| match change.encoding {
+            Encoding::Positional => {
+                Ok((decode_positional(&change.bytes).map_err(|why| why.to_string())?, None))
+            }
             Encoding::Named => {
-                let DecodedValue { value, has_skipped_fields: skipped } =
-                    decode_reporting_skipped(&change.bytes).map_err(|why| why.to_string())?;
-                if skipped {
-                    read = Completeness::Partial;
+                let read = decode_reporting_skipped(&change.bytes).map_err(|why| why.to_string())?;
+                let reading = Reading::of(&read);
+                if reading.lacks_data() {
+                    self.unknown.can_keep(reading)?;
+                    completeness = Completeness::Partial;
                 }
-                Ok(value)
+                Ok((read.value, Some(reading)))
             }
         };
         if let [change] = changes {
-            self.worker.apply(next(change)?);
+            let read = read(change)?;
+            self.apply_decoded(change, read);
         } else {
             // All changes are decoded before the first one is applied, so an entry is applied completely or not at all.
-            let all: Vec<W::Change> = changes.iter().map(next).collect::<Result<_, String>>()?;
-            all.into_iter().for_each(|change| self.worker.apply(change));
+            let all: Vec<_> = changes.iter().map(read).collect::<Result<_, String>>()?;
+            changes.iter().zip(all).for_each(|(change, read)| self.apply_decoded(change, read));
         }
-        Ok(read)
+        self.unknown.compact(&self.worker);
+        Ok(completeness)
     }
 
     fn fork(&self) -> Result<Box<dyn StateMachine>, String> {
@@ -93,6 +123,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         let worker = worker.map_err(|why| why.to_string())?;
         Ok(Box::new(Self {
             worker,
+            unknown: self.unknown.clone(),
             table: Arc::clone(&self.table),
             merge: self.merge,
             node: self.node.clone(),
@@ -105,18 +136,16 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         self.worker = W::restore(snapshot).map_err(|why| why.to_string())?;
+        self.unknown = UnknownData::NONE;
         Ok(())
     }
 
     fn write_state(&self, encoding: Encoding) -> Result<StoredBytes, String> {
-        // A state without a version would be read as version 0.
-        let encoding = if W::STATE_VERSION > 0 { Encoding::Named } else { encoding_of::<W>(encoding) };
-        let (bytes, _) = with_encoding(encoding, || self.worker.snapshot());
-        let description = match encoding {
-            Encoding::Positional => None,
-            Encoding::Named => Some(StateFormat { version: W::STATE_VERSION, encoding }),
-        };
-        Ok(StoredBytes { format: description, bytes: bytes.map_err(|why| why.to_string())? })
+        self.write_with(&self.unknown, encoding)
+    }
+
+    fn write_known_state(&self, encoding: Encoding) -> Result<StoredBytes, String> {
+        self.write_with(&UnknownData::NONE, encoding)
     }
 
     fn read_state(
@@ -125,7 +154,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
     ) -> Result<Completeness, String> {
         let first = StateFormat { version: 0, encoding: Encoding::Positional };
         let StateFormat { version, encoding } = description.unwrap_or(first);
-        let (worker, skipped) = with_encoding(encoding, || match version.cmp(&W::STATE_VERSION) {
+        let (worker, reading) = with_encoding(encoding, || match version.cmp(&W::STATE_VERSION) {
             Ordering::Equal => W::restore(bytes),
             Ordering::Less => W::migrate(version, StoredState { bytes, encoding }),
             Ordering::Greater => Err(Error::rejected(format!(
@@ -133,8 +162,12 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
                 W::STATE_VERSION
             ))),
         });
-        self.worker = worker.map_err(|why| why.to_string())?;
-        Ok(if skipped { Completeness::Partial } else { Completeness::Complete })
+        let worker = worker.map_err(|why| why.to_string())?;
+        // A migration drops unknown data.
+        let reading = reading.filter(|_| version == W::STATE_VERSION).unwrap_or_default();
+        self.unknown = UnknownData::of_state(&worker, bytes, reading)?;
+        self.worker = worker;
+        Ok(if reading.lacks_data() { Completeness::Partial } else { Completeness::Complete })
     }
 
     fn query(&self, message: MessageId, body: Bytes) -> Reply {
@@ -149,7 +182,8 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
     }
 
     fn into_worker(self: Box<Self>, info: WorkerInfo, changes: ChangeBuffer) -> Box<dyn RunningWorker> {
-        let cx = Context::with_changes(info, changes);
+        let mut cx = Context::with_changes(info, changes);
+        cx.unknown = self.unknown;
         let running = TypedWorker { worker: self.worker, cx, table: self.table };
         Box::new(PrimaryWorker { running, merge: self.merge, node: self.node })
     }

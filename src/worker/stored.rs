@@ -6,9 +6,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::codec::{self, STATE_LEN_MAX};
-use tumen_core::encoding::{self, Encoding};
+use tumen_core::encoding::{self, DecodedValue, Encoding};
 
-use super::message::decode;
 use crate::error::{Error, Result};
 
 /// State of a worker that an earlier version of the application has stored.
@@ -25,7 +24,11 @@ impl StoredState<'_> {
     /// # Errors
     /// The state is not a value of this type.
     pub fn read<T: DeserializeOwned>(&self) -> Result<T> {
-        decode(self.bytes, self.encoding).map_err(|why| Error::rejected(why.to_string()))
+        let read = match self.encoding {
+            Encoding::Positional => encoding::decode_positional(self.bytes),
+            Encoding::Named => decode_former(self.bytes),
+        };
+        read.map_err(|why| Error::rejected(why.to_string()))
     }
 
     /// Returns the stored bytes, for workers with their own encoding.
@@ -34,12 +37,67 @@ impl StoredState<'_> {
     }
 }
 
+/// What the decoder has noticed in a value with field names. See [`DecodedValue`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reading {
+    pub(crate) has_skipped_fields: bool,
+    pub(crate) has_unknown_variant: bool,
+    pub(crate) has_unchecked_fields: bool,
+    /// True if a field was stored under two names.
+    pub(crate) has_duplicates: bool,
+}
+
+impl Reading {
+    pub(crate) const fn of<T>(read: &DecodedValue<T>) -> Self {
+        let DecodedValue { has_skipped_fields, has_unknown_variant, has_unchecked_fields, .. } = *read;
+        Self { has_skipped_fields, has_unknown_variant, has_unchecked_fields, has_duplicates: false }
+    }
+
+    /// True if the value certainly lacks a part of the bytes.
+    pub(crate) const fn lacks_data(self) -> bool {
+        self.has_skipped_fields || self.has_unknown_variant
+    }
+
+    pub(crate) const fn may_lack_data(self) -> bool {
+        self.lacks_data() || self.has_unchecked_fields || self.has_duplicates
+    }
+}
+
+/// Decodes a state with field names, even if it has a field under two names.
+pub(crate) fn decode_state<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+) -> Result<(T, Reading), encoding::Error> {
+    let (read, has_duplicates) = match encoding::decode_reporting_skipped(bytes) {
+        Ok(read) => (read, false),
+        Err(why) => {
+            (encoding::decode_reporting_skipped(&resolve(bytes, why, encoding::rewrite::<T>)?)?, true)
+        }
+    };
+    let reading = Reading { has_duplicates, ..Reading::of(&read) };
+    Ok((read.value, reading))
+}
+
+/// As [`decode_state`], for a type that may lack `Serialize`.
+fn decode_former<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, encoding::Error> {
+    let check = |bytes: &[u8]| encoding::decode::<T>(bytes).map(|_| Vec::new());
+    encoding::decode(bytes).or_else(|why| encoding::decode(&resolve(bytes, why, check)?))
+}
+
+#[cold]
+fn resolve(
+    bytes: &[u8],
+    why: encoding::Error,
+    rewrite: encoding::Rewrite,
+) -> Result<Vec<u8>, encoding::Error> {
+    why.duplicate().and_then(|_| encoding::resolve_duplicates(bytes, rewrite)).ok_or(why)
+}
+
 thread_local! {
     /// Encoding that the default implementations of [`Replicated::snapshot`](super::Replicated::snapshot) and `restore` use
     /// on this thread. The runtime sets it for each call. Outside of the runtime it is the encoding of the first release.
     static ENCODING: Cell<Encoding> = const { Cell::new(Encoding::Positional) };
-    /// `true` if the decoder has skipped a field.
-    static SKIPPED: Cell<bool> = const { Cell::new(false) };
+    /// Set if one of them has run with field names.
+    static READING: Cell<Option<Reading>> = const { Cell::new(None) };
 }
 
 /// Restores the former encoding, even after a panic.
@@ -51,12 +109,13 @@ impl Drop for EncodingGuard {
     }
 }
 
-/// Runs `act` while the default implementations use this encoding. Also returns whether the decoder has skipped a field.
-pub(super) fn with_encoding<T>(encoding: Encoding, operation: impl FnOnce() -> T) -> (T, bool) {
+/// Runs `operation` while the default implementations use this encoding. Also returns what the decoder has noticed, or `None`
+/// if none of them has run with field names.
+pub(super) fn with_encoding<T>(encoding: Encoding, operation: impl FnOnce() -> T) -> (T, Option<Reading>) {
     let _guard = EncodingGuard(ENCODING.replace(encoding));
-    SKIPPED.set(false);
+    READING.set(None);
     let value = operation();
-    (value, SKIPPED.take())
+    (value, READING.take())
 }
 
 /// Default implementation of `snapshot`.
@@ -71,18 +130,19 @@ pub(super) fn snapshot<W: Serialize>(worker: &W) -> Result<Bytes> {
                     "the state has {len} bytes; the limit is {STATE_LEN_MAX}"
                 )));
             }
+            READING.set(Some(Reading::default()));
             Ok(bytes.into())
         }
     }
 }
 
 /// Default implementation of `restore`.
-pub(super) fn restore<W: DeserializeOwned>(snapshot: &[u8]) -> Result<W> {
+pub(super) fn restore<W: Serialize + DeserializeOwned>(snapshot: &[u8]) -> Result<W> {
     let read = match ENCODING.get() {
         Encoding::Positional => encoding::decode_positional(snapshot),
-        Encoding::Named => encoding::decode_reporting_skipped(snapshot).map(|read| {
-            SKIPPED.set(SKIPPED.get() | read.has_skipped_fields);
-            read.value
+        Encoding::Named => decode_state(snapshot).map(|(worker, reading)| {
+            READING.set(Some(reading));
+            worker
         }),
     };
     read.map_err(|why| Error::rejected(why.to_string()))

@@ -162,7 +162,7 @@ fn a_kind_is_listed_with_its_messages() {
     assert_eq!(kind.name.as_str(), "counter");
     let mut names: Vec<_> = kind.messages.iter().map(|(_, name)| *name).collect();
     names.sort_unstable();
-    // Each message is listed in both encodings.
+    // Each message is listed under each of its ids.
     names.dedup();
     let mut expected = [Add::name(), Fill::name(), "where"];
     expected.sort_unstable();

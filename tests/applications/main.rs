@@ -17,6 +17,7 @@ macro_rules! messages {
 mod cycles;
 mod deploys;
 mod entities;
+mod evolution;
 mod histories;
 mod http_bodies;
 mod http_client;
@@ -25,12 +26,14 @@ mod http_schemas;
 mod idempotency_keys;
 mod kinds;
 mod kinds_on_disk;
+mod message_names;
 mod registry;
 mod reminder_clocks;
 mod restores;
 mod stop_hooks;
 mod timer_rollback;
 mod timers;
+mod unreadable;
 
 use std::time::Duration;
 

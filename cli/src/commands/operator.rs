@@ -11,8 +11,8 @@ use super::client::{CliError, Client, CommonArgs, ParsedResponse, encoded};
 use super::doctor::{count, lost_partitions, name_list, not_ready_reason, violations};
 use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::{
-    backup, check, cluster, configuration, doctor, draining, exchange, founding, health, names, partition,
-    process, restore, settings, state, transfers, watch,
+    backup, check, cluster, configuration, doctor, draining, entity, exchange, founding, health, names,
+    partition, process, restore, settings, state, transfers, watch,
 };
 
 /// The operator commands.
@@ -125,6 +125,11 @@ pub(super) enum OperatorCommand {
         #[command(subcommand)]
         command: configuration::ConfigCommand,
     },
+    /// Find, show or delete stored entities, also those that the application can't read.
+    Entity {
+        #[command(subcommand)]
+        command: entity::EntityCommand,
+    },
     /// List the topics with the nodes that have subscribers.
     Topics(PlainArgs),
     /// Publish a message to a topic.
@@ -224,6 +229,7 @@ impl OperatorCommand {
             Self::Config { command } => {
                 return ignore_broken_pipe(configuration::run(&client, common.json, command));
             }
+            Self::Entity { command } => command.run(&client),
             Self::Topics(_) => exchange::topics(&client, common.json),
             Self::Publish(args) => exchange::publish(&client, args),
             Self::Groups(args) => exchange::groups(&client, args),
@@ -275,6 +281,7 @@ impl OperatorCommand {
             Self::Names(args) => args.common(),
             Self::Children(args) | Self::Singletons(args) => args.common(),
             Self::Config { command } => return command.common(),
+            Self::Entity { command } => command.common(),
             Self::Publish(args) => &args.common,
             Self::Groups(args) => &args.common,
             Self::State(command) => command.common(),

@@ -155,6 +155,13 @@ pub enum Reason {
         /// Place of the backup.
         source: String,
     },
+    /// The primaries can't read the stored states of these entities, so calls to them fail.
+    EntitiesUnreadable {
+        /// Number of such entities.
+        entities: u64,
+        /// Their kinds, sorted.
+        kinds: Vec<String>,
+    },
 }
 
 impl Reason {
@@ -181,6 +188,7 @@ impl Reason {
             Self::ZonesShared { .. } => "zones_shared",
             Self::KeysFull(_) => "keys_full",
             Self::RestoreUnfinished { .. } => "restore_unfinished",
+            Self::EntitiesUnreadable { .. } => "entities_unreadable",
         }
     }
 
@@ -215,7 +223,8 @@ impl Reason {
             | Self::CopiesMissing { .. }
             | Self::KeysFull(_)
             | Self::RestoreUnfinished { .. }
-            | Self::CopiesJoining { .. } => About::Partitions,
+            | Self::CopiesJoining { .. }
+            | Self::EntitiesUnreadable { .. } => About::Partitions,
             Self::CopiesBehind(_) | Self::WritesRefused(_) => About::Lag,
             Self::PrimariesUneven { .. } | Self::CopiesUneven { .. } | Self::ZonesShared { .. } => {
                 About::Balance
@@ -271,6 +280,7 @@ impl Reason {
                 ]
             }
             Self::ZonesShared { partitions } => vec![("partitions", *partitions)],
+            Self::EntitiesUnreadable { entities, .. } => vec![("entities", *entities)],
             Self::NoPlan
             | Self::NotMember
             | Self::NoLeader
@@ -389,6 +399,13 @@ impl fmt::Display for Reason {
             }
             Self::CopiesUneven { moves } => {
                 write!(f, "replicas are unevenly distributed: {moves} have to move")
+            }
+            Self::EntitiesUnreadable { entities, kinds } => {
+                let (noun, kinds) = (if *entities == 1 { "entity" } else { "entities" }, kinds.join(", "));
+                write!(
+                    f,
+                    "{entities} {noun} ({kinds}) cannot be read; `tumen entity unreadable KIND` lists the keys"
+                )
             }
             Self::ZonesShared { partitions } => {
                 write!(

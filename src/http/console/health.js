@@ -22,6 +22,7 @@ const ADVICE = {
   writes_refused: "Lower the rate of writes, and check the replicas of this partition.",
   primaries_uneven: "Run `tumen rebalance`.",
   copies_uneven: "Run `tumen rebalance`.",
+  entities_unreadable: "Deploy a version that reads them, or use `tumen entity show` and `tumen entity delete`.",
   zones_shared: "Run `tumen rebalance`, or add nodes in other zones.",
 };
 

@@ -83,7 +83,7 @@ pub(crate) struct ReplicatedKind {
     pub(crate) name: Kind,
     pub(super) can_merge: bool,
     pub(super) factory: StateMachineFactory,
-    messages: Box<[MessageId]>,
+    messages: Box<[(MessageId, &'static str)]>,
     pub(crate) mode: Option<Mode>,
 }
 
@@ -91,7 +91,7 @@ impl ReplicatedKinds {
     fn new(kinds: &Kinds, common_encoding: CommonEncoding, cluster_kinds: Option<ClusterKinds>) -> Self {
         let replicated = kinds.iter().filter_map(|kind| match &kind.factory {
             WorkerFactory::Replicated(factory) => {
-                let messages = kind.messages.iter().map(|(id, _)| *id).collect();
+                let messages = kind.messages.as_slice().into();
                 let (name, can_merge, mode) = (kind.name.clone(), kind.can_merge, kind.mode);
                 Some(ReplicatedKind { name, can_merge, factory: Arc::clone(factory), messages, mode })
             }
@@ -147,7 +147,10 @@ impl ReplicatedKinds {
 
     /// Index of the kind that handles a message.
     pub(super) fn kind_of(&self, message: MessageId) -> Option<usize> {
-        self.kinds.iter().position(|kind| kind.messages.contains(&message))
+        let find =
+            |id| self.kinds.iter().position(|kind| kind.messages.iter().any(|(known, _)| *known == id));
+        find(message)
+            .or_else(|| find(message.find_moved(self.kinds.iter().flat_map(|it| &it.messages).copied())?))
     }
 
     /// Replication mode of this kind in a group with this mode.

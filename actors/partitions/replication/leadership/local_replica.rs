@@ -712,7 +712,7 @@ impl LocalReplica {
         let shared = Arc::clone(&inner.state);
         drop(inner);
         let state = shared.lock().unwrap_or_else(PoisonError::into_inner);
-        let (applied, bytes) = (state.applied(), state.snapshot());
+        let (applied, bytes) = (state.applied(), state.snapshot_for_comparison());
         drop(state);
         self.with(out, |inner, _, _| inner.hold = None);
         match bytes {

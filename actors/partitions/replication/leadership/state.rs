@@ -16,6 +16,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use tumen_core::cluster::kinds::Numbering;
+use tumen_core::encoding::Encoding;
 use tumen_core::entities;
 use tumen_core::ids::{Kind, PartitionId};
 use tumen_core::partitions::entry::{Change, Entry, KindId, KindIndex};
@@ -27,8 +28,10 @@ use self::format::KindData;
 use super::kinds::{ReplicatedKind, ReplicatedKinds};
 use crate::codec;
 use crate::partitions::replication::state_parts::StateParts;
-use crate::partitions::state_machine::{Completeness, StateMachine};
+use crate::partitions::state_machine::{Completeness, StateMachine, StoredState};
 use crate::partitions::worker::panic_text;
+
+type WriteState = fn(&(dyn StateMachine + 'static), Encoding) -> Result<StoredState, String>;
 
 /// Maximum length of the changes that a replica keeps for one kind that this program lacks, in bytes. It is half of what a
 /// state snapshot may have.
@@ -214,6 +217,15 @@ impl State {
 
     /// Serialises everything: position, sessions, and each worker's state.
     pub(crate) fn snapshot(&self) -> Result<StateParts, StateError> {
+        self.serialise(<dyn StateMachine>::write_state)
+    }
+
+    /// As [`Self::snapshot`], without the data that the workers only keep for another version.
+    pub(crate) fn snapshot_for_comparison(&self) -> Result<StateParts, StateError> {
+        self.serialise(<dyn StateMachine>::write_known_state)
+    }
+
+    fn serialise(&self, write: WriteState) -> Result<StateParts, StateError> {
         if let Some(bytes) = &self.unread_bytes {
             return Ok(bytes.clone().into());
         }
@@ -228,7 +240,7 @@ impl State {
             if !has_data && !numbering.workers().contains(&kind.name) {
                 continue;
             }
-            let state = machine.write_state(self.kinds.encoding());
+            let state = write(&**machine, self.kinds.encoding());
             let state = state.map_err(|why| unwritable(format!("{}: {why}", kind.name)))?;
             if !(state.bytes.is_empty() && kind.name.as_str() == entities::WORKER_KIND) {
                 kinds.insert(kind.name.clone(), KindData::of(state));

@@ -1,0 +1,266 @@
+//! Keeps the unknown data of a state that a log of changes modifies.
+//!
+//! ```text
+//!  every replica   last stored state + changes since ─ `merge` ─▶ the present state, with their unknown data
+//!  primary         change ─ `complete` ─▶ the change, with the unknown data of the values that it replaces
+//! ```
+//!
+//! Only the application knows where a change puts its values. So a value of a change is looked up in the state: under the
+//! keys that the change contains, by the names of its fields, or by its content if it is a variant or lies in a list.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::carry::Carrier;
+use super::compare::find_unknown;
+use super::keys::Keys;
+use super::{Rewrite, encode_checked};
+use crate::encoding::Error;
+use crate::encoding::read::parse;
+use crate::encoding::tree::{Form, Kept, Value, mix};
+
+/// Length of the changes after which a merge is due, in bytes, unless the state is longer.
+const MERGE_AFTER_LEN: usize = 64 << 10;
+
+/// The types of a state and of its changes.
+#[derive(Clone, Copy, Debug)]
+pub struct Rewrites {
+    /// Type of the state.
+    pub state: Rewrite,
+    /// Type of a change.
+    pub change: Rewrite,
+}
+
+/// The sources of the data in one state that the program doesn't know.
+#[derive(Clone, Default)]
+pub struct KeptData {
+    /// An earlier state, if it has unknown data.
+    state: Option<Arc<[u8]>>,
+    /// The changes since that state, or since the first one with unknown data.
+    changes: Vec<Arc<[u8]>>,
+    changes_len: usize,
+    /// Length of the last state that was seen, in bytes.
+    state_len: usize,
+    /// On the primary: the values of `state`, and of the changes that have replaced them.
+    places: Option<Places>,
+    /// Paths whose values a change since `state` may have removed.
+    touched: BTreeSet<u64>,
+}
+
+/// The structs and variants of a state.
+#[derive(Clone, Default)]
+struct Places {
+    /// By the sum of the hashes of the keys that lead to them, and by their signature. In the order of the state.
+    values: BTreeMap<(u64, u64), Vec<Arc<Value>>>,
+    /// Hashes of the `other` variants that stand for unknown ones.
+    fallbacks: BTreeSet<u64>,
+}
+
+impl KeptData {
+    /// Begins with a stored state of this length. `unknown` is the state, if it has unknown data.
+    pub fn new(state_len: usize, unknown: Option<&[u8]>) -> Self {
+        Self { state: unknown.map(Arc::from), state_len, ..Self::default() }
+    }
+
+    /// True if the state has no unknown data.
+    #[inline]
+    pub const fn is_empty(&self) -> bool {
+        self.state.is_none() && self.changes.is_empty()
+    }
+
+    /// Records a change that was applied. After one with unknown data, every change must be recorded.
+    pub fn record(&mut self, change: &[u8]) {
+        self.changes_len += change.len();
+        self.changes.push(change.into());
+    }
+
+    /// True if the recorded changes take so much memory that [`Self::merge`] should run.
+    pub fn is_merge_due(&self) -> bool {
+        self.changes_len > MERGE_AFTER_LEN.max(self.state_len)
+    }
+
+    /// Adds the unknown data to the present state, and continues from the result. Also returns the reason if some of it has no
+    /// certain place.
+    pub fn merge(&mut self, state: Vec<u8>, types: Rewrites) -> (Vec<u8>, Option<Error>) {
+        let merged = parse(&state).and_then(|tree| {
+            let doubt = self.annotate(&tree, types)?;
+            Ok((encode_checked(&tree, state.clone(), types.state)?, tree.holds_kept(), doubt))
+        });
+        let (state, has_unknown, doubt) = merged.unwrap_or_else(|why| (state, false, Some(why)));
+        *self = Self::new(state.len(), has_unknown.then_some(&state[..]));
+        (state, doubt)
+    }
+
+    /// Sets the notes of the present state. The latest source of each value counts.
+    fn annotate(&self, state: &Arc<Value>, types: Rewrites) -> Result<Option<Error>, Error> {
+        let (mut places, mut carrier) = (Places::default(), Carrier::default());
+        if !self.changes.is_empty() {
+            places.add(state, 0, false);
+        }
+        for change in self.changes.iter().rev() {
+            let known = (types.change)(change)?;
+            let change = find_unknown(change, &known, types.change)?.map_or_else(|| parse(&known), Ok)?;
+            let is_placed = places.place(&change, &Keys::default(), false, &mut carrier);
+            let payload = change.children.iter().filter(|_| matches!(change.form, Form::Variant(_)));
+            if !is_placed && payload.chain([&change]).any(|it| has_unknown_content(it)) {
+                carrier.note_doubt("a change has a field or is a variant that this version doesn't know");
+            }
+        }
+        if let Some(stored) = &self.state
+            && let Some(known) = find_unknown(stored, &(types.state)(stored)?, types.state)?
+        {
+            carrier.carry(&known, state);
+        }
+        Ok(carrier.finish().err())
+    }
+
+    /// Returns a change of the primary with the unknown data of the values that it replaces. `state` encodes the present
+    /// state.
+    ///
+    /// # Errors
+    /// The change would overwrite unknown data.
+    pub fn complete(
+        &mut self,
+        change: &[u8],
+        state: impl Fn() -> Result<Vec<u8>, Error>,
+        types: Rewrites,
+    ) -> Result<Vec<u8>, Error> {
+        let tree = parse(change)?;
+        let is_outdated = self.places.as_ref().is_none_or(|places| {
+            let replaced = places.replaced_by(&tree, &Keys::default());
+            replaced.iter().any(|(key, _)| self.touched.contains(&key.0) && places.holds_kept(*key))
+        });
+        if is_outdated {
+            self.merge(state()?, types);
+            let mut places = Places::default();
+            if let Some(stored) = &self.state
+                && let Some(known) = find_unknown(stored, &(types.state)(stored)?, types.state)?
+            {
+                places.add(&known, 0, false);
+            }
+            self.places = Some(places);
+        }
+        let places = self.places.get_or_insert_default();
+        let replaced = places.replaced_by(&tree, &Keys::default());
+        let mut carrier = Carrier::default();
+        for (key, value) in replaced.iter().filter(|(key, _)| places.holds_kept(*key)) {
+            let [former] = &places.values[key][..] else {
+                return Err(Error::new(
+                    "it may replace one of several values with data that this version doesn't know",
+                ));
+            };
+            carrier.carry(former, value);
+        }
+        carrier.finish()?;
+        let mut has_fallback = false;
+        tree.walk(&mut |value| has_fallback |= places.fallbacks.contains(&value.hash) && !is_fallback(value));
+        if has_fallback {
+            return Err(Error::new(
+                "it has an `other` variant in the place of one that this version doesn't know",
+            ));
+        }
+        let completed = encode_checked(&tree, change.to_vec(), types.change)?;
+        if replaced.is_empty() {
+            self.touched.extend(Keys::all_paths_in(&tree));
+        }
+        for (key, value) in replaced {
+            if let Some([former]) = places.values.get_mut(&key).map(Vec::as_mut_slice) {
+                *former = value;
+            }
+        }
+        Ok(completed)
+    }
+}
+
+impl Places {
+    fn add(&mut self, value: &Arc<Value>, path: u64, is_in_list: bool) {
+        if let Some(signature) = signature(value, is_in_list) {
+            self.values.entry((path, signature)).or_default().push(Arc::clone(value));
+        }
+        if is_fallback(value) {
+            self.fallbacks.insert(value.hash);
+        }
+        match (&value.form, &value.children[..]) {
+            (Form::Entry, [key, value]) => self.add(value, path.wrapping_add(key.hash), is_in_list),
+            (form, children) => {
+                children.iter().for_each(|child| self.add(child, path, is_in_list || *form == Form::Seq));
+            }
+        }
+    }
+
+    /// Carries the notes of a change's values to their places in the state. Returns whether the whole value, or the payload
+    /// of its variant, has a place.
+    fn place(&mut self, value: &Arc<Value>, keys: &Keys, is_payload: bool, carrier: &mut Carrier) -> bool {
+        for (path, is_in_list) in
+            keys.paths_of(value).into_iter().flat_map(|path| [(path, false), (path, true)])
+        {
+            let found = signature(value, is_in_list).and_then(|it| self.values.get_mut(&(path, it)));
+            let Some(found) = found else { continue };
+            let target = match &found[..] {
+                // Later changes come first, and a list grows at its end.
+                _ if is_in_list => std::iter::from_fn(|| found.pop()).find(|it| !it.is_settled()),
+                // A variant of the change may have the fields of a struct in the state by chance.
+                [only] if !is_payload || value.holds_kept() => Some(Arc::clone(only)),
+                several => several.iter().find(|it| it.hash == value.hash).cloned(),
+            };
+            if let Some(target) = target {
+                carrier.carry(value, &target);
+                return true;
+            }
+        }
+        let is_variant = matches!(value.form, Form::Variant(_));
+        let placed =
+            keys.children_of(value).filter(|(child, keys)| self.place(child, keys, is_variant, carrier));
+        placed.count() > 0 && is_variant
+    }
+
+    /// The outermost values of a change that have a place outside of lists, each with that place.
+    fn replaced_by(&self, value: &Arc<Value>, keys: &Keys) -> Vec<((u64, u64), Arc<Value>)> {
+        let place = signature(value, false).and_then(|signature| {
+            keys.paths_of(value)
+                .into_iter()
+                .map(|path| (path, signature))
+                .find(|it| self.values.contains_key(it))
+        });
+        match place {
+            Some(place) => vec![(place, Arc::clone(value))],
+            None => {
+                keys.children_of(value).flat_map(|(child, keys)| self.replaced_by(child, &keys)).collect()
+            }
+        }
+    }
+
+    fn holds_kept(&self, key: (u64, u64)) -> bool {
+        self.values[&key].iter().any(|value| value.holds_kept())
+    }
+}
+
+/// Hash by which a struct or a variant is found again.
+fn signature(value: &Value, is_in_list: bool) -> Option<u64> {
+    match value.form {
+        Form::Struct | Form::Flattened | Form::Variant(_) if is_in_list => Some(mix(1, value.hash)),
+        Form::Struct | Form::Flattened => Some(value.shape()),
+        Form::Variant(_) => Some(value.hash),
+        _ => None,
+    }
+}
+
+/// True if the value itself is unknown, or has unknown fields that aren't empty.
+fn has_unknown_content(value: &Value) -> bool {
+    match value.kept().map(|kept| &**kept) {
+        Some(Kept::Instead(_)) => true,
+        Some(Kept::More(fields)) => fields.iter().any(|field| !field.is_blank()),
+        Some(Kept::Absent) | None => false,
+    }
+}
+
+/// True if the value is an `other` variant that stands for an unknown one.
+fn is_fallback(value: &Value) -> bool {
+    let name = match (&value.form, &value.children[..]) {
+        (Form::Variant(_), []) => value,
+        // An enum with `tag`.
+        (Form::Struct | Form::Flattened, [tag]) if matches!(tag.form, Form::Text(_)) => tag,
+        _ => return false,
+    };
+    name.kept().is_some_and(|kept| matches!(&**kept, Kept::Instead(stored) if stored.form != name.form))
+}

@@ -1,0 +1,202 @@
+//! Decides which elements of two versions of a list are the same. Elements have no names, and a set has no order.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use crate::encoding::tree::{Form, Value};
+
+/// Number of new elements with which a missing one is compared.
+const CANDIDATES_MAX: usize = 64;
+
+type Pair<'a> = (&'a Arc<Value>, &'a Arc<Value>);
+
+/// The elements of two lists, and the pairs found so far.
+pub(super) struct Pairs<'a> {
+    before: &'a [Arc<Value>],
+    after: &'a [Arc<Value>],
+    /// For each element of `before`, its position in `after`.
+    partners: Vec<Option<usize>>,
+    /// For each element of `after`, true if it has a partner.
+    is_taken: Vec<bool>,
+}
+
+/// Pairs the elements or entries of a stored collection with the program's reading of them. Also returns those that the
+/// reading lacks.
+pub(super) fn pair_stored<'a>(
+    stored: &'a Arc<Value>,
+    known: &'a Arc<Value>,
+) -> (Vec<Pair<'a>>, Vec<Arc<Value>>) {
+    let mut pairs = Pairs::new(&stored.children, &known.children);
+    if known.form == Form::Map {
+        pairs.pair_by(|entry| Some(entry.children[0].unordered));
+    }
+    let mut has_only_surplus = false;
+    if pairs.only_before().next().is_some() {
+        let common: BTreeSet<&str> = names_in(stored).intersection(&names_in(known)).copied().collect();
+        pairs.pair_in_place(|one, other| outline(one, &common) == outline(other, &common));
+        // A tuple struct has got further elements.
+        has_only_surplus = known.form == Form::Seq && pairs.only_after().next().is_none();
+        pairs.pair_by(|element| Some(outline(element, &common)));
+        pairs.pair_by(|_| Some(0));
+    }
+    // A set has dropped repetitions of its elements.
+    let present: BTreeSet<u64> = known.children.iter().map(|element| element.unordered).collect();
+    let skipped = pairs.only_before().filter(|one| has_only_surplus || !present.contains(&one.unordered));
+    (pairs.paired().collect(), skipped.cloned().collect())
+}
+
+/// The names of all fields and variants in a value.
+fn names_in(value: &Arc<Value>) -> BTreeSet<&str> {
+    let mut names = BTreeSet::new();
+    value.walk(&mut |value| {
+        names.extend(value.name.as_deref());
+        if let Form::Variant(name) = &value.form {
+            names.insert(&**name);
+        }
+    });
+    names
+}
+
+/// Hash of the parts of a value that have these names.
+fn outline(value: &Value, names: &BTreeSet<&str>) -> u64 {
+    if matches!(&value.form, Form::Variant(name) if !names.contains(&**name)) {
+        return 0;
+    }
+    let children = value.children.iter().filter(|it| it.name.as_deref().is_none_or(|it| names.contains(it)));
+    Value::combine(&value.form, children.map(|child| (child.name_hash(), outline(child, names))), false)
+}
+
+impl<'a> Pairs<'a> {
+    pub(super) fn new(before: &'a [Arc<Value>], after: &'a [Arc<Value>]) -> Self {
+        Self { before, after, partners: vec![None; before.len()], is_taken: vec![false; after.len()] }
+    }
+
+    /// Pairs the elements of a list before and after a handler. Returns false if an element with unknown data has no
+    /// partner, although the handler may have kept it.
+    pub(super) fn pair_changed(&mut self) -> bool {
+        let hash = |element: &Value| Some(element.hash);
+        let (before, after) = (count_by(self.before, hash), count_by(self.after, hash));
+        // Equal elements keep their order. If their number differs, their positions say more.
+        self.pair_in_place(|one, other| one.hash == other.hash && before[&one.hash] != after[&one.hash]);
+        self.pair_by(hash);
+        self.pair_by(|element| Some(element.unordered));
+
+        let (before, after) = (count_by(self.before, label), count_by(self.after, label));
+        self.pair_by(|element| {
+            label(element).filter(|it| before.get(it) == Some(&1) && after.get(it) == Some(&1))
+        });
+
+        let has_shifted = self.partners.iter().enumerate().any(|(at, to)| to.is_some_and(|to| to != at));
+        if !has_shifted && self.after.len() >= self.before.len() {
+            self.pair_in_place(is_edited);
+        }
+        self.are_removals_certain()
+    }
+
+    fn are_removals_certain(&self) -> bool {
+        // A gap is the stretch between two paired elements.
+        let (mut added, mut gap) = (BTreeMap::<usize, Vec<&Value>>::new(), 0);
+        for (element, is_taken) in self.after.iter().zip(&self.is_taken) {
+            if *is_taken {
+                gap += 1;
+            } else {
+                added.entry(gap).or_default().push(element);
+            }
+        }
+        let mut staying: BTreeMap<u64, Vec<&Value>> = BTreeMap::new();
+        self.paired().for_each(|(element, _)| staying.entry(element.hash).or_default().push(element));
+        let mut gap = 0;
+        self.before.iter().zip(&self.partners).all(|(element, partner)| {
+            if partner.is_some() {
+                gap += 1;
+                return true;
+            }
+            // The program can't tell two elements apart that differ in unknown data, so either may be the removed one.
+            let mut twins = staying.get(&element.hash).into_iter().flatten().take(CANDIDATES_MAX);
+            if twins.any(|twin| twin.encode() != element.encode()) {
+                return false;
+            }
+            // [1, 2] becomes [2, 3] by a removal and an addition, and by two increments.
+            let is_anywhere = parts(element).len() == 1 && self.before.len() == self.after.len();
+            let gaps = if is_anywhere { added.range(..) } else { added.range(gap..=gap) };
+            let mut candidates = gaps.flat_map(|(_, added)| added).take(CANDIDATES_MAX);
+            !element.holds_kept() || candidates.all(|new| is_another(element, new))
+        })
+    }
+
+    /// Pairs the remaining elements that have equal keys, in their order.
+    pub(super) fn pair_by(&mut self, key: impl Fn(&Value) -> Option<u64>) {
+        let mut free: BTreeMap<u64, VecDeque<usize>> = BTreeMap::new();
+        for (at, element) in self.after.iter().enumerate().filter(|(at, _)| !self.is_taken[*at]) {
+            key(element).into_iter().for_each(|key| free.entry(key).or_default().push_back(at));
+        }
+        for (element, partner) in self.before.iter().zip(&mut self.partners).filter(|(_, it)| it.is_none()) {
+            *partner = key(element).and_then(|key| free.get_mut(&key)?.pop_front());
+            partner.iter().for_each(|at| self.is_taken[*at] = true);
+        }
+    }
+
+    /// Pairs the remaining elements that have the same position and match.
+    fn pair_in_place(&mut self, matches: impl Fn(&Value, &Value) -> bool) {
+        for (at, (one, other)) in self.before.iter().zip(self.after).enumerate() {
+            if self.partners[at].is_none() && !self.is_taken[at] && matches(one, other) {
+                (self.partners[at], self.is_taken[at]) = (Some(at), true);
+            }
+        }
+    }
+
+    pub(super) fn paired(&self) -> impl Iterator<Item = Pair<'a>> {
+        self.before.iter().zip(&self.partners).filter_map(|(one, at)| Some((one, &self.after[(*at)?])))
+    }
+
+    pub(super) fn only_before(&self) -> impl Iterator<Item = &'a Arc<Value>> {
+        self.before.iter().zip(&self.partners).filter(|(_, at)| at.is_none()).map(|(element, _)| element)
+    }
+
+    pub(super) fn only_after(&self) -> impl Iterator<Item = &'a Arc<Value>> {
+        self.after.iter().zip(&self.is_taken).filter(|(_, is_taken)| !**is_taken).map(|(element, _)| element)
+    }
+}
+
+fn count_by(elements: &[Arc<Value>], key: impl Fn(&Value) -> Option<u64>) -> BTreeMap<u64, usize> {
+    let mut counts = BTreeMap::new();
+    elements.iter().filter_map(|element| key(element)).for_each(|key| *counts.entry(key).or_default() += 1);
+    counts
+}
+
+/// The fields of an element, or of its variant.
+fn parts(element: &Value) -> &[Arc<Value>] {
+    match (&element.form, &element.children[..]) {
+        (Form::Variant(_), [payload]) if !payload.children.is_empty() => &payload.children,
+        (_, children) => children,
+    }
+}
+
+/// Hash of an element's field `id` or `key`.
+fn id(element: &Value) -> Option<u64> {
+    parts(element).iter().find(|part| matches!(part.field_name(), "id" | "key")).map(|part| part.hash)
+}
+
+/// Hash of the part that most likely identifies an element: its id, or its first text.
+fn label(element: &Value) -> Option<u64> {
+    let text = || parts(element).iter().find(|part| matches!(part.form, Form::Text(_))).map(|part| part.hash);
+    id(element).or_else(text)
+}
+
+fn count_equal_parts(one: &Value, other: &Value) -> usize {
+    parts(one).iter().zip(parts(other)).filter(|(one, other)| one.hash == other.hash).count()
+}
+
+/// True if `new`, at the position of `former`, is the same element after a change.
+fn is_edited(former: &Value, new: &Value) -> bool {
+    former.is_like(new)
+        && (label(former) == label(new)
+            || id(former).is_none() && 2 * count_equal_parts(former, new) > parts(former).len())
+}
+
+/// True if `new` is certainly not `former` after a change.
+fn is_another(former: &Value, new: &Value) -> bool {
+    !former.is_like(new)
+        || label(former) != label(new)
+            && (id(former).is_some() || parts(former).len() > 1 && count_equal_parts(former, new) == 0)
+}

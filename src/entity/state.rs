@@ -1,0 +1,92 @@
+//! Reads and writes the state of an entity, which another version of the application may have stored.
+
+use std::cmp::Ordering;
+
+use tumen_core::encoding::{self, Encoding, rewrite};
+use tumen_core::entities::EntityRecord;
+use tumen_core::partitions::request::CallError;
+
+use super::traits::Entity;
+use crate::worker::StoredState;
+use crate::worker::stored::{Reading, decode_state};
+
+/// A longer state is compared with its type's reading of it only if the reader has noticed something unknown. The comparison
+/// also finds the values that hand-written code reads as others.
+const ALWAYS_COMPARED_LEN_MAX: usize = 64 << 10;
+
+/// What an active entity's stored state has besides the data of its type.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Surplus {
+    has_unknown: bool,
+    has_duplicates: bool,
+}
+
+/// Decodes a stored state, and migrates it if it is older.
+pub(super) fn read<E: Entity>(record: &EntityRecord) -> Result<E, CallError> {
+    decode(record).map(|(state, _)| state).map_err(|why| unreadable(record, &why))
+}
+
+/// Returns the reason if a state can't be read.
+pub(super) fn check<E: Entity>(record: &EntityRecord) -> Result<(), String> {
+    decode::<E>(record).map(drop)
+}
+
+/// Decodes a state for handlers.
+pub(super) fn load<E: Entity>(record: &EntityRecord) -> Result<(E, Surplus), CallError> {
+    let (state, reading) = decode::<E>(record).map_err(|why| unreadable(record, &why))?;
+    let (stored, has_duplicates) = (record.state(), reading.has_duplicates);
+    if has_duplicates {
+        tracing::warn!(entity = ?record.id(), "state has a field under two names, one of its values is taken");
+    }
+    let is_compared = record.version() == E::STATE_VERSION
+        && (stored.len() <= ALWAYS_COMPARED_LEN_MAX || reading.may_lack_data());
+    let has_unknown = has_duplicates
+        || is_compared
+            && encoding::encode(&state)
+                .is_ok_and(|known| encoding::has_unknown(stored, &known, rewrite::<E>));
+    Ok((state, Surplus { has_unknown, has_duplicates }))
+}
+
+fn decode<E: Entity>(record: &EntityRecord) -> Result<(E, Reading), String> {
+    let (version, bytes) = (record.version(), record.state());
+    match version.cmp(&E::STATE_VERSION) {
+        Ordering::Equal => decode_state(bytes).map_err(|why| why.to_string()),
+        Ordering::Less => E::migrate(version, StoredState { bytes, encoding: Encoding::Named })
+            .map(|state| (state, Reading::default()))
+            .map_err(|why| why.to_string()),
+        Ordering::Greater => {
+            Err(format!("it has STATE_VERSION {version}, this program {}", E::STATE_VERSION))
+        }
+    }
+}
+
+fn unreadable(record: &EntityRecord, why: &str) -> CallError {
+    CallError::Rejected(format!(
+        "the state of {:?} cannot be read: {why}; it stays stored; deploy a version that can read it, or show and \
+         delete it with `tumen entity`",
+        record.id()
+    ))
+}
+
+/// Encodes the state after a handler, with the data of `stored` that `E` doesn't know.
+pub(super) fn write<E: Entity>(
+    state: &E,
+    stored: Option<&EntityRecord>,
+    surplus: Surplus,
+) -> Result<Vec<u8>, String> {
+    let (bytes, stored) =
+        (encoding::encode(state).map_err(|why| why.to_string())?, stored.map(EntityRecord::state));
+    if E::CHECKS_READ_BACK && stored != Some(&bytes) {
+        encoding::decode::<E>(&bytes).map_err(|why| {
+            format!(
+                "it would not read back: {why}; a field with skip_serializing_if needs #[serde(default)] too"
+            )
+        })?;
+    }
+    let Some(stored) = stored.filter(|_| surplus.has_unknown) else { return Ok(bytes) };
+    let resolved =
+        surplus.has_duplicates.then(|| encoding::resolve_duplicates(stored, rewrite::<E>)).flatten();
+    encoding::keep_unknown(resolved.as_deref().unwrap_or(stored), bytes, rewrite::<E>).map_err(|why| {
+        format!("{why}; deploy the version that wrote this data, or raise STATE_VERSION to drop it")
+    })
+}

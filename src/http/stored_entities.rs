@@ -1,0 +1,60 @@
+//! `GET` and `DELETE /state/entities/{kind}/{key}`: one entity as it is stored, even if this program can't read it.
+
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use axum::response::Response;
+use serde::Deserialize;
+use serde_json::json;
+use tumen_core::entities::EntityRecord;
+
+use super::app::AppState;
+use super::entities::query;
+use super::error_response::ErrorResponse;
+use super::messages::{json_response, segment};
+use crate::json::untyped;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct DeleteQuery {
+    force: bool,
+}
+
+pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Response, ErrorResponse> {
+    let record = find(&app, &uri).await?;
+    let ((kind, key), reminders) = (record.kind_and_key(), record.reminders());
+    let reminders: Vec<_> =
+        reminders.iter().map(|it| json!({ "name": it.name, "due_unix_ms": it.due.0 })).collect();
+    let mut shown = json!({
+        "kind": kind,
+        "key": key,
+        "state_version": record.version(),
+        "unreadable": app.node.check_readable(&record).err(),
+        "reminders": reminders,
+    });
+    match untyped::to_json(record.state()) {
+        Ok(state) => shown["state"] = state,
+        Err(_) => shown["bytes"] = record.state().into(),
+    }
+    Ok(json_response(shown.to_string().into()))
+}
+
+pub(super) async fn delete(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    let DeleteQuery { force } = query(&uri)?;
+    let record = find(&app, &uri).await?;
+    if !force && app.node.check_readable(&record).is_ok() {
+        let message = "this entity can be read, so the application may need it; to delete it all the same, use --force \
+                       or force=true";
+        return Err(ErrorResponse::new(StatusCode::CONFLICT, "readable", message));
+    }
+    let (kind, key) = record.kind_and_key();
+    app.node.delete_entity(kind, key).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn find(app: &AppState, uri: &Uri) -> Result<EntityRecord, ErrorResponse> {
+    let (kind, key) = (segment(uri, 2)?, segment(uri, 3)?);
+    let record = app.node.stored_entity(&kind, &key).await?;
+    record.ok_or_else(|| {
+        ErrorResponse::not_found(format!("no entity of the kind {kind:?} is stored under this key"))
+    })
+}
