@@ -72,13 +72,16 @@ struct Shared {
     monitor: Mutex<Monitor>,
     last: watch::Sender<Option<CheckResult>>,
     check_requested: Notify,
+    /// Problem of the node's certificate.
+    certificate: Mutex<Option<Reason>>,
 }
 
 impl Health {
     /// Creates the health of a node before its first check.
     pub fn new(me: NodeBoot, config: Config, clock: Clock) -> Self {
         let (monitor, last) = (Mutex::new(Monitor::new(config)), watch::Sender::default());
-        Self { shared: Arc::new(Shared { me, clock, config, monitor, last, check_requested: Notify::new() }) }
+        let (check_requested, certificate) = (Notify::new(), Mutex::default());
+        Self { shared: Arc::new(Shared { me, clock, config, monitor, last, check_requested, certificate }) }
     }
 
     /// Returns the last assessment and its age. `None`: there was no check yet.
@@ -102,9 +105,20 @@ impl Health {
         self.shared.check_requested.notify_one();
     }
 
+    /// Sets the problem of the node's certificate, and requests a check if it has changed.
+    pub fn report_certificate(&self, problem: Option<Reason>) {
+        let mut present = self.shared.certificate.lock().unwrap_or_else(PoisonError::into_inner);
+        if *present != problem {
+            *present = problem;
+            self.request_check();
+        }
+    }
+
     /// Performs a check. Returns the changes, and the delay until the next check.
     fn check(&self, inputs: &HealthInputs) -> (Vec<Change>, Duration) {
         let now = self.shared.clock.now();
+        let mut reported = inputs.reported.clone();
+        reported.extend(self.shared.certificate.lock().unwrap_or_else(PoisonError::into_inner).clone());
         let mut monitor = self.shared.monitor.lock().unwrap_or_else(PoisonError::into_inner);
         let (assessment, changes) = monitor.look_with(
             &Seen {
@@ -118,7 +132,7 @@ impl Health {
                 told: &inputs.reports,
                 lag_limit: inputs.lag_limit,
             },
-            &inputs.reported,
+            &reported,
         );
         self.shared.last.send_replace(Some((now, assessment)));
         (changes, monitor.next_look())

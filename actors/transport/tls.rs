@@ -7,9 +7,11 @@
 //! A certificate names its node by the URI `urn:tumen:node:NAME`. Host names play no part between nodes, because a node's
 //! address may change and a seed's name is unknown before the handshake.
 
+mod expiry;
+
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use std::{fmt, io};
 
 use arc_swap::ArcSwap;
@@ -24,6 +26,8 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
 };
 use tumen_core::ids::NodeName;
+
+pub use self::expiry::Expiry;
 
 /// First byte that a TLS client sends. Neither tumen's handshake nor an HTTP request begins with it.
 pub const TLS_HANDSHAKE: u8 = 0x16;
@@ -54,14 +58,29 @@ pub struct TlsFiles {
     pub key: PathBuf,
 }
 
+impl TlsFiles {
+    /// Returns a hash of the present contents, behind any symbolic links. `None` if one of the files is a pipe or a device,
+    /// which cannot be read twice.
+    pub fn fingerprint(&self) -> Option<u64> {
+        let mut hasher = DefaultHasher::new();
+        for path in [&self.ca, &self.cert, &self.key] {
+            if path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+                return None;
+            }
+            read_file(path).hash(&mut hasher);
+        }
+        Some(hasher.finish())
+    }
+}
+
 /// The checked contents of [`TlsFiles`].
 pub struct Credentials {
     /// The trusted authorities.
     pub authorities: Vec<CertificateDer<'static>>,
     /// Configuration of the HTTP port, which asks for no certificate.
     pub http: Arc<ServerConfig>,
-    /// End of the certificate's validity, in seconds since 1970.
-    pub expires_at: u64,
+    /// The earliest end of the certificate, its intermediate ones and its authority.
+    pub expiry: Expiry,
     chain: Vec<CertificateDer<'static>>,
     pub(super) dialler: Arc<ClientConfig>,
     pub(super) acceptor: Arc<ServerConfig>,
@@ -71,13 +90,32 @@ impl Credentials {
     /// Reads the files, and checks the certificate as other nodes will.
     ///
     /// # Errors
-    /// The file and its fault, as text for people.
+    /// The files and their faults, as text for people.
     pub fn read(files: &TlsFiles, node: &NodeName) -> Result<Self, String> {
-        let (authorities, chain) = (read_certificates(&files.ca)?, read_certificates(&files.cert)?);
+        Self::read_for(files, Some(node)).map_err(|faults| faults.join("; "))
+    }
+
+    /// As [`Self::read`]. Without a node, the certificate may have any name.
+    ///
+    /// # Errors
+    /// One text for each fault. It begins with the path of the file.
+    pub fn read_for(files: &TlsFiles, node: Option<&NodeName>) -> Result<Self, Vec<String>> {
+        match (read_certificates(&files.ca), read_certificates(&files.cert), read_key(&files.key)) {
+            (Ok(authorities), Ok(chain), Ok(key)) => {
+                Self::check(files, node, authorities, chain, key).map_err(|why| vec![why])
+            }
+            (ca, cert, key) => Err([ca.err(), cert.err(), key.err()].into_iter().flatten().collect()),
+        }
+    }
+
+    fn check(
+        files: &TlsFiles,
+        node: Option<&NodeName>,
+        authorities: Vec<CertificateDer<'static>>,
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+    ) -> Result<Self, String> {
         let [ca, cert, key_file] = [&files.ca, &files.cert, &files.key].map(|path| path.display());
-        // The parser's error may quote a line of the key.
-        let key = PrivateKeyDer::from_pem_slice(&read_file(&files.key)?)
-            .map_err(|_| format!("{key_file} contains no unencrypted private key in PEM format"))?;
         let mut roots = RootCertStore::empty();
         for authority in &authorities {
             roots
@@ -92,15 +130,8 @@ impl Credentials {
         (acceptors.verify(leaf, intermediates, now))
             .and_then(|()| diallers.verify_client_cert(leaf, intermediates, now))
             .map_err(|why| format!("{cert} {}", describe_certificate(&why)))?;
-        check_name(leaf, node).map_err(|why| format!("{cert} {why}"))?;
-        // The library returns the end of the validity only in the error for a later time.
-        let end_of_time = UnixTime::since_unix_epoch(Duration::MAX);
-        let expires_at = match acceptors.verify(leaf, intermediates, end_of_time) {
-            Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
-                not_after, ..
-            })) => not_after,
-            _ => end_of_time,
-        };
+        node.map_or(Ok(()), |node| check_name(leaf, node)).map_err(|why| format!("{cert} {why}"))?;
+        let expiry = Expiry::of(files, &chain, &authorities, now);
         let configure = || {
             let server = || ServerConfig::builder_with_provider(Arc::clone(&provider));
             let http = server().with_safe_default_protocol_versions()?.with_no_client_auth();
@@ -113,7 +144,7 @@ impl Credentials {
             // A resumed connection would skip the check of the certificates.
             (acceptor.send_tls13_tickets, dialler.resumption) = (0, Resumption::disabled());
             let (dialler, acceptor) = (Arc::new(dialler), Arc::new(acceptor));
-            Ok(Self { authorities, http, expires_at: expires_at.as_secs(), chain, dialler, acceptor })
+            Ok(Self { authorities, http, expiry, chain, dialler, acceptor })
         };
         configure().map_err(|why: rustls::Error| format!("{key_file} is not the key of {cert} ({why})"))
     }
@@ -170,6 +201,12 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, St
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_file(path)?).collect();
     let all = all.ok().filter(|all| !all.is_empty());
     all.ok_or_else(|| format!("{} contains no certificates in PEM format, or a damaged one", path.display()))
+}
+
+fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    // The parser's error may quote a line of the key.
+    PrivateKeyDer::from_pem_slice(&read_file(path)?)
+        .map_err(|_| format!("{} contains no unencrypted private key in PEM format", path.display()))
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, String> {

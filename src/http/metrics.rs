@@ -92,7 +92,7 @@ fn put_queues(page: &mut Page, node: &Node) {
 fn put_process(page: &mut Page, node: &Node) {
     page.family("process_cpu_seconds_total", Kind::Counter, "Processor time, user and system.");
     page.sample(&[], process::cpu_seconds());
-    let expires_at = node.secrets().tls().map(|tls| tls.credentials().expires_at);
+    let expires_at = node.secrets().tls().map(|tls| tls.credentials().expiry.at);
     for (name, help, value) in [
         ("process_resident_memory_bytes", "Resident memory.", process::resident_bytes()),
         ("process_threads", "Threads.", process::threads()),
@@ -100,7 +100,7 @@ fn put_process(page: &mut Page, node: &Node) {
         ("process_max_fds", "Limit of open file descriptors.", process::open_files_max()),
         (
             "tumen_certificate_expiry_timestamp_seconds",
-            "End of the validity of this node's certificate.",
+            "Earliest end of this node's certificate, its intermediate ones and its authority.",
             expires_at,
         ),
     ] {

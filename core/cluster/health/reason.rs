@@ -162,6 +162,20 @@ pub enum Reason {
         /// Their kinds, sorted.
         kinds: Vec<String>,
     },
+    /// This node's certificate, or one that signs it, expires soon.
+    CertificateExpires {
+        /// The certificate and its end, for people.
+        what: String,
+        /// The end, in seconds since 1970.
+        expires_at: u64,
+    },
+    /// This node's certificate, or one that signs it, has expired.
+    CertificateExpired {
+        /// The certificate and its end, for people.
+        what: String,
+        /// The end, in seconds since 1970.
+        expires_at: u64,
+    },
 }
 
 impl Reason {
@@ -189,6 +203,8 @@ impl Reason {
             Self::KeysFull(_) => "keys_full",
             Self::RestoreUnfinished { .. } => "restore_unfinished",
             Self::EntitiesUnreadable { .. } => "entities_unreadable",
+            Self::CertificateExpires { .. } => "certificate_expires",
+            Self::CertificateExpired { .. } => "certificate_expired",
         }
     }
 
@@ -201,6 +217,7 @@ impl Reason {
             | Self::PartitionsUnserved(_)
             | Self::PartitionsStalled(_)
             | Self::RestoreUnfinished { .. }
+            | Self::CertificateExpired { .. }
             | Self::WritesRefused(_) => Status::Critical,
             _ => Status::Degraded,
         }
@@ -215,6 +232,8 @@ impl Reason {
             | Self::NoLease
             | Self::NodeLost { .. }
             | Self::NodeAway { .. }
+            | Self::CertificateExpires { .. }
+            | Self::CertificateExpired { .. }
             | Self::NodeUnreachable { .. } => About::Nodes,
             Self::PartitionsLost(_)
             | Self::PartitionsUnserved(_)
@@ -281,6 +300,9 @@ impl Reason {
             }
             Self::ZonesShared { partitions } => vec![("partitions", *partitions)],
             Self::EntitiesUnreadable { entities, .. } => vec![("entities", *entities)],
+            Self::CertificateExpires { expires_at, .. } | Self::CertificateExpired { expires_at, .. } => {
+                vec![("expires_at", *expires_at)]
+            }
             Self::NoPlan
             | Self::NotMember
             | Self::NoLeader
@@ -386,6 +408,9 @@ impl fmt::Display for Reason {
             }
             Self::RestoreUnfinished { stage, source } => {
                 write!(f, "the restore of {source} is unfinished: {}; {}", stage.effect(), restore::ADVICE)
+            }
+            Self::CertificateExpires { what, .. } | Self::CertificateExpired { what, .. } => {
+                f.write_str(what)
             }
             Self::KeysFull(one) => {
                 write!(
