@@ -46,4 +46,4 @@ groups:
         expr: tumen_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 1h
         labels: { severity: warning }
-        annotations: { summary: "The certificate expires within 14 days. Issue a new one and run tumen reload." }
+        annotations: { summary: "The certificate or its authority expires within 14 days. Run tumen doctor." }

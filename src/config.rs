@@ -223,7 +223,7 @@ settings_table! {
     }
     "Encryption" {
         /// PEM file with the authorities that sign the certificates of nodes. `tumen certs init` creates one. TLS needs this
-        /// file and the next two. SIGHUP or `tumen reload` reads them again.
+        /// file and the next two. The node reads them again when they change.
         maybe tls_ca_file: PathBuf;
         /// PEM file with this node's certificate, for both ports. It must contain the URI `urn:tumen:node:NAME`, as those
         /// of `tumen certs issue` do.
@@ -237,6 +237,12 @@ settings_table! {
         /// `optional` also serves plain HTTP if `tls_mode` is `require`, for a proxy that terminates TLS. `GET /health` and
         /// `GET /ready` never need TLS.
         plain http_tls: HttpTls = "required";
+        /// Interval at which the node looks for changes of the three TLS files. It loads them when two looks find the same
+        /// valid contents. With `0s` only SIGHUP and `tumen reload` load them.
+        plain tls_reload_interval: Duration = "2s" [in "0s" to "24h"];
+        /// Time before the end of the node's certificate or its authority from which health is `degraded`. The default is
+        /// 14 days. Lower it for short-lived certificates that are renewed automatically.
+        plain tls_expiry_warning: Duration = "336h" [in "0s" to "8760h"];
     }
     "Health checks and logs" {
         /// Interval between two health checks. The node also checks its health after each new snapshot and each loss. A
@@ -285,12 +291,12 @@ impl Config {
         self.origins.get(name).is_some_and(|origin| origin.source != Source::Preset)
     }
 
-    /// Reads the files with secrets and certificates. Returns their contents with the warnings about them. At the start the
-    /// cookie and the token of the role `operate` are left out, because [`Self::resolve`] has read them, perhaps from a pipe.
+    /// Reads the files with secrets and certificates. Returns their contents with the warnings about them. Only a reload
+    /// includes the cookie and the token of the role `operate`, because [`Self::resolve`] has read them, perhaps from a pipe.
     ///
     /// # Errors
     /// All problems of the files together.
-    pub(crate) fn read_secrets(&self, is_start: bool) -> Result<(FileSecrets, Vec<Warning>), ConfigErrors> {
+    pub(crate) fn read_secrets(&self, reading: Reading) -> Result<(FileSecrets, Vec<Warning>), ConfigErrors> {
         let (mut problems, mut warnings) = (Vec::new(), Vec::new());
         let mut read = |name: &'static str, path: Option<&PathBuf>| {
             let path = path?;
@@ -306,16 +312,19 @@ impl Config {
                 }
             }
         };
-        let is_used = |name, file_name| !is_start && rules::is_file_used(&self.origins, name, file_name);
+        let is_used = |name, file_name| {
+            reading == Reading::Reload && rules::is_file_used(&self.origins, name, file_name)
+        };
         let cookie = read("cookie", self.cookie_file.as_ref().filter(|_| is_used("cookie", "cookie_file")));
         let operate = self.http_token_file.as_ref().filter(|_| is_used("http_token", "http_token_file"));
         let tokens = [self.http_read_token_file.as_ref(), self.http_write_token_file.as_ref(), operate];
         let tokens = tokens.map(|path| read("http_token", path));
         let tls = self.tls_files().and_then(|files| {
-            let read = Credentials::read(&files, &self.name);
+            let name = (reading != Reading::Check || self.is_given("name")).then_some(&self.name);
+            let read = Credentials::read_for(&files, name);
             let is_open = private_files::is_open_to_others(&files.key);
             warnings.extend(is_open.then_some(Warning::ReadableSecret { path: files.key }));
-            read.map_err(|why| problems.push(Problem::new(why))).ok()
+            read.map_err(|faults| problems.extend(faults.into_iter().map(Problem::new))).ok()
         });
         if problems.is_empty() {
             Ok((FileSecrets { cookie, tokens, tls }, warnings))
@@ -325,15 +334,35 @@ impl Config {
     }
 
     /// Checks the certificates and the files with tokens of lower roles, which a node reads when it starts. Returns the
-    /// warnings about them.
+    /// warnings about them. If no source sets the node's name, the certificate may be for any node.
     ///
     /// # Errors
     /// All problems of these files together.
     pub fn check_files(&self) -> Result<Vec<Warning>, ConfigErrors> {
-        self.read_secrets(true).map(|(_, warnings)| warnings)
+        let read = self.read_secrets(Reading::Check).map(|(_, warnings)| warnings);
+        read.map_err(|errors| ConfigErrors(errors.0.into_iter().map(|one| self.with_line(one)).collect()))
     }
 
-    fn tls_files(&self) -> Option<TlsFiles> {
+    /// Prefixes a problem that begins with a path with the line that sets this path.
+    fn with_line(&self, problem: Problem) -> Problem {
+        let files = [
+            ("http_read_token_file", &self.http_read_token_file),
+            ("http_write_token_file", &self.http_write_token_file),
+            ("tls_ca_file", &self.tls_ca_file),
+            ("tls_cert_file", &self.tls_cert_file),
+            ("tls_key_file", &self.tls_key_file),
+        ];
+        let is_subject = |path: &PathBuf| problem.0.starts_with(&format!("{} ", path.display()));
+        let setting = files.into_iter().find(|(_, path)| path.as_ref().is_some_and(is_subject));
+        match setting.and_then(|(name, _)| self.origins.get(name)) {
+            Some(origin) => Problem(origin.line() + &problem.0),
+            None => problem,
+        }
+    }
+
+    /// Returns the three TLS files, if they are set. Only for the package `tumen-cli`; it may change in every version.
+    #[doc(hidden)]
+    pub fn tls_files(&self) -> Option<TlsFiles> {
         let (ca, cert) = (self.tls_ca_file.clone()?, self.tls_cert_file.clone()?);
         Some(TlsFiles { ca, cert, key: self.tls_key_file.clone()? })
     }
@@ -387,6 +416,15 @@ impl Config {
             socket.local_addr().ok().map(|local| local.ip())
         })
     }
+}
+
+/// Occasion on which the files with secrets are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reading {
+    Start,
+    Reload,
+    /// No node starts, and its name may be unknown.
+    Check,
 }
 
 /// Secrets that a node reads from files. `None` if there is none, or if it comes from another source.

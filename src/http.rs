@@ -59,6 +59,7 @@ use tokio_util::sync::CancellationToken;
 /// Only for the package `tumen-cli`; they may change in every version.
 #[doc(hidden)]
 pub use self::{console::files::console_file, guard::is_foreign};
+pub(crate) use health::reason_shape;
 pub(crate) use {routes::routes, server::Server};
 
 use crate::node::Node;

@@ -9,7 +9,7 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
 use sha2::{Digest, Sha256};
 use tumen_actors::private_files;
-use tumen_actors::transport::tls::{Credentials, TlsFiles, node_uri};
+use tumen_actors::transport::tls::{Credentials, Expiry, TlsFiles, node_uri};
 use tumen_core::NodeName;
 
 /// A certificate is valid this long before it was issued, because clocks differ.
@@ -24,6 +24,8 @@ pub(crate) enum AuthorityError {
     NoAuthority { path: PathBuf, why: String },
     #[error("{0}; nothing was changed; ca.crt and ca.key must come from one `tumen certs init`")]
     Mismatch(String),
+    #[error("{}; nothing was changed; create a new one with `tumen certs init --dir next`", .0.describe())]
+    Expired(Expiry),
     #[error("cannot create the certificate: {0}; nothing was changed")]
     Invalid(#[from] rcgen::Error),
     #[error("cannot write {}: {why}", path.display())]
@@ -49,7 +51,7 @@ pub(crate) fn issue(
     hosts: &[String],
     days: u32,
     replaces: bool,
-) -> Result<TlsFiles, AuthorityError> {
+) -> Result<(TlsFiles, Expiry), AuthorityError> {
     let (name, path) = (nodes[0].as_str(), dir.join("ca.key"));
     let authority_key =
         tumen::text::read_file(&path).map_err(|why| AuthorityError::NoAuthority { path, why })?;
@@ -75,12 +77,15 @@ pub(crate) fn issue(
         params.signed_by(&key, &Issuer::new(authority_params(&authority_key), authority_key))?;
     write(&staged.key, &key.serialize_pem())?;
     write(&staged.cert, &certificate.pem())?;
-    let checked = Credentials::read(&staged, &nodes[0]);
+    let checked = match Credentials::read(&staged, &nodes[0]).map(|read| read.expiry) {
+        Ok(expiry) if expiry.left().is_none() => Err(AuthorityError::Expired(expiry)),
+        read => read.map_err(AuthorityError::Mismatch),
+    };
     for (from, to) in [(&staged.key, &files.key), (&staged.cert, &files.cert)] {
         if checked.is_ok() { fs::rename(from, to) } else { fs::remove_file(from) }
             .map_err(write_error(to))?;
     }
-    checked.map(|_| files).map_err(AuthorityError::Mismatch)
+    checked.map(|expiry| (files, expiry))
 }
 
 /// The authority's name follows from its key, so issuing needs no parser for `ca.crt`. It must never change.

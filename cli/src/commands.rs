@@ -96,10 +96,10 @@ pub fn main(allocations: fn() -> u64) -> ExitCode {
     }
 }
 
-/// Creates an authority in `dir`, and one certificate for all these nodes that is valid for a day.
+/// Creates an authority in `dir`, and one certificate for all these nodes that is valid for 30 days, so no node warns.
 fn issue_certificate(dir: &Path, nodes: &[NodeName]) -> Result<TlsFiles, Box<dyn Error>> {
-    authority::init(dir, 1)?;
-    Ok(authority::issue(dir, nodes, &[], 1, false)?)
+    authority::init(dir, 30)?;
+    Ok(authority::issue(dir, nodes, &[], 30, false)?.0)
 }
 
 fn exit_code(result: Result<ExitCode, client::CliError>) -> ExitCode {

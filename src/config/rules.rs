@@ -43,6 +43,8 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
         config.warnings = validator.warnings;
         Ok(config)
     } else {
+        // No node will start and read the remaining files, so their problems are listed here.
+        validator.problems.extend(config.check_files().err().into_iter().flat_map(|errors| errors.0));
         Err(ConfigErrors(validator.problems))
     }
 }

@@ -1,4 +1,5 @@
 //! `GET /health/cluster`, `/health/nodes`, `/health/partitions`: the result of this node's last health check.
+//! `GET /cluster/views`: the results of other nodes too.
 
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
@@ -27,6 +28,10 @@ pub(super) async fn cluster(State(app): State<AppState>) -> Json<shapes::Cluster
         shape.reasons.insert(0, reason);
     }
     Json(shape)
+}
+
+pub(super) async fn views(State(app): State<AppState>) -> Json<shapes::NodeViews> {
+    Json(shapes::NodeViews { views: app.node.views().await })
 }
 
 pub(super) async fn nodes(State(app): State<AppState>) -> Json<shapes::NodesHealth> {
@@ -102,7 +107,7 @@ fn tally(status: Status, [healthy, degraded, critical]: [u64; 3]) -> shapes::Hea
 }
 
 /// Converts a reason with its numbers.
-pub(super) fn reason_shape(snapshot: Option<&Snapshot>, reason: &Reason) -> shapes::HealthReason {
+pub(crate) fn reason_shape(snapshot: Option<&Snapshot>, reason: &Reason) -> shapes::HealthReason {
     shapes::HealthReason {
         code: reason.code().to_owned(),
         status: reason.status(),

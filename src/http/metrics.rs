@@ -50,6 +50,7 @@ fn page(app: &AppState) -> String {
     put_entities(&mut page, node);
     put_durations(&mut page, app);
     put_queues(&mut page, node);
+    put_round_trips(&mut page, node);
     put_process(&mut page, node);
     #[cfg(feature = "metrics")]
     page.text.push_str(&crate::telemetry::recorder::render());
@@ -87,6 +88,14 @@ fn put_queues(page: &mut Page, node: &Node) {
         "Tasks in the runtime's global queue.",
         to_u64(tokio.global_queue_depth()),
     );
+}
+
+fn put_round_trips(page: &mut Page, node: &Node) {
+    let help = "Last round trip of a request to each connected node, with the queues of both nodes.";
+    page.family("tumen_peer_round_trip_seconds", Kind::Gauge, help);
+    for (peer, time) in node.round_trips() {
+        page.sample(&[("peer", peer.as_str())], time.as_secs_f64());
+    }
 }
 
 fn put_process(page: &mut Page, node: &Node) {

@@ -68,6 +68,7 @@ pub(crate) fn routes(node: Node, stopping: CancellationToken) -> Router {
         .route("/cluster", get(cluster))
         .route("/cluster/recovery", get(recovery::survey).post(recovery::recover))
         .route("/cluster/seeds", get(seeds::list))
+        .route("/cluster/views", get(health::views))
         .route("/cluster/settings", get(settings::list))
         .route("/cluster/settings/{name}", put(settings::put))
         .route("/cluster/found", post(founding::found_cluster))

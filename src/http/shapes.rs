@@ -22,6 +22,7 @@ mod process;
 mod recovery;
 mod seeds;
 mod settings;
+mod views;
 
 /// Response to `POST /children/{name}/echo`, sent by a child of the built-in kind `echo`.
 pub use crate::names::echo::Echoed;
@@ -43,6 +44,7 @@ pub use names::{
 pub use process::{LogLevel, Reloaded, SetLogLevel};
 pub use seeds::{Seeds, UnreachedSeed};
 pub use settings::{ClusterSetting, ClusterSettingChanged, ClusterSettings, SetClusterSetting};
+pub use views::{NodeView, NodeViews};
 
 /// Response to `GET /ledger`: the results of all requests that partitions on the answering node have received since it
 /// started, including requests of client sessions. `sent = answered + rejected + expired + open`, in total and for each

@@ -22,7 +22,7 @@ use super::events::EventLog;
 use super::http_discovery::HttpDiscovery;
 use super::message_names::MessageNames;
 use super::secrets::{Secrets, SecretsReloaded};
-use crate::config::Config;
+use crate::config::{Config, Reading};
 use crate::error::{Error, Result};
 use crate::http::Server;
 use crate::json::{JsonInterface, ReadArgs};
@@ -55,6 +55,8 @@ pub(super) struct Inner {
     pub(super) json: JsonInterface,
     pub(super) message_names: MessageNames,
     pub(super) secrets: Secrets,
+    /// The last round trip to each connected node. Only a node with an HTTP port measures them.
+    pub(super) round_trips: Mutex<BTreeMap<NodeName, Duration>>,
     /// `true` if the node was asked to stop and keeps running until load balancers have noticed.
     pub(super) is_shutting_down: AtomicBool,
     /// Stops the node's tasks outside the runtime.
@@ -256,7 +258,7 @@ impl Node {
     /// [`Error::Secrets`]: a file is invalid. The node keeps all of its present secrets.
     pub async fn reload_secrets(&self) -> Result<SecretsReloaded> {
         let node = self.clone();
-        let reading = tokio::task::spawn_blocking(move || node.config().read_secrets(false));
+        let reading = tokio::task::spawn_blocking(move || node.config().read_secrets(Reading::Reload));
         let read = reading.await.map_err(|why| Error::Secrets(why.to_string()))?;
         let (secrets, warnings) = read.map_err(|why| {
             Error::Secrets(why.problems().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))

@@ -1,4 +1,6 @@
 //! The load of each member, for the dashboard. Nodes exchange it only while a page is open.
+//!
+//! Two other questions use the same service, because a node of 0.1.1 answers each of its requests with its load.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,14 +18,31 @@ use crate::telemetry::process;
 /// Maximum wait for another node's load.
 const LOAD_WITHIN: Duration = Duration::from_millis(400);
 
+/// Body of a request that measures the round trip. The reply is empty.
+pub(super) const ASK_NOTHING: &[u8] = b"ping";
+/// Body of a request for the node's view of the cluster.
+pub(super) const ASK_VIEW: &[u8] = b"view";
+
 impl Node {
     /// Answers the requests of other nodes for this node's load.
     pub(super) fn serve_load(&self) {
         let inner = Arc::downgrade(&self.inner);
         let serve = move |batch: &mut Vec<IncomingRequest>| {
             let Some(inner) = inner.upgrade() else { return };
-            let load = Self { inner }.own_load().to_string();
-            batch.drain(..).for_each(|request| request.reply.send(load.as_bytes()));
+            let node = Self { inner };
+            for IncomingRequest { body, reply, .. } in batch.drain(..) {
+                match &*body {
+                    ASK_NOTHING => reply.send(&[]),
+                    ASK_VIEW => {
+                        // The view takes locks, and the connection's reader must not wait.
+                        let node = node.clone();
+                        tokio::spawn(
+                            async move { reply.send(json!(node.own_view()).to_string().as_bytes()) },
+                        );
+                    }
+                    _ => reply.send(node.own_load().to_string().as_bytes()),
+                }
+            }
         };
         self.runtime().transport().serve(Service::Load, Arc::new(serve));
     }

@@ -11,7 +11,7 @@ use arc_swap::ArcSwapOption;
 use tumen_actors::transport::tls::Tls;
 use tumen_actors::transport::{Cookie, Cookies};
 
-use crate::config::{Config, ConfigErrors, FileSecrets, Secret};
+use crate::config::{Config, ConfigErrors, FileSecrets, Reading, Secret};
 
 /// The secrets that a node accepts at present. Clones share them.
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ pub struct SecretsReloaded {
 
 impl Secrets {
     pub(super) fn new(config: &Config) -> Result<Self, ConfigErrors> {
-        let (FileSecrets { mut tokens, tls, .. }, warnings) = config.read_secrets(true)?;
+        let (FileSecrets { mut tokens, tls, .. }, warnings) = config.read_secrets(Reading::Start)?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         tokens[Role::Operate as usize].clone_from(&config.http_token);
         Ok(Self {

@@ -19,11 +19,13 @@ use tumen_core::names::placement_registry::PlacementRegistry;
 
 use super::application::Application;
 use super::backup;
+use super::certificates;
 use super::cluster_settings;
 use super::events::{EventLog, delivery};
 use super::handle::{Inner, Node};
 use super::http_discovery::{self, HttpDiscovery};
 use super::message_names::MessageNames;
+use super::round_trips;
 use super::secrets::Secrets;
 use super::settings::{
     Addresses, ChildRegistrations, HostedCode, Placements, Ports, RuntimeHooks, Surroundings, connect,
@@ -114,6 +116,7 @@ async fn start_node(
         json: application.json,
         message_names,
         secrets,
+        round_trips: Mutex::default(),
         is_shutting_down: AtomicBool::new(false),
         stopping: stopping.clone(),
         listener: Mutex::new(listener),
@@ -131,6 +134,10 @@ async fn start_node(
     }
     let settings = cluster_settings::watch_settings(node.clone(), node.subscribe());
     tokio::spawn(stopping.clone().run_until_cancelled_owned(settings));
+    tokio::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
+    if http.is_some() {
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(round_trips::measure(node.clone())));
+    }
     tokio::spawn(stopping.run_until_cancelled_owned(warn_about_node_count(node.clone(), node.subscribe())));
     if let Some(listener) = http {
         let server = http::serve(&node, listener).map_err(system_error("cannot serve the HTTP port"))?;

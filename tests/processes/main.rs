@@ -6,6 +6,7 @@ mod history;
 
 mod available;
 mod backup;
+mod certificates;
 mod cluster_bad_input;
 mod cluster_config;
 mod cluster_damage;
@@ -23,6 +24,7 @@ mod cluster_start;
 mod commands;
 mod common_mistakes;
 mod crash_proof;
+mod doctor;
 mod durability;
 mod events;
 mod evolution;

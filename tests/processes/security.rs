@@ -17,14 +17,14 @@ use tumen_harness::node::bare;
 use tumen_harness::{Cluster, Http, Options, PATIENCE, check, ports, up, wait_until};
 
 /// Runs a command of `tumen` in the cluster's directory. Returns stdout, or stderr if it fails.
-fn tumen(cluster: &Cluster, line: &str) -> Result<String, String> {
+pub(crate) fn tumen(cluster: &Cluster, line: &str) -> Result<String, String> {
     let output = bare().current_dir(cluster.dir()).args(line.split(' ')).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
 /// Creates an authority in `dir` with a certificate for each node.
-fn issue_all(cluster: &Cluster, dir: &str) -> PathBuf {
+pub(crate) fn issue_all(cluster: &Cluster, dir: &str) -> PathBuf {
     tumen(cluster, &format!("certs init --dir {dir}")).unwrap();
     for number in 1..=cluster.len() {
         tumen(cluster, &format!("certs issue node-{number} --dir {dir}")).unwrap();
@@ -33,7 +33,7 @@ fn issue_all(cluster: &Cluster, dir: &str) -> PathBuf {
 }
 
 /// Gives a node its files in `dir`. The harness keeps using plain HTTP.
-fn use_tls(cluster: &mut Cluster, number: usize, dir: &Path) {
+pub(crate) fn use_tls(cluster: &mut Cluster, number: usize, dir: &Path) {
     let (node, dir) = (cluster.node_mut(number), dir.display());
     let [cert, key] = ["crt", "key"].map(|extension| format!("{dir}/{}.{extension}", node.name));
     node.flag(&["--tls-ca-file", &format!("{dir}/ca.crt"), "--tls-cert-file", &cert, "--tls-key-file", &key]);
@@ -46,7 +46,7 @@ fn use_secret(cluster: &mut Cluster, number: usize, flag: &str, secret: &str) {
     cluster.node_mut(number).flag(&[flag, path.to_str().unwrap()]);
 }
 
-fn wait_for_log(cluster: &Cluster, number: usize, text: &str) {
+pub(crate) fn wait_for_log(cluster: &Cluster, number: usize, text: &str) {
     wait_until(text, PATIENCE, || check(cluster.node(number).log().contains(text), || "not logged".into()));
 }
 
@@ -232,7 +232,8 @@ fn nodes_and_commands_use_https_and_only_probes_work_without_it() {
 /// The nodes have no disks, so each restart copies all values over the lanes of that moment.
 #[test]
 fn a_running_cluster_changes_to_tls_and_then_to_another_authority() {
-    let mut cluster = Cluster::start(3, Options::default().flags(&["--mode", "sync", "--partitions", "1"]));
+    let flags = ["--mode", "sync", "--partitions", "1", "--tls-reload-interval", "0s"];
+    let mut cluster = Cluster::start(3, Options::default().flags(&flags));
     let (certs, next, http) = (issue_all(&cluster, "certs"), issue_all(&cluster, "next"), Http::new());
     let value = "x".repeat(900_000);
     // These writes cut the log, so a new replica needs a state snapshot.

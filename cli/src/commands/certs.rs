@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand, value_parser};
 use tumen::config::Value;
+use tumen_actors::transport::tls::Expiry;
 use tumen_core::NodeName;
 
 use super::output::{print_error, print_line};
@@ -37,7 +38,7 @@ enum CertsCommand {
         /// Host name or IP address under which HTTPS clients reach the node, besides localhost. May be repeated.
         #[arg(long, value_delimiter = ',', value_parser = host)]
         host: Vec<String>,
-        /// Validity in days.
+        /// Validity in days. It ends earlier if the authority does.
         #[arg(long, default_value_t = 365, value_parser = value_parser!(u32).range(1..=36_500))]
         days: u32,
         /// Replace the node's files if they exist.
@@ -55,15 +56,29 @@ fn host(text: &str) -> Result<String, &'static str> {
     is_valid.then(|| text.to_owned()).ok_or("write a host name or an IP address, without scheme and port")
 }
 
+fn validity(expiry: &Expiry) -> String {
+    // The minute makes up for the time since the certificate was signed.
+    let days = match (expiry.left().unwrap_or_default().as_secs() + 60) / 86_400 {
+        0 => "less than a day".to_owned(),
+        1 => "1 day".to_owned(),
+        days => format!("{days} days"),
+    };
+    if expiry.is_authority {
+        format!("valid for {days} only, because {}", expiry.describe())
+    } else {
+        format!("valid for {days}")
+    }
+}
+
 pub(super) fn run(CertsArgs { dir, command }: CertsArgs) -> ExitCode {
     let result = match command {
         CertsCommand::Init { days } => authority::init(&dir, days).map(|files| {
             let (cert, key) = (files.cert.display(), files.key.display());
             format!("created {cert} and {key}; keep the key off the nodes\nnext, for each node: tumen certs issue NAME --host HOST")
         }),
-        CertsCommand::Issue { name, host, days, force } => authority::issue(&dir, &[name], &host, days, force).map(|files| {
+        CertsCommand::Issue { name, host, days, force } => authority::issue(&dir, &[name], &host, days, force).map(|(files, expiry)| {
             let [ca, cert, key] = [&files.ca, &files.cert, &files.key].map(|path| path.display());
-            format!("valid for {days} days; start the node with\n  --tls-ca-file {ca} --tls-cert-file {cert} --tls-key-file {key}")
+            format!("{}; start the node with\n  --tls-ca-file {ca} --tls-cert-file {cert} --tls-key-file {key}", validity(&expiry))
         }),
     };
     match result {

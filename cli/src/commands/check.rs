@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use tumen::config::{Config, Layer};
+use tumen_actors::transport::tls::Credentials;
 
 use super::client::CliError;
 use super::node::preset;
@@ -26,13 +27,12 @@ pub(super) struct CheckArgs {
 pub(super) fn run(args: &CheckArgs) -> Result<ExitCode, CliError> {
     let mut preset = preset();
     preset.say("name", &["node-1".to_owned()]);
-    let checked = Config::resolve([preset, Layer::file(&args.file)]).and_then(|mut config| {
-        // A certificate can't be checked without the name of its node.
-        config.tls_cert_file = config.tls_cert_file.clone().filter(|_| config.is_given("name"));
-        Ok([config.warnings(), &config.check_files()?].concat())
+    let checked = Config::resolve([preset, Layer::file(&args.file)]).and_then(|config| {
+        let warnings = [config.warnings(), &config.check_files()?].concat();
+        Ok(warnings.iter().map(ToString::to_string).chain(expiry_warning(&config)).collect())
     });
     let (mut problems, warnings): (Vec<String>, Vec<String>) = match checked {
-        Ok(warnings) => (Vec::new(), warnings.iter().map(ToString::to_string).collect()),
+        Ok(warnings) => (Vec::new(), warnings),
         Err(errors) => (errors.problems().iter().map(ToString::to_string).collect(), Vec::new()),
     };
     problems.sort_by_key(|problem| line_of(problem, &args.file));
@@ -52,6 +52,12 @@ pub(super) fn run(args: &CheckArgs) -> Result<ExitCode, CliError> {
         }
     }
     Ok(if is_valid { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn expiry_warning(config: &Config) -> Option<String> {
+    let files = config.tls_files().filter(|files| files.fingerprint().is_some())?;
+    let expiry = Credentials::read_for(&files, None).ok()?.expiry;
+    expiry.left().is_none_or(|left| left < config.tls_expiry_warning).then(|| expiry.describe())
 }
 
 /// The line that a problem names. A problem without a line sorts first.

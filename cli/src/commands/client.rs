@@ -56,6 +56,14 @@ fn base_url(text: &str) -> Result<String, String> {
     Ok(format!("{scheme}://{address}"))
 }
 
+fn address_of(url: &str) -> Option<Address> {
+    Address::parse(url.split_once("://")?.1).ok()
+}
+
+fn is_loopback(url: &str) -> bool {
+    address_of(url).is_some_and(|address| address.is_loopback())
+}
+
 /// Reason why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CliError {
@@ -157,6 +165,27 @@ impl Client {
             client.token = Some(other);
         }
         Ok(client)
+    }
+
+    /// Returns a client without a token for the HTTP address of a member. It uses the same scheme and authorities. The error
+    /// is the reason why the address is not contacted.
+    pub(super) fn for_member(&self, address: &str, within: Duration) -> Result<Self, String> {
+        let scheme = self.base.split_once("://").map_or("http", |(scheme, _)| scheme);
+        let base = base_url(&format!("{scheme}://{address}"))?;
+        if is_loopback(&base) && !is_loopback(&self.base) {
+            return Err(format!("its HTTP address {address} is valid only on its own machine"));
+        }
+        Ok(Self { agent: self.agent.clone(), base, token: None, timeout: self.timeout.min(within) })
+    }
+
+    /// Gives the token to the client of a member. `None`: it would travel unencrypted to a host that the user did not name.
+    pub(super) fn share_token(&self, member: Self) -> Option<Self> {
+        let host = |url| address_of(url).map(|address| address.host);
+        let is_safe = self.token.is_none()
+            || member.base.starts_with("https://")
+            || host(&member.base) == host(&self.base)
+            || (is_loopback(&member.base) && is_loopback(&self.base));
+        is_safe.then(|| Self { token: self.token.clone(), ..member })
     }
 
     fn is_token_refused(&self) -> bool {
@@ -489,6 +518,24 @@ mod tests {
         assert_eq!(base_url("127.0.0.1:8101").as_deref(), Ok("http://127.0.0.1:8101"));
         assert_eq!(base_url("http://[::1]:80/").as_deref(), Ok("http://[::1]:80"));
         assert!(base_url("ftp://a:1").is_err() && base_url("a").is_err() && base_url("a:1/x").is_err());
+    }
+
+    #[test]
+    fn the_token_reaches_other_hosts_only_over_https() {
+        let is_shared = |base: &str, member| {
+            let (token, timeout) = (Some("token".into()), Duration::from_secs(1));
+            let client = Client { agent: Agent::new_with_defaults(), base: base.into(), token, timeout };
+            let member = client.for_member(member, timeout).ok()?;
+            assert_eq!(member.token, None);
+            Some(client.share_token(member).is_some_and(|member| member.token.is_some()))
+        };
+        assert_eq!(is_shared("https://a.invalid:1", "b.invalid:1"), Some(true));
+        assert_eq!(is_shared("http://a.invalid:1", "a.invalid:2"), Some(true));
+        assert_eq!(is_shared("http://localhost:1", "127.0.0.1:2"), Some(true));
+        assert_eq!(is_shared("http://a.invalid:1", "b.invalid:1"), Some(false));
+        assert_eq!(is_shared("http://127.0.0.1:1", "b.invalid:1"), Some(false));
+        assert_eq!(is_shared("https://a.invalid:1", "127.0.0.1:1"), None);
+        assert_eq!(is_shared("https://a.invalid:1", "http://b.invalid:1"), None);
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! `tumen doctor`: detects common problems and suggests a remedy for each. `tumen status` uses the same queries.
 
+mod comparison;
+mod survey;
+
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -9,6 +12,7 @@ use tumen::http::shapes::{
 };
 use tumen_core::cluster::transport::reachability::format_wait;
 
+use self::survey::Survey;
 use super::client::{CliError, Client};
 use super::founding::two_clusters;
 use super::output::print_line;
@@ -16,6 +20,9 @@ use super::settings;
 
 /// Maximum number of listed addresses.
 const SEEDS_NAMED_MAX: usize = 8;
+
+/// Time for which the views must differ. They also do while a snapshot spreads or a connection opens.
+const SECOND_LOOK_AFTER: Duration = Duration::from_secs(1);
 
 /// The fields of `GET /config` that the doctor needs.
 #[derive(Debug, Deserialize)]
@@ -35,11 +42,24 @@ struct Finding {
     what: String,
     /// Suggested remedy.
     advice: &'static str,
+    /// The node that it concerns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node: Option<String>,
 }
 
-/// Queries the node and prints the detected problems.
+impl Finding {
+    const fn new(code: &'static str, what: String, advice: &'static str) -> Self {
+        Self { code, what, advice, node: None }
+    }
+
+    fn about(self, node: &str) -> Self {
+        Self { node: Some(node.to_owned()), ..self }
+    }
+}
+
+/// Queries the nodes and prints the detected problems.
 pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
-    let cluster = client.get::<Cluster>("/cluster")?.value;
+    let (cluster, survey, differences) = compare_views(client)?;
     let stats = client.get::<PartitionStats>("/partitions/stats")?.value;
     let config = client.get::<NodeConfig>("/config")?.value;
     let lost = lost_partitions(client)?;
@@ -47,9 +67,13 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     // A member of a cluster no longer needs the addresses that it joined through.
     let seeds = if unready.is_some() { unreached_seeds(client)? } else { Vec::new() };
     let mut found = findings(&cluster, &stats, count(&lost), &config, unready.as_deref(), &seeds);
-    if !found.iter().any(|finding| finding.code == "too_few_copies") {
+    if !found.iter().any(|finding| matches!(finding.code, "too_few_copies" | "drain_lacks_nodes")) {
         found.extend(missing_replicas(client)?);
     }
+    comparison::correct(&mut found, &cluster, &survey);
+    // A cut link is the cause of other problems, so it precedes them.
+    found.splice(..0, differences);
+    found.extend(comparison::local_problems(&survey));
     found.extend(violation_finding(&violations(client)?));
     found.extend(settings::differences(client)?.iter().map(|difference| setting_finding(difference)));
     if !lost.is_empty() {
@@ -59,22 +83,48 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     if let Some(restore) = super::restore::unfinished(client)? {
         let what = format!("The restore of {} is unfinished: {}.", restore.source, restore.stage.effect());
         let advice = "If `tumen restore` has ended, continue with the same command, or end it with `tumen restore --abandon`.";
-        found.insert(0, Finding { code: "restore_unfinished", what, advice });
+        found.insert(0, Finding::new("restore_unfinished", what, advice));
     }
     if let Some(what) = two_clusters(client)? {
         let advice = "First save the data of the cluster that you remove: `tumen backup DIR`.";
-        found.insert(0, Finding { code: "two_clusters", what, advice });
+        found.insert(0, Finding::new("two_clusters", what, advice));
     }
     if json {
-        print_line(serde_json::json!({ "findings": found }))?;
-    } else if found.is_empty() {
-        print_line("no problems found")?;
+        let mut report = serde_json::json!({ "findings": found });
+        if !survey.not_asked.is_empty() {
+            report["not_asked"] = serde_json::json!(survey.not_asked);
+        }
+        print_line(report)?;
     } else {
+        if found.is_empty() {
+            print_line("no problems found")?;
+        }
         for Finding { what, advice, .. } in &found {
             print_line(format_args!("{what}\n  {advice}"))?;
         }
+        for (name, why) in &survey.not_asked {
+            print_line(format_args!("note: the view of {name} is missing: {why}"))?;
+        }
     }
     Ok(if found.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Returns the cluster as the contacted node sees it, the views of all nodes, and their lasting differences.
+fn compare_views(client: &Client) -> Result<(Cluster, Survey, Vec<Finding>), CliError> {
+    let look = |version: Option<u64>| {
+        let cluster = client.get::<Cluster>("/cluster")?.value;
+        let survey = Survey::take(client, &cluster)?;
+        let differences = comparison::differences(&cluster, &survey, version.unwrap_or(cluster.version));
+        Ok::<_, CliError>((cluster, survey, differences))
+    };
+    let (cluster, survey, first) = look(None)?;
+    if first.is_empty() {
+        return Ok((cluster, survey, first));
+    }
+    std::thread::sleep(SECOND_LOOK_AFTER);
+    let (cluster, survey, mut second) = look(Some(cluster.version))?;
+    second.retain(|finding| first.iter().any(|it| (it.code, &it.node) == (finding.code, &finding.node)));
+    Ok((cluster, survey, second))
 }
 
 /// The addresses at which the contacted node has reached no other node. Nodes of older versions do not report them.
@@ -134,7 +184,7 @@ fn loss_finding(lost: &[Partition]) -> Finding {
     let what = format!("Lost: {}. Too few replicas are left to determine the last writes.", name_list(lost));
     let advice = "Start the nodes that have their data (`tumen partition show ID` lists them). If these nodes are gone for good, \
                   `tumen partition accept-loss ID` continues with the remaining replicas.";
-    Finding { code: "lost", what, advice }
+    Finding::new("lost", what, advice)
 }
 
 /// The problems other than lost partitions.
@@ -147,7 +197,7 @@ fn findings(
     seeds: &[UnreachedSeed],
 ) -> Vec<Finding> {
     let mut found = Vec::new();
-    let mut add = |code, what, advice| found.push(Finding { code, what, advice });
+    let mut add = |code, what, advice| found.push(Finding::new(code, what, advice));
     for UnreachedSeed { address, cause, next_try_ms } in seeds.iter().take(SEEDS_NAMED_MAX) {
         let next_try = format_wait(Duration::from_millis(*next_try_ms));
         let what = format!(
@@ -198,16 +248,27 @@ fn findings(
         add("unserved", what, "`tumen partitions` lists them. Start a node that has their replicas.");
     }
     let holders = u32::try_from(weights.len()).unwrap_or(u32::MAX);
+    let storing = |states: &[&str]| -> Vec<&str> {
+        let nodes = cluster.nodes.iter().filter(|node| node.weight > 0 && states.contains(&&*node.state));
+        nodes.map(|node| &*node.name).collect()
+    };
+    let (leaving, absent) = (storing(&["leaving"]), storing(&["lost", "away"]));
     if config.replication > holders {
         let what = format!(
-            "Each partition should have {} replicas, but only {holders} nodes can store them.",
+            "Each partition should have {} replicas, but only {holders} nodes can store them",
             config.replication
         );
-        add(
-            "too_few_copies",
-            what,
-            "Start more nodes, or lower the number: `tumen cluster set replication N`.",
-        );
+        if !leaving.is_empty() {
+            let what = format!("{what} besides the drained or stopping {}.", leaving.join(", "));
+            let advice = "After maintenance, `tumen undrain NODE` or a restart takes a drained node back. To remove it for good, \
+                          add another node first.";
+            add("drain_lacks_nodes", what, advice);
+        } else if weights.len() + absent.len() >= config.replication as usize {
+            add("too_few_copies", what + ".", "Bring the missing nodes back, or add other nodes.");
+        } else {
+            let advice = "Start more nodes, or lower the number: `tumen cluster set replication N`.";
+            add("too_few_copies", what + ".", advice);
+        }
     }
     if u64::from(config.partitions) < 4 * u64::from(holders) {
         let what =
@@ -218,7 +279,7 @@ fn findings(
             "Choose at least four partitions per node when you found the next cluster.",
         );
     }
-    let equals = weights.windows(2).all(|pair| pair[0] == pair[1]);
+    let equals = leaving.is_empty() && weights.windows(2).all(|pair| pair[0] == pair[1]);
     let counts = || stats.partitions_per_node.values().filter(|_| equals && served == stats.total_partitions);
     if let (Some(least), Some(most)) = (counts().min(), counts().max())
         && most - least > 1
@@ -229,17 +290,14 @@ fn findings(
     }
     for node in cluster.nodes.iter().filter(|node| matches!(node.state.as_str(), "lost" | "away")) {
         let what = format!("{} is {}.", node.name, node.state);
-        add(
-            "node_missing",
-            what,
-            "Start it again. Otherwise other nodes replace its replicas after a while.",
-        );
+        let advice = "Start it again. Otherwise other nodes replace its replicas after a while.";
+        found.push(Finding::new("node_missing", what, advice).about(&node.name));
     }
     for node in cluster.nodes.iter().filter(|node| node.state == "unreachable") {
         let what = format!("The contacted node reaches neither a majority of the voters nor {}.", node.name);
         let advice = "If its process has ended, start it again. Otherwise check the network between the two nodes. The contacted node \
                       serves nothing until it reaches a majority.";
-        add("node_unreachable", what, advice);
+        found.push(Finding::new("node_unreachable", what, advice).about(&node.name));
     }
     found.extend(unready.map(not_ready_finding));
     found
@@ -256,6 +314,7 @@ fn missing_replicas(client: &Client) -> Result<Option<Finding>, CliError> {
     let reason = health.reasons.into_iter().find(|reason| reason.code == "copies_missing");
     Ok(reason.map(|reason| Finding {
         code: "copies_missing",
+        node: None,
         what: format!("Replicas are missing: {}.", reason.message),
         advice: "The cluster replaces lost replicas after --rebuild-after. If they stay missing, run `tumen rebalance`.",
     }))
@@ -265,6 +324,7 @@ fn not_ready_finding(why: &str) -> Finding {
     let what = format!("The contacted node is not ready: {why}.");
     Finding {
         code: "not_ready",
+        node: None,
         what,
         advice: "Retry in a moment. If the node does not become ready, read its log.",
     }
@@ -273,7 +333,7 @@ fn not_ready_finding(why: &str) -> Finding {
 /// Reports a setting with which the contacted node was started although another value is in force.
 fn setting_finding(difference: &str) -> Finding {
     let advice = "The cluster uses the value in force and ignores the node's own. `tumen cluster settings` shows all settings.";
-    Finding { code: "setting_differs", what: format!("{difference}."), advice }
+    Finding::new("setting_differs", format!("{difference}."), advice)
 }
 
 /// Reports violations of invariants that the contacted node has detected.
@@ -285,7 +345,7 @@ fn violation_finding(report: &Invariants) -> Option<Finding> {
     );
     let advice =
         "This is a bug in tumen. Save the response of GET /invariants and the nodes' logs, and report it.";
-    Some(Finding { code: "violations", what, advice })
+    Some(Finding::new("violations", what, advice))
 }
 
 #[cfg(test)]

@@ -163,7 +163,10 @@ pub(super) enum OperatorCommand {
     LogLevel(process::LogLevelArgs),
     /// Make the contacted node reload the files with its cookie, HTTP tokens and certificates, as SIGHUP does.
     Reload(PlainArgs),
-    /// Detect common problems and suggest remedies. The exit code is 1 if a problem was found.
+    /// Ask all nodes, compare their views, and suggest remedies. The exit code is 1 if a problem was found.
+    ///
+    /// The contacted node collects the views of the nodes that it reaches. The command asks the remaining members at their
+    /// HTTP addresses. It sends them the token only over HTTPS or on the host of --http.
     Doctor(PlainArgs),
 }
 

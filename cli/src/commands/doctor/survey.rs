@@ -1,0 +1,146 @@
+//! Collects the views of all nodes.
+//!
+//! ```text
+//!  doctor ─HTTP─▶ contacted node ─cluster port─▶ its connected nodes, with or without HTTP
+//!     └───HTTP─▶ each remaining member, in parallel: /health without the token, then its view
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
+use std::time::Duration;
+
+use tumen::http::shapes::{Cluster, ClusterHealth, Health, Node, NodeView, NodeViews};
+
+use super::{CliError, Client, not_ready_reason, violations};
+
+/// Maximum wait for a response of a node other than the contacted one.
+const MEMBER_WITHIN: Duration = Duration::from_secs(3);
+
+/// The answers of the members, by name.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    /// Name of the contacted node.
+    pub(super) contacted: String,
+    pub(super) views: BTreeMap<String, NodeView>,
+    /// Members that answered, or to which another node has a connection.
+    pub(super) running: BTreeSet<String>,
+    /// Members under whose name a process with another boot id answered.
+    pub(super) restarted: BTreeSet<String>,
+    /// Members without a view, each with the cause.
+    pub(super) not_asked: BTreeMap<String, String>,
+}
+
+/// Result of a direct request to a member.
+enum Answer {
+    Views(Vec<NodeView>),
+    /// The member runs, and its view is unknown for this reason.
+    Runs(String),
+    Restarted,
+    /// Nothing is known about the member, for this reason.
+    Nothing(String),
+}
+
+impl Survey {
+    /// Asks the members of `cluster`. Only a failure of the contacted node is an error.
+    pub(super) fn take(client: &Client, cluster: &Cluster) -> Result<Self, CliError> {
+        let mut survey = Self::default();
+        let views = match views_at(client) {
+            // The other checks work without views.
+            Err(CliError::Unexpected { .. }) => return Ok(survey),
+            views => views?,
+        };
+        if let Some(own) = views.first() {
+            survey.contacted.clone_from(&own.name);
+            survey.running.insert(own.name.clone());
+            survey.views.insert(own.name.clone(), own.clone());
+        }
+        survey.add(cluster, views);
+        let remaining = cluster.nodes.iter().filter(|node| !survey.views.contains_key(&node.name));
+        let answers: Vec<(String, Answer)> = thread::scope(|scope| {
+            let asking: Vec<_> =
+                remaining.map(|node| scope.spawn(move || (node.name.clone(), ask(client, node)))).collect();
+            asking.into_iter().filter_map(|asking| asking.join().ok()).collect()
+        });
+        for (name, answer) in answers {
+            match answer {
+                Answer::Views(views) => survey.add(cluster, views),
+                Answer::Runs(why) => {
+                    survey.running.insert(name.clone());
+                    survey.not_asked.insert(name, why);
+                }
+                Answer::Restarted => drop(survey.restarted.insert(name)),
+                Answer::Nothing(why) => drop(survey.not_asked.insert(name, why)),
+            }
+        }
+        survey
+            .not_asked
+            .retain(|name, _| !survey.views.contains_key(name) && !survey.restarted.contains(name));
+        Ok(survey)
+    }
+
+    fn add(&mut self, cluster: &Cluster, views: Vec<NodeView>) {
+        for view in views {
+            match cluster.nodes.iter().find(|node| node.name == view.name) {
+                Some(member) if member.boot == view.boot => {
+                    self.running.extend(view.connected.iter().chain([&view.name]).cloned());
+                    self.views.entry(view.name.clone()).or_insert(view);
+                }
+                Some(_) => drop(self.restarted.insert(view.name)),
+                None => {}
+            }
+        }
+    }
+}
+
+/// The address may belong to another program by now, so the member must identify itself before it receives the token.
+fn ask(client: &Client, node: &Node) -> Answer {
+    let Some(address) = &node.http else { return Answer::Nothing("it has no HTTP port".into()) };
+    let member = match client.for_member(address, MEMBER_WITHIN) {
+        Ok(member) => member,
+        Err(why) => return Answer::Nothing(why),
+    };
+    match member.get::<Health>("/health").map(|health| health.value) {
+        Ok(health) if health.name != node.name => {
+            Answer::Nothing(format!("another node answers at {address}"))
+        }
+        Ok(health) if health.boot != node.boot => Answer::Restarted,
+        Ok(_) => match client.share_token(member) {
+            Some(member) => views_at(&member).map_or_else(|why| Answer::Runs(cause(&why)), Answer::Views),
+            None => Answer::Runs(format!(
+                "the token is sent to other hosts only over HTTPS; run `tumen doctor --http {address}`"
+            )),
+        },
+        Err(why) => Answer::Nothing(cause(&why)),
+    }
+}
+
+fn cause(error: &CliError) -> String {
+    match error {
+        CliError::Unreachable { url, why } => format!("{url}: {why}"),
+        other => other.to_string(),
+    }
+}
+
+/// Returns the view of a node, followed by those that it has collected.
+fn views_at(client: &Client) -> Result<Vec<NodeView>, CliError> {
+    match client.get::<NodeViews>("/cluster/views") {
+        Ok(response) => Ok(response.value.views),
+        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(vec![view_of_older(client)?]),
+        Err(CliError::Unexpected { .. }) => Ok(vec![view_of_older(client)?]),
+        Err(why) => Err(why),
+    }
+}
+
+/// Assembles the view of a node of 0.1.1. It lists no connections, and reports a missing one only after some seconds.
+fn view_of_older(client: &Client) -> Result<NodeView, CliError> {
+    let health = client.get::<Health>("/health")?.value;
+    let cluster = client.get::<Cluster>("/cluster")?.value;
+    let mut view = NodeView::default();
+    (view.name, view.boot) = (health.name, health.boot);
+    (view.cluster_id, view.version, view.leader) = (cluster.id, cluster.version, cluster.leader);
+    (view.not_ready, view.violations) = (not_ready_reason(client)?, violations(client)?.violations);
+    view.reasons = client.get::<ClusterHealth>("/health/cluster")?.value.reasons;
+    let unreachable = view.reasons.iter().filter(|reason| reason.code == "node_unreachable");
+    view.disconnected = unreachable.filter_map(|reason| reason.node.clone()).collect();
+    Ok(view)
+}

@@ -1,0 +1,39 @@
+//! JSON types of `/cluster/views`.
+
+use serde::{Deserialize, Serialize};
+
+use super::HealthReason;
+
+/// Response to `GET /cluster/views`: the cluster as each node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeViews {
+    /// The view of the answering node, followed by those that its connected nodes sent within 1 s. Nodes of 0.1.1 send none.
+    pub views: Vec<NodeView>,
+}
+
+/// The cluster as one node sees it. Nodes also send this type to each other, so a new field needs a default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeView {
+    /// Name of the node.
+    pub name: String,
+    /// Boot id of the node, in hexadecimal.
+    pub boot: String,
+    /// Id of its cluster. `null` before its first snapshot.
+    pub cluster_id: Option<String>,
+    /// Version of the newest snapshot that it knows.
+    pub version: u64,
+    /// The leader. `null` if it knows none.
+    pub leader: Option<String>,
+    /// Other members to which it has a connection.
+    pub connected: Vec<String>,
+    /// Other members to which it has none.
+    pub disconnected: Vec<String>,
+    /// Reason why it is not ready. `null` if it is ready.
+    pub not_ready: Option<String>,
+    /// Number of violations of invariants that it has detected.
+    pub violations: u64,
+    /// Reasons of its last health check.
+    pub reasons: Vec<HealthReason>,
+}
