@@ -28,6 +28,7 @@ mod kinds;
 mod kinds_on_disk;
 mod message_names;
 mod registry;
+mod releases;
 mod reminder_clocks;
 mod restores;
 mod stop_hooks;
