@@ -113,7 +113,7 @@ impl CallChain {
             match (label.strip_prefix(TRACE_STATE_PREFIX), label.strip_prefix(TRACE_PREFIX)) {
                 (Some(entries), _) => entries.clone_into(&mut state),
                 (None, Some(context)) => {
-                    trace = TraceContext::parse(context).map(|trace| trace.with_state(&state))
+                    trace = TraceContext::parse(context).map(|trace| trace.with_state(&state));
                 }
                 (None, None) => actors.push(label.into()),
             }

@@ -72,7 +72,7 @@ impl Actor for EntityWorker {
             (PartitionWorkerMsg::Alarm, Some(host)) => host.handle_alarm(),
             (PartitionWorkerMsg::NodeStopping(_), _) if self.lease_guard.restore_pause().blocks_timers() => {}
             (PartitionWorkerMsg::HandOver(_), host) if self.lease_guard.restore_pause().blocks_calls() => {
-                *host = None
+                *host = None;
             }
             (PartitionWorkerMsg::NodeStopping(done), Some(host)) => host.handle_node_stopping(done),
             (PartitionWorkerMsg::HandOver(done), Some(host)) => {

@@ -39,7 +39,7 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
         let restore = restores.borrow_and_update().clone();
         match restore {
             Some(Restore { backup, stage, .. }) => {
-                tracing::info!(backup, ?stage, "restore is unfinished, application pauses")
+                tracing::info!(backup, ?stage, "restore is unfinished, application pauses");
             }
             None => tracing::info!("restore ended, application continues"),
         }

@@ -172,7 +172,7 @@ impl Acceptor {
             match accepted {
                 Ok((stream, client)) => match self.reserve_slot() {
                     slot @ Some(_) => {
-                        drop(self.tasks.spawn(self.clone().serve(stream, ClientAddress(client), slot)))
+                        drop(self.tasks.spawn(self.clone().serve(stream, ClientAddress(client), slot)));
                     }
                     None => {
                         make_room(&mut surplus).await;

@@ -231,7 +231,7 @@ impl Model {
             };
             let key = key.to_string();
             let found = match store {
-                Store::Entity => node.entity::<One<Grown>>(&key).call(Read(key.clone())).await,
+                Store::Entity => node.entity::<One<Grown>>(&key).query(Read(key.clone())).await,
                 Store::Worker => node.call(&key, Read(key.clone())).await,
             };
             let found: Value = serde_json::from_str(&found.unwrap()).unwrap();

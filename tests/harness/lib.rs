@@ -8,7 +8,12 @@
 //!    └── serving_log ── times at which each node believed to serve a partition, from the logs
 //! ```
 
-#![allow(missing_docs, reason = "only tests use this crate")]
+#![allow(
+    missing_docs,
+    clippy::new_without_default,
+    clippy::len_without_is_empty,
+    reason = "only tests use this crate"
+)]
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
 pub mod events;

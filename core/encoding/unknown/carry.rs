@@ -42,7 +42,7 @@ impl Carrier {
                 return self.replace(known, changed);
             }
             Some((kept, Kept::More(_))) if !is_cleared(known, changed) => {
-                changed.settle(Some(Arc::clone(kept)))
+                changed.settle(Some(Arc::clone(kept)));
             }
             _ => changed.settle(None),
         }

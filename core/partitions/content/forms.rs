@@ -55,7 +55,7 @@ impl Value {
             }),
             Self::Seq(seq) => seq.rest.iter().for_each(|value| value.add_field_names(names)),
             Self::Map(map) => {
-                map.fields.iter().chain(&map.entries).for_each(|(_, value)| value.add_field_names(names))
+                map.fields.iter().chain(&map.entries).for_each(|(_, value)| value.add_field_names(names));
             }
             _ => {}
         }

@@ -23,7 +23,7 @@ struct Line {
 
 #[derive(Serialize)]
 enum Part {
-    Sets(Option<Box<HashSet<u8>>>, Vec<HashSet<String>>),
+    Sets(Option<HashSet<u8>>, Vec<HashSet<String>>),
     Lines { by_name: HashMap<String, HashSet<Line>> },
 }
 
@@ -36,7 +36,7 @@ struct Flat {
 
 fn nested(last: u8) -> impl Serialize {
     let lines = |of: u8| (0..6).map(|sku| Line { sku, count: if sku == 5 { last } else { of } }).collect();
-    let sets = Part::Sets(Some(Box::new((0..20).collect())), vec![(0..9).map(|n| format!("{n}")).collect()]);
+    let sets = Part::Sets(Some((0..20).collect()), vec![(0..9).map(|n| format!("{n}")).collect()]);
     let by_name = (0..5).map(|n| (format!("{n}"), lines(n))).collect();
     (sets, Part::Lines { by_name }, Flat { id: 1, more: (0..8).map(|n| (format!("{n}"), n)).collect() })
 }

@@ -132,7 +132,7 @@ impl Journal {
             };
             match create_file(&self.directory, number, &header) {
                 Ok(file) => {
-                    (writer.file, writer.number, writer.records_before) = (file, number, records_before)
+                    (writer.file, writer.number, writer.records_before) = (file, number, records_before);
                 }
                 // The next run skips the records that the store has, wherever in a file they end.
                 Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
