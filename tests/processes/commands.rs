@@ -183,7 +183,7 @@ fn commands_of(page: &str) -> impl Iterator<Item = &str> {
     let blocks = page.split("```").skip(1).step_by(2).filter(|block| !block.starts_with("toml"));
     let lines = blocks.flat_map(str::lines);
     let commands = lines.filter_map(|line| line.strip_prefix("$ ").unwrap_or(line).strip_prefix("tumen "));
-    commands.map(|line| line.split(" #").next().unwrap().trim_end_matches(" &"))
+    commands.map(|line| line.split(['#', '>']).next().unwrap().trim_end().trim_end_matches(" &"))
 }
 
 /// The root of the repository.
@@ -228,7 +228,8 @@ fn every_test_module_belongs_to_its_program() {
         for file in fs::read_dir(root().join(folder)).unwrap() {
             let path = file.unwrap().path();
             let name = path.file_stem().unwrap().to_str().unwrap();
-            let is_listed = name == "main" || main.contains(&format!("mod {name};"));
+            let is_data = path.extension().is_some_and(|extension| extension != "rs");
+            let is_listed = is_data || name == "main" || main.contains(&format!("mod {name};"));
             assert!(is_listed, "{} never runs: add it to main.rs", path.display());
         }
     }
