@@ -6,7 +6,7 @@
 //! sides              continues and merges the sides of a split cluster, if availability has priority
 //! seed_refusals      when a node stops trying to join
 //! member             a node's description of itself, and its committed status
-//! feature            abilities of a node that the first release lacks
+//! feature            abilities of a node that earlier versions lack
 //! kinds              which kind a number in a log stands for, and when a kind may run
 //! loopback           what a refused dial of a node's address proves
 //! settings           settings that a running cluster can change, and how a node's own compare with them

@@ -55,7 +55,7 @@ pub(super) async fn stop(parts: &NodeParts) {
     while_others_stay(parts, deadline, hand_over_children(&parts.runtime.names)).await;
     while_others_stay(parts, deadline, hand_over_vote(parts)).await;
     if while_others_stay(parts, deadline, hand_over_leadership(parts)).await == Some(true) {
-        // A new leader that runs the first release does not know yet that this node is leaving.
+        // A new leader that runs version 0.1.0 does not know yet that this node is leaving.
         while_others_stay(parts, deadline, hand_over_partitions(parts)).await;
     }
     run_remaining_hooks(parts, deadline).await;

@@ -13,7 +13,7 @@
 //! old.
 //!
 //! A node reads a peer's marks before the peer's first message, so no peer ever counts an old vote or an old replica. A node
-//! of the first release remembers no marks, and sends none.
+//! of version 0.1.0 remembers no marks, and sends none.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,6 +1,6 @@
-//! Features: abilities that the first release lacks. They let old and new nodes work in one cluster during an upgrade.
+//! Features: abilities that earlier versions lack. They let old and new nodes work in one cluster during an upgrade.
 //!
-//! A node lists its features among the services of its [`NodeInfo`], where the first release ignores them. Data that an
+//! A node lists its features among the services of its [`NodeInfo`], where version 0.1.0 ignores them. Data that an
 //! older node could not read is written only once every member of the committed snapshot has the feature.
 
 use crate::cluster::member::NodeInfo;
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_the_first_release_has_no_feature_and_features_are_not_hosted() {
+    fn a_node_of_0_1_0_has_no_feature_and_features_are_not_hosted() {
         let plain: Vec<&str> = Feature::ALL.iter().map(|feature| feature.name()).collect();
         let marked: Vec<String> = Feature::ALL.iter().map(|feature| feature.service()).collect();
         let old = node(&[&["kv"], &plain[..]].concat());

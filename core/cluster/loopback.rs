@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_says_on_which_interface_it_listens_and_one_of_the_first_release_says_nothing() {
+    fn a_node_says_on_which_interface_it_listens_and_one_of_0_1_0_says_nothing() {
         let node = |services: Vec<String>| NodeInfo {
             id: NodeBoot::new(NodeName::new("a").unwrap(), Boot::ZERO),
             address: "127.0.0.1:1".into(),

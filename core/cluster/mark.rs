@@ -1,7 +1,7 @@
 //! Marks: facts about how a node was started that other nodes need.
 //!
 //! A node lists its marks among the services of its [`NodeInfo`], like its [`Feature`](super::feature::Feature)s. Nodes of
-//! the first release have none.
+//! version 0.1.0 have none.
 
 use super::feature::PREFIX;
 use crate::cluster::member::NodeInfo;

@@ -65,7 +65,7 @@ pub enum ClusterRequest {
     /// [`Feature::Recovery`](super::feature::Feature::Recovery) answers, by [`ClusterReply::Replicas`].
     ListReplicas,
     /// Change a setting of the cluster. Answered by [`ClusterReply::SettingApplied`] once every node applies it. A
-    /// leader of the first release cannot read this request. Send it only if the leader has
+    /// leader of version 0.1.0 cannot read this request. Send it only if the leader has
     /// [`Feature::ClusterSettings`](crate::cluster::feature::Feature).
     ChangeSetting(ClusterSetting),
 }

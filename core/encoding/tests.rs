@@ -328,7 +328,7 @@ fn an_error_names_the_field() {
 }
 
 #[test]
-fn fields_at_the_end_that_the_first_release_did_not_write_have_their_defaults() {
+fn fields_at_the_end_that_0_1_0_did_not_write_have_their_defaults() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Grown {
         item: String,

@@ -47,7 +47,7 @@ impl Node {
         self.runtime().transport().serve(Service::Load, Arc::new(serve));
     }
 
-    /// The loads of the live nodes that answer. Nodes of the first release don't.
+    /// The loads of the live nodes that answer. Nodes of version 0.1.0 don't.
     pub(crate) async fn loads(&self) -> BTreeMap<String, Value> {
         let requests = self.live_nodes().into_iter().map(|name| async move {
             if name == *self.name() {

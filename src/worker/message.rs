@@ -44,7 +44,7 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     /// been carried out, for example if the node that received it died. Default: `false`.
     const IDEMPOTENT: bool = false;
 
-    /// `true` if the message always has the encoding of the first release, regardless of the members' versions.
+    /// `true` if the message always has the encoding of version 0.1.0, regardless of the members' versions.
     #[doc(hidden)]
     const IS_BUILT_IN: bool = false;
 

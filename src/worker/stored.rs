@@ -94,7 +94,7 @@ fn resolve(
 
 thread_local! {
     /// Encoding that the default implementations of [`Replicated::snapshot`](super::Replicated::snapshot) and `restore` use
-    /// on this thread. The runtime sets it for each call. Outside of the runtime it is the encoding of the first release.
+    /// on this thread. The runtime sets it for each call. Outside of the runtime it is the encoding of version 0.1.0.
     static ENCODING: Cell<Encoding> = const { Cell::new(Encoding::Positional) };
     /// Set if one of them has run with field names.
     static READING: Cell<Option<Reading>> = const { Cell::new(None) };
@@ -224,7 +224,7 @@ mod tests {
     fn a_state_is_read_by_versions_with_more_fields_and_with_fewer() {
         for encoding in [Encoding::Positional, Encoding::Named] {
             let old = stored::<First>(&first(), encoding);
-            assert_eq!(old.format.is_some(), encoding == Encoding::Named, "the first release reads it");
+            assert_eq!(old.format.is_some(), encoding == Encoding::Named, "version 0.1.0 reads it");
             let mut grown = machine::<Grown>();
             assert_eq!(grown.read_state(&old), Ok(Completeness::Complete));
             let expected = Grown { items: first().items, color: None };
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn outside_of_the_runtime_snapshots_are_as_in_the_first_release() {
+    fn outside_of_the_runtime_snapshots_are_as_in_0_1_0() {
         let mut bytes = Vec::new();
         codec::write_state(&first(), &mut bytes).unwrap();
         assert_eq!(first().snapshot().unwrap(), bytes);

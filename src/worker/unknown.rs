@@ -1,10 +1,10 @@
 //! Keeps the data in a replicated worker's state that another version of the application wrote and this one doesn't know.
 
 use bytes::Bytes;
-use tumen_core::encoding::{self, KeptData, Rewrites, rewrite};
+use tumen_core::encoding::{self, Encoding, KeptData, Rewrites, rewrite};
 
 use super::replicated::Replicated;
-use super::stored::Reading;
+use super::stored::{Reading, with_encoding};
 
 /// Length of a state up to which its unknown data is kept, in bytes. That takes about 30 times as much memory.
 const STATE_LEN_MAX: usize = 4 << 20;
@@ -110,7 +110,14 @@ impl UnknownData {
     pub(super) fn complete<W: Replicated>(&mut self, worker: &W, change: Bytes) -> Result<Bytes, String> {
         self.compact(worker);
         let Some(kept) = &mut self.kept else { return Ok(change) };
-        let completed = kept.complete(&change, || encoding::encode(worker), types::<W>()).map_err(|why| {
+        let changed_state = || {
+            let (copy, _) = with_encoding(Encoding::Named, || worker.fork());
+            let mut copy = copy.map_err(<encoding::Error as serde::ser::Error>::custom)?;
+            copy.apply(encoding::decode(&change)?);
+            encoding::encode(&copy)
+        };
+        let completed = kept.complete(&change, || encoding::encode(worker), changed_state, types::<W>());
+        let completed = completed.map_err(|why| {
             format!("is refused: {why}; deploy the version that wrote this data, or raise STATE_VERSION to drop it")
         })?;
         if kept.is_empty() {

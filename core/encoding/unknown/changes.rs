@@ -8,9 +8,12 @@
 //! Only the application knows where a change puts its values. So a value of a change is looked up in the state: under the
 //! keys that the change contains, by the names of its fields, or by its content if it is a variant or lies in a list.
 
+mod whole_lists;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use self::whole_lists::WholeLists;
 use super::carry::Carrier;
 use super::compare::find_unknown;
 use super::keys::Keys;
@@ -54,7 +57,11 @@ struct Places {
     values: BTreeMap<(u64, u64), Vec<Arc<Value>>>,
     /// Hashes of the `other` variants that stand for unknown ones.
     fallbacks: BTreeSet<u64>,
+    lists: WholeLists,
 }
+
+/// A value of a change, with the place of the value that it replaces.
+type Replacement = ((u64, u64), Arc<Value>);
 
 impl KeptData {
     /// Begins with a stored state of this length. `unknown` is the state, if it has unknown data.
@@ -115,7 +122,7 @@ impl KeptData {
     }
 
     /// Returns a change of the primary with the unknown data of the values that it replaces. `state` encodes the present
-    /// state.
+    /// state, and `changed_state` the state that the change would lead to.
     ///
     /// # Errors
     /// The change would overwrite unknown data.
@@ -123,13 +130,17 @@ impl KeptData {
         &mut self,
         change: &[u8],
         state: impl Fn() -> Result<Vec<u8>, Error>,
+        changed_state: impl Fn() -> Result<Vec<u8>, Error>,
         types: Rewrites,
     ) -> Result<Vec<u8>, Error> {
         let tree = parse(change)?;
-        let is_outdated = self.places.as_ref().is_none_or(|places| {
-            let replaced = places.replaced_by(&tree, &Keys::default());
-            replaced.iter().any(|(key, _)| self.touched.contains(&key.0) && places.holds_kept(*key))
-        });
+        let is_outdated = match &mut self.places {
+            None => true,
+            Some(places) => {
+                let replaced = places.all_replaced_by(&tree, &self.touched, &changed_state)?;
+                replaced.iter().any(|(key, _)| self.touched.contains(&key.0) && places.holds_kept(*key))
+            }
+        };
         if is_outdated {
             self.merge(state()?, types);
             let mut places = Places::default();
@@ -141,7 +152,7 @@ impl KeptData {
             self.places = Some(places);
         }
         let places = self.places.get_or_insert_default();
-        let replaced = places.replaced_by(&tree, &Keys::default());
+        let replaced = places.all_replaced_by(&tree, &self.touched, &changed_state)?;
         let mut carrier = Carrier::default();
         for (key, value) in replaced.iter().filter(|(key, _)| places.holds_kept(*key)) {
             let [former] = &places.values[key][..] else {
@@ -176,6 +187,9 @@ impl Places {
     fn add(&mut self, value: &Arc<Value>, path: u64, is_in_list: bool) {
         if let Some(signature) = signature(value, is_in_list) {
             self.values.entry((path, signature)).or_default().push(Arc::clone(value));
+        }
+        if value.form == Form::Seq && !is_in_list {
+            self.add_list(value, path);
         }
         if is_fallback(value) {
             self.fallbacks.insert(value.hash);
@@ -215,7 +229,7 @@ impl Places {
     }
 
     /// The outermost values of a change that have a place outside of lists, each with that place.
-    fn replaced_by(&self, value: &Arc<Value>, keys: &Keys) -> Vec<((u64, u64), Arc<Value>)> {
+    fn replaced_by(&self, value: &Arc<Value>, keys: &Keys) -> Vec<Replacement> {
         let place = signature(value, false).and_then(|signature| {
             keys.paths_of(value)
                 .into_iter()

@@ -332,7 +332,13 @@ impl Replica {
     }
 
     fn commit(&mut self, change: &OldChange) -> Result<Vec<u8>, Error> {
-        let completed = self.1.complete(&encode(change)?, || encode(&self.0), TYPES)?;
+        let change = encode(change)?;
+        let changed_state = || {
+            let mut copy = Self(decode(&encode(&self.0)?)?, KeptData::default());
+            copy.apply(&change);
+            encode(&copy.0)
+        };
+        let completed = self.1.complete(&change, || encode(&self.0), changed_state, TYPES)?;
         self.apply(&completed);
         Ok(completed)
     }
@@ -391,6 +397,64 @@ fn a_primary_adds_unknown_data_to_a_change_that_replaces_it_or_refuses_the_chang
     }
     let expected = BTreeMap::from([(1, order(1, "", Status::Open)), (2, order(3, "first", refunded(2)))]);
     assert_eq!((primary.snapshot(), replica.snapshot()), (expected.clone(), expected));
+}
+
+#[test]
+fn a_change_that_replaces_a_list_or_map_keeps_the_unknown_fields_of_its_elements_and_one_that_appends_gets_none()
+ {
+    #[derive(Serialize, Deserialize)]
+    enum Edit<I> {
+        Set(u8, Vec<I>),
+        Append(u8, Vec<I>),
+        Stock { key: u8, items: BTreeMap<u8, I> },
+    }
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct Cart<I> {
+        items: Vec<I>,
+        saved: Vec<I>,
+        stock: BTreeMap<u8, I>,
+    }
+    type Carts<I> = BTreeMap<u8, Cart<I>>;
+    fn applied<I: Serialize + DeserializeOwned>(state: &[u8], change: &[u8]) -> Result<Vec<u8>, Error> {
+        let mut carts: Carts<I> = decode(state)?;
+        match decode(change)? {
+            Edit::Set(key, items) => carts.get_mut(&key).unwrap().items = items,
+            Edit::Append(key, items) => carts.get_mut(&key).unwrap().items.extend(items),
+            Edit::Stock { key, items } => carts.get_mut(&key).unwrap().stock = items,
+        }
+        encode(&carts)
+    }
+    let types = Rewrites { state: rewrite::<Carts<OldItem>>, change: rewrite::<Edit<OldItem>> };
+    let cart = |note: &str| Cart {
+        items: vec![item("tea", 1, note), item("jam", 1, "sweet")],
+        saved: vec![item("tea", 1, "later")],
+        stock: [(7, item("oil", 1, note))].into(),
+    };
+    // The state of a replica of the new version, and that of the old primary.
+    let mut new = encode(&Carts::from([(1, cart("green")), (2, cart("black"))])).unwrap();
+    let (mut old, mut kept) = ((types.state)(&new).unwrap(), KeptData::new(new.len(), Some(&new)));
+    let mut commit = |edit: Edit<Item>| {
+        let change = (types.change)(&encode(&edit).unwrap()).unwrap();
+        let logged = kept.complete(&change, || Ok(old.clone()), || applied::<OldItem>(&old, &change), types);
+        let logged = logged.unwrap();
+        kept.record(&logged);
+        (old, new) = (applied::<OldItem>(&old, &logged).unwrap(), applied::<Item>(&new, &logged).unwrap());
+    };
+    for count in 2..4 {
+        commit(Edit::Set(1, vec![item("tea", count, ""), item("jam", 1, "")]));
+        commit(Edit::Set(2, vec![item("tea", count, "")]));
+    }
+    commit(Edit::Append(2, vec![item("tea", 9, "")]));
+    commit(Edit::Set(2, vec![item("tea", 3, ""), item("tea", 9, ""), item("rye", 1, "")]));
+    commit(Edit::Stock { key: 1, items: [(7, item("oil", 2, ""))].into() });
+
+    let mut expected = Carts::from([(1, cart("green")), (2, cart("black"))]);
+    let first = expected.get_mut(&1).unwrap();
+    (first.items[0], first.stock) = (item("tea", 3, "green"), [(7, item("oil", 2, "green"))].into());
+    expected.get_mut(&2).unwrap().items =
+        vec![item("tea", 3, "black"), item("tea", 9, ""), item("rye", 1, "")];
+    assert_eq!(decode::<Carts<Item>>(&new).unwrap(), expected);
+    assert_eq!(decode::<Carts<Item>>(&kept.merge(old, types).0).unwrap(), expected);
 }
 
 #[test]

@@ -62,7 +62,7 @@ const CHANGES: u8 = 5;
 const NUMBERED: u8 = 1;
 const KEYED: u8 = 2;
 
-/// Added to the kind of a change that is written with field names. No kind has such a number, so the first release
+/// Added to the kind of a change that is written with field names. No kind has such a number, so version 0.1.0
 /// rejects the entry instead of misreading it.
 const NAMED: u64 = 1 << 16;
 /// Takes the place of the number of a kind that has none. Its name follows, or an empty text if it is the kind of the

@@ -35,7 +35,7 @@ pub(crate) struct ReplicatedKindsByGroup {
 /// The encoding that every member of the newest snapshot can read. All clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CommonEncoding {
-    /// True if a member runs the first release. It is false until the first snapshot arrives.
+    /// True if a member runs version 0.1.0. It is false until the first snapshot arrives.
     is_positional: Arc<AtomicBool>,
 }
 

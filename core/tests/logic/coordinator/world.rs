@@ -161,7 +161,7 @@ impl World {
         self.start_with(n, features.chain([machine().service()]).collect())
     }
 
-    /// Starts a node of the first release.
+    /// Starts a node of version 0.1.0.
     pub(crate) fn start_older(&mut self, n: usize) -> NodeBoot {
         self.start_with(n, Vec::new())
     }
