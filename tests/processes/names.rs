@@ -337,7 +337,7 @@ fn the_command_line_starts_asks_moves_and_stops() {
     let printed =
         does(&["children", "start", "a b", "--args", "text", "--restart", "transient", "--value", "v"]);
     assert!(printed.starts_with("a b of the kind echo is running on node-"), "{printed}");
-    does(&["singletons", "start", "one", "--placing", "least_loaded"]);
+    does(&["singletons", "start", "one", "--placing", "least_loaded", "--args-json", "\"text\""]);
     let listed = does(&["children"]);
     assert!(
         listed.starts_with("NAME") && listed.contains("transient") && listed.contains("permanent"),
@@ -398,6 +398,9 @@ fn metadata_is_put_read_and_deleted_from_every_node_and_by_command() {
         code == 0 && printed.starts_with("the metadata under word was stored"),
         "{printed}{printed_errors}"
     );
+    let large = u128::MAX.to_string();
+    assert_eq!(tumen(&["names", "meta", "put", "number", "--json-value", &large]).0, 0);
+    assert!(tumen(&["names", "meta", "get", "number", "--json"]).1.contains(&large));
     assert_eq!(tumen(&["names", "meta", "put", "number", "--json-value", "7"]).0, 0);
     assert_eq!(tumen(&["names", "meta", "get", "word"]).1, "hello\n");
     assert_eq!(tumen(&["names", "meta", "get", "number"]).1, "7\n");

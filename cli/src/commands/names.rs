@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::Value as Json;
+use serde_json::value::RawValue;
 use tumen::config::Value;
 use tumen::http::shapes::{
     AllMeta, Child, Children, Echoed, Meta, Moving, Registered, Registry, StartChild, Workers,
@@ -77,7 +78,7 @@ pub(super) enum MetaCommand {
         value: Option<String>,
         /// Value as JSON.
         #[arg(long, value_name = "JSON", conflicts_with = "value", value_parser = json)]
-        json_value: Option<Json>,
+        json_value: Option<Box<RawValue>>,
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -140,7 +141,7 @@ pub(super) struct StartArgs {
     args: String,
     /// Start arguments as JSON, for kinds that do not take text.
     #[arg(long, value_name = "JSON", conflicts_with = "args", value_parser = json)]
-    args_json: Option<Json>,
+    args_json: Option<Box<RawValue>>,
     /// Restart policy: permanent, transient (only after a failure) or temporary. A singleton is always permanent. Default:
     /// permanent.
     #[arg(long, value_parser = named::<Restart>)]
@@ -162,7 +163,8 @@ pub(super) struct StartArgs {
     common: CommonArgs,
 }
 
-fn json(text: &str) -> Result<Json, String> {
+/// Keeps the text, because a parsed value would round integers above 64 bits.
+fn json(text: &str) -> Result<Box<RawValue>, String> {
     serde_json::from_str(text).map_err(|why| why.to_string())
 }
 
@@ -230,8 +232,12 @@ pub(super) fn run_names(client: &Client, json: bool, args: &NamesArgs) -> Result
             show(&client.get(&name_path("/meta", name))?, json, meta_text)
         }
         MetaCommand::Put { key, value, json_value, .. } => {
-            let value = json_value.clone().unwrap_or_else(|| value.clone().unwrap_or_default().into());
-            show(&client.put(&name_path("/meta", key), &value)?, json, put_text)
+            let path = name_path("/meta", key);
+            let response = match json_value {
+                Some(value) => client.put(&path, value)?,
+                None => client.put(&path, &value.as_deref().unwrap_or_default())?,
+            };
+            show(&response, json, put_text)
         }
         MetaCommand::Delete(NameArgs { name, .. }) => {
             client.delete(&name_path("/meta", name))?;
@@ -294,11 +300,26 @@ fn name_path(root: &str, name: &str) -> String {
 }
 
 impl StartArgs {
-    fn request(&self) -> StartChild {
+    fn request(&self) -> impl serde::Serialize {
+        #[derive(serde::Serialize)]
+        struct Request {
+            #[serde(flatten)]
+            fields: Json,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            args: Option<Box<RawValue>>,
+        }
+        let mut fields = serde_json::json!(self.with_text_args());
+        if let (Some(fields), Some(_)) = (fields.as_object_mut(), &self.args_json) {
+            fields.remove("args");
+        }
+        Request { fields, args: self.args_json.clone() }
+    }
+
+    fn with_text_args(&self) -> StartChild {
         StartChild {
             name: self.name.clone(),
             kind: self.kind.clone(),
-            args: self.args_json.clone().unwrap_or_else(|| self.args.clone().into()),
+            args: self.args.clone().into(),
             restart: self.restart,
             restarts_max: self.restarts_max,
             window_ms: self.window.map(|window| u64::try_from(window.as_millis()).unwrap_or(u64::MAX)),
