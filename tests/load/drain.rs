@@ -211,6 +211,7 @@ fn with_manual_rebalance_lost_replicas_are_replaced_and_joining_nodes_wait() {
         check(cluster.version(asked) > version, String::new)
     });
     assert_eq!(held(&cluster, asked, joined), (0, 0), "nobody asked for balance");
+    done(&cluster, asked, &format!("weight {} 100", cluster.node(asked).name));
     done(&cluster, asked, "rebalance");
     cluster.wait_until_balanced();
     assert!(held(&cluster, asked, joined).0 >= 4);

@@ -47,11 +47,15 @@ impl Told {
         }
     }
 
-    /// Returns the report of a primary whose program can't read the partition. Any other primary counts its own replica.
-    /// Older versions take the partition for one that opens.
+    /// Returns the report of a primary whose program can't read the partition. Older versions take the partition for one
+    /// that opens. The mark is a waiting entry, which no opening partition has.
     #[must_use]
     pub const fn unserved(self) -> Self {
-        Self { state: State::Opening, here: 0, ..self }
+        Self { state: State::Opening, here: 0, waiting: 1, ..self }
+    }
+
+    const fn is_unserved(&self) -> bool {
+        matches!(self.state, State::Opening) && self.waiting > 0
     }
 
     /// Returns whether other nodes would assume the same state without this report.
@@ -167,7 +171,7 @@ pub(super) fn partition_health(seen: &Seen<'_>) -> Vec<PartitionHealth> {
             _ if view.is_lost(id, assignment) => Standing::Lost,
             _ if view.primary(assignment).is_none() => Standing::Unserved,
             Some(State::Lost) => Standing::Lost,
-            Some(State::Opening) if told.is_some_and(|told| told.here == 0) => Standing::Unserved,
+            _ if told.is_some_and(Told::is_unserved) => Standing::Unserved,
             Some(State::Opening) => Standing::Opening,
             Some(State::Stalled) => Standing::Stalled,
             Some(State::Releasing) => Standing::Releasing,
@@ -181,7 +185,7 @@ pub(super) fn partition_health(seen: &Seen<'_>) -> Vec<PartitionHealth> {
             // A replica that is being added beside the wanted ones must not raise the number above them.
             healthy: there.min(total),
             behind: told.map_or(0, |told| told.behind),
-            waiting: told.map_or(0, |told| told.waiting),
+            waiting: told.filter(|told| !told.is_unserved()).map_or(0, |told| told.waiting),
         }
     };
     snapshot.partitions().map(health).collect()
