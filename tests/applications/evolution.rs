@@ -174,7 +174,7 @@ impl<T: Item> Handle<Count> for ByKey<T> {
     async fn handle(&mut self, Count(key): Count, cx: &mut Context<Self>) -> Result<()> {
         let mut places = self.0[&key].clone();
         places.count();
-        let is_operation = *places.field.count() % 3 == 0;
+        let is_operation = places.field.count().is_multiple_of(3);
         cx.commit(self, if is_operation { Change::Count(key) } else { Change::Put(key, places) })
     }
 }

@@ -203,11 +203,9 @@ async fn back_up() -> Records {
         node.call(number.to_string(), Book(number.to_string())).await.unwrap();
     }
     node.start_singleton::<Auditor>("restored", ()).await.unwrap();
-    join_all(
-        (0..PAYERS).map(async |number| {
-            node.entity::<Account>(format!("payer-{number}")).call(Promise).await.unwrap()
-        }),
-    )
+    join_all((0..PAYERS).map(async |number| {
+        node.entity::<Account>(format!("payer-{number}")).call(Promise).await.unwrap();
+    }))
     .await;
     let mut records = BTreeMap::<_, Vec<String>>::new();
     let kinds =

@@ -34,7 +34,7 @@ impl Entity for Session {
             "slow" => sleep(2 * SECOND).await,
             "panics" => panic!("as requested"),
             key if key.starts_with("reports") => {
-                assert!(cx.entity::<Self>("total").call(Touch).await.unwrap() > 0)
+                assert!(cx.entity::<Self>("total").call(Touch).await.unwrap() > 0);
             }
             _ => sleep(Duration::from_millis(20)).await,
         }
