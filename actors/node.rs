@@ -28,6 +28,7 @@ mod cluster_view;
 mod entity_reports;
 mod environment;
 mod events;
+mod format_switch;
 mod founding;
 mod leader_requests;
 mod lifecycle;

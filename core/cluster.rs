@@ -7,6 +7,7 @@
 //! seed_refusals      when a node stops trying to join
 //! member             a node's description of itself, and its committed status
 //! feature            abilities of a node that earlier versions lack
+//! format             the format of a cluster's data, and the switch to the newest one
 //! kinds              which kind a number in a log stands for, and when a kind may run
 //! loopback           what a refused dial of a node's address proves
 //! settings           settings that a running cluster can change, and how a node's own compare with them
@@ -43,6 +44,7 @@ pub mod draft;
 pub mod drains;
 pub mod election;
 pub mod feature;
+pub mod format;
 pub mod founding;
 pub mod greeting;
 pub mod health;

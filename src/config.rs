@@ -97,6 +97,9 @@ settings_table! {
         maybe bootstrap_expect: u32 [in "1" to "1000"];
         /// Number of nodes that must be present before the partitions are first assigned.
         plain min_nodes: u32 = "1" [in "1" to "1000"];
+        /// Data format with which a new cluster begins. With 2, nodes of tumen 0.1.1 can join it until
+        /// `tumen cluster upgrade`. It has no effect on a cluster that exists.
+        plain initial_format: u32 = "3" [in "2" to "3"];
     }
     "Settings of the whole cluster" {
         /// Number of partitions, fixed when the cluster is founded. Fewer than four per node cannot be distributed evenly.

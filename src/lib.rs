@@ -107,7 +107,7 @@ pub use node::{
     ConfigWriteEvent, CreateOutcome, DeliveryPermit, EventKind, Group, GroupReplies, NameEvent, Node,
     Partition, PartitionStats, RebalanceOutcome, Registration, ReplicaComparison, ReplicaRead, Replicas,
     SecretsReloaded, SettingChanged, Subscription, SyncTask, Topic, TopicEvent, TopicSubscription,
-    WithPosition, WorkerRegistration,
+    UpgradeOutcome, WithPosition, WorkerRegistration,
 };
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions exported these names here")]
@@ -132,6 +132,7 @@ pub use tumen_core::cluster::configuration::ExpectedVersion;
 pub use tumen_core::cluster::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
 /// Result of [`Node::drain_progress`].
 pub use tumen_core::cluster::drains::{Progress as DrainProgress, Stage as DrainStage};
+pub use tumen_core::cluster::format::Format;
 /// Result of [`Node::health`].
 pub use tumen_core::cluster::health;
 pub use tumen_core::cluster::requests::AcceptLossOutcome;

@@ -48,6 +48,7 @@ mod singletons;
 mod start;
 mod subscription;
 mod topic;
+mod upgrade;
 mod views;
 mod worker_registry;
 
@@ -83,6 +84,7 @@ pub(crate) use simulation::Simulation;
 pub use subscription::{AssignmentsUpdated, News, Subscription};
 pub(crate) use topic::PublishScope;
 pub use topic::{DeliveryPermit, TOPIC_NAME_LEN_MAX, Topic, TopicEvent, TopicSubscription};
+pub use upgrade::UpgradeOutcome;
 pub use worker_registry::WorkerRegistration;
 
 #[doc(hidden)]

@@ -23,6 +23,7 @@ use tumen_core::cluster::control::{Command, ControlState, Outcome};
 use tumen_core::cluster::coordinator::{
     AskError, Coordinator, Effect, LossOutcome, Now, UnreadableReplicas, certify_change,
 };
+use tumen_core::cluster::format::SwitchStage;
 use tumen_core::cluster::kinds::KnownKinds;
 use tumen_core::cluster::lease::{self, Release, Reply};
 use tumen_core::cluster::member::{Member, NodeInfo};
@@ -159,6 +160,8 @@ pub enum AssignmentCoordinatorMsg {
         /// True if the next cluster creates its first snapshot with the nodes that are present, even if the settings require
         /// more.
         create_with_one_node: bool,
+        /// Stage of the switch of formats in the cluster that it left.
+        stage: SwitchStage,
     },
 }
 
@@ -222,6 +225,8 @@ enum WaitCondition {
     LossAccepted(PartitionId),
     /// A setting of the cluster has changed, and every member has applied it.
     Set,
+    /// The switch of formats has an outcome. [`answer_upgrade_requests`] replies to this request.
+    Upgraded,
 }
 
 /// State of the coordinator.
@@ -416,6 +421,9 @@ impl AssignmentCoordinator {
                 tracing::info!(%setting, "changing a cluster setting");
                 (state.coordinator.handle_setting_request(now, setting), WaitCondition::Set)
             }
+            ClusterRequest::Upgrade => {
+                (state.coordinator.handle_upgrade_request(now), WaitCondition::Upgraded)
+            }
             ClusterRequest::Report { .. } => {
                 drop(reply_to.send(Ok(ClusterReply::Report(None))));
                 return Vec::new();
@@ -472,7 +480,7 @@ impl AssignmentCoordinator {
                 WaitCondition::Created { .. } => true,
                 WaitCondition::Rebalanced => settled,
                 WaitCondition::InSyncUpdated(_) => !state.coordinator.is_updating_in_sync(),
-                WaitCondition::LossAccepted(_) => false,
+                WaitCondition::LossAccepted(_) | WaitCondition::Upgraded => false,
                 WaitCondition::Set => !state.coordinator.is_changing_setting(),
                 WaitCondition::Departed(node) => state.coordinator.has_departed(node),
             };
@@ -508,6 +516,10 @@ fn completed_reply(condition: &WaitCondition, before: Option<&Snapshot>, now: &S
             ClusterReply::Records(partitions.iter().filter_map(record).collect())
         }
         WaitCondition::Set => setting_reply(before, now),
+        WaitCondition::Upgraded => ClusterReply::SettingApplied {
+            version: now.version,
+            changed: before.is_none_or(|before| !before.has_tables()),
+        },
         WaitCondition::Rebalanced => ClusterReply::Rebalanced {
             version: now.version,
             changed: before.is_none_or(|before| before.version != now.version),
@@ -529,6 +541,20 @@ fn answer_loss_requests(state: &mut AssignmentCoordinatorState) {
                 LossOutcome::Unknown => continue,
             };
             drop(waiting.reply_to.send(answer));
+        }
+    }
+}
+
+/// Answers the requests for the switch of formats, once it has an outcome.
+fn answer_upgrade_requests(state: &mut AssignmentCoordinatorState) {
+    let is_upgrade = |waiting: &WaitingRequest| matches!(waiting.condition, WaitCondition::Upgraded);
+    if state.waiting.iter().any(is_upgrade)
+        && let Some(outcome) = state.coordinator.upgrade_outcome()
+        && let Some(snapshot) = &state.coordinator.control().snapshot
+    {
+        for waiting in state.waiting.extract_if(.., |waiting| is_upgrade(waiting)) {
+            let reply = completed_reply(&waiting.condition, waiting.before.as_deref(), snapshot);
+            drop(waiting.reply_to.send(outcome.clone().map(|()| reply)));
         }
     }
 }
@@ -655,8 +681,9 @@ impl Actor for AssignmentCoordinator {
                 state.waiting.retain(|waiting| waiting.number != number);
                 Vec::new()
             }
-            AssignmentCoordinatorMsg::LeftCluster { create_with_one_node } => {
+            AssignmentCoordinatorMsg::LeftCluster { create_with_one_node, stage } => {
                 *coordinator = (self.coordinator_factory)();
+                coordinator.set_former_stage(stage);
                 if create_with_one_node {
                     coordinator.create_with_one_node();
                 }
@@ -672,6 +699,7 @@ impl Actor for AssignmentCoordinator {
         log_failure(state);
         answer_loss_requests(state);
         answer_refused_settings(state);
+        answer_upgrade_requests(state);
         self.answer_waiting(state);
         Ok(())
     }

@@ -7,6 +7,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::format::Format;
 use tumen_core::cluster::founding::FoundingDecision;
 use tumen_core::cluster::loopback::Loopback;
 use tumen_core::cluster::mark::Mark;
@@ -30,7 +31,7 @@ use super::settings::Settings;
 use super::sides::Sides;
 use super::store_rollback::{RollbackDetector, StoreMemory};
 use super::{
-    environment, founding, periodic_checks, raft_events, restores, sessions, side_changes,
+    environment, format_switch, founding, periodic_checks, raft_events, restores, sessions, side_changes,
     snapshot_distribution, supervision,
 };
 use crate::cluster::consensus;
@@ -151,6 +152,9 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         transport.clone(),
         replicas,
     );
+    if let Some(stored) = replication.stored_snapshot() {
+        identity.switch_stage.handle_snapshot(&stored);
+    }
     let router =
         Router::new(id.clone(), worker_table.clone(), kinds.clone(), lease_guard.clone(), transport.clone());
     let replica_reads = ReplicaReads::new(replication.clone(), snapshots.clone(), transport.clone());
@@ -314,6 +318,7 @@ fn node_flags(settings: &Settings, kinds: &Kinds) -> Vec<String> {
     let flags = [
         (settings.data_dir.is_none(), Mark::InMemory),
         (settings.may_found, Mark::Founds),
+        (settings.coordinator.initial_format < Format::Tables, Mark::FoundsOldFormat),
         (kinds.iter().any(WorkerKind::is_replicated), Mark::Replicates),
     ];
     let shown = flags.into_iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag.service());
@@ -347,6 +352,7 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_unreadable(runtime.ports.coordinator.clone()));
     if parts.identity.each_side_serves() {
         lifecycle.spawn_until_stopping(side_changes::follow(Arc::clone(parts)));
+        lifecycle.spawn_until_stopping(format_switch::repeat_on_other_sides(Arc::clone(parts)));
         lifecycle.spawn_until_stopping(runtime.names.clone().follow_conflicts());
     }
     let (failing, replication) = (Arc::clone(lifecycle), runtime.replication.clone());

@@ -14,6 +14,7 @@ use tumen_core::cluster::snapshot::{GroupSpec, Mode};
 use tumen_core::ids::{ClusterId, ClusterName, Generation, GroupId, Kind, NodeBoot, Version};
 use tumen_core::wire::PROTOCOL;
 
+use super::format_switch::KnownStage;
 use crate::cluster::config_store::ConfigStore;
 use crate::cluster::snapshots::Snapshots;
 use crate::partitions::{ClusterKinds, LeaseGuard};
@@ -30,7 +31,7 @@ pub(super) struct Greeter {
 
 impl Greeter {
     pub(super) fn greeting(&self) -> Greeting {
-        let greeting = Greeting {
+        let mut greeting = Greeting {
             protocol: PROTOCOL,
             cluster: self.identity.cluster_name.clone(),
             member_of: self.identity.cluster_summary(),
@@ -40,6 +41,9 @@ impl Greeter {
             lease: self.lease,
             consistency: self.identity.consistency,
         };
+        if self.identity.switch_stage.refuses_older_nodes() {
+            greeting = greeting.refusing_older_nodes();
+        }
         match self.cluster_kinds.known().adopted() {
             Some((cluster, numbering)) => greeting.with_numbering(*cluster, numbering),
             None => greeting,
@@ -64,6 +68,7 @@ pub(super) struct ClusterIdentity {
     snapshots: Snapshots,
     lease_guard: LeaseGuard,
     pub(super) client_writes: ClientWrites,
+    pub(super) switch_stage: KnownStage,
     /// The cluster whose data this node found on its disk. The greeting includes it from the start. Otherwise a founder
     /// without data would consider this node free, and found another cluster.
     stored_cluster: Mutex<Option<ClusterSummary>>,
@@ -96,6 +101,7 @@ impl ClusterIdentity {
                 state: Mutex::default(),
             },
             lease_guard,
+            switch_stage: KnownStage::default(),
             stored_cluster: Mutex::new(stored_cluster),
             founded_cluster: Mutex::default(),
             stranded: AtomicBool::new(false),
@@ -170,6 +176,7 @@ impl ClusterIdentity {
 
     /// Forgets the cluster that this node founded, and the one whose data it found on its disk.
     pub(super) fn forget_own_clusters(&self) {
+        self.switch_stage.handle_left();
         *self.lock_founded_cluster() = None;
         *self.stored_cluster.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }

@@ -205,7 +205,12 @@ pub(super) async fn leave_cluster(parts: &Arc<NodeParts>, cluster: ClusterId) {
         parts.runtime.ports.router.cast(RouterMsg::LeftCluster);
         // A side creates its first snapshot with the nodes that are present.
         let create_with_one_node = parts.identity.each_side_serves();
-        parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::LeftCluster { create_with_one_node });
+        let stage = parts.sides.former().stage;
+        parts
+            .runtime
+            .ports
+            .coordinator
+            .cast(AssignmentCoordinatorMsg::LeftCluster { create_with_one_node, stage });
         parts.identity.forget_own_clusters();
         parts.view.snapshots.clear();
         parts.configuration.forget();

@@ -156,7 +156,7 @@ async fn found_side(parts: &Arc<NodeParts>) {
     }
     let Some(cluster) = begin_moving(parts, side) else { return };
     founding::leave_cluster(parts, cluster).await;
-    let FormerSide { groups, configuration } = parts.sides.former();
+    let FormerSide { groups, configuration, .. } = parts.sides.former();
     let name = parts.identity.cluster_name.clone();
     let founding = Founding { id, name, founded_at, generation, groups };
     let deadline = parts.clock.now() + FOUNDING_WITHIN;

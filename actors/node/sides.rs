@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tumen_core::cluster::configuration::Configuration;
+use tumen_core::cluster::format::SwitchStage;
 use tumen_core::cluster::member::NodeInfo;
 use tumen_core::cluster::sides::Neighbour;
 use tumen_core::cluster::snapshot::{GroupSpec, Snapshot};
@@ -36,11 +37,12 @@ struct Inner {
     peers: BTreeMap<NodeBoot, (NodeInfo, bool)>,
 }
 
-/// The cluster that a node was in last. A side is founded with the same groups and configuration.
+/// The cluster that a node was in last. A side is founded with the same groups, configuration and format.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FormerSide {
     pub(super) groups: Vec<(GroupId, GroupSpec)>,
     pub(super) configuration: Arc<Configuration>,
+    pub(super) stage: SwitchStage,
 }
 
 impl Sides {
@@ -61,6 +63,7 @@ impl Sides {
     ) {
         let mut inner = self.lock();
         if let Some(snapshot) = snapshot {
+            inner.former.stage = snapshot.switch_stage();
             inner.former.groups =
                 snapshot.groups.iter().map(|group| (group.id, group.spec.clone())).collect();
         }

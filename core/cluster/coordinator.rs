@@ -17,6 +17,7 @@ mod departure_tracker;
 mod drafting;
 mod expected_returns;
 mod follow_up;
+mod format_switch;
 mod kinds;
 mod known_nodes;
 mod losses;
@@ -34,6 +35,7 @@ pub use self::config::{Config, CrashDetection, CreatePolicy, RebalancePolicy};
 use self::departure_tracker::DepartureTracker;
 pub use self::drafting::{Move, Preview, certify_change, layout_of};
 use self::follow_up::RebalanceFollowUp;
+use self::format_switch::FormatSwitch;
 pub use self::known_nodes::{Departure, WindowConfig};
 use self::known_nodes::{KnownNodes, Window};
 pub use self::losses::LossOutcome;
@@ -161,6 +163,7 @@ pub struct Coordinator {
     losses: PendingLosses,
     /// The setting that is being changed.
     setting_change: SettingChange,
+    format_switch: FormatSwitch,
     /// Replicas that their node's program cannot read.
     unreadable: UnreadableReplicas,
     /// Order of the snapshot in which no unreadable replica is primary without need.
@@ -210,6 +213,7 @@ impl Coordinator {
             weights: Weights::default(),
             losses: PendingLosses::default(),
             setting_change: SettingChange::default(),
+            format_switch: FormatSwitch::default(),
             unreadable: UnreadableReplicas::new(),
             checked_for_unreadable: None,
             planning_paused_until: Moment::ZERO,
@@ -276,6 +280,7 @@ impl Coordinator {
             self.departures.start_term();
             self.losses.clear();
             self.setting_change.clear();
+            self.format_switch.forget_request();
             return Vec::new();
         }
         if self.leading.is_none_or(|leading| leading.term != term) {
@@ -287,6 +292,7 @@ impl Coordinator {
             self.departures.start_term();
             self.losses.clear();
             self.setting_change.clear();
+            self.format_switch.forget_request();
             self.follow_up.handle_elected(now.moment, self.config.rebalance == RebalancePolicy::Auto);
             self.last_quorum_ack = None;
             self.reconnected_at = None;
@@ -343,6 +349,7 @@ impl Coordinator {
             self.known_nodes.forget_non_members(&snapshot.members);
             self.grantor.handle_applied(&snapshot);
             self.setting_change.handle_snapshot(&snapshot);
+            self.format_switch.handle_snapshot(now.moment, &snapshot);
         }
         self.decide(now)
     }
@@ -411,6 +418,7 @@ impl Coordinator {
         self.rebalance_requested = false;
         self.losses.clear();
         self.setting_change.clear();
+        self.format_switch.forget_request();
         self.proposals_paused_until = now.moment + PLANNING_PAUSE;
         self.last_error = Some(error.to_string());
         (self.decide(now), error)
@@ -576,11 +584,20 @@ impl Coordinator {
         if !effects.is_empty() || self.pending_draft.is_some() {
             return effects;
         }
+        let switches = self.next_stage(now.moment, snapshot, &snapshot.members) != snapshot.switch_stage();
         // A primary that released a partition for an abandoned draft serves it again under a new epoch.
-        if self.released_partitions(snapshot).is_empty() && !self.lacks_kinds(snapshot) {
+        if self.released_partitions(snapshot).is_empty() && !self.lacks_kinds(snapshot) && !switches {
             return Vec::new();
         }
         self.repair_primaries(now, leading, snapshot, snapshot.members.clone())
+    }
+
+    /// Returns whether every serving member has applied the snapshot `id` or a later one.
+    fn all_applied(&self, snapshot: &Snapshot, id: SnapshotId) -> bool {
+        snapshot.members.iter().filter(|member| member.status.may_serve()).all(|member| {
+            let seen = self.known_nodes.get(member.name()).filter(|seen| seen.info.id == *member.id());
+            seen.is_some_and(|seen| seen.applied_snapshot >= id)
+        })
     }
 
     fn has_quorum(&self, now: Moment) -> bool {

@@ -34,11 +34,13 @@ pub enum Feature {
     RestorePause,
     /// The node knows message types by their movable and exact ids.
     MovableIds,
+    /// The node reads [format 3](super::format::Format::Tables). That is written once [`Snapshot::has_tables`] is true.
+    Tables,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -50,6 +52,7 @@ impl Feature {
         Self::KeyNotes,
         Self::RestorePause,
         Self::MovableIds,
+        Self::Tables,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -66,6 +69,7 @@ impl Feature {
             Self::KeyNotes => "key-notes",
             Self::RestorePause => "restore-pause",
             Self::MovableIds => "movable-ids",
+            Self::Tables => "tables",
         }
     }
 

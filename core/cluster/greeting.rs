@@ -235,6 +235,7 @@ impl Greeting {
             let setting = "the list of replicated workers, which only tumen 0.1.2 or later can change,";
             compare(setting, numbering.to_string(), theirs.replicated_kinds().to_string());
         }
+        found.extend(self.format_mismatch(theirs));
         found
     }
 }

@@ -13,6 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::feature::Feature;
+use super::format::GREETING_ENTRY;
 use super::greeting::Greeting;
 use super::mark::Mark;
 use super::member::{Member, NodeInfo};
@@ -138,8 +139,9 @@ impl Greeting {
 
     /// The replicated kinds of the sender's program.
     pub fn replicated_kinds(&self) -> Numbering {
-        let is_kind =
-            |kind: &Kind| ![GREETING_PREFIX, MARK_PREFIX].iter().any(|p| kind.as_str().starts_with(p));
+        let is_kind = |kind: &Kind| {
+            ![GREETING_PREFIX, MARK_PREFIX, GREETING_ENTRY].iter().any(|p| kind.as_str().starts_with(p))
+        };
         Numbering::new(self.modes.iter().map(|(kind, _)| kind.clone()).filter(is_kind))
     }
 }

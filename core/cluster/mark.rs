@@ -15,6 +15,8 @@ pub enum Mark {
     Founds,
     /// The program has a replicated worker or an entity.
     Replicates,
+    /// A cluster whose first snapshot has this node begins with the format of version 0.1.1.
+    FoundsOldFormat,
 }
 
 impl Mark {
@@ -24,6 +26,7 @@ impl Mark {
             Self::InMemory => "in-memory",
             Self::Founds => "founds",
             Self::Replicates => "replicates",
+            Self::FoundsOldFormat => "founds-old-format",
         }
     }
 

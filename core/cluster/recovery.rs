@@ -229,12 +229,14 @@ impl ControlState {
                 .collect();
             GroupPlan { id: group.id, spec: group.spec.clone(), assignments }
         };
+        let mut members = vec![Member { info: survivor.clone(), status: Status::Up }];
+        former_snapshot.switch_stage().record_in(&mut members);
         let snapshot = Snapshot {
             generation,
             version: Version(former_snapshot.version.0 + LEAP),
             term,
             leader: survivor.name().clone(),
-            members: vec![Member { info: survivor.clone(), status: Status::Up }],
+            members,
             groups: former_snapshot.groups.iter().map(group).collect(),
             computed_at: now,
             ..former_snapshot.clone()

@@ -68,6 +68,9 @@ pub enum ClusterRequest {
     /// leader of version 0.1.0 cannot read this request. Send it only if the leader has
     /// [`Feature::ClusterSettings`](crate::cluster::feature::Feature).
     ChangeSetting(ClusterSetting),
+    /// Switch to the newest format. Answered by [`ClusterReply::SettingApplied`] once every node applies it. Send it only if
+    /// the leader has [`Feature::Tables`](crate::cluster::feature::Feature::Tables).
+    Upgrade,
 }
 
 /// Reply to a [`ClusterRequest`].

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tumen_actors::partitions::replication::Pace;
 use tumen_core::cluster::coordinator::{self, WindowConfig};
+use tumen_core::cluster::format::Format;
 use tumen_core::cluster::settings::StartedWith;
 use tumen_core::cluster::snapshot::GroupSpec;
 use tumen_core::cluster::{health, lease, membership};
@@ -40,6 +41,11 @@ impl Config {
         let defaults = coordinator::Config::default();
         coordinator::Config {
             min_nodes: self.min_nodes as usize,
+            initial_format: if self.initial_format < Format::NEWEST.number() {
+                Format::Named
+            } else {
+                Format::NEWEST
+            },
             create: self.create,
             rebalance: self.rebalance,
             crash_proof: self.crash_proof,

@@ -185,6 +185,7 @@ impl Builder {
         partitioner(Partitioner) |partitioner| partitioner.show();
         bootstrap_expect(u32) |n| n.show();
         min_nodes(u32) |n| n.show();
+        initial_format(u32) |n| n.show();
         create(CreatePolicy) |when| when.show();
         rebalance(RebalancePolicy) |when| when.show();
         rebuild_after(Duration) |time| time.show();

@@ -67,8 +67,7 @@ impl Node {
         setting.validate().map_err(AskError::from)?;
         if let Some(snapshot) = self.snapshot() {
             // A leader with an older version cannot read the request and would never answer it.
-            let older = snapshot.members.iter().filter(|member| !member.info.has(Feature::ClusterSettings));
-            let older: Vec<_> = older.map(|member| member.name().clone()).collect();
+            let older = snapshot.members_without(Feature::ClusterSettings);
             if !older.is_empty() {
                 return Err(AskError::OlderNodes(older).into());
             }

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, sleep};
 use tumen_actors::clock::{self, Clock};
+use tumen_core::cluster::format::Format;
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
 use tumen_core::wire::stable_hash;
 use tumen_core::{NodeName, UnixMillis};
@@ -31,6 +32,7 @@ type Setup = Arc<dyn Fn(Builder) -> Builder + Send + Sync>;
 pub struct TestClusterBuilder {
     nodes: usize,
     seed: Option<u64>,
+    initial_format: Format,
 }
 
 /// Nodes in one process, on a simulated network and virtual time. See the [module](crate::testing) for an example.
@@ -44,6 +46,7 @@ pub struct TestCluster {
     started_at: Instant,
     /// Number of nodes at the start.
     founders: usize,
+    initial_format: Format,
     state: Mutex<State>,
 }
 
@@ -69,6 +72,13 @@ impl TestClusterBuilder {
     /// environment variable `TUMEN_TEST_SEED` overrides both.
     pub const fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
+        self
+    }
+
+    /// Founds the cluster with the data format of tumen 0.1.1, like one that was upgraded from it.
+    /// [`TestCluster::upgrade`] commits the switch.
+    pub const fn old_format(mut self) -> Self {
+        self.initial_format = Format::Named;
         self
     }
 
@@ -103,6 +113,7 @@ impl TestClusterBuilder {
             clock: Clock::simulated(),
             started_at: Instant::now(),
             founders: self.nodes,
+            initial_format: self.initial_format,
             state: Mutex::new(state),
         };
         for _ in 0..self.nodes {
@@ -117,7 +128,7 @@ impl TestCluster {
     /// Starts to build a cluster with this number of nodes.
     #[expect(clippy::new_ret_no_self, reason = "a cluster exists only once its nodes run")]
     pub const fn new(nodes: usize) -> TestClusterBuilder {
-        TestClusterBuilder { nodes, seed: None }
+        TestClusterBuilder { nodes, seed: None, initial_format: Format::NEWEST }
     }
 
     /// Returns the seed of this run.
@@ -222,6 +233,16 @@ impl TestCluster {
     /// Replaces the application for nodes that start from now on. With [`Self::rolling_restart`] this is a rolling deploy.
     pub fn deploy(&self, setup: impl Fn(Builder) -> Builder + Send + Sync + 'static) {
         self.lock().setup = Arc::new(setup);
+    }
+
+    /// Switches the cluster to the newest data format, and waits until all serving nodes use it.
+    ///
+    /// # Panics
+    /// [`Node::upgrade_cluster`] fails.
+    pub async fn upgrade(&self) {
+        self.note(format_args!("upgrade"));
+        let outcome = self.any_node().upgrade_cluster().await;
+        outcome.unwrap_or_else(|why| panic!("the TestCluster was not upgraded: {why}"));
     }
 
     /// Holds back all messages from and to a node until [`Self::heal`]. To its peers it looks frozen. Its own tasks
@@ -354,6 +375,7 @@ impl TestCluster {
         let simulation = Simulation { network, clock, address: address(number), seeds, founders };
         let builder = Node::builder("test", format!("node-{number}")).partitions(8).mode(Mode::Sync);
         let builder = builder.replication(founders.min(3) as u32).min_nodes(founders as u32);
+        let builder = builder.initial_format(self.initial_format.number());
         let node = setup(builder).simulated(simulation).start().await;
         let node = node.unwrap_or_else(|why| panic!("node-{number} did not start: {why}"));
         Member { node, is_running: true, is_isolated: false }

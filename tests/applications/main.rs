@@ -18,6 +18,7 @@ mod cycles;
 mod deploys;
 mod entities;
 mod evolution;
+mod format_switch;
 mod histories;
 mod http_bodies;
 mod http_client;

@@ -283,6 +283,7 @@ impl Replication {
         // back while it has not replaced all older nodes.
         let is_witness = snapshot.member(self.shared.me.as_str()).is_some_and(|me| me.info.weight == 0);
         let older_versions = match numbering {
+            _ if snapshot.switch_stage().refuses_older_nodes() => Some(OlderVersions::Refused),
             Some(numbering) if is_witness || *numbering == self.cluster_kinds().known().own_numbering() => {
                 Some(OlderVersions::Allowed)
             }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::known_nodes::WindowConfig;
+use crate::cluster::format::Format;
 use crate::cluster::lease;
 use crate::cluster::loopback::Loopback;
 use crate::cluster::member::NodeInfo;
@@ -76,6 +77,9 @@ impl CrashDetection {
 pub struct Config {
     /// Number of nodes that must be present before partitions are created. Default 1.
     pub min_nodes: usize,
+    /// Newest format that a cluster may begin with if this node is among its first members. The node announces an older
+    /// one by a [`Mark`](crate::cluster::mark::Mark).
+    pub initial_format: Format,
     /// When partitions are created.
     pub create: CreatePolicy,
     /// When partitions move for the sake of balance.
@@ -98,6 +102,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             min_nodes: 1,
+            initial_format: Format::NEWEST,
             create: CreatePolicy::Auto,
             rebalance: RebalancePolicy::Auto,
             crash_proof: CrashDetection::Loopback,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::format_switch::reads_format;
 use super::known_nodes::Departure;
 use super::{
     AskError, Coordinator, Effect, LeaderTerm, Now, PLANNING_PAUSE, PROPOSE_RETRY_DELAY, PendingDraft,
@@ -134,7 +135,9 @@ impl Coordinator {
                 }
         };
         let joining = self.known_nodes.present().filter(should_join).map(|seen| seen.info.clone());
-        joining.filter(|info| self.reads_kinds(snapshot, info)).collect()
+        joining
+            .filter(|info| reads_format(snapshot.switch_stage(), info) && self.reads_kinds(snapshot, info))
+            .collect()
     }
 
     /// Plans for joins, returns, departures, expiries and balance, if there is cause to.
@@ -152,6 +155,10 @@ impl Coordinator {
         let admitted = if closes_at.is_some_and(|at| at <= now.moment) { joining } else { Vec::new() };
         let node_returned = admitted.iter().any(|info| self.departures.has_gone(info.name()));
         let members = self.next_members(now.moment, snapshot, admitted);
+        if members.is_empty() {
+            // The members record the format. After a restart of all nodes they can expire before the new boots are admitted.
+            return Vec::new();
+        }
         let changed = members != snapshot.members;
         let follow_up_due = self.follow_up.is_due(now.moment, snapshot);
         let places_replicas =
@@ -349,6 +356,7 @@ impl Coordinator {
             self.proposals_paused_until = now.moment + UNKNOWN_KINDS_PAUSE;
             return Vec::new();
         }
+        self.next_stage(now.moment, snapshot, &next.members).record_in(&mut next.members);
         let next = next.sealed();
         match self.grantor.approve_proposal(now.moment, snapshot, &next) {
             Ok(proposal) => self.propose(next, Some(proposal)),
@@ -428,6 +436,7 @@ impl Coordinator {
         term: Term,
         unix: UnixMillis,
     ) -> Result<Snapshot, AskError> {
+        self.record_first_format(founding, &mut members);
         self.record_first_kinds(&mut members);
         let mut groups = Vec::new();
         for (id, spec) in &founding.groups {

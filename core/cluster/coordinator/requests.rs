@@ -83,9 +83,9 @@ pub enum AskError {
         /// Reason.
         why: String,
     },
-    /// Members run a version that cannot change settings of a running cluster.
+    /// Members run a version that does not support the request.
     #[error(
-        "{} run an older version of tumen, which cannot change settings of a running cluster; nothing changed; \
+        "{} run an older version of tumen, which does not support this request; nothing changed; \
          upgrade them first", .0.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
     )]
     OlderNodes(Vec<NodeName>),

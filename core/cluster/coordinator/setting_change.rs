@@ -24,7 +24,6 @@ use crate::cluster::lease::SnapshotId;
 use crate::cluster::member::Member;
 use crate::cluster::settings::ClusterSetting;
 use crate::cluster::snapshot::{GroupPlan, Mode, Snapshot};
-use crate::ids::NodeName;
 
 /// The setting that is being changed, if any.
 #[derive(Debug, Default)]
@@ -123,8 +122,7 @@ impl Coordinator {
         self.check_is_leader()?;
         let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
         setting.validate()?;
-        let older = snapshot.members.iter().filter(|member| !member.info.has(Feature::ClusterSettings));
-        let older: Vec<NodeName> = older.map(|member| member.name().clone()).collect();
+        let older = snapshot.members_without(Feature::ClusterSettings);
         if !older.is_empty() {
             return Err(AskError::OlderNodes(older));
         }
@@ -159,11 +157,7 @@ impl Coordinator {
     /// Advances the change of a setting once every serving member has applied the snapshot that has it.
     pub(super) fn advance_setting_change(&mut self, snapshot: &Snapshot) {
         let Some(Stage::Apply { snapshot: plan, then_renew }) = &self.setting_change.stage else { return };
-        let has_applied = |member: &Member| {
-            let seen = self.known_nodes.get(member.name()).filter(|seen| seen.info.id == *member.id());
-            seen.is_some_and(|seen| seen.applied_snapshot >= SnapshotId::from(&**plan))
-        };
-        if snapshot.members.iter().filter(|member| member.status.may_serve()).all(has_applied) {
+        if self.all_applied(snapshot, SnapshotId::from(&**plan)) {
             self.setting_change.stage = then_renew.then(|| Stage::RenewEpochs { snapshot: Arc::clone(plan) });
         }
     }

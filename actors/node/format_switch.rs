@@ -1,0 +1,103 @@
+//! A node's part of the [switch of formats](tumen_core::cluster::format): it refuses older nodes, and repeats the switch
+//! on a side that has missed it.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::format::SwitchStage;
+use tumen_core::cluster::greeting::Greeting;
+use tumen_core::cluster::requests::ClusterRequest;
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::ids::{ClusterId, Version};
+
+use super::parts::NodeParts;
+
+/// Interval between checks whether this node's side has missed the switch.
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// Deadline for repeating the switch.
+const REPEAT_WITHIN: Duration = Duration::from_secs(10);
+
+/// The stage of the switch, as far as this node knows it.
+#[derive(Debug, Default)]
+pub(super) struct KnownStage(Mutex<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    /// The stage in the newest snapshot, which may be the one on this node's disk.
+    newest: Option<(ClusterId, Version, SwitchStage)>,
+    /// True if this boot saw an operator's switch. A cluster that began with the new format doesn't count: a node may
+    /// found one for a moment during a rolling upgrade.
+    has_seen_switch: bool,
+}
+
+impl KnownStage {
+    /// This snapshot was applied, or found on the disk.
+    pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
+        let (mut inner, stage) = (self.lock(), snapshot.switch_stage());
+        match inner.newest.filter(|(cluster, ..)| *cluster == snapshot.cluster) {
+            Some((_, version, _)) if version > snapshot.version => return,
+            Some((.., before)) => inner.has_seen_switch |= stage > before,
+            None => {}
+        }
+        inner.newest = Some((snapshot.cluster, snapshot.version, stage));
+    }
+
+    /// This node left its cluster.
+    pub(super) fn handle_left(&self) {
+        self.lock().newest = None;
+    }
+
+    pub(super) fn refuses_older_nodes(&self) -> bool {
+        self.lock().newest.is_some_and(|(.., stage)| stage.refuses_older_nodes())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Handles a snapshot before any other component does, so that no older node is connected once it counts as applied.
+pub(super) fn handle_snapshot(parts: &NodeParts, previous: Option<&Snapshot>, snapshot: &Snapshot) {
+    let known = &parts.identity.switch_stage;
+    let refused_before = known.refuses_older_nodes();
+    known.handle_snapshot(snapshot);
+    if !refused_before && known.refuses_older_nodes() {
+        for peer in parts.members.sessions().up() {
+            disconnect_if_older(parts, &peer);
+        }
+    }
+    if previous.is_some_and(|previous| !previous.has_tables()) && snapshot.has_tables() {
+        tracing::info!(format = %snapshot.format(), version = %snapshot.version, "data format switched");
+    }
+}
+
+/// Ends the session with an older node that was greeted before the switch. The next greeting has the reason.
+pub(super) fn disconnect_if_older(parts: &NodeParts, peer: &Greeting) {
+    let is_of_other_cluster =
+        || peer.member_of.as_ref().is_some_and(|theirs| parts.identity.cluster_id() != Some(theirs.id));
+    if !peer.info.has(Feature::Tables)
+        && parts.identity.switch_stage.refuses_older_nodes()
+        && !is_of_other_cluster()
+    {
+        parts.transport.disconnect(&peer.info.id);
+    }
+}
+
+/// Repeats the switch whenever this node has joined a side that was cut off during it.
+pub(super) async fn repeat_on_other_sides(parts: Arc<NodeParts>) {
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        let has_missed = |snapshot: &Snapshot| {
+            snapshot.names(&parts.id) && !snapshot.has_tables() && snapshot.all_have(Feature::Tables)
+        };
+        let has_seen_switch = parts.identity.switch_stage.lock().has_seen_switch;
+        if has_seen_switch
+            && parts.view.snapshots.newest().is_some_and(|snapshot| has_missed(&snapshot))
+            && let Err(error) =
+                parts.leader_requests.send_to_leader(ClusterRequest::Upgrade, REPEAT_WITHIN).await
+        {
+            tracing::debug!(%error, "switch of formats not repeated on this side, retrying");
+        }
+    }
+}

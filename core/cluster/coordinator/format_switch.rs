@@ -1,0 +1,121 @@
+//! Chooses the format of a new cluster, and commits the [stages](SwitchStage) of the switch to the newest one.
+
+use std::time::Duration;
+
+use super::{AskError, Coordinator, Effect, Now};
+use crate::cluster::control::Founding;
+use crate::cluster::feature::Feature;
+use crate::cluster::format::SwitchStage;
+use crate::cluster::lease::SnapshotId;
+use crate::cluster::mark::Mark;
+use crate::cluster::member::{Member, NodeInfo};
+use crate::cluster::snapshot::Snapshot;
+use crate::ids::Generation;
+use crate::time::Moment;
+
+/// Shortest time in [`SwitchStage::Closed`]. Nodes report a snapshot as applied before their disks have it.
+const CLOSED_FOR: Duration = Duration::from_millis(500);
+
+/// The leader's part of the switch.
+#[derive(Debug, Default)]
+pub(super) struct FormatSwitch {
+    /// True if an operator asked this leader for the switch, and no snapshot has begun it.
+    is_requested: bool,
+    /// The present stage, with the first snapshot in which this node saw it.
+    reached: Option<(SwitchStage, SnapshotId, Moment)>,
+    /// Stage of the cluster that this node was in before. A side of a split continues with it.
+    former: SwitchStage,
+}
+
+impl FormatSwitch {
+    /// This node no longer leads in the term of the request.
+    pub(super) const fn forget_request(&mut self) {
+        self.is_requested = false;
+    }
+
+    /// This snapshot was applied.
+    pub(super) fn handle_snapshot(&mut self, now: Moment, snapshot: &Snapshot) {
+        let stage = snapshot.switch_stage();
+        if self.reached.is_none_or(|(known, ..)| known != stage) {
+            self.reached = Some((stage, snapshot.into(), now));
+        }
+        self.is_requested &= stage == SwitchStage::Open && snapshot.all_have(Feature::Tables);
+    }
+}
+
+impl Coordinator {
+    /// Switches the cluster to the newest format on request, unless it has it. [`Self::upgrade_outcome`] has the result.
+    ///
+    /// # Errors
+    /// A member, or a node that is about to become one, can't read that format. Nothing changed.
+    pub fn handle_upgrade_request(&mut self, now: Now) -> Result<Vec<Effect>, AskError> {
+        self.check_is_leader()?;
+        let snapshot = self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
+        if snapshot.switch_stage() == SwitchStage::Open {
+            let mut older = snapshot.members_without(Feature::Tables);
+            let connected = self.known_nodes.present().map(|seen| &seen.info);
+            older.extend(connected.filter(|info| !info.has(Feature::Tables)).map(|info| info.name().clone()));
+            older.sort();
+            older.dedup();
+            if !older.is_empty() {
+                return Err(AskError::OlderNodes(older));
+            }
+            self.format_switch.is_requested = true;
+        }
+        Ok(self.decide(now))
+    }
+
+    /// Result of a requested switch: every serving member has applied it, or an older node joined first. `None`: it is
+    /// under way.
+    pub fn upgrade_outcome(&self) -> Option<Result<(), AskError>> {
+        let snapshot = self.control.snapshot.as_deref()?;
+        if snapshot.has_tables() {
+            return self.all_applied_stage(snapshot).then_some(Ok(()));
+        }
+        let older = snapshot.members_without(Feature::Tables);
+        (!older.is_empty()).then_some(Err(AskError::OlderNodes(older)))
+    }
+
+    /// Sets the stage with which a side that this node founds begins.
+    pub const fn set_former_stage(&mut self, stage: SwitchStage) {
+        self.format_switch.former = stage;
+    }
+
+    /// Completes the members of a cluster's first snapshot.
+    pub(super) fn record_first_format(&self, founding: &Founding, members: &mut Vec<Member>) {
+        let wants_tables =
+            |member: &Member| member.info.has(Feature::Tables) && !member.info.shows(Mark::FoundsOldFormat);
+        let stage = if founding.generation != Generation::ZERO {
+            self.format_switch.former
+        } else if members.iter().all(wants_tables) {
+            SwitchStage::Done
+        } else {
+            SwitchStage::Open
+        };
+        members.retain(|member| reads_format(stage, &member.info));
+        stage.record_in(members);
+    }
+
+    /// Returns the stage of the snapshot that follows `previous` with these members.
+    pub(super) fn next_stage(&self, now: Moment, previous: &Snapshot, members: &[Member]) -> SwitchStage {
+        let is_stored = || self.format_switch.reached.is_some_and(|(.., at)| now.since(at) >= CLOSED_FOR);
+        match previous.switch_stage() {
+            SwitchStage::Done => SwitchStage::Done,
+            SwitchStage::Open if !self.format_switch.is_requested => SwitchStage::Open,
+            // An older node joined at the same moment, or led before the nodes had stored that they refuse it.
+            _ if !members.iter().all(|member| member.info.has(Feature::Tables)) => SwitchStage::Open,
+            SwitchStage::Closed if is_stored() && self.all_applied_stage(previous) => SwitchStage::Done,
+            SwitchStage::Open | SwitchStage::Closed => SwitchStage::Closed,
+        }
+    }
+
+    /// Returns whether every serving member has applied a snapshot with the present stage.
+    fn all_applied_stage(&self, snapshot: &Snapshot) -> bool {
+        self.format_switch.reached.is_some_and(|(_, first, _)| self.all_applied(snapshot, first))
+    }
+}
+
+/// Returns whether a node may be a member at this stage.
+pub(super) fn reads_format(stage: SwitchStage, node: &NodeInfo) -> bool {
+    !stage.refuses_older_nodes() || node.has(Feature::Tables)
+}
