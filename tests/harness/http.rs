@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value as Json;
-use ureq::Agent;
-use ureq::http::Response;
+use ureq::http::{Request, Response};
+use ureq::middleware::MiddlewareNext;
+use ureq::{Agent, SendBody};
 
 /// Timeout of a request, longer than the nodes' own timeouts.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
@@ -57,6 +58,7 @@ impl Http {
             .timeout_global(Some(ANSWER_WITHIN))
             // Reused connections would return an error of their own instead of showing that a node is down.
             .max_idle_connections(0)
+            .middleware(authorize)
             .build();
         Self { agent: Agent::new_with_config(config) }
     }
@@ -115,6 +117,16 @@ impl Http {
     pub fn post(&self, node: &str, path: &str, body: &Json) -> Result<Answer, String> {
         answer(self.agent.post(format!("http://{node}{path}")).send_json(body))
     }
+}
+
+fn authorize(
+    mut request: Request<SendBody>,
+    next: MiddlewareNext,
+) -> Result<Response<ureq::Body>, ureq::Error> {
+    if let Some(value) = crate::hosts::authorization() {
+        request.headers_mut().insert("authorization", value.parse().unwrap());
+    }
+    next.handle(request)
 }
 
 fn answer(response: Result<Response<ureq::Body>, ureq::Error>) -> Result<Answer, String> {

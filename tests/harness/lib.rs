@@ -5,6 +5,7 @@
 //!    │                                            │ ▲
 //!    ├── Http ── requests with timeouts ──────────┘ │
 //!    ├── Proxies ── can cut any connection ─────────┘
+//!    ├── Hosts ── a network namespace for each node, with bandwidth, cuts, loss and delay
 //!    └── serving_log ── times at which each node believed to serve a partition, from the logs
 //! ```
 
@@ -17,6 +18,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
 pub mod events;
+pub mod hosts;
 pub mod http;
 pub mod metrics;
 pub mod node;
@@ -37,6 +39,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
+use self::hosts::Hosts;
 pub use self::http::Http;
 pub use self::node::Node;
 use self::proxies::Proxies;
@@ -45,6 +48,10 @@ use self::proxies::Proxies;
 pub const PATIENCE: Duration = Duration::from_secs(90);
 /// Polling interval.
 const CHECK_EVERY: Duration = Duration::from_millis(25);
+
+const LOG_FILTER: &str = "warn,tumen=debug,tumen_actors=debug,tumen_core=debug,tumen_actors::partitions::replication=trace,tumen::belief=trace,openraft=error";
+/// Tests on hosts measure times, which a detailed log would change.
+const LOG_FILTER_ON_HOSTS: &str = "warn,tumen=info,tumen_actors=info,tumen::belief=trace,openraft=error";
 
 /// Value of `XDG_STATE_HOME` for the nodes of this test process, so that they do not find the nodes of another run.
 pub fn state_home() -> &'static Path {
@@ -112,11 +119,20 @@ pub struct Options {
     pub bootstrap: bool,
     /// Connect the nodes through proxies that can be cut.
     pub proxies: bool,
+    /// Put each node on a [host](hosts) of its own.
+    pub hosts: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { names: Vec::new(), flags: Vec::new(), disks: false, bootstrap: true, proxies: false }
+        Self {
+            names: Vec::new(),
+            flags: Vec::new(),
+            disks: false,
+            bootstrap: true,
+            proxies: false,
+            hosts: false,
+        }
     }
 }
 
@@ -142,6 +158,13 @@ impl Options {
         self
     }
 
+    /// Puts each node on a host of its own.
+    #[must_use]
+    pub fn hosts(mut self) -> Self {
+        self.hosts = true;
+        self
+    }
+
     /// Starts the nodes without seeds. The test can add some.
     #[must_use]
     pub fn alone(mut self) -> Self {
@@ -156,6 +179,7 @@ pub struct Cluster {
     options: Options,
     nodes: Vec<Node>,
     proxies: Option<Proxies>,
+    hosts: Option<Hosts>,
     pub http: Http,
 }
 
@@ -163,11 +187,12 @@ impl Cluster {
     /// Prepares `count` nodes named `node-1` and so on, without starting them.
     pub fn prepare(count: usize, options: Options) -> Self {
         let dir = tempfile::tempdir().unwrap();
+        let mut hosts = options.hosts.then(Hosts::new);
         let mut nodes: Vec<Node> = (0..count)
             .map(|number| {
                 let name = options.names.get(number).cloned();
                 let name = name.unwrap_or_else(|| format!("node-{}", number + 1));
-                Node::new(name, dir.path(), ports::take(), ports::take())
+                new_node(hosts.as_mut(), name, dir.path())
             })
             .collect();
         let proxies = options.proxies.then(|| Proxies::start(nodes.iter().map(|node| node.listen.clone())));
@@ -177,7 +202,7 @@ impl Cluster {
             "--log",
             "json",
             "--log-filter",
-            "warn,tumen=debug,tumen_actors=debug,tumen_core=debug,tumen_actors::partitions::replication=trace,tumen::belief=trace,openraft=error",
+            if options.hosts { LOG_FILTER_ON_HOSTS } else { LOG_FILTER },
         ];
         for (number, node) in nodes.iter_mut().enumerate() {
             node.flag(&base);
@@ -202,7 +227,7 @@ impl Cluster {
         for node in &mut nodes {
             node.flag(&options.flags.iter().map(String::as_str).collect::<Vec<_>>());
         }
-        Self { dir, options, nodes, proxies, http: Http::new() }
+        Self { dir, options, nodes, proxies, hosts, http: Http::new() }
     }
 
     /// Starts `count` nodes and waits until all serve with one snapshot.
@@ -226,8 +251,7 @@ impl Cluster {
     pub fn add(&mut self, seeds: &[usize]) -> usize {
         let number = self.nodes.len();
         assert!(self.proxies.is_none(), "proxies are made for the nodes that are there at first");
-        let mut node =
-            Node::new(format!("node-{}", number + 1), self.dir.path(), ports::take(), ports::take());
+        let mut node = new_node(self.hosts.as_mut(), format!("node-{}", number + 1), self.dir.path());
         node.flags = self.nodes[0].flags.clone();
         node.forget_flags(&["--bootstrap-expect", "--join", "--data-dir"]);
         if self.options.disks {
@@ -288,6 +312,11 @@ impl Cluster {
     /// Restores all connections.
     pub fn heal(&self) {
         self.proxies.as_ref().expect("the cluster was started with proxies").heal();
+    }
+
+    /// The hosts of the nodes.
+    pub fn hosts(&self) -> &Hosts {
+        self.hosts.as_ref().expect("the cluster was started with hosts")
     }
 
     /// Number of nodes, running or not.
@@ -463,6 +492,13 @@ impl Cluster {
     /// The logs of all runs of all nodes, ordered by node and start of the run.
     pub fn logs(&self) -> Vec<PathBuf> {
         self.nodes.iter().flat_map(Node::logs).collect()
+    }
+}
+
+fn new_node(hosts: Option<&mut Hosts>, name: String, dir: &Path) -> Node {
+    match hosts {
+        Some(hosts) => hosts.add(name, dir),
+        None => Node::new(name, dir, ports::take(), ports::take()),
     }
 }
 

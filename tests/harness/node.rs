@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::{built, state_home, wait_until};
+use super::{built, hosts, state_home, wait_until};
 
 /// Number of log lines printed when a test fails.
 const TAIL_LINES: usize = 60;
@@ -32,6 +32,8 @@ pub struct Node {
     pub by_flags: bool,
     /// An application to run in place of `tumen node`. It gets no flags.
     pub program: Option<PathBuf>,
+    /// The process in whose network namespace the node runs.
+    pub(crate) host: Option<u32>,
     dir: PathBuf,
     runs: Vec<Run>,
     frozen: bool,
@@ -69,6 +71,7 @@ impl Node {
             envs: Vec::new(),
             by_flags: true,
             program: None,
+            host: None,
             dir: dir.to_owned(),
             runs: Vec::new(),
             frozen: false,
@@ -111,7 +114,9 @@ impl Node {
         let number = self.runs.len() + 1;
         let file = |kind: &str| self.dir.join(format!("{}.{number}.{kind}", self.name));
         let run = Run { log: file("log"), stdout: file("out"), killed_at: None };
-        let mut command = self.program.as_deref().map_or_else(bare, without_settings);
+        let program = self.program.clone().unwrap_or_else(tumen);
+        let command = self.host.map_or_else(|| Command::new(&program), |host| hosts::enter(host, &program));
+        let mut command = without_settings(command);
         if self.program.is_some() {
             command.current_dir(&self.dir);
         } else {
@@ -238,15 +243,17 @@ impl Node {
     }
 }
 
-/// The command `tumen` without environment variables for other nodes. `TUMEN_TEST_PROGRAM` selects another build of it for
-/// comparison.
+/// The command `tumen` without environment variables for other nodes.
 pub fn bare() -> Command {
-    let program = std::env::var_os("TUMEN_TEST_PROGRAM");
-    without_settings(program.unwrap_or_else(|| built("tumen").into()).as_ref())
+    without_settings(Command::new(tumen()))
 }
 
-fn without_settings(program: &Path) -> Command {
-    let mut command = Command::new(program);
+/// Path of the command `tumen`. `TUMEN_TEST_PROGRAM` selects another build of it.
+fn tumen() -> PathBuf {
+    std::env::var_os("TUMEN_TEST_PROGRAM").map_or_else(|| built("tumen"), PathBuf::from)
+}
+
+fn without_settings(mut command: Command) -> Command {
     command.env("XDG_STATE_HOME", state_home());
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();

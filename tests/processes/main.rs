@@ -32,6 +32,7 @@ mod example_applications;
 mod example_kv_store;
 mod example_singleton;
 mod health;
+mod hosts;
 mod names;
 mod names_join;
 mod open_files;

@@ -27,12 +27,16 @@ pub enum Lost {
 /// A client of one node.
 pub struct Wire {
     address: SocketAddr,
+    /// Headers of every request.
+    headers: String,
     stream: Option<BufReader<TcpStream>>,
 }
 
 impl Wire {
     pub fn new(address: &str) -> Self {
-        Self { address: address.parse().expect("an address"), stream: None }
+        let token = tumen_harness::hosts::authorization().map(|value| format!("authorization: {value}\r\n"));
+        let headers = format!("host: localhost\r\n{}", token.unwrap_or_default());
+        Self { address: address.parse().expect("an address"), headers, stream: None }
     }
 
     /// Sends a request and waits for the response. After a response the connection is reused.
@@ -59,10 +63,9 @@ impl Wire {
         };
         let lost = |why: std::io::Error| Lost::Sent(why.to_string());
         stream.get_ref().set_write_timeout(Some(within)).map_err(lost)?;
-        let len = body.len();
+        let (own, len) = (&self.headers, body.len());
         let mut bytes =
-            format!("{method} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {len}\r\n{headers}\r\n")
-                .into_bytes();
+            format!("{method} {path} HTTP/1.1\r\n{own}content-length: {len}\r\n{headers}\r\n").into_bytes();
         bytes.extend_from_slice(body);
         stream.get_mut().write_all(&bytes).map_err(lost)?;
         let answer = read(&mut stream, until).map_err(lost)?;
