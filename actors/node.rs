@@ -32,6 +32,7 @@ mod format_switch;
 mod founding;
 mod leader_requests;
 mod lifecycle;
+mod link_reports;
 mod lost_members;
 mod members_store;
 mod partition_reports;

@@ -18,7 +18,7 @@
 //! Two connected nodes share one *session*, which consists of a control lane and a data lane. It begins when both lanes are
 //! ready ([`Event::SessionUp`]), and ends when either of them ends ([`Event::SessionDown`]). Everything that a peer sends in
 //! a session arrives between these two events, in order within a lane, at most once. A session that has ended never resumes;
-//! the next one has a larger number.
+//! the next one has another number. Nodes that cannot connect to each other have a session through a third one (`relay`).
 
 mod bulk;
 pub mod bulk_stream;
@@ -36,6 +36,7 @@ mod listener;
 pub mod loopback;
 pub mod network;
 mod outbox;
+mod relay;
 pub mod request;
 mod session;
 pub mod settings;
@@ -57,6 +58,7 @@ pub use bulk_stream::{BulkSink, BulkStream, ServeBulk};
 use channels::{CHANNELS, SERVICES};
 pub use channels::{CHUNK_LEN_MAX, CONTROL_LEN_MAX, Channel, DATA_LEN_MAX, SendError, Service};
 pub use cookies::{Cookie, Cookies};
+use relay::Relay;
 pub use request::{
     Deadline, IncomingRequest, LaneError, ReplyHandler, ReplyTo, Responder, Serve, ServeError,
 };
@@ -140,12 +142,24 @@ pub trait Backend: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct Transport {
     backend: Arc<dyn Backend>,
+    relay: Option<Arc<Relay>>,
 }
 
 impl Transport {
     /// Creates a transport over this adapter.
     pub fn new(backend: Arc<dyn Backend>) -> Self {
-        Self { backend }
+        Self { backend, relay: None }
+    }
+
+    /// Adds relayed sessions, which begin with the greetings of `greet`. Call it before anything is registered.
+    pub(crate) fn with_relay(self, greet: GreetingFactory) -> Self {
+        Self { relay: Some(Relay::start(Arc::clone(&self.backend), greet)), ..self }
+    }
+
+    fn on_relay(&self, act: impl FnOnce(&Relay)) {
+        if let Some(relay) = &self.relay {
+            act(relay);
+        }
     }
 
     /// Starts to accept and to dial connections. Handlers and servers can be registered before; until then callers wait.
@@ -156,6 +170,7 @@ impl Transport {
     /// Ends every session and stops dialling. Messages that were sent before still reach every peer that reads them. The
     /// listening socket stays with its owner.
     pub async fn stop(&self) {
+        self.on_relay(Relay::stop);
         self.backend.stop().await;
     }
 
@@ -172,16 +187,39 @@ impl Transport {
 
     /// Registers the only subscriber of session events. It first receives an event for every session that is up.
     pub fn subscribe(&self, subscriber: Subscriber) {
-        self.backend.subscribe(subscriber);
+        self.backend.subscribe(match &self.relay {
+            Some(relay) => relay.subscribe(subscriber),
+            None => subscriber,
+        });
     }
 
-    /// Returns the sessions that are up, sorted by peer.
+    /// Returns the sessions that are up, direct and relayed ones, sorted by peer.
     pub fn sessions(&self) -> Vec<Session> {
+        let mut sessions = self.direct_sessions();
+        for (relayed, _) in self.relayed_sessions() {
+            match sessions.binary_search_by(|session| session.peer.node.cmp(&relayed.peer.node)) {
+                Ok(at) => sessions[at] = relayed,
+                Err(at) => sessions.insert(at, relayed),
+            }
+        }
+        sessions
+    }
+
+    /// Returns the sessions that have connections of their own, sorted by peer.
+    pub fn direct_sessions(&self) -> Vec<Session> {
         self.backend.sessions()
+    }
+
+    /// Returns the relayed sessions, each with the node that relays it, sorted by peer.
+    pub fn relayed_sessions(&self) -> Vec<(Session, NodeName)> {
+        self.relay.as_ref().map(|relay| relay.sessions()).unwrap_or_default()
     }
 
     /// Registers the handler of `channel`, and replaces an earlier one.
     pub fn on_control(&self, channel: Channel, handler: Handler) {
+        self.on_relay(|relay| {
+            relay.register(|all| all.control[channel as usize] = Some(Arc::clone(&handler)))
+        });
         self.backend.on_control(channel, handler);
     }
 
@@ -191,11 +229,15 @@ impl Transport {
         if body.len() > CONTROL_LEN_MAX {
             return Err(SendError::TooLong { len: body.len(), max: CONTROL_LEN_MAX });
         }
-        self.backend.cast(to, channel, body)
+        let relayed = self.relay.as_ref().and_then(|relay| relay.cast(to, channel, body));
+        relayed.unwrap_or_else(|| self.backend.cast(to, channel, body))
     }
 
     /// Registers the server of `service`, and replaces an earlier one.
     pub fn serve(&self, service: Service, server: Arc<dyn Serve>) {
+        self.on_relay(|relay| {
+            relay.register(|all| all.requests[service as usize] = Some(Arc::clone(&server)))
+        });
         self.backend.serve(service, server);
     }
 
@@ -217,7 +259,7 @@ impl Transport {
                 encode(buffer);
             }
         };
-        self.backend.request(
+        self.route_request(
             to,
             service,
             Deadline::after(within),
@@ -255,12 +297,28 @@ impl Transport {
                 encode(buffer);
             }
         };
-        self.backend.request(to, service, deadline, &mut encode, ReplyHandler::Wake(caller));
+        self.route_request(to, service, deadline, &mut encode, ReplyHandler::Wake(caller));
         reply
+    }
+
+    #[inline]
+    fn route_request(
+        &self,
+        to: &NodeName,
+        service: Service,
+        deadline: Deadline,
+        encode: &mut dyn FnMut(&mut BytesMut),
+        done: ReplyHandler,
+    ) {
+        match self.relay.as_ref().and_then(|relay| relay.link(to)) {
+            Some(link) => link.request(&*self.backend, (service, deadline), encode, done),
+            None => self.backend.request(to, service, deadline, encode, done),
+        }
     }
 
     /// Registers the server of bulk transfers for `service`, and replaces an earlier one.
     pub fn serve_bulk(&self, service: Service, server: Arc<dyn ServeBulk>) {
+        self.on_relay(|relay| relay.register(|all| all.bulk[service as usize] = Some(Arc::clone(&server))));
         self.backend.serve_bulk(service, server);
     }
 
@@ -274,7 +332,10 @@ impl Transport {
         if header.len() > CHUNK_LEN_MAX {
             return Err(SendError::TooLong { len: header.len(), max: CHUNK_LEN_MAX }.into());
         }
-        self.backend.open_bulk(to, service, header).await
+        match self.relay.as_ref().and_then(|relay| relay.link(to)) {
+            Some(link) => link.open_bulk(&*self.backend, service, &header).await,
+            None => self.backend.open_bulk(to, service, header).await,
+        }
     }
 
     /// Dials `address` repeatedly, with a growing delay, until the node there is known.
@@ -286,6 +347,7 @@ impl Transport {
     /// each other, the one with the smaller name dials first. The other one dials only after [`Settings::dial_delay`], because
     /// a restarted node may have no records.
     pub fn remember(&self, node: &NodeName, address: &str) {
+        self.on_relay(|relay| relay.remember(node));
         self.backend.remember(node, address);
     }
 
@@ -296,17 +358,22 @@ impl Transport {
 
     /// Stops dialling `node`. A session with it continues.
     pub fn forget(&self, node: &NodeName) {
+        self.on_relay(|relay| relay.forget(node));
         self.backend.forget(node);
     }
 
     /// Ends the session with this boot of a node, if there is one.
     pub fn disconnect(&self, peer: &NodeBoot) {
+        self.on_relay(|relay| relay.disconnect(peer));
         self.backend.disconnect(peer);
     }
 
     /// Stops waiting for the replies of this boot of a node. Its pending requests to `services` fail with
     /// [`LaneError::Lost`], and the peer may still carry them out. The session continues.
     pub fn abandon_requests(&self, peer: &NodeBoot, services: &[Service]) {
+        if let Some(link) = self.relay.as_ref().and_then(|relay| relay.link(&peer.node)) {
+            link.abandon_requests(|session, service| session.peer == *peer && services.contains(&service));
+        }
         self.backend.abandon_requests(peer, services);
     }
 

@@ -49,6 +49,7 @@ use crate::partitions::{
     ServingLog, WorkerKind, WorkerTable,
 };
 use crate::task;
+use crate::transport::GreetingFactory;
 
 /// Number of entries after which a replica's log is truncated. It is low, because truncation costs nothing while the state
 /// is in memory.
@@ -112,8 +113,9 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     };
     let store_memory = Arc::new(StoreMemory::load(&store));
     let store_marks = Arc::clone(&store_memory);
-    let connecting = (settings.connect)(Arc::new(move || store_marks.add_store_marks(greeter.greeting())));
-    let transport = connecting.await.map_err(StartError::Transport)?;
+    let greet: GreetingFactory = Arc::new(move || store_marks.add_store_marks(greeter.greeting()));
+    let connecting = (settings.connect)(Arc::clone(&greet));
+    let transport = connecting.await.map_err(StartError::Transport)?.with_relay(greet);
     let raft = CurrentRaftNode::start(
         store,
         settings.consensus,

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
+use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::local_view::Connectivity;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Epoch, NodeBoot, NodeName, PartitionId, Term, Version};
@@ -24,6 +25,8 @@ pub(super) struct ClusterView {
     pub(super) connectivity: watch::Sender<Arc<Connectivity>>,
     pub(super) lost_partitions: LostPartitionTracker,
     pub(super) health: Health,
+    /// Health reasons that follow from the reports about links.
+    pub(super) link_reasons: watch::Sender<Vec<Reason>>,
     pub(super) events: Events,
     leader: watch::Sender<(Term, Option<NodeName>)>,
     /// The voters, as the leader of this term announced them.
@@ -41,6 +44,7 @@ impl ClusterView {
             connectivity: watch::Sender::default(),
             lost_partitions: LostPartitionTracker::default(),
             health,
+            link_reasons: watch::Sender::default(),
             events: Events::default(),
             leader: watch::Sender::default(),
             announced_voters: watch::Sender::default(),

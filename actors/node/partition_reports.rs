@@ -135,6 +135,7 @@ impl PartitionReports {
             .restore_pause
             .restore()
             .map(|it| Reason::RestoreUnfinished { stage: it.stage, source: it.source });
+        let others = restore.into_iter().chain(self.view.link_reasons.borrow().clone());
         HealthInputs {
             snapshot,
             has_leader: leader.is_some(),
@@ -143,7 +144,7 @@ impl PartitionReports {
             lost,
             reports,
             lag_limit: self.replication.lag_max(),
-            reported: self.full_keys().into_iter().chain(restore).chain(self.entities.reason()).collect(),
+            reported: self.full_keys().into_iter().chain(others).chain(self.entities.reason()).collect(),
         }
     }
 

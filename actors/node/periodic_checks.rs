@@ -15,11 +15,14 @@ use tumen_core::cluster::local_view::{Connectivity, LeaseWatch};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::Version;
 
+use super::link_reports::LinkReports;
 use super::parts::NodeParts;
 use crate::cluster::consensus;
 
 /// Interval between checks of the lease and the sessions. A node's information about an outage is at most this old.
 const CHECK_CONNECTIVITY_EVERY: Duration = Duration::from_millis(100);
+/// Interval between exchanges of the reports about links.
+const REPORT_LINKS_EVERY: Duration = Duration::from_millis(250);
 /// Interval between checks of the invariants.
 const CHECK_INVARIANTS_EVERY: Duration = Duration::from_secs(5);
 /// Time after the last snapshot at which replicas are expected to match it. It is several times the delay after which a
@@ -29,11 +32,18 @@ const AT_REST_AFTER: Duration = Duration::from_secs(30);
 /// Checks this node's contact until it stops. A stopping node ends its own lease and sessions, which is no outage.
 pub(super) async fn follow_connectivity(parts: Arc<NodeParts>) {
     let mut lease_watch = LeaseWatch::default();
+    let (mut link_reports, mut reported_at) = (LinkReports::new(), Moment::ZERO);
     let mut ticks = tokio::time::interval(CHECK_CONNECTIVITY_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !parts.lifecycle.is_stopping() {
         ticks.tick().await;
         let snapshot = parts.view.snapshots.newest();
+        if let Some(snapshot) =
+            snapshot.as_ref().filter(|_| parts.clock.now().since(reported_at) >= REPORT_LINKS_EVERY)
+        {
+            reported_at = parts.clock.now();
+            link_reports.refresh(&parts, snapshot);
+        }
         let leased = parts.runtime.lease_guard.is_open()
             || snapshot.as_deref().is_some_and(|snapshot| receives_snapshots(&parts, snapshot));
         let cut_off = lease_watch.check(parts.clock.now(), snapshot.map(|snapshot| snapshot.cluster), leased);

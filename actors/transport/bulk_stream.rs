@@ -94,6 +94,11 @@ impl BulkStream {
         Self { from, header, chunks, reply_to, ended: false }
     }
 
+    /// Returns the transfer as its first sender began it, before a relay passed it on.
+    pub(super) fn relayed(self, from: Session, header: Bytes) -> Self {
+        Self { from, header, ..self }
+    }
+
     /// Returns the sending node.
     pub const fn from(&self) -> &NodeBoot {
         &self.from.peer

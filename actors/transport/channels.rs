@@ -20,10 +20,12 @@ pub enum Channel {
     Names = 7,
     /// Messages of the users' own code.
     Application = 8,
+    /// Relayed sessions.
+    Relay = 9,
 }
 
 /// Number of channels, including the one that the transport reserves for itself.
-pub(crate) const CHANNELS: usize = 9;
+pub(crate) const CHANNELS: usize = 10;
 
 impl Channel {
     pub(crate) const fn from_wire(byte: u8) -> Option<Self> {
@@ -36,6 +38,7 @@ impl Channel {
             6 => Self::Sync,
             7 => Self::Names,
             8 => Self::Application,
+            9 => Self::Relay,
             _ => return None,
         })
     }
@@ -69,10 +72,12 @@ pub enum Service {
     Exchange = 11,
     /// A node's load, for the dashboard.
     Load = 12,
+    /// Requests and transfers of relayed sessions.
+    Relay = 13,
 }
 
 /// One more than the largest number of a service.
-pub(crate) const SERVICES: usize = 13;
+pub(crate) const SERVICES: usize = 14;
 
 impl Service {
     pub(crate) const fn from_wire(byte: u8) -> Option<Self> {
@@ -89,6 +94,7 @@ impl Service {
             10 => Self::Configuration,
             11 => Self::Exchange,
             12 => Self::Load,
+            13 => Self::Relay,
             _ => return None,
         })
     }

@@ -36,11 +36,13 @@ pub enum Feature {
     MovableIds,
     /// The node reads [format 3](super::format::Format::Tables). That is written once [`Snapshot::has_tables`] is true.
     Tables,
+    /// The node relays between two others, and accepts relayed sessions.
+    Relays,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -53,6 +55,7 @@ impl Feature {
         Self::RestorePause,
         Self::MovableIds,
         Self::Tables,
+        Self::Relays,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -70,6 +73,7 @@ impl Feature {
             Self::RestorePause => "restore-pause",
             Self::MovableIds => "movable-ids",
             Self::Tables => "tables",
+            Self::Relays => "relays",
         }
     }
 

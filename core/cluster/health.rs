@@ -28,7 +28,7 @@ pub use self::balance::Balance;
 pub use self::change::Change;
 pub use self::partitions::{PartitionHealth, Standing, Told};
 use self::reason::ReasonKey;
-pub use self::reason::{About, Lag, Reason, Status, Troubled};
+pub use self::reason::{About, CutLink, Lag, Reason, Status, Troubled};
 use crate::cluster::local_view::LocalView;
 use crate::cluster::member::{Member, Status as Membership};
 use crate::cluster::snapshot::Snapshot;

@@ -42,7 +42,7 @@ impl Node {
 
     /// Returns the nodes that remain, sorted by name.
     fn forget_disconnected(&self) -> Vec<NodeName> {
-        let sessions = self.runtime().transport().sessions();
+        let sessions = self.runtime().transport().direct_sessions();
         let peers: Vec<NodeName> = sessions.into_iter().map(|session| session.peer.node).collect();
         self.lock_round_trips().retain(|peer, _| peers.contains(peer));
         peers

@@ -29,7 +29,7 @@ impl Node {
     }
 
     pub(super) fn own_view(&self) -> NodeView {
-        let (snapshot, sessions) = (self.snapshot(), self.runtime().transport().sessions());
+        let (snapshot, sessions) = (self.snapshot(), self.runtime().transport().direct_sessions());
         let (mut connected, mut disconnected) = (Vec::new(), Vec::new());
         for member in snapshot.iter().flat_map(|it| &it.members).filter(|it| it.name() != self.name()) {
             let has_session = sessions.iter().any(|session| session.peer == *member.id());

@@ -265,6 +265,18 @@ impl TestCluster {
         self.network.cut(&sides[0], &sides[1]);
     }
 
+    /// Cuts the link between two nodes until [`Self::heal`]. Both still reach the others, which relay their messages.
+    pub fn cut(&self, one: usize, other: usize) {
+        self.cut_one_way(one, other);
+        self.cut_one_way(other, one);
+    }
+
+    /// As [`Self::cut`], for the messages from one node to the other.
+    pub fn cut_one_way(&self, from: usize, to: usize) {
+        self.note(format_args!("cut from {from} to {to}"));
+        self.network.cut_one_way(&[self.node(from).name().clone()], &[self.node(to).name().clone()]);
+    }
+
     /// Sets the wall clock of one node, which [`Node::now`], reminders and cron expressions follow. Timers and leases don't.
     /// After a restart the node has the cluster's time again.
     pub fn set_clock(&self, number: usize, time: SystemTime) {
@@ -274,7 +286,7 @@ impl TestCluster {
         clock.set_unix(UnixMillis(u64::try_from(millis).unwrap_or(u64::MAX)));
     }
 
-    /// Ends all splits and freezes.
+    /// Ends all splits, cuts and freezes.
     pub fn heal(&self) {
         self.note(format_args!("heal"));
         self.network.heal_all();

@@ -14,6 +14,8 @@ macro_rules! messages {
     )*};
 }
 
+mod clients;
+mod cut_links;
 mod cycles;
 mod deploys;
 mod entities;

@@ -85,6 +85,12 @@ fn two_that_cannot_reach_each_other_both_serve_through_the_third() {
     wait_until("all are leased", PATIENCE, || cut.iter().try_for_each(|number| leased(*number).map(drop)));
     let own = cluster.key_of(cut[0]);
     cluster.put(cut[0], &own, "own");
+    wait_until("the link is relayed", PATIENCE, || {
+        let health =
+            cluster.http.get(&cluster.node(leader).http, "/health/cluster").unwrap().text().to_owned();
+        tumen_harness::check(health.contains("link_cut"), || health.clone())
+    });
+    cluster.put(cut[1], &own, "relayed");
     cluster.heal();
     cluster.wait_until_settled();
     serving_log::check(&cluster);

@@ -11,6 +11,9 @@ use crate::ids::{NodeName, PartitionId};
 use crate::partitions::session::SessionLimits;
 use crate::partitions::session::keys::KEYS_FULL;
 
+/// Maximum number of cut links in one text.
+const LINKS_NAMED_MAX: usize = 8;
+
 /// Health status. The worse of two is the greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -74,6 +77,29 @@ pub struct Lag {
     pub limit: u64,
 }
 
+/// Two nodes that cannot connect to each other.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CutLink {
+    /// The two nodes, sorted.
+    pub nodes: [NodeName; 2],
+    /// The node that relays their messages.
+    pub via: NodeName,
+}
+
+impl CutLink {
+    /// Creates the link between two nodes, in either order.
+    pub fn new(one: NodeName, other: NodeName, via: NodeName) -> Self {
+        Self { nodes: if one < other { [one, other] } else { [other, one] }, via }
+    }
+}
+
+impl fmt::Display for CutLink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { nodes: [one, other], via } = self;
+        write!(f, "the link between {one} and {other} is cut, {via} relays its messages")
+    }
+}
+
 /// One reason why the cluster, as a node knows it, is not healthy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -100,6 +126,11 @@ pub enum Reason {
     NodeUnreachable {
         /// The member.
         node: NodeName,
+    },
+    /// Members that run cannot connect to each other, and other nodes relay their messages.
+    LinkCut {
+        /// The links, sorted.
+        links: Vec<CutLink>,
     },
     /// Too few replicas of these partitions are left to determine what was written.
     PartitionsLost(Troubled),
@@ -189,6 +220,7 @@ impl Reason {
             Self::NodeLost { .. } => "node_lost",
             Self::NodeAway { .. } => "node_away",
             Self::NodeUnreachable { .. } => "node_unreachable",
+            Self::LinkCut { .. } => "link_cut",
             Self::PartitionsLost(_) => "partitions_lost",
             Self::PartitionsUnserved(_) => "partitions_unserved",
             Self::PartitionsStalled(_) => "partitions_stalled",
@@ -234,6 +266,7 @@ impl Reason {
             | Self::NodeAway { .. }
             | Self::CertificateExpires { .. }
             | Self::CertificateExpired { .. }
+            | Self::LinkCut { .. }
             | Self::NodeUnreachable { .. } => About::Nodes,
             Self::PartitionsLost(_)
             | Self::PartitionsUnserved(_)
@@ -298,6 +331,7 @@ impl Reason {
                     ("partitions", troubled.partitions),
                 ]
             }
+            Self::LinkCut { links } => vec![("links", links.len() as u64)],
             Self::ZonesShared { partitions } => vec![("partitions", *partitions)],
             Self::EntitiesUnreadable { entities, .. } => vec![("entities", *entities)],
             Self::CertificateExpires { expires_at, .. } | Self::CertificateExpired { expires_at, .. } => {
@@ -373,6 +407,12 @@ impl fmt::Display for Reason {
             Self::NodeLost { node } => write!(f, "{node} is lost"),
             Self::NodeAway { node } => write!(f, "{node} has stopped and is expected back"),
             Self::NodeUnreachable { node } => write!(f, "{node} cannot be reached from this node"),
+            Self::LinkCut { links } => {
+                let named = links.iter().take(LINKS_NAMED_MAX).map(ToString::to_string);
+                let more = links.len().saturating_sub(LINKS_NAMED_MAX);
+                let more = (more > 0).then(|| format!("{more} more links are cut"));
+                f.write_str(&named.chain(more).collect::<Vec<_>>().join("; "))
+            }
             Self::PartitionsLost(one) => {
                 write!(f, "{} {} lost: too few replicas are left", of(one), are(one.partitions))
             }

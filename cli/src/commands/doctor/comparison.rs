@@ -68,7 +68,7 @@ fn cut_links(survey: &Survey) -> BTreeSet<(&str, &str)> {
 
 fn link_findings(links: &BTreeSet<(&str, &str)>) -> Vec<Finding> {
     let advice = "Check the network and the firewalls between their cluster ports (`tumen nodes`). If one node refuses the \
-                  other's cookie or certificate, their logs name the cause.";
+                  other's cookie or certificate, their logs name the cause. `tumen health` shows whether a third node relays their messages.";
     let named = links.iter().take(LINKS_NAMED_MAX);
     let named = named
         .map(|(a, b)| format!("The link between {a} and {b} is cut: both run, but they are not connected."));

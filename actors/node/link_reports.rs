@@ -1,0 +1,76 @@
+//! Reports about the links between nodes. Only some nodes can observe such a fact, and the health of every node shows it.
+//!
+//! ```text
+//!  relayed sessions here ─▶ topic `cut-links` ─▶ every node: HealthMonitor
+//! ```
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tumen_core::cluster::health::{CutLink, Reason};
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::topics::Topic;
+
+use super::parts::NodeParts;
+use crate::cluster::pubsub::Hub;
+use crate::{codec, transport};
+
+/// Publishes this node's reports, and collects those of the members.
+pub(super) struct LinkReports {
+    cut_links: Reports<CutLink>,
+}
+
+impl LinkReports {
+    pub(super) fn new() -> Self {
+        Self { cut_links: Reports::new("cut-links") }
+    }
+
+    /// Exchanges the reports, and requests a health check if their sum has changed.
+    pub(super) fn refresh(&mut self, parts: &NodeParts, snapshot: &Snapshot) {
+        let reasons: Vec<Reason> = self.cut_links(parts, snapshot).into_iter().collect();
+        if *parts.view.link_reasons.borrow() != reasons {
+            parts.view.link_reasons.send_replace(reasons);
+            parts.view.health.request_check();
+        }
+    }
+
+    fn cut_links(&mut self, parts: &NodeParts, snapshot: &Snapshot) -> Option<Reason> {
+        let relayed = parts.transport.relayed_sessions().into_iter();
+        let own = relayed.map(|(session, via)| CutLink::new(parts.id.node.clone(), session.peer.node, via));
+        let links = self.cut_links.exchange(&parts.hub, snapshot, own.collect());
+        // The last report of a node that is gone stays for a while.
+        let is_present = |node: &str| snapshot.member(node).is_some_and(|member| member.status.may_serve());
+        let is_current = |link: &&CutLink| link.nodes.iter().all(|node| is_present(node.as_str()));
+        let links: BTreeSet<CutLink> = links.iter().filter(is_current).cloned().collect();
+        (!links.is_empty()).then(|| Reason::LinkCut { links: links.into_iter().collect() })
+    }
+}
+
+/// A topic on which each node retains a list, unless its list is empty.
+struct Reports<T> {
+    topic: Topic,
+    published: Vec<T>,
+}
+
+impl<T: PartialEq + Serialize + DeserializeOwned> Reports<T> {
+    fn new(topic: &str) -> Self {
+        Self { topic: Topic::new(topic).expect("a short name"), published: Vec::new() }
+    }
+
+    /// Publishes this node's list. Returns the entries of all members that may serve.
+    fn exchange(&mut self, hub: &Hub, snapshot: &Snapshot, own: Vec<T>) -> Vec<T> {
+        if own.is_empty() && !self.published.is_empty() {
+            hub.release(&self.topic);
+            self.published = own;
+        } else if own != self.published && hub.retain(&self.topic, codec::pack(&own)).is_ok() {
+            self.published = own;
+        }
+        let may_serve = |id| snapshot.members.iter().any(|it| it.id() == id && it.status.may_serve());
+        let messages = hub.current(&self.topic);
+        let lists = messages.iter().filter(|message| may_serve(&message.publisher));
+        lists
+            .flat_map(|it| codec::decode::<Vec<T>>(&it.body, transport::CONTROL_LEN_MAX).unwrap_or_default())
+            .collect()
+    }
+}

@@ -1,0 +1,142 @@
+use std::collections::VecDeque;
+
+use super::*;
+use crate::cluster::lease;
+use crate::cluster::sides::SplitPolicy;
+use crate::ids::{Boot, ClusterName};
+
+fn name(text: &str) -> NodeName {
+    NodeName::new(text).unwrap()
+}
+
+/// Nodes whose name begins with `old` have no relays. The node `z` belongs to another cluster.
+fn greeting(node: &NodeName) -> Greeting {
+    let services =
+        if node.as_str().starts_with("old") { Vec::new() } else { vec![Feature::Relays.service()] };
+    let (id, address) = (NodeBoot::new(node.clone(), Boot(1)), format!("{node}:1"));
+    Greeting {
+        protocol: 1,
+        cluster: ClusterName::new(if node.as_str() == "z" { "other" } else { "shop" }).unwrap(),
+        member_of: None,
+        info: NodeInfo { id, address, http: None, zone: None, weight: 1, services, protocol: 1 },
+        groups: Vec::new(),
+        modes: Vec::new(),
+        lease: lease::Config::default(),
+        consistency: SplitPolicy::default(),
+    }
+}
+
+#[derive(Default)]
+struct World {
+    now: Moment,
+    nodes: BTreeMap<NodeName, Relays>,
+    log: Vec<String>,
+}
+
+impl World {
+    /// Each node wants a session with each other one, and has these direct ones.
+    fn new(links: &[(&str, &str)]) -> Self {
+        let mut world = Self::default();
+        let names: BTreeSet<NodeName> = links.iter().flat_map(|(a, b)| [name(a), name(b)]).collect();
+        for node in &names {
+            let mut relays = Relays::new(node.clone());
+            for other in &names {
+                relays.handle_known(world.now, other);
+            }
+            world.nodes.insert(node.clone(), relays);
+        }
+        for (a, b) in links {
+            world.connect(a, b);
+        }
+        world
+    }
+
+    fn connect(&mut self, a: &str, b: &str) {
+        for (at, peer) in [(name(a), name(b)), (name(b), name(a))] {
+            let effects = self.nodes.get_mut(&at).unwrap().handle_direct_up(self.now, &greeting(&peer).info);
+            self.run(&at, effects);
+        }
+    }
+
+    fn run(&mut self, at: &NodeName, effects: Vec<Effect>) {
+        let mut queue: VecDeque<_> = effects.into_iter().map(|effect| (at.clone(), effect)).collect();
+        while let Some((at, effect)) = queue.pop_front() {
+            match effect {
+                Effect::Send { to, frame } => {
+                    assert!(self.nodes[&at].relay_for(&to).is_some(), "{at} sends {frame:?} to {to}");
+                    let (from, ours) = (greeting(&at).info.id, frame.needs_greeting().then(|| greeting(&to)));
+                    let effects = self.nodes.get_mut(&to).unwrap().handle_frame(self.now, &from, frame, ours);
+                    queue.extend(effects.into_iter().map(|effect| (to.clone(), effect)));
+                }
+                Effect::Up(route, _) => self.log.push(format!("{at}: {} via {}", route.peer.node, route.via)),
+                Effect::Down(route, why) => self.log.push(format!("{at}: {} {why:?}", route.peer.node)),
+                Effect::Receive { from, body, .. } => self.log.push(format!("{at}: {} from {from}", body[0])),
+            }
+        }
+    }
+
+    /// Returns what happened since the last call.
+    fn pass(&mut self, millis: u64) -> Vec<String> {
+        for _ in 0..millis / 50 {
+            self.now = self.now + Duration::from_millis(50);
+            for node in
+                self.nodes.keys().filter(|it| !it.as_str().starts_with("old")).cloned().collect::<Vec<_>>()
+            {
+                let effects = self.nodes.get_mut(&node).unwrap().handle_tick(self.now);
+                self.run(&node, effects);
+            }
+        }
+        std::mem::take(&mut self.log)
+    }
+
+    /// Returns the effect that sends one byte from `a` to `b`.
+    fn cast(&mut self, byte: u8) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        let send = |to: &NodeName, frame: &Frame| {
+            effects.push(Effect::Send { to: to.clone(), frame: frame.clone() });
+            Ok::<(), ()>(())
+        };
+        let sent = self.nodes.get_mut(&name("a")).unwrap().cast(&name("b"), (1, vec![byte].into()), send);
+        assert_eq!(sent, Some(Ok(())));
+        effects
+    }
+}
+
+#[test]
+fn a_relay_is_used_after_a_direct_session_had_its_time_and_until_one_is_up() {
+    let mut world = World::new(&[("a", "r"), ("b", "r")]);
+    assert!(world.pass(2500).is_empty());
+    assert_eq!(world.pass(10_000), ["b: a via r", "a: b via r"]);
+    world.connect("a", "b");
+    assert_eq!(world.pass(10_000), ["a: b Replaced", "b: a Closed"]);
+    assert!(world.nodes.values().all(|node| node.wake_at().is_none()), "an intact cluster has no timers");
+}
+
+#[test]
+fn a_missing_message_ends_the_session_and_no_later_one_is_delivered() {
+    let mut world = World::new(&[("a", "r"), ("b", "r")]);
+    world.pass(3000);
+    let (first, _lost, third) = (world.cast(1), world.cast(2), world.cast(3));
+    world.run(&name("a"), [first, third].concat());
+    assert_eq!(world.pass(0), ["b: 1 from a", "b: a Closed", "a: b Closed"]);
+    assert_eq!(world.pass(100), ["b: a via r", "a: b via r"]);
+    let late = world.cast(4);
+    assert_eq!(world.pass(400), ["b: a Closed", "a: b Closed", "b: a via r", "a: b via r"]);
+    world.run(&name("a"), late);
+    assert!(world.pass(1000).is_empty(), "it belongs to a former session");
+}
+
+#[test]
+fn a_relayed_session_is_no_way_to_a_further_node() {
+    let mut world = World::new(&[("a", "b"), ("b", "c"), ("c", "d")]);
+    let mut log = world.pass(20_000);
+    log.sort();
+    assert_eq!(log, ["a: c via b", "b: d via c", "c: a via b", "d: b via c"]);
+}
+
+#[test]
+fn older_versions_and_other_clusters_get_no_relayed_session() {
+    for links in [[("a", "old"), ("b", "old")], [("a", "r"), ("old", "r")], [("a", "r"), ("z", "r")]] {
+        assert!(World::new(&links).pass(20_000).is_empty(), "{links:?}");
+    }
+}
