@@ -25,6 +25,7 @@ mod assembly;
 mod cluster_config;
 mod cluster_identity;
 mod cluster_view;
+mod disk_stalls;
 mod entity_reports;
 mod environment;
 mod events;

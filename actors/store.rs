@@ -23,20 +23,26 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
+use tumen_core::cluster::disk_stalls::Writes;
 use tumen_core::cluster::store_rollback::StoreMark;
 use tumen_core::ids::{Boot, Life, NodeName};
 
 use crate::clock::{self, Clock};
 use crate::codec;
 
+pub(crate) mod activity;
+mod data_dir;
 mod disk;
 mod error;
 mod file_creation;
 mod memory;
 mod record;
 mod replacement;
+mod simulated;
 
+pub use self::data_dir::DataDir;
 pub use self::disk::COMMIT_DURATIONS;
+pub use self::simulated::SimulatedDisk;
 use disk::CommitMode;
 pub use error::StoreError;
 pub use record::{Batch, ScannedRecord, Space};
@@ -95,6 +101,7 @@ struct JournalRecord {
 const FORMAT: u32 = 1;
 const NODE_KEY: &[u8] = b"node";
 const JOURNAL_KEY: &[u8] = b"journal";
+const PROBE_KEY: &[u8] = b"probe";
 const WRITTEN_KEY: &[u8] = b"written";
 /// Number of bytes that [`Store::check`] reads at a time.
 const CHECKED_AT_ONCE: usize = 1 << 20;
@@ -127,6 +134,8 @@ pub struct Store {
 #[derive(Debug)]
 struct Inner {
     backing: Backing,
+    /// The simulated disk of a store in memory, if it has one.
+    simulated: Option<SimulatedDisk>,
     node: NodeRecord,
     previous: PreviousExit,
     journal_position: Option<JournalPosition>,
@@ -138,8 +147,24 @@ struct Inner {
 
 #[derive(Debug)]
 enum Backing {
-    Memory(memory::Memory),
+    Memory(Arc<memory::Memory>),
     Disk(disk::Disk),
+}
+
+impl Backing {
+    fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        match self {
+            Self::Memory(memory) => memory.read(space, key),
+            Self::Disk(disk) => disk.read(space, key),
+        }
+    }
+
+    fn write_blocking(&self, batch: &Batch) -> Result<(), StoreError> {
+        match self {
+            Self::Memory(memory) => memory.write(batch.clone()),
+            Self::Disk(disk) => disk.write_blocking(batch),
+        }
+    }
 }
 
 impl Store {
@@ -147,7 +172,7 @@ impl Store {
     pub fn memory(node: &NodeName, clock: &Clock) -> Self {
         let (boot, store_id) = (clock::new_boot(clock), clock::new_store_id(clock));
         let node = NodeRecord { format: FORMAT, node: node.clone(), store_id, boot, clean: false };
-        Self::new(Backing::Memory(memory::Memory::default()), node, PreviousExit::None, None, None)
+        Self::new(Backing::Memory(Arc::default()), node, PreviousExit::None, None, None)
     }
 
     /// Opens the file with this node's votes in `data_dir`, or creates it and the directory. The call blocks while the disk
@@ -169,6 +194,37 @@ impl Store {
         Self::open_with(data_dir, REPLICAS_FILE_NAME, CommitMode::OnePhase, node, clock)
     }
 
+    /// Opens the store with this node's votes on a simulated disk.
+    ///
+    /// # Errors
+    /// The disk belongs to another node.
+    pub fn open_simulated(disk: &SimulatedDisk, node: &NodeName, clock: &Clock) -> Result<Self, StoreError> {
+        Self::open_on_simulated(disk, FILE_NAME, node, clock)
+    }
+
+    /// Opens the store with this node's replicas in either kind of data directory.
+    pub(crate) fn open_replicas_in(
+        dir: &DataDir,
+        node: &NodeName,
+        clock: &Clock,
+    ) -> Result<Self, StoreError> {
+        match dir {
+            DataDir::Real(path) => Self::open_replicas(path, node, clock),
+            DataDir::Simulated(disk) => Self::open_on_simulated(disk, REPLICAS_FILE_NAME, node, clock),
+        }
+    }
+
+    fn open_on_simulated(
+        disk: &SimulatedDisk,
+        file: &'static str,
+        node: &NodeName,
+        clock: &Clock,
+    ) -> Result<Self, StoreError> {
+        let backing = Backing::Memory(disk.open_store(file));
+        let inner = Self::begin_boot(backing, Path::new(file), (node, clock::new_boot(clock)), clock)?;
+        Ok(Self { inner: Arc::new(Inner { simulated: Some(disk.clone()), ..inner }) })
+    }
+
     fn open_with(
         data_dir: &Path,
         file: &str,
@@ -179,15 +235,30 @@ impl Store {
         let new_boot = clock::new_boot(clock);
         let disk = disk::Disk::open(data_dir, file, commit_mode, new_boot)?;
         let path = disk.path().to_owned();
+        let inner = Self::begin_boot(Backing::Disk(disk), &path, (node, new_boot), clock)?;
+        if let Backing::Disk(disk) = &inner.backing {
+            disk.finish()?;
+        }
+        Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Reads the records of the previous boot, and writes those of this one.
+    fn begin_boot(
+        disk: Backing,
+        path: &Path,
+        (node, new_boot): (&NodeName, Boot),
+        clock: &Clock,
+    ) -> Result<Inner, StoreError> {
+        let was_rolled_back = matches!(&disk, Backing::Disk(disk) if disk.was_rolled_back());
         let last_record = match disk.read(Space::Node, NODE_KEY)? {
-            Some(bytes) => Some(read_node(&path, &bytes, node)?),
+            Some(bytes) => Some(read_node(path, &bytes, node)?),
             None => None,
         };
         let last_boot = last_record.as_ref().map(|last| last.boot);
         let (store_id, boot, previous) = match last_record {
             None => (clock::new_store_id(clock), new_boot, PreviousExit::None),
             Some(last) => {
-                let previous = match (last.clean, disk.was_rolled_back()) {
+                let previous = match (last.clean, was_rolled_back) {
                     (_, true) => PreviousExit::RolledBack,
                     (true, false) => PreviousExit::Clean,
                     (false, false) => PreviousExit::Crashed,
@@ -209,8 +280,8 @@ impl Store {
         // One batch, so that after a crash at this point the next start finds the same marks as this one.
         let batch = node_batch(&record).put(Space::Node, WRITTEN_KEY, Bytes::from_static(&[0; 8]));
         disk.write_blocking(&put_journal_position(boot, journal_position, batch))?;
-        disk.finish()?;
-        Ok(Self::new(Backing::Disk(disk), record, previous, journal_position, mark_at_open))
+        let (simulated, voter) = (None, Arc::default());
+        Ok(Inner { backing: disk, simulated, node: record, previous, journal_position, mark_at_open, voter })
     }
 
     fn new(
@@ -223,6 +294,7 @@ impl Store {
         Self {
             inner: Arc::new(Inner {
                 backing,
+                simulated: None,
                 node,
                 previous,
                 journal_position,
@@ -298,7 +370,7 @@ impl Store {
     /// later.
     pub async fn submit(&self, batch: Batch) -> PendingWrite {
         PendingWrite(match &self.inner.backing {
-            Backing::Memory(memory) => WriteState::Done(memory.write(batch)),
+            Backing::Memory(memory) => memory.submit(batch),
             Backing::Disk(disk) => match disk.submit(batch).await {
                 Ok(written) => WriteState::Pending(written),
                 Err(error) => WriteState::Done(Err(error)),
@@ -311,9 +383,21 @@ impl Store {
     /// # Errors
     /// As [`Self::write`].
     pub fn write_blocking(&self, batch: &Batch) -> Result<(), StoreError> {
+        self.inner.backing.write_blocking(batch)
+    }
+
+    /// Returns the progress of the store's writes. It never waits for the disk.
+    pub fn writes(&self) -> Writes {
         match &self.inner.backing {
-            Backing::Memory(memory) => memory.write(batch.clone()),
-            Backing::Disk(disk) => disk.write_blocking(batch),
+            Backing::Memory(memory) => memory.writes(),
+            Backing::Disk(disk) => disk.activity.writes(),
+        }
+    }
+
+    /// Submits a write that only tests the disk, unless another one is under way. [`Self::writes`] shows its progress.
+    pub async fn probe(&self) {
+        if !self.writes().is_waiting {
+            drop(self.submit(Batch::new().put(Space::Node, PROBE_KEY, Bytes::new())).await);
         }
     }
 
@@ -321,17 +405,14 @@ impl Store {
     pub fn write_soon(&self, batch: Batch) {
         match &self.inner.backing {
             // A closed store drops the batch, which this method permits.
-            Backing::Memory(memory) => drop(memory.write(batch)),
+            Backing::Memory(memory) => drop(memory.submit(batch)),
             Backing::Disk(disk) => disk.write_soon(batch),
         }
     }
 
     /// Reads one record, as the last batch that took effect left it.
     pub fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        match &self.inner.backing {
-            Backing::Memory(memory) => memory.read(space, key),
-            Backing::Disk(disk) => disk.read(space, key),
-        }
+        self.inner.backing.read(space, key)
     }
 
     /// Reads the records whose keys are in the range, in order. The end is exclusive. The result stops after `size_max`
@@ -395,15 +476,15 @@ impl Store {
     /// Closes the store gracefully: writes everything that was submitted, and marks the file as clean. Later writes are
     /// rejected.
     pub async fn close(&self) -> Result<(), StoreError> {
+        let last = node_batch(&NodeRecord { clean: true, ..self.inner.node.clone() });
         match &self.inner.backing {
             Backing::Memory(memory) => {
+                // The only error is that the store is closed already.
+                drop(self.write(last).await);
                 memory.close();
                 Ok(())
             }
-            Backing::Disk(disk) => {
-                let record = NodeRecord { clean: true, ..self.inner.node.clone() };
-                disk.close(node_batch(&record)).await
-            }
+            Backing::Disk(disk) => disk.close(last).await,
         }
     }
 }

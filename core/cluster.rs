@@ -40,6 +40,7 @@ pub mod configuration;
 pub mod control;
 pub mod coordinator;
 pub mod departures;
+pub mod disk_stalls;
 pub mod draft;
 pub mod drains;
 pub mod election;

@@ -22,6 +22,11 @@ groups:
         for: 0s
         labels: { severity: critical }
         annotations: { summary: "The node cannot write to its disk." }
+      - alert: TumenDiskStalled
+        expr: tumen_disk_stalled == 1
+        for: 30s
+        labels: { severity: critical }
+        annotations: { summary: "Writes to the node's disk hang." }
       - alert: TumenNodeDown
         expr: up{job="tumen"} == 0
         for: 2m

@@ -122,6 +122,8 @@ pub enum AssignmentCoordinatorMsg {
     ControlStateChanged(Arc<ControlState>),
     /// The complete list of replicas that their nodes' programs cannot read.
     Unreadable(UnreadableReplicas),
+    /// The complete list of nodes that should lead nothing, because their disk is stalled.
+    StalledDisks(std::collections::BTreeSet<NodeName>),
     /// Outcome of a proposed snapshot.
     Committed {
         /// Version of the snapshot.
@@ -177,6 +179,7 @@ impl fmt::Debug for AssignmentCoordinatorMsg {
             Self::QuorumAck { .. } => "QuorumAck",
             Self::ControlStateChanged(_) => "ControlStateChanged",
             Self::Unreadable(_) => "Unreadable",
+            Self::StalledDisks(_) => "StalledDisks",
             Self::Committed { .. } => "Committed",
             Self::InSyncUpdated => "InSyncUpdated",
             Self::Configured { .. } => "Configured",
@@ -629,6 +632,7 @@ impl Actor for AssignmentCoordinator {
             AssignmentCoordinatorMsg::ControlStateChanged(control) => {
                 coordinator.handle_control(now, &control)
             }
+            AssignmentCoordinatorMsg::StalledDisks(nodes) => coordinator.handle_stalled_disks(now, nodes),
             AssignmentCoordinatorMsg::Unreadable(unreadable) => {
                 coordinator.handle_unreadable(now, unreadable)
             }

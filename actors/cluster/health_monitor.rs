@@ -74,6 +74,8 @@ struct Shared {
     check_requested: Notify,
     /// Problem of the node's certificate.
     certificate: Mutex<Option<Reason>>,
+    /// The members' stalled disks.
+    disks: Mutex<Vec<Reason>>,
 }
 
 impl Health {
@@ -81,7 +83,19 @@ impl Health {
     pub fn new(me: NodeBoot, config: Config, clock: Clock) -> Self {
         let (monitor, last) = (Mutex::new(Monitor::new(config)), watch::Sender::default());
         let (check_requested, certificate) = (Notify::new(), Mutex::default());
-        Self { shared: Arc::new(Shared { me, clock, config, monitor, last, check_requested, certificate }) }
+        let disks = Mutex::default();
+        Self {
+            shared: Arc::new(Shared {
+                me,
+                clock,
+                config,
+                monitor,
+                last,
+                check_requested,
+                certificate,
+                disks,
+            }),
+        }
     }
 
     /// Returns the last assessment and its age. `None`: there was no check yet.
@@ -114,11 +128,21 @@ impl Health {
         }
     }
 
+    /// Sets the members' stalled disks, and requests a check if they have changed.
+    pub fn report_disks(&self, problems: Vec<Reason>) {
+        let mut present = self.shared.disks.lock().unwrap_or_else(PoisonError::into_inner);
+        if *present != problems {
+            *present = problems;
+            self.request_check();
+        }
+    }
+
     /// Performs a check. Returns the changes, and the delay until the next check.
     fn check(&self, inputs: &HealthInputs) -> (Vec<Change>, Duration) {
         let now = self.shared.clock.now();
         let mut reported = inputs.reported.clone();
         reported.extend(self.shared.certificate.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        reported.extend_from_slice(&self.shared.disks.lock().unwrap_or_else(PoisonError::into_inner));
         let mut monitor = self.shared.monitor.lock().unwrap_or_else(PoisonError::into_inner);
         let (assessment, changes) = monitor.look_with(
             &Seen {

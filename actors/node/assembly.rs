@@ -31,8 +31,8 @@ use super::settings::Settings;
 use super::sides::Sides;
 use super::store_rollback::{RollbackDetector, StoreMemory};
 use super::{
-    environment, format_switch, founding, periodic_checks, raft_events, restores, sessions, side_changes,
-    snapshot_distribution, supervision,
+    disk_stalls, environment, format_switch, founding, periodic_checks, raft_events, restores, sessions,
+    side_changes, snapshot_distribution, supervision,
 };
 use crate::cluster::consensus;
 use crate::cluster::health_monitor::Health;
@@ -48,6 +48,7 @@ use crate::partitions::{
     ClusterKinds, InvariantMonitor, Kinds, KindsByGroup, LeaseGuard, ReplicaReads, Replication, Router,
     ServingLog, WorkerKind, WorkerTable,
 };
+use crate::store::Store;
 use crate::task;
 use crate::transport::GreetingFactory;
 
@@ -62,7 +63,11 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     let expects_other_nodes = !settings.may_found || settings.bootstrap_expect > 1;
     let if_damaged =
         if expects_other_nodes { DamagedStorePolicy::StartEmpty } else { DamagedStorePolicy::Refuse };
-    let store = raft_node::open_store(settings.data_dir.as_deref(), &settings.name, &clock, if_damaged)?;
+    let store = match &settings.simulated_disk {
+        Some(disk) => Store::open_simulated(disk, &settings.name, &clock)
+            .map_err(|error| StartError::Store(error.to_string()))?,
+        None => raft_node::open_store(settings.data_dir.as_deref(), &settings.name, &clock, if_damaged)?,
+    };
     let config = replication::Config {
         snapshot_every_entries: TRUNCATE_AFTER_ENTRIES,
         ..replication::Config::default()
@@ -79,7 +84,8 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
             .expect("one kind, with names of its own");
     let kinds = KindsByGroup { users: kinds, names: directories };
     let cluster_kinds = ClusterKinds::new(id.clone(), &kinds.users);
-    let data_dir = settings.data_dir.as_deref();
+    let data_dir = settings.storage();
+    let has_disk = data_dir.is_some();
     let replicas =
         LoadedReplicas::load(data_dir, &settings.name, (&kinds, cluster_kinds.clone()), &config, clock);
     let replicas = replicas.await.map_err(|error| StartError::Store(error.to_string()))?;
@@ -180,7 +186,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         each_side_serves,
     });
     // A node without a disk has no data to return with.
-    let rejoin_grace = if settings.data_dir.is_some() { settings.rejoin_grace } else { Duration::ZERO };
+    let rejoin_grace = if has_disk { settings.rejoin_grace } else { Duration::ZERO };
     let lifecycle =
         Arc::new(Lifecycle::new(id.clone(), worker_table.clone(), settings.stop_within, rejoin_grace));
     let health = Health::new(id.clone(), settings.health, clock);
@@ -318,7 +324,7 @@ fn on_present_runtime(discover: SeedDiscovery) -> SeedDiscovery {
 /// Returns the start options that other nodes must know, encoded as services.
 fn node_flags(settings: &Settings, kinds: &Kinds) -> Vec<String> {
     let flags = [
-        (settings.data_dir.is_none(), Mark::InMemory),
+        (settings.storage().is_none(), Mark::InMemory),
         (settings.may_found, Mark::Founds),
         (settings.coordinator.initial_format < Format::Tables, Mark::FoundsOldFormat),
         (kinds.iter().any(WorkerKind::is_replicated), Mark::Replicates),
@@ -349,6 +355,8 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
     }
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_lost());
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_full_keys());
+    let watching = Box::pin(disk_stalls::follow(Arc::clone(parts)));
+    lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watching);
     lifecycle.spawn_until_stopping(restores::follow(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(periodic_checks::follow_connectivity(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_unreadable(runtime.ports.coordinator.clone()));

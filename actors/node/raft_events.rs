@@ -174,7 +174,9 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
         }
         parts.configuration.announce_as_leader();
     }
-    if let Some(leader) = &leadership.leader {
+    // While openraft waits for the disk, it does not learn of a newer leader.
+    let is_outdated = parts.view.leader_term() > leadership.term && parts.raft.store().writes().is_waiting;
+    if let Some(leader) = leadership.leader.as_ref().filter(|_| !is_outdated) {
         parts.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::Leader(leader.clone()));
     }
 }

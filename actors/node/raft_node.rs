@@ -181,7 +181,7 @@ impl CurrentRaftNode {
     ) -> Result<(), StartError> {
         let former = self.load();
         former.stop().await;
-        let store = open(&former.store)?;
+        let store = open(&former.store)?.in_place_of(&former.store);
         let node =
             RaftNode::start(&self.settings, store, &self.transport, self.clock, &self.identity).await?;
         self.node.store(Arc::new(node));

@@ -23,6 +23,7 @@ use crate::cluster::consensus;
 use crate::names::child::ChildKinds;
 use crate::names::conflicts::Resolver;
 use crate::partitions::replication::Pace;
+use crate::store::{DataDir, SimulatedDisk};
 use crate::transport::{GreetingFactory, Transport};
 
 pub use crate::cluster::membership::SeedDiscovery;
@@ -76,6 +77,8 @@ pub struct Settings {
     pub consensus: consensus::Settings,
     /// Directory for durable data. `None`: the node keeps its data in memory.
     pub data_dir: Option<PathBuf>,
+    /// Disk of a simulated node, in place of `data_dir`.
+    pub simulated_disk: Option<SimulatedDisk>,
     /// True if other nodes may know the node's address from an earlier boot. Never true if the operating system chose the
     /// port.
     pub is_findable: bool,
@@ -99,4 +102,14 @@ pub struct Settings {
     pub health: health::Config,
     /// Creates the transport.
     pub connect: TransportFactory,
+}
+
+impl Settings {
+    /// Place of the node's durable data, if it has any.
+    pub(super) fn storage(&self) -> Option<DataDir> {
+        self.simulated_disk
+            .clone()
+            .map(DataDir::Simulated)
+            .or_else(|| self.data_dir.clone().map(DataDir::Real))
+    }
 }

@@ -20,6 +20,7 @@ mod leadership;
 pub mod phases;
 mod replica_table;
 mod shared;
+mod stalled_disks;
 mod state_parts;
 mod store;
 pub(super) mod transfer;
@@ -43,7 +44,6 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use self::comparison::ReplicaRequestHandler;
 use self::leadership::in_sync_updates::InSyncUpdateQueue;
 use self::leadership::local_replica::{Freshness, LocalReplica, ReplicaActions};
-use self::leadership::wanted_and_gone;
 pub use self::leadership::{RunningRequest, WorkerLog};
 use self::phases::{MODES, PhaseStats, ReplicationStats};
 use self::replica_table::ReplicaTable;
@@ -109,6 +109,7 @@ impl Replication {
             in_sync_updates: InSyncUpdateQueue::default(),
             epoch_releaser: OnceLock::new(),
             departures: RwLock::default(),
+            stalled_disks: Mutex::default(),
             phase_stats: PhaseStats::new(),
             comparisons: Comparisons::default(),
             stopping: CancellationToken::new(),
@@ -157,6 +158,7 @@ impl Replication {
             return;
         }
         self.shared.replicas.handle_generation(snapshot.generation);
+        self.follow_snapshot(snapshot);
         self.handle_cluster(snapshot);
         self.cluster_kinds().handle_snapshot(snapshot);
         let numbering = self.cluster_kinds().numbering();
@@ -178,7 +180,7 @@ impl Replication {
             let Some(replica) = self.replica(partition) else { continue };
             let mut out = ReplicaActions::default();
             replica.handle_record(now, assignment.record(), &mut out);
-            let (wanted, gone) = wanted_and_gone(snapshot, assignment);
+            let (wanted, gone) = self.wanted_and_unavailable(snapshot, assignment);
             replica.handle_assignment(now, wanted, gone, &mut out);
             replica.handle_leaving(now, &leaving, &mut out);
             self.perform(&replica, out);
@@ -427,9 +429,11 @@ impl Replication {
             ticks.tick().await;
             let now = self.now();
             let expires = now.since(expired) >= EXPIRE_EVERY;
+            let disk_lags = self.check_disk_lag();
+            self.apply_stalled_disks();
             for replica in self.replicas() {
                 let mut out = ReplicaActions::default();
-                replica.handle_timer(now, &mut out);
+                replica.handle_timer(now, disk_lags, &mut out);
                 if expires {
                     // The mark of a restore is a session.
                     if !self.shared.lease_guard.restore_pause().blocks_calls() {

@@ -23,6 +23,7 @@ use redb::{
 use tokio::sync::{mpsc, oneshot};
 use tumen_core::ids::Boot;
 
+use super::activity::Activity;
 use super::error::{StoreError, io_error};
 use super::file_creation::{self, Unfinished};
 use super::record::{self, Batch, Change, ScannedRecord, Space};
@@ -65,6 +66,7 @@ pub(super) struct Disk {
     rolled_back: bool,
     /// Number of writes that are on disk.
     writes: Arc<AtomicU64>,
+    pub(super) activity: Arc<Activity>,
     /// Temporary name of the file, until [`Disk::finish`].
     unfinished: Option<Unfinished>,
     thread: std::sync::Mutex<Option<JoinHandle<()>>>,
@@ -111,7 +113,9 @@ impl Disk {
         let database = Arc::new(RwLock::new(Some(database)));
         let (jobs, waiting) = mpsc::channel(WAITING_MAX);
         let writes = Arc::new(AtomicU64::new(0));
+        let activity = Arc::<Activity>::default();
         let writer = Writer {
+            activity: Arc::clone(&activity),
             path: path.clone(),
             database: Arc::clone(&database),
             commit_mode,
@@ -124,7 +128,7 @@ impl Disk {
             .spawn(move || writer.run(waiting))
             .map_err(|e| io_error(&path, &e))?;
         let thread = std::sync::Mutex::new(Some(thread));
-        Ok(Self { path, jobs, database, commit_mode, rolled_back, writes, unfinished, thread })
+        Ok(Self { path, jobs, database, commit_mode, rolled_back, writes, activity, unfinished, thread })
     }
 
     /// Completes the creation of a new file after its first commit. From then on the next start finds it.
@@ -275,6 +279,7 @@ impl Disk {
 }
 
 struct Writer {
+    activity: Arc<Activity>,
     path: PathBuf,
     database: Arc<RwLock<Option<Database>>>,
     commit_mode: CommitMode,
@@ -333,7 +338,9 @@ impl Writer {
         let counts = batches.clone().any(Batch::is_counted);
         self.written += u64::from(counts);
         let count = counts.then(|| super::written_batch(self.written));
+        let running = self.activity.begin();
         let result = commit(database, batches.chain(&count), durability, self.commit_mode);
+        drop(running);
         let result = result.map_err(|e| e.at(&self.path));
         drop(guard);
         if result.is_ok() && matches!(durability, Durability::Immediate) {

@@ -1,13 +1,18 @@
-//! The store of a node without `data_dir`.
+//! The store of a node without `data_dir`, and of a simulated disk.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
+use tumen_core::cluster::disk_stalls::Writes;
 
+use super::WriteState;
 use super::error::StoreError;
 use super::record::{Batch, Change, Space};
+
+type WaitingBatch = (Batch, oneshot::Sender<Result<(), StoreError>>);
 
 #[derive(Debug, Default)]
 pub(super) struct Memory {
@@ -18,25 +23,75 @@ pub(super) struct Memory {
 struct State {
     spaces: BTreeMap<Space, BTreeMap<Vec<u8>, Bytes>>,
     closed: bool,
+    /// Batches that wait for the end of a stall. `None`: there is no stall.
+    stalled: Option<Vec<WaitingBatch>>,
+    /// Number of batches that took effect.
+    written: u64,
 }
 
-impl Memory {
-    pub(super) fn write(&self, batch: Batch) -> Result<(), StoreError> {
-        let mut state = self.open()?;
+impl State {
+    fn apply(&mut self, batch: Batch) {
+        self.written += 1;
         for change in batch.changes {
             match change {
                 Change::Put { space, key, value } => {
-                    state.spaces.entry(space).or_default().insert(key, value);
+                    self.spaces.entry(space).or_default().insert(key, value);
                 }
                 Change::Remove { space, keys } if keys.start < keys.end => {
-                    let records = state.spaces.entry(space).or_default();
+                    let records = self.spaces.entry(space).or_default();
                     let mut rest = records.split_off(&keys.start);
                     records.append(&mut rest.split_off(&keys.end));
                 }
                 Change::Remove { .. } => {}
             }
         }
-        Ok(())
+    }
+}
+
+impl Memory {
+    /// Writes immediately, even during a stall.
+    pub(super) fn write(&self, batch: Batch) -> Result<(), StoreError> {
+        self.open().map(|mut state| state.apply(batch))
+    }
+
+    pub(super) fn submit(&self, batch: Batch) -> WriteState {
+        let mut state = match self.open() {
+            Ok(state) => state,
+            Err(error) => return WriteState::Done(Err(error)),
+        };
+        let Some(waiting) = &mut state.stalled else {
+            state.apply(batch);
+            return WriteState::Done(Ok(()));
+        };
+        let (done, written) = oneshot::channel();
+        waiting.push((batch, done));
+        WriteState::Pending(written)
+    }
+
+    pub(super) fn set_stalled(&self, is_stalled: bool) {
+        let mut state = self.lock();
+        if is_stalled {
+            state.stalled.get_or_insert_default();
+            return;
+        }
+        for (batch, done) in state.stalled.take().into_iter().flatten() {
+            state.apply(batch);
+            // The caller may have stopped waiting.
+            let _ = done.send(Ok(()));
+        }
+    }
+
+    pub(super) fn writes(&self) -> Writes {
+        let state = self.lock();
+        Writes { ended: state.written, is_waiting: state.stalled.as_ref().is_some_and(|all| !all.is_empty()) }
+    }
+
+    /// Closes this store, and returns an open one with its records.
+    pub(super) fn reopen(&self) -> Self {
+        self.close();
+        Self {
+            state: Mutex::new(State { spaces: std::mem::take(&mut self.lock().spaces), ..State::default() }),
+        }
     }
 
     pub(super) fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -72,7 +127,8 @@ impl Memory {
     }
 
     pub(super) fn close(&self) {
-        self.lock().closed = true;
+        let mut state = self.lock();
+        (state.closed, state.stalled) = (true, None);
     }
 
     fn open(&self) -> Result<MutexGuard<'_, State>, StoreError> {

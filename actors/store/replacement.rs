@@ -34,7 +34,7 @@ impl Store {
         let Some(data_dir) = data_dir else {
             let memory = Memory::default();
             memory.write(records(store_id))?;
-            return Ok(Self::new(Backing::Memory(memory), record, PreviousExit::None, None, None));
+            return Ok(Self::new(Backing::Memory(memory.into()), record, PreviousExit::None, None, None));
         };
         let disk = Disk::open(data_dir, FILE_NAME, CommitMode::TwoPhase, new_boot)?;
         let record = match disk.read(Space::Node, NODE_KEY)? {
@@ -55,6 +55,19 @@ impl Store {
         disk.write_blocking(&batch)?;
         disk.finish()?;
         Ok(Self::new(Backing::Disk(disk), record, PreviousExit::Clean, None, None))
+    }
+
+    /// Moves a new store in memory to the simulated disk of the store that it replaces, if that has one.
+    #[must_use]
+    pub fn in_place_of(mut self, former: &Self) -> Self {
+        if let (Some(disk), Some(inner)) = (&former.inner.simulated, std::sync::Arc::get_mut(&mut self.inner))
+            && let Backing::Memory(memory) = &inner.backing
+            && memory.write(node_batch(&inner.node)).is_ok()
+        {
+            disk.replace_store(FILE_NAME, memory);
+            inner.simulated = Some(disk.clone());
+        }
+        self
     }
 
     /// Copies all readable records into a file of the same name in `dir`. The file opens like a store that was closed

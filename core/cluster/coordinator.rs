@@ -25,6 +25,7 @@ mod probing;
 mod replica_placement;
 mod requests;
 mod setting_change;
+mod stalled_disks;
 mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -166,6 +167,8 @@ pub struct Coordinator {
     format_switch: FormatSwitch,
     /// Replicas that their node's program cannot read.
     unreadable: UnreadableReplicas,
+    /// Nodes whose disk is stalled.
+    stalled_disks: BTreeSet<NodeName>,
     /// Order of the snapshot in which no unreadable replica is primary without need.
     checked_for_unreadable: Option<(Version, u64)>,
     /// Planning for balance pauses until then, after a strategy failed or releases did not arrive.
@@ -215,6 +218,7 @@ impl Coordinator {
             setting_change: SettingChange::default(),
             format_switch: FormatSwitch::default(),
             unreadable: UnreadableReplicas::new(),
+            stalled_disks: BTreeSet::new(),
             checked_for_unreadable: None,
             planning_paused_until: Moment::ZERO,
             proposals_paused_until: Moment::ZERO,

@@ -70,6 +70,16 @@ fn put_durations(page: &mut Page, app: &AppState) {
     }
     page.family("tumen_fsync_seconds", Kind::Histogram, "Commits to the data directory, with their fsyncs.");
     page.histogram(&[], &COMMIT_DURATIONS.read(), &BUCKET_BOUNDS_US);
+    page.family(
+        "tumen_unsynced_seconds",
+        Kind::Gauge,
+        "Age of the oldest change that the node's disk lacks.",
+    );
+    page.sample(&[], app.node.runtime().replication().unsynced_age().as_secs_f64());
+    let health = app.node.health();
+    let mut own = health.reasons.iter().filter(|reason| reason.node() == Some(app.node.name()));
+    let is_stalled = own.any(|reason| reason.code() == "disk_stalled");
+    page.gauge("tumen_disk_stalled", "1 while the node's disk counts as stalled.", u64::from(is_stalled));
 }
 
 fn put_queues(page: &mut Page, node: &Node) {

@@ -153,6 +153,7 @@ pub(super) fn settings(
         is_findable: config.listen.0.port != 0 || config.advertise.is_some(),
         state_dir: config.state_dir.clone().or_else(state_dir),
         rejoin_grace: config.rejoin_grace,
+        simulated_disk: None,
         stop_within: config.stop_deadline,
         pace: config.pace(),
         strategies: Arc::new(move || {

@@ -1,7 +1,8 @@
-//! The surroundings of a node in a test cluster: a simulated network, virtual time, and no disk.
+//! The surroundings of a node in a test cluster: a simulated network, virtual time, and a simulated disk or none.
 
 use tumen_actors::clock::Clock;
 use tumen_actors::node::{Settings, TransportFactory};
+use tumen_actors::store::SimulatedDisk;
 use tumen_actors::transport::{self, Cookie};
 use tumen_core::cluster::loopback::Loopback;
 use tumen_lab::network::SimulatedNetwork;
@@ -17,11 +18,12 @@ pub(crate) struct Simulation {
     pub(crate) seeds: Vec<String>,
     /// Number of nodes that found the cluster together.
     pub(crate) founders: usize,
+    pub(crate) disk: Option<SimulatedDisk>,
 }
 
 impl Simulation {
     pub(super) fn into_surroundings(self) -> Surroundings {
-        let Self { network, clock, address, seeds, founders } = self;
+        let Self { network, clock, address, seeds, founders, disk } = self;
         let connect: TransportFactory = Box::new(move |greet| {
             Box::pin(async move { Ok(network.node(greet, Cookie::none(), transport::Settings::default())) })
         });
@@ -36,6 +38,7 @@ impl Simulation {
                 clock,
                 seeds,
                 data_dir,
+                simulated_disk: disk,
                 state_dir,
                 discover,
                 may_found,

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, sleep};
 use tumen_actors::clock::{self, Clock};
+use tumen_actors::store::SimulatedDisk;
 use tumen_core::cluster::format::Format;
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
 use tumen_core::wire::stable_hash;
@@ -31,13 +32,14 @@ type Setup = Arc<dyn Fn(Builder) -> Builder + Send + Sync>;
 #[must_use = "a cluster does nothing until it is started"]
 pub struct TestClusterBuilder {
     nodes: usize,
+    has_disks: bool,
     seed: Option<u64>,
     initial_format: Format,
 }
 
 /// Nodes in one process, on a simulated network and virtual time. See the [module](crate::testing) for an example.
 ///
-/// Nodes are numbered from 0 and named `node-0`, `node-1` and so on. They have no disks and open no ports. Methods panic
+/// Nodes are numbered from 0 and named `node-0`, `node-1` and so on. They open no ports. Methods panic
 /// for a number that doesn't exist. The output of a failed test contains the seed and the faults.
 pub struct TestCluster {
     seed: u64,
@@ -46,6 +48,7 @@ pub struct TestCluster {
     started_at: Instant,
     /// Number of nodes at the start.
     founders: usize,
+    has_disks: bool,
     initial_format: Format,
     state: Mutex<State>,
 }
@@ -65,6 +68,7 @@ struct Member {
     is_running: bool,
     /// True if it is frozen or cut off.
     is_isolated: bool,
+    disk: Option<SimulatedDisk>,
 }
 
 impl TestClusterBuilder {
@@ -79,6 +83,12 @@ impl TestClusterBuilder {
     /// [`TestCluster::upgrade`] commits the switch.
     pub const fn old_format(mut self) -> Self {
         self.initial_format = Format::Named;
+        self
+    }
+
+    /// Gives each node a simulated disk, which keeps its data over restarts and can [stall](TestCluster::stall_disk).
+    pub const fn disks(mut self) -> Self {
+        self.has_disks = true;
         self
     }
 
@@ -113,6 +123,7 @@ impl TestClusterBuilder {
             clock: Clock::simulated(),
             started_at: Instant::now(),
             founders: self.nodes,
+            has_disks: self.has_disks,
             initial_format: self.initial_format,
             state: Mutex::new(state),
         };
@@ -128,7 +139,7 @@ impl TestCluster {
     /// Starts to build a cluster with this number of nodes.
     #[expect(clippy::new_ret_no_self, reason = "a cluster exists only once its nodes run")]
     pub const fn new(nodes: usize) -> TestClusterBuilder {
-        TestClusterBuilder { nodes, seed: None, initial_format: Format::NEWEST }
+        TestClusterBuilder { nodes, has_disks: false, seed: None, initial_format: Format::NEWEST }
     }
 
     /// Returns the seed of this run.
@@ -194,10 +205,12 @@ impl TestCluster {
         number
     }
 
-    /// Ends a node as `kill -9` does. No hook runs, and its replicas are gone. Tasks that the application spawned continue.
+    /// Ends a node as a power cut does. No hook runs, and only what its disk has remains. Tasks that the application
+    /// spawned continue.
     pub async fn crash(&self, number: usize) {
         if let Some(node) = self.end("crash", number) {
             self.network.crash(node.id());
+            self.disk(number).inspect(SimulatedDisk::cut_power);
             node.kill().await;
         }
     }
@@ -210,7 +223,7 @@ impl TestCluster {
         }
     }
 
-    /// Starts a node again, without data. A node that still runs is stopped first.
+    /// Starts a node again, with the data of its disk if it has one. A node that still runs is stopped first.
     pub async fn restart(&self, number: usize) {
         self.stop(number).await;
         // A later boot needs a later time.
@@ -284,6 +297,21 @@ impl TestCluster {
         self.note(format_args!("set the clock of {number} to {millis} ms"));
         let clock = self.node(number).runtime().lease_guard().clock();
         clock.set_unix(UnixMillis(u64::try_from(millis).unwrap_or(u64::MAX)));
+    }
+
+    /// Makes every fsync of a node hang until [`Self::resume_disk`] or [`Self::crash`].
+    ///
+    /// # Panics
+    /// The cluster has no [disks](TestClusterBuilder::disks).
+    pub fn stall_disk(&self, number: usize) {
+        self.note(format_args!("stall the disk of {number}"));
+        self.disk(number).expect("the TestCluster was built with `disks()`").set_stalled(true);
+    }
+
+    /// Ends the stall of a node's disk.
+    pub fn resume_disk(&self, number: usize) {
+        self.note(format_args!("resume the disk of {number}"));
+        self.disk(number).inspect(|disk| disk.set_stalled(false));
     }
 
     /// Ends all splits, cuts and freezes.
@@ -384,13 +412,19 @@ impl TestCluster {
         let address = |number: usize| format!("127.0.0.1:{}", 7000 + number);
         let seeds = (0..count).filter(|other| *other != number).map(address).collect();
         let (network, clock, founders) = (self.network.clone(), self.clock.settable(), self.founders);
-        let simulation = Simulation { network, clock, address: address(number), seeds, founders };
+        let disk = self.has_disks.then(|| self.disk(number).unwrap_or_default());
+        let simulation =
+            Simulation { network, clock, address: address(number), seeds, founders, disk: disk.clone() };
         let builder = Node::builder("test", format!("node-{number}")).partitions(8).mode(Mode::Sync);
         let builder = builder.replication(founders.min(3) as u32).min_nodes(founders as u32);
         let builder = builder.initial_format(self.initial_format.number());
         let node = setup(builder).simulated(simulation).start().await;
         let node = node.unwrap_or_else(|why| panic!("node-{number} did not start: {why}"));
-        Member { node, is_running: true, is_isolated: false }
+        Member { node, is_running: true, is_isolated: false, disk }
+    }
+
+    fn disk(&self, number: usize) -> Option<SimulatedDisk> {
+        self.lock().members.get(number)?.disk.clone()
     }
 
     /// Marks a node as ended, and returns it if it ran.

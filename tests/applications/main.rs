@@ -18,6 +18,7 @@ mod clients;
 mod cut_links;
 mod cycles;
 mod deploys;
+mod disks;
 mod entities;
 mod evolution;
 mod format_switch;

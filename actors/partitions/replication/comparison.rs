@@ -153,7 +153,7 @@ impl Replication {
         let at = pick_position(positions.into_iter().flatten().chain(own))?;
         // This sends them the commit index immediately.
         let mut out = ReplicaActions::default();
-        replica.handle_timer(self.now(), &mut out);
+        replica.handle_timer(self.now(), self.check_disk_lag(), &mut out);
         self.perform(&replica, out);
         let hash_requests = nodes.iter().map(|node| async move {
             if !self.is_connected(node) {

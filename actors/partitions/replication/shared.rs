@@ -28,6 +28,7 @@ use super::leadership::local_replica::{LocalReplica, ReplicaActions};
 use super::leadership::state::StateError;
 use super::phases::PhaseStats;
 use super::replica_table::ReplicaTable;
+use super::stalled_disks::StalledDisks;
 use super::state_parts::StateParts;
 use super::store::Disk;
 use super::transfer::PeerQueue;
@@ -68,6 +69,7 @@ pub(super) struct Shared {
     pub(super) epoch_releaser: OnceLock<EpochReleaser>,
     /// Nodes that stop or leave on purpose.
     pub(super) departures: RwLock<Departures>,
+    pub(super) stalled_disks: Mutex<StalledDisks>,
     pub(super) phase_stats: PhaseStats,
     pub(super) comparisons: Comparisons,
     pub(super) stopping: CancellationToken,

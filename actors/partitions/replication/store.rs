@@ -10,6 +10,7 @@
 //! [`records`] has the format, [`journal`] the changes that a killed process must not lose, and [`loading`] reads both
 //! when the node starts.
 
+mod backlog;
 mod journal;
 pub(super) mod loading;
 pub(super) mod records;
@@ -22,6 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, Semaphore};
+use tumen_core::cluster::disk_stalls::Writes;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::kinds::Numbering;
 use tumen_core::cluster::snapshot::Snapshot;
@@ -29,6 +31,7 @@ use tumen_core::cluster::store_rollback::StoreMark;
 use tumen_core::ids::{ClusterId, PartitionId};
 use tumen_core::partitions::replication::WriteNumber;
 
+use self::backlog::{Backlog, Unsynced};
 use self::journal::{Journal, JournalRotation};
 use self::records::{OlderVersions, RECORD_LEN_MAX, StateRecord};
 use super::leadership::local_replica::{LocalReplica, ReplicaActions};
@@ -49,6 +52,7 @@ pub(crate) struct Disk {
     /// Changes that the store doesn't have yet. Without a journal, a killed process counts as a power cut.
     journal: Option<Journal>,
     queue: Mutex<Queue>,
+    backlog: Backlog,
     wake: Notify,
     urgent_wake: Notify,
     state_queue: Mutex<VecDeque<Arc<LocalReplica>>>,
@@ -70,6 +74,8 @@ pub(crate) struct Disk {
 struct Queue {
     /// Replicas with changes.
     dirty: VecDeque<Arc<LocalReplica>>,
+    /// Time of the first of these changes.
+    since: Option<Unsynced>,
     /// Deleted replicas.
     deleted: Vec<PartitionId>,
     /// Cluster of the replicas, if the store doesn't have it yet.
@@ -89,6 +95,7 @@ impl Disk {
             store,
             journal,
             queue: Mutex::default(),
+            backlog: Backlog::default(),
             wake: Notify::new(),
             urgent_wake: Notify::new(),
             state_queue: Mutex::default(),
@@ -111,6 +118,7 @@ impl Disk {
     pub(super) fn queue_write(&self, replica: &Arc<LocalReplica>, is_urgent: bool) {
         let becomes_urgent = self.with_queue(|queue| {
             queue.dirty.push_back(Arc::clone(replica));
+            queue.since.get_or_insert_with(|| self.backlog.begin_batch());
             is_urgent && !std::mem::replace(&mut queue.is_urgent, true)
         });
         self.wake.notify_one();
@@ -171,7 +179,8 @@ impl Disk {
 
     /// Takes all queued changes as one batch.
     fn take_batch(&self) -> Result<PreparedBatch, StoreError> {
-        let Queue { dirty, deleted, cluster, snapshot, older_versions, .. } = self.with_queue(std::mem::take);
+        let Queue { dirty, since, deleted, cluster, snapshot, older_versions, .. } =
+            self.with_queue(std::mem::take);
         // The journal comes first, because the store must never contain a change that the journal lacks.
         let rotated = self.journal.as_ref().map(|journal| journal.rotate(&dirty)).transpose();
         let (ahead_of_store, rotation) = rotated.map_err(|error| self.journal_error(&error))?.unzip();
@@ -201,7 +210,7 @@ impl Disk {
         if let Some(rotation) = rotation.filter(|_| !batch.is_empty()) {
             batch = self.store.put_journal_position(Some(rotation.followed), batch);
         }
-        Ok(PreparedBatch { batch, writes, rotation })
+        Ok(PreparedBatch { batch, writes, rotation, since })
     }
 
     /// Writes the changes of these replicas to the journal. This has to happen before anything that depends on them
@@ -243,6 +252,7 @@ struct PreparedBatch {
     /// The replicas in the batch, each with its last write.
     writes: Vec<(Arc<LocalReplica>, WriteNumber)>,
     rotation: Option<JournalRotation>,
+    since: Option<Unsynced>,
 }
 
 impl Replication {
@@ -267,6 +277,21 @@ impl Replication {
     /// The store of the replicas, if there is a disk.
     pub fn store(&self) -> Option<&Store> {
         self.shared.disk.as_ref().map(|disk| &disk.store)
+    }
+
+    /// Progress of each writer to the disk. It never waits for the disk.
+    pub fn disk_writes(&self) -> Vec<Writes> {
+        self.store().map(Store::writes).into_iter().collect()
+    }
+
+    /// Age of the oldest change of a replica that the disk lacks.
+    pub fn unsynced_age(&self) -> Duration {
+        self.shared.disk.as_ref().map_or(Duration::ZERO, |disk| disk.backlog.age())
+    }
+
+    /// Returns whether the disk lags so far that acknowledgements have to wait for it.
+    pub(super) fn check_disk_lag(&self) -> bool {
+        self.shared.disk.as_ref().is_some_and(|disk| disk.backlog.check())
     }
 
     /// Stores the newest snapshot with the cluster's numbering. A node that isn't a voter has no other copy of it, and
@@ -334,7 +359,7 @@ impl Replication {
         let _writing = disk.write_lock.lock().await;
         while stopping.run_until_cancelled(disk.wait_for_changes()).await.is_some() {
             let Ok(permit) = Arc::clone(&disk.batches).acquire_owned().await else { return };
-            let PreparedBatch { batch, writes, rotation } = match disk.take_batch() {
+            let PreparedBatch { batch, writes, rotation, since } = match disk.take_batch() {
                 Ok(prepared) => prepared,
                 Err(error) => return self.handle_disk_failed(&disk, &error),
             };
@@ -345,7 +370,7 @@ impl Replication {
             let (this, disk) = (self.clone(), Arc::clone(&disk));
             task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
                 let result = written.done().await;
-                drop(permit);
+                drop((permit, since));
                 match result {
                     Ok(()) => {
                         disk.trim_journal(rotation);
@@ -438,7 +463,7 @@ impl Replication {
         let permits = Arc::clone(&disk.batches).acquire_many_owned(BATCHES_MAX as u32).await;
         let _permits = permits.map_err(|_| StoreError::Closed)?;
         loop {
-            let PreparedBatch { batch, writes, rotation } = disk.take_batch()?;
+            let PreparedBatch { batch, writes, rotation, since: _since } = disk.take_batch()?;
             if batch.is_empty() {
                 break;
             }

@@ -73,9 +73,13 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     comparison::correct(&mut found, &cluster, &survey);
     // A cut link is the cause of other problems, so it precedes them.
     found.splice(..0, differences);
+    found.splice(..0, stalled_disks(&survey));
     found.extend(comparison::local_problems(&survey));
     found.extend(violation_finding(&violations(client)?));
     found.extend(settings::differences(client)?.iter().map(|difference| setting_finding(difference)));
+    if found.iter().any(|finding| finding.code == "disk_stalled") {
+        found.retain(|finding| finding.code != "uneven");
+    }
     if !lost.is_empty() {
         // Lost partitions are the most urgent problem, so they come first.
         found.insert(0, loss_finding(&lost));
@@ -318,6 +322,20 @@ fn missing_replicas(client: &Client) -> Result<Option<Finding>, CliError> {
         what: format!("Replicas are missing: {}.", reason.message),
         advice: "The cluster replaces lost replicas after --rebuild-after. If they stay missing, run `tumen rebalance`.",
     }))
+}
+
+/// Reports each stalled disk that any node knows of.
+fn stalled_disks(survey: &Survey) -> Vec<Finding> {
+    let reasons = survey.views.values().flat_map(|view| &view.reasons);
+    let stalled = reasons.filter(|reason| reason.code == "disk_stalled");
+    let by_node: std::collections::BTreeMap<_, _> =
+        stalled.filter_map(|reason| Some((reason.node.as_ref()?, &reason.message))).collect();
+    let advice = "Check that disk. The node takes its share again once the disk works. If it stays stalled, kill the node \
+                  and replace the disk.";
+    let finding = |(node, message): (&String, &String)| {
+        Finding::new("disk_stalled", format!("A write hung for 3 s or more: {message}."), advice).about(node)
+    };
+    by_node.into_iter().map(finding).collect()
 }
 
 fn not_ready_finding(why: &str) -> Finding {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Config;
+use crate::cluster::disk_stalls::Stall;
 use crate::cluster::restore;
 use crate::ids::{NodeName, PartitionId};
 use crate::partitions::session::SessionLimits;
@@ -207,6 +208,15 @@ pub enum Reason {
         /// The end, in seconds since 1970.
         expires_at: u64,
     },
+    /// A write to a member's disk does not end, or did not a short time ago.
+    DiskStalled {
+        /// The member.
+        node: NodeName,
+        /// Condition of its disk.
+        stall: Stall,
+        /// True if the voters, or the replicas of a partition, have too few working disks left.
+        blocks_writes: bool,
+    },
 }
 
 impl Reason {
@@ -233,6 +243,7 @@ impl Reason {
             Self::CopiesUneven { .. } => "copies_uneven",
             Self::ZonesShared { .. } => "zones_shared",
             Self::KeysFull(_) => "keys_full",
+            Self::DiskStalled { .. } => "disk_stalled",
             Self::RestoreUnfinished { .. } => "restore_unfinished",
             Self::EntitiesUnreadable { .. } => "entities_unreadable",
             Self::CertificateExpires { .. } => "certificate_expires",
@@ -250,6 +261,7 @@ impl Reason {
             | Self::PartitionsStalled(_)
             | Self::RestoreUnfinished { .. }
             | Self::CertificateExpired { .. }
+            | Self::DiskStalled { blocks_writes: true, .. }
             | Self::WritesRefused(_) => Status::Critical,
             _ => Status::Degraded,
         }
@@ -265,6 +277,7 @@ impl Reason {
             | Self::NodeLost { .. }
             | Self::NodeAway { .. }
             | Self::CertificateExpires { .. }
+            | Self::DiskStalled { .. }
             | Self::CertificateExpired { .. }
             | Self::LinkCut { .. }
             | Self::NodeUnreachable { .. } => About::Nodes,
@@ -287,6 +300,7 @@ impl Reason {
     /// The node that it concerns, if any.
     pub const fn node(&self) -> Option<&NodeName> {
         match self {
+            Self::DiskStalled { node, .. } => Some(node),
             Self::NodeLost { node } | Self::NodeAway { node } | Self::NodeUnreachable { node } => Some(node),
             _ => None,
         }
@@ -343,6 +357,7 @@ impl Reason {
             | Self::NoLease
             | Self::NodeLost { .. }
             | Self::NodeAway { .. }
+            | Self::DiskStalled { .. }
             | Self::RestoreUnfinished { .. }
             | Self::NodeUnreachable { .. } => Vec::new(),
         }
@@ -451,6 +466,15 @@ impl fmt::Display for Reason {
             }
             Self::CertificateExpires { what, .. } | Self::CertificateExpired { what, .. } => {
                 f.write_str(what)
+            }
+            Self::DiskStalled { node, stall: Stall::Recovering, .. } => {
+                write!(f, "the disk of {node} was stalled, and has not worked for long enough since")
+            }
+            Self::DiskStalled { node, blocks_writes: false, .. } => {
+                write!(f, "the disk of {node} is stalled")
+            }
+            Self::DiskStalled { node, .. } => {
+                write!(f, "the disk of {node} is stalled, and too few disks are left for writes")
             }
             Self::KeysFull(one) => {
                 write!(

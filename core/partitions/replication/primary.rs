@@ -382,6 +382,11 @@ impl<E: Payload> Primary<E> {
         self.own.take_write()
     }
 
+    /// See [`ReplicaLog::request_whole_write`].
+    pub const fn request_whole_write(&mut self) {
+        self.own.request_whole_write();
+    }
+
     /// True if this node's replica has anything to write.
     pub fn has_writes(&self) -> bool {
         self.own.has_writes()

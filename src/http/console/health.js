@@ -13,6 +13,7 @@ const ADVICE = {
   node_away: "Start it within `--rejoin-grace`, and no data moves.",
   node_unreachable: "Check its process, and the network to it.",
   link_cut: "Check the network and the firewalls between the two nodes. They connect again by themselves.",
+  disk_stalled: "Check the disk of this node. If it stays stalled, kill the node and replace the disk.",
   partitions_lost: "Start the nodes that have the data. If they are gone for good, run `tumen partition accept-loss`.",
   partitions_unserved: "Start a node that has a replica of these partitions.",
   partitions_stalled: "Start the missing replicas. `tumen partition show` lists them.",

@@ -476,9 +476,10 @@ impl LocalReplica {
         });
     }
 
-    /// Runs the timers.
-    pub(crate) fn handle_timer(&self, now: Moment, out: &mut ReplicaActions) {
+    /// Runs the timers. `disk_lags`: acknowledgements have to wait for the disk.
+    pub(crate) fn handle_timer(&self, now: Moment, disk_lags: bool, out: &mut ReplicaActions) {
         self.with(out, |inner, effects, _| {
+            inner.set_disk_lags(disk_lags);
             inner.hold.take_if(|hold| hold.expires_at <= now);
             if let Role::Primary(primary) = &mut inner.role {
                 effects.extend(primary.logic.handle_timer(now));

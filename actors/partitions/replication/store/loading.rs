@@ -28,7 +28,7 @@ use crate::partitions::replication::leadership::local_replica::{LocalReplica, Re
 use crate::partitions::replication::leadership::state::{State, StateError};
 use crate::partitions::worker::KindsByGroup;
 use crate::store::{
-    self, Batch, JournalPosition, PreviousExit, REPLICAS_FILE_NAME, Space, Store, StoreError,
+    self, Batch, DataDir, JournalPosition, PreviousExit, REPLICAS_FILE_NAME, Space, Store, StoreError,
 };
 
 /// Input of [`Replication::new`](crate::partitions::Replication::new).
@@ -59,7 +59,7 @@ impl LoadedReplicas {
     /// # Errors
     /// The reason why the node must not start in this state. Nothing was deleted.
     pub async fn load(
-        data_dir: Option<&Path>,
+        data_dir: Option<DataDir>,
         node: &NodeName,
         (kinds, cluster_kinds): (&KindsByGroup, ClusterKinds),
         config: &Config,
@@ -69,7 +69,7 @@ impl LoadedReplicas {
         let Some(data_dir) = data_dir.filter(|_| !replicated_kinds.is_empty()) else {
             return Ok(Self { disk: None, replicas: BTreeMap::new(), cluster: None, replicated_kinds });
         };
-        let (dir, name, config) = (data_dir.to_owned(), node.clone(), config.clone());
+        let (dir, name, config) = (data_dir.clone(), node.clone(), config.clone());
         let moved_kinds = replicated_kinds.clone();
         let blocking =
             tokio::task::spawn_blocking(move || read_replicas(&dir, &name, &moved_kinds, &config, clock));
@@ -80,10 +80,11 @@ impl LoadedReplicas {
             // The database panicked because of what it found.
             Err(panicked) => panicked.to_string(),
         };
-        set_aside(data_dir, &why)?;
-        let store = Store::open_replicas(data_dir, node, &clock);
+        let DataDir::Real(path) = &data_dir else { return Err(LoadError(why)) };
+        set_aside(path, &why)?;
+        let store = Store::open_replicas(path, node, &clock);
         let store = store.map_err(|error| LoadError(error.to_string()))?;
-        let journal = begin_journal(data_dir, &store, Batch::new()).map_err(|failure| match failure {
+        let journal = begin_journal(&data_dir, &store, Batch::new()).map_err(|failure| match failure {
             LoadFailure::Fatal(why) | LoadFailure::Damaged(why) => LoadError(why),
         })?;
         let disk = Some(Disk::new(store, journal, 0, 1));
@@ -126,13 +127,14 @@ impl From<StoreError> for LoadFailure {
 }
 
 fn read_replicas(
-    data_dir: &Path,
+    dir: &DataDir,
     node: &NodeName,
     kinds: &ReplicatedKindsByGroup,
     config: &Config,
     clock: Clock,
 ) -> Result<LoadedReplicas, LoadFailure> {
-    let store = Store::open_replicas(data_dir, node, &clock)?;
+    let store = Store::open_replicas_in(dir, node, &clock)?;
+    let data_dir = store.path().and_then(Path::parent).unwrap_or(Path::new(""));
     let previous = store.previous();
     if previous == PreviousExit::RolledBack {
         tracing::warn!(
@@ -155,7 +157,7 @@ fn read_replicas(
     }
     // True if no acknowledged entry can be missing.
     let is_whole = missing.is_ok();
-    let journal = begin_journal(data_dir, &store, missing_changes(&store, missing.unwrap_or_default())?)?;
+    let journal = begin_journal(dir, &store, missing_changes(&store, missing.unwrap_or_default())?)?;
     let cluster = store.read(Space::Node, CLUSTER_KEY)?;
     let cluster = cluster.and_then(|bytes| codec::decode(&bytes, 64).ok());
     if let Some(snapshot) = cluster.and_then(|cluster| records::read_snapshot(&store, cluster)) {
@@ -257,7 +259,8 @@ pub(super) fn missing_changes(store: &Store, missing: MissingWrites) -> Result<B
 }
 
 /// Starts the journal of this run. The store refers to it as soon as `batch` is on disk.
-fn begin_journal(data_dir: &Path, store: &Store, batch: Batch) -> Result<Option<Journal>, LoadFailure> {
+fn begin_journal(dir: &DataDir, store: &Store, batch: Batch) -> Result<Option<Journal>, LoadFailure> {
+    let DataDir::Real(data_dir) = dir else { return Ok(None) };
     let journal = Journal::create(data_dir, store.boot()).map_err(|error| {
         LoadFailure::Fatal(format!("cannot create a file in {}: {error}", data_dir.display()))
     })?;

@@ -111,6 +111,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         membership: membership::Config::default(),
         consensus: consensus::Settings::default(),
         data_dir: None,
+        simulated_disk: None,
         is_findable: false,
         state_dir: None,
         rejoin_grace: Duration::from_secs(60),

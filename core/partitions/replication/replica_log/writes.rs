@@ -86,7 +86,7 @@ impl<E: Payload> ReplicaLog<E> {
             number,
             id: self.id.clone(),
             former_store_ids: self.former_store_ids.clone(),
-            acks: if self.relaxed_after.is_some() { AckPolicy::BeforeDisk } else { self.acks },
+            acks: self.next_acks(),
             sealed_fence: self.sealed_fence,
             commit_index: self.commit_index,
             snapshot_position: self.snapshot_position,
@@ -94,6 +94,16 @@ impl<E: Payload> ReplicaLog<E> {
             truncate_after,
             entries: self.log.batch(truncate_after + 1, end, usize::MAX, usize::MAX),
         })
+    }
+
+    /// Makes the next write contain the whole log, so that the disk no longer needs the earlier writes.
+    pub const fn request_whole_write(&mut self) {
+        (self.writes.collected, self.writes.dirty) = (0, true);
+    }
+
+    /// Size of the log's entries in bytes.
+    pub const fn wire_len(&self) -> usize {
+        self.log.wire_len()
     }
 
     /// This write and all earlier ones are on disk.
@@ -128,6 +138,11 @@ impl<E: Payload> ReplicaLog<E> {
             }
             _ => {}
         }
+    }
+
+    /// The policy that was set last. It may still wait for a write.
+    pub const fn next_acks(&self) -> AckPolicy {
+        if self.relaxed_after.is_some() { AckPolicy::BeforeDisk } else { self.acks }
     }
 
     /// True if there is anything to write.

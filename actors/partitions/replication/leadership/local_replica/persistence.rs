@@ -24,6 +24,8 @@ const LOG_ENTRIES_MIN: u64 = 16_384;
 /// The limits above are this many times higher if the program skipped fields. If a newer version of it starts before
 /// that, it reads these fields from the log.
 const LOG_GROWS_PARTIAL: u64 = 4;
+/// Maximum number of answers that wait for the disk. The oldest are dropped, and their primary repeats its requests.
+const HELD_REPLIES_MAX: usize = 256;
 /// Approximate size of an entry without its data.
 const ENTRY_HEAD_LEN: u64 = 64;
 
@@ -40,6 +42,8 @@ pub(crate) struct DiskState {
     is_writing_state: bool,
     /// Nothing further is written, because the replica was deleted or the disk failed.
     is_closed: bool,
+    /// Set while the disk lags so far that acknowledgements wait for it in every mode: the policy that applies afterwards.
+    acks_after_lag: Option<AckPolicy>,
     /// Number of bytes in the log since the last written state.
     log_len: u64,
     /// Answers that wait for a write, in the order of these writes.
@@ -107,6 +111,9 @@ impl DiskState {
         if !self.is_closed {
             let at = self.held_replies.partition_point(|(other, ..)| *other <= after);
             self.held_replies.insert(at, (after, slot, reply));
+            if self.held_replies.len() > HELD_REPLIES_MAX {
+                self.held_replies.pop_front();
+            }
         }
         None
     }
@@ -167,10 +174,7 @@ impl LocalReplica {
     /// the store receives all changes next. Returns whether the store now lacks changes, and didn't before.
     pub(crate) fn write_to_journal(&self, journal: &mut RecordBuffer, is_saved_next: bool) -> bool {
         let mut inner = self.lock();
-        if inner.replica_log().acks() != AckPolicy::BeforeDisk && !is_saved_next {
-            return false;
-        }
-        let is_journaled = inner.replica_log().acks() == AckPolicy::BeforeDisk;
+        let is_journaled = inner.may_ack_before_disk();
         let write = if is_journaled { inner.take_write() } else { None };
         let Some(disk_state) = &mut inner.disk_state else { return false };
         if is_saved_next {
@@ -183,7 +187,7 @@ impl LocalReplica {
     /// behind. The flag is true if there are any and the replica isn't queued yet; the caller then has to queue it.
     pub(crate) fn take_write(&self, has_journal: bool, batch: Batch) -> (Batch, Option<WriteNumber>, bool) {
         let mut inner = self.lock();
-        let waits_for_journal = has_journal && inner.replica_log().acks() == AckPolicy::BeforeDisk;
+        let waits_for_journal = has_journal && inner.may_ack_before_disk();
         let write = if waits_for_journal { None } else { inner.take_write() };
         let has_more = waits_for_journal && inner.replica_log().has_writes();
         let Some(disk_state) = &mut inner.disk_state else { return (batch, None, false) };
@@ -333,6 +337,25 @@ impl LocalReplica {
 }
 
 impl Inner {
+    /// This stays true while the disk lags, because an acknowledgement from before may still be on its way.
+    fn may_ack_before_disk(&self) -> bool {
+        self.config.mode != Mode::Strong || self.replica_log().acks() == AckPolicy::BeforeDisk
+    }
+
+    /// Records whether the disk lags so far that acknowledgements have to wait for it.
+    pub(super) fn set_disk_lags(&mut self, is_lagging: bool) {
+        let present = self.replica_log().next_acks();
+        let Some(disk_state) = &mut self.disk_state else { return };
+        let acks = if is_lagging {
+            disk_state.acks_after_lag.get_or_insert(present);
+            AckPolicy::AfterDisk
+        } else {
+            let Some(acks) = disk_state.acks_after_lag.take() else { return };
+            acks
+        };
+        self.set_acks(acks);
+    }
+
     fn take_write(&mut self) -> Option<DiskWrite<Bytes>> {
         match &mut self.role {
             _ if self.disk_state.as_ref().is_none_or(DiskState::is_closed) => None,
@@ -376,10 +399,14 @@ impl Inner {
         if former != mode {
             out.past_phases = Some((former, std::mem::take(&mut self.phases)));
         }
-        if self.disk_state.is_none() {
-            return;
+        match &mut self.disk_state {
+            Some(DiskState { acks_after_lag: Some(acks), .. }) => *acks = acks_of(mode),
+            Some(_) => self.set_acks(acks_of(mode)),
+            None => {}
         }
-        let acks = acks_of(mode);
+    }
+
+    fn set_acks(&mut self, acks: AckPolicy) {
         match &mut self.role {
             Role::Secondary(replica_log) => replica_log.set_acks(acks),
             Role::Primary(primary) => primary.logic.set_acks(acks),

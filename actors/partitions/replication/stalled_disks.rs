@@ -1,0 +1,69 @@
+//! Replicas on the stalled disks of other nodes. A primary treats them as gone, so they stop counting, and count again
+//! once they have caught up.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use tumen_core::cluster::snapshot::{Assignment, Snapshot};
+use tumen_core::ids::NodeName;
+
+use super::leadership::local_replica::ReplicaActions;
+use super::leadership::wanted_and_gone;
+use super::shared::Replication;
+
+/// The stalled disks, and the snapshot to which a change of them applies.
+#[derive(Default)]
+pub(super) struct StalledDisks {
+    nodes: Vec<NodeName>,
+    snapshot: Option<Arc<Snapshot>>,
+    has_changed: bool,
+}
+
+impl Replication {
+    /// Replaces the list of nodes whose disk is stalled. It takes effect with the next timer, and never waits for the disk.
+    pub fn handle_stalled_disks(&self, nodes: &BTreeSet<NodeName>) {
+        let mut stalled = self.stalled_disks();
+        stalled.nodes = nodes.iter().filter(|node| **node != self.shared.me).cloned().collect();
+        stalled.has_changed = true;
+    }
+
+    /// Records the snapshot that the replicas follow.
+    pub(super) fn follow_snapshot(&self, snapshot: &Arc<Snapshot>) {
+        self.stalled_disks().snapshot = Some(Arc::clone(snapshot));
+    }
+
+    /// The nodes that should have a replica of a partition, and those that are gone or have a stalled disk.
+    pub(super) fn wanted_and_unavailable(
+        &self,
+        snapshot: &Snapshot,
+        assignment: &Assignment,
+    ) -> (Vec<NodeName>, Vec<NodeName>) {
+        let (wanted, mut gone) = wanted_and_gone(snapshot, assignment);
+        gone.extend_from_slice(&self.stalled_disks().nodes);
+        (wanted, gone)
+    }
+
+    /// Passes a changed list to the primaries.
+    pub(super) fn apply_stalled_disks(&self) {
+        let snapshot = {
+            let mut stalled = self.stalled_disks();
+            std::mem::take(&mut stalled.has_changed).then(|| stalled.snapshot.clone()).flatten()
+        };
+        let Some(snapshot) = snapshot else { return };
+        for replica in self.replicas() {
+            let Some(assignment) = snapshot.assignment(replica.partition) else { continue };
+            let (wanted, gone) = self.wanted_and_unavailable(&snapshot, assignment);
+            let mut out = ReplicaActions::default();
+            replica.handle_assignment(self.now(), wanted, gone, &mut out);
+            self.perform(&replica, out);
+        }
+        // A snapshot that was applied meanwhile must have the last word.
+        let mut stalled = self.stalled_disks();
+        stalled.has_changed |=
+            !stalled.snapshot.as_ref().is_some_and(|newest| Arc::ptr_eq(newest, &snapshot));
+    }
+
+    fn stalled_disks(&self) -> MutexGuard<'_, StalledDisks> {
+        self.shared.stalled_disks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

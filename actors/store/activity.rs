@@ -1,0 +1,33 @@
+//! Counts the writes of one writer, so that another thread can notice one that does not end.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tumen_core::cluster::disk_stalls::Writes;
+
+/// Numbers of begun and ended writes.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    begun: AtomicU64,
+    ended: AtomicU64,
+}
+
+/// A write that is under way until this is dropped.
+pub(crate) struct RunningWrite<'a>(&'a Activity);
+
+impl Activity {
+    pub(crate) fn begin(&self) -> RunningWrite<'_> {
+        self.begun.fetch_add(1, Ordering::SeqCst);
+        RunningWrite(self)
+    }
+
+    pub(crate) fn writes(&self) -> Writes {
+        let ended = self.ended.load(Ordering::SeqCst);
+        Writes { ended, is_waiting: self.begun.load(Ordering::SeqCst) > ended }
+    }
+}
+
+impl Drop for RunningWrite<'_> {
+    fn drop(&mut self) {
+        self.0.ended.fetch_add(1, Ordering::SeqCst);
+    }
+}
