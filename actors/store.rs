@@ -19,6 +19,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,7 @@ mod replacement;
 mod simulated;
 
 pub use self::data_dir::DataDir;
+pub(crate) use self::data_dir::DataFile;
 pub use self::disk::COMMIT_DURATIONS;
 pub use self::simulated::SimulatedDisk;
 use disk::CommitMode;
@@ -99,6 +101,8 @@ struct JournalRecord {
 
 /// Format of the records. It rises when a build can no longer read what another one wrote.
 const FORMAT: u32 = 1;
+/// Format of a file of replicas whose logs are in segments beside it.
+const SEGMENTS_FORMAT: u32 = 2;
 const NODE_KEY: &[u8] = b"node";
 const JOURNAL_KEY: &[u8] = b"journal";
 const PROBE_KEY: &[u8] = b"probe";
@@ -137,6 +141,8 @@ struct Inner {
     /// The simulated disk of a store in memory, if it has one.
     simulated: Option<SimulatedDisk>,
     node: NodeRecord,
+    /// The present format. [`Self::node`] has that of the start.
+    format: AtomicU32,
     previous: PreviousExit,
     journal_position: Option<JournalPosition>,
     /// The file's mark when it was opened. `None`: the file was new.
@@ -254,6 +260,7 @@ impl Store {
             Some(bytes) => Some(read_node(path, &bytes, node)?),
             None => None,
         };
+        let format = last_record.as_ref().map_or(FORMAT, |last| last.format);
         let last_boot = last_record.as_ref().map(|last| last.boot);
         let (store_id, boot, previous) = match last_record {
             None => (clock::new_store_id(clock), new_boot, PreviousExit::None),
@@ -267,7 +274,7 @@ impl Store {
                 (last.store_id, new_boot.max(last.boot.next()), previous)
             }
         };
-        let record = NodeRecord { format: FORMAT, node: node.clone(), store_id, boot, clean: false };
+        let record = NodeRecord { format, node: node.clone(), store_id, boot, clean: false };
         let journal_position = disk.read(Space::Node, JOURNAL_KEY)?;
         let journal_position =
             journal_position.and_then(|bytes| codec::decode::<JournalRecord>(&bytes, 256).ok());
@@ -281,7 +288,16 @@ impl Store {
         let batch = node_batch(&record).put(Space::Node, WRITTEN_KEY, Bytes::from_static(&[0; 8]));
         disk.write_blocking(&put_journal_position(boot, journal_position, batch))?;
         let (simulated, voter) = (None, Arc::default());
-        Ok(Inner { backing: disk, simulated, node: record, previous, journal_position, mark_at_open, voter })
+        Ok(Inner {
+            backing: disk,
+            simulated,
+            format: format.into(),
+            node: record,
+            previous,
+            journal_position,
+            mark_at_open,
+            voter,
+        })
     }
 
     fn new(
@@ -295,6 +311,7 @@ impl Store {
             inner: Arc::new(Inner {
                 backing,
                 simulated: None,
+                format: node.format.into(),
                 node,
                 previous,
                 journal_position,
@@ -347,6 +364,16 @@ impl Store {
     /// Adds to a batch the journal that the file follows from then on.
     pub fn put_journal_position(&self, journal_position: Option<JournalPosition>, batch: Batch) -> Batch {
         put_journal_position(self.boot(), journal_position, batch)
+    }
+
+    /// Adds to a batch that the replicas' logs are in segments. Versions without segments refuse the file from then on.
+    pub(crate) fn put_segments_format(&self, batch: Batch) -> Batch {
+        self.inner.format.store(SEGMENTS_FORMAT, Ordering::SeqCst);
+        batch.put(Space::Node, NODE_KEY, codec::encode(&self.node_record(false)))
+    }
+
+    fn node_record(&self, clean: bool) -> NodeRecord {
+        NodeRecord { format: self.inner.format.load(Ordering::SeqCst), clean, ..self.inner.node.clone() }
     }
 
     /// Returns the path of the file, if there is one.
@@ -476,7 +503,7 @@ impl Store {
     /// Closes the store gracefully: writes everything that was submitted, and marks the file as clean. Later writes are
     /// rejected.
     pub async fn close(&self) -> Result<(), StoreError> {
-        let last = node_batch(&NodeRecord { clean: true, ..self.inner.node.clone() });
+        let last = node_batch(&self.node_record(true));
         match &self.inner.backing {
             Backing::Memory(memory) => {
                 // The only error is that the store is closed already.
@@ -533,8 +560,9 @@ fn node_batch(record: &NodeRecord) -> Batch {
 fn read_node(path: &Path, bytes: &[u8], node: &NodeName) -> Result<NodeRecord, StoreError> {
     let damaged = |reason: String| StoreError::Damaged { path: path.to_owned(), reason };
     let record: NodeRecord = codec::decode(bytes, 4096).map_err(|e| damaged(format!("node record: {e}")))?;
-    if record.format != FORMAT {
-        return Err(StoreError::Format { path: path.to_owned(), ours: FORMAT, theirs: record.format });
+    let newest = if path.ends_with(REPLICAS_FILE_NAME) { SEGMENTS_FORMAT } else { FORMAT };
+    if !(FORMAT..=newest).contains(&record.format) {
+        return Err(StoreError::Format { path: path.to_owned(), ours: newest, theirs: record.format });
     }
     if record.node != *node {
         let (ours, theirs) = (node.clone(), record.node);

@@ -108,8 +108,8 @@ impl Settings {
     /// Place of the node's durable data, if it has any.
     pub(super) fn storage(&self) -> Option<DataDir> {
         self.simulated_disk
-            .clone()
-            .map(DataDir::Simulated)
+            .as_ref()
+            .map(|disk| DataDir::Simulated(disk.for_process()))
             .or_else(|| self.data_dir.clone().map(DataDir::Real))
     }
 }

@@ -192,13 +192,13 @@ impl RollbackDetector {
     /// counts any longer.
     pub(super) fn handle_greeting(self: &Arc<Self>, peer: &Greeting) {
         let raft_store = self.raft.store();
-        let replica_store = self.replication.store();
         let is_old = |store: &Store| {
             store
                 .mark_at_open()
                 .is_some_and(|found| peer.store_marks().any(|mark| is_rolled_back(found, store.boot(), mark)))
         };
-        let (old_votes, old_copies) = (is_old(&raft_store), replica_store.is_some_and(is_old));
+        let old_votes = is_old(&raft_store);
+        let old_copies = peer.store_marks().any(|mark| self.replication.is_rolled_back(mark));
         if !(old_votes || old_copies) || self.rolled_back.swap(true, Ordering::AcqRel) {
             return;
         }

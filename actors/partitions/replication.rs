@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!  PartitionManager ─ snapshots ─▶ Replication ─ perform ─┬─▶ leadership: LocalReplica ─▶ ReplicaLog, Primary (core)
-//!  PartitionWorker ── WorkerLog ─▶      │  ▲              ├─▶ store: copies.redb, journal
+//!  PartitionWorker ── WorkerLog ─▶      │  ▲              ├─▶ store: journal, copies.redb
 //!  other nodes ◀── frames, state snapshots ┘              └─▶ transfer: other nodes
 //! ```
 //!
 //! | Part | Its state | Its files |
 //! |---|---|---|
-//! | [`store`] | [`Disk`](store::Disk): queued changes, journal, failure | records, journal, loading |
+//! | [`store`] | [`Disk`](store::Disk): queued changes, journal, failure | records, journal, trimming, loading |
 //! | [`transfer`] | messages for each node, running and waiting [`Transfers`] | frames, schedule, compress |
 //! | [`leadership`] | [`LocalReplica`]: log, state, primary | local replica, in-sync updates, state |
 //!
@@ -137,6 +137,8 @@ impl Replication {
         if let Some(disk) = &self.shared.disk {
             let (writing, to) = (self.clone(), Arc::clone(disk));
             task::spawn(async move { writing.run_disk_writer(to).await });
+            let (trimming, of) = (self.clone(), Arc::clone(disk));
+            task::spawn(async move { trimming.run_trimming(of).await });
             let (states, to) = (self.clone(), Arc::clone(disk));
             task::spawn(stopping.run_until_cancelled_owned(async move { states.run_state_writer(to).await }));
         }

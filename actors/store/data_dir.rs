@@ -1,8 +1,16 @@
-//! The place of a node's durable data.
+//! The place of a node's durable data, and the operations on its plain files.
 
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use super::SimulatedDisk;
+use super::simulated::SimulatedFile;
+use crate::private_files;
+
+/// File in which Linux shows the id of the machine's present boot.
+const MACHINE_BOOT_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
 /// A node's data directory.
 #[derive(Clone, Debug)]
@@ -11,4 +19,107 @@ pub enum DataDir {
     Real(PathBuf),
     /// The disk of a simulated node.
     Simulated(SimulatedDisk),
+}
+
+/// A file that is open for writing.
+#[derive(Debug)]
+pub(crate) enum DataFile {
+    Real(File),
+    Simulated(SimulatedFile),
+}
+
+impl DataDir {
+    /// Path of a file, for people.
+    pub(crate) fn path_of(&self, name: &str) -> PathBuf {
+        match self {
+            Self::Real(dir) => dir.join(name),
+            Self::Simulated(_) => name.into(),
+        }
+    }
+
+    /// Id of the machine's boot, if the system provides one. During one boot, files keep even what no fsync has covered.
+    pub(crate) fn machine_boot(&self) -> Option<String> {
+        match self {
+            Self::Real(_) => {
+                let id = fs::read_to_string(MACHINE_BOOT_FILE).ok()?.trim().to_owned();
+                (!id.is_empty() && id.len() <= 64).then_some(id)
+            }
+            Self::Simulated(disk) => Some(disk.machine_boot().to_string()),
+        }
+    }
+
+    /// Names of all files.
+    pub(crate) fn names(&self) -> io::Result<Vec<String>> {
+        match self {
+            Self::Real(dir) => fs::read_dir(dir)?
+                .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+                .collect(),
+            Self::Simulated(disk) => disk.with_files(|files| Ok(files.names())),
+        }
+    }
+
+    /// Creates a file, or empties it.
+    pub(crate) fn create(&self, name: &str) -> io::Result<DataFile> {
+        match self {
+            Self::Real(dir) => private_files::create(&dir.join(name)).map(DataFile::Real),
+            Self::Simulated(disk) => disk.create(name).map(DataFile::Simulated),
+        }
+    }
+
+    pub(crate) fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Real(dir) => fs::read(dir.join(name)),
+            Self::Simulated(disk) => disk.with_files(|files| Ok(files.contents(name)?.written.clone())),
+        }
+    }
+
+    /// Waits until the disk has the contents of a file.
+    pub(crate) fn sync_file(&self, name: &str) -> io::Result<()> {
+        match self {
+            Self::Real(dir) => File::open(dir.join(name))?.sync_data(),
+            Self::Simulated(disk) => disk.with_files(|files| files.contents(name).map(|file| file.sync())),
+        }
+    }
+
+    /// Waits until the disk has the names of all files.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        match self {
+            Self::Real(dir) => File::open(dir)?.sync_all(),
+            Self::Simulated(disk) => disk.with_files(|files| {
+                files.sync_names();
+                Ok(())
+            }),
+        }
+    }
+
+    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+        match self {
+            Self::Real(dir) => fs::remove_file(dir.join(name)),
+            Self::Simulated(disk) => disk.with_files(|files| files.rename(name, None)),
+        }
+    }
+
+    pub(crate) fn rename(&self, name: &str, to: &str) -> io::Result<()> {
+        match self {
+            Self::Real(dir) => fs::rename(dir.join(name), dir.join(to)),
+            Self::Simulated(disk) => disk.with_files(|files| files.rename(name, Some(to))),
+        }
+    }
+}
+
+impl DataFile {
+    pub(crate) fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+        match self {
+            Self::Real(file) => file.write_all_at(bytes, at),
+            Self::Simulated(file) => file.write_at(bytes, at),
+        }
+    }
+
+    /// Waits until the disk has the contents, with `fdatasync`.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        match self {
+            Self::Real(file) => file.sync_data(),
+            Self::Simulated(file) => file.sync(),
+        }
+    }
 }

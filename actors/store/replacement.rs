@@ -99,8 +99,8 @@ impl Store {
                 copy.write_blocking(&batch)?;
             }
         }
-        let record = NodeRecord { clean: true, ..self.inner.node.clone() };
-        // The copy contains everything that a journal beside this store has.
+        let record = self.node_record(true);
+        // The copy needs no journal of an earlier run.
         copy.write_blocking(&put_journal_position(self.boot(), None, node_batch(&record)))?;
         copy.finish()
     }

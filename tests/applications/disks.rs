@@ -147,6 +147,32 @@ async fn with_two_replicas_writes_continue_without_the_stalled_one() {
 }
 
 #[tokio::test]
+async fn in_strong_power_cuts_of_all_nodes_around_the_switch_of_formats_lose_nothing() {
+    let setup = |node: tumen::Builder| {
+        node.mode(Mode::Strong).entity::<Values>(|e| e.handles::<Push>().queries::<Last>())
+    };
+    let cluster = TestCluster::new(3).disks().old_format().start(setup).await;
+    let cut_power = async || {
+        join_all((0..3).map(|number| cluster.crash(number))).await;
+        for number in 0..3 {
+            cluster.restart(number).await;
+        }
+        cluster.settle().await;
+    };
+    let faults = async {
+        cut_power().await;
+        cluster.upgrade().await;
+        for _ in 0..2 {
+            cut_power().await;
+            sleep(SECOND).await;
+        }
+    };
+    let acknowledged = under_load(&cluster, faults).await;
+    let stored = stored_values(&cluster).await;
+    assert!(acknowledged.iter().all(|(value, _)| stored.contains(value)));
+}
+
+#[tokio::test]
 async fn an_idle_node_notices_its_stalled_disk() {
     let cluster = start(Mode::Sync, 3).await;
     sleep(SECOND).await;

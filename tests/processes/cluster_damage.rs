@@ -1,7 +1,8 @@
 //! Replicas whose disk corrupts data, loses data, or is full.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
@@ -43,10 +44,19 @@ fn copies_file(cluster: &Cluster, number: usize) -> PathBuf {
     cluster.node(number).data_dir().join("copies.redb")
 }
 
-/// Flips a bit in the middle of every value in a node's file. Returns the number of changed places.
-fn flip(cluster: &Cluster, number: usize, values: impl Iterator<Item = usize>) -> usize {
-    let file = copies_file(cluster, number);
-    let mut bytes = std::fs::read(&file).unwrap();
+fn segments(cluster: &Cluster, number: usize) -> impl Iterator<Item = PathBuf> {
+    let files = std::fs::read_dir(cluster.node(number).data_dir()).unwrap().map(|file| file.unwrap().path());
+    files.filter(|file| file.extension().is_some_and(|extension| extension == "segment"))
+}
+
+/// Flips a bit in the middle of every value in a node's files. Returns the number of changed places.
+fn flip(cluster: &Cluster, number: usize, values: Range<usize>) -> usize {
+    let files = segments(cluster, number).chain([copies_file(cluster, number)]);
+    files.map(|file| flip_in(&file, values.clone())).sum()
+}
+
+fn flip_in(file: &Path, values: Range<usize>) -> usize {
+    let mut bytes = std::fs::read(file).unwrap();
     let mut struck = 0;
     for at in values {
         let value = value(at);
@@ -58,7 +68,7 @@ fn flip(cluster: &Cluster, number: usize, values: impl Iterator<Item = usize>) -
             struck += 1;
         }
     }
-    std::fs::write(&file, bytes).unwrap();
+    std::fs::write(file, bytes).unwrap();
     struck
 }
 
@@ -80,6 +90,19 @@ fn replicas_that_a_disk_changed_are_detected_and_rebuilt_from_the_others() {
     cluster.wait_until_settled();
     let reported = warned(&cluster, 1, "replica is damaged");
     assert!((1..=4).contains(&reported), "{reported} copies are said to be damaged");
+    check_values(&cluster);
+    serving_log::check(&cluster);
+}
+
+#[test]
+fn replicas_whose_segments_are_missing_are_rebuilt_from_the_others() {
+    let mut cluster = Cluster::start(3, Options::default().disks().flags(&["--mode", "strong"]));
+    write_values(&cluster);
+    cluster.kill9(1);
+    segments(&cluster, 1).for_each(|file| std::fs::remove_file(file).unwrap());
+    cluster.launch(1);
+    cluster.wait_until_settled();
+    assert_eq!(warned(&cluster, 1, "replica journal is damaged"), 1);
     check_values(&cluster);
     serving_log::check(&cluster);
 }
@@ -190,7 +213,7 @@ struct Alone {
 impl Alone {
     /// Starts a node that ignores SIGXFSZ. A write beyond the file size limit then fails as it does on a full disk, instead
     /// of ending the process.
-    fn start(dir: &std::path::Path, listen: &str, http: &str, stderr: Stdio) -> Self {
+    fn start(dir: &Path, listen: &str, http: &str, stderr: Stdio) -> Self {
         let process = Command::new("sh")
             .args(["-c", r#"trap "" XFSZ; exec "$@""#, "sh"])
             .arg(bare().get_program())

@@ -23,7 +23,7 @@ fn writer() -> ureq::Agent {
     ureq::Agent::config_builder().proxy(None).timeout_global(Some(PATIENCE)).build().into()
 }
 
-/// Writes for several rounds of the disk writer, each of which begins a file of the journal.
+/// Writes for several rounds of the disk writer.
 fn write(writer: &ureq::Agent, node: &str, value: &str) {
     for nth in 0..10 {
         std::thread::sleep(std::time::Duration::from_millis(30));

@@ -1,19 +1,23 @@
 //! The store of this node's replicas. Writes the changes of all replicas together, and each state separately.
 //!
 //! ```text
-//!  partition 3 ─ dirty ─┐               ┌ batch ┐
-//!  partition 7 ─ dirty ─┼─▶ take_write ─┼ batch ┼─▶ one fsync ─▶ handle_written ─▶ answers that waited for it leave
-//!  partition 9 ─ dirty ─┘               └ batch ┘
-//!  partition 3 ─ log is long ─▶ state, in chunks ─▶ the next write names it, and the log is cut
+//!  partition 3 ─ dirty ─┐
+//!  partition 7 ─ dirty ─┼─▶ one append to the journal ─▶ one fsync ─▶ handle_written ─▶ answers that waited for it leave
+//!  partition 9 ─ dirty ─┘
+//!  partition 3 ─ log is long ─▶ state, in chunks, to copies.redb ─▶ the next write names it, and the log is cut
 //! ```
 //!
-//! [`records`] has the format, [`journal`] the changes that a killed process must not lose, and [`loading`] reads both
-//! when the node starts.
+//! [`records`] has the format, [`journal`] the files, and [`trimming`] frees them. Before the switch of formats,
+//! [`copying`] takes the place of the fsync. [`loading`] reads both formats when the node starts.
 
 mod backlog;
+mod copying;
 mod journal;
 pub(super) mod loading;
 pub(super) mod records;
+#[cfg(test)]
+mod tests;
+mod trimming;
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -27,19 +31,19 @@ use tumen_core::cluster::disk_stalls::Writes;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::kinds::Numbering;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::cluster::store_rollback::StoreMark;
+use tumen_core::cluster::store_rollback::{StoreMark, is_rolled_back};
 use tumen_core::ids::{ClusterId, PartitionId};
-use tumen_core::partitions::replication::WriteNumber;
 
 use self::backlog::{Backlog, Unsynced};
-use self::journal::{Journal, JournalRotation};
+use self::journal::segments::SyncedWrites;
+use self::journal::{Journal, run_files};
 use self::records::{OlderVersions, RECORD_LEN_MAX, StateRecord};
+use self::trimming::{Limits, Trimming};
 use super::leadership::local_replica::{LocalReplica, ReplicaActions};
 use super::shared::Replication;
-use crate::store::{Batch, Store, StoreError};
-use crate::task;
+use crate::store::{Batch, DataDir, Store, StoreError};
 
-/// Maximum number of batches that are on their way to the disk. While one is being written, the next one fills.
+/// Maximum number of batches that are on their way into `copies.redb`. While one is being written, the next one fills.
 const BATCHES_MAX: usize = 2;
 /// Maximum delay of changes for which no answer waits, so that they share a batch.
 const LINGER: Duration = Duration::from_millis(50);
@@ -49,8 +53,16 @@ const STATE_PART_LEN: usize = 1 << 20;
 /// Writes to this node's store for replicas.
 pub(crate) struct Disk {
     store: Store,
-    /// Changes that the store doesn't have yet. Without a journal, a killed process counts as a power cut.
-    journal: Option<Journal>,
+    journal: Arc<Journal>,
+    /// True once the cluster has switched its formats, and once the journal is in segments.
+    wants_segments: AtomicBool,
+    has_segments: AtomicBool,
+    /// Held while segments are begun, freed or copied. `None` without segments.
+    trimming: tokio::sync::Mutex<Option<Trimming>>,
+    trim_wake: Notify,
+    limits: Limits,
+    /// Mark of the store and its segments when they were opened.
+    mark_at_open: Option<StoreMark>,
     queue: Mutex<Queue>,
     backlog: Backlog,
     wake: Notify,
@@ -76,8 +88,8 @@ struct Queue {
     dirty: VecDeque<Arc<LocalReplica>>,
     /// Time of the first of these changes.
     since: Option<Unsynced>,
-    /// Deleted replicas.
-    deleted: Vec<PartitionId>,
+    /// Deleted replicas, each with the highest number that its states can have.
+    deleted: Vec<(PartitionId, u64)>,
     /// Cluster of the replicas, if the store doesn't have it yet.
     cluster: Option<ClusterId>,
     /// The newest snapshot, if the store doesn't have it yet.
@@ -88,12 +100,34 @@ struct Queue {
     is_urgent: bool,
 }
 
+impl Queue {
+    /// Adds what the queue has about the cluster to a batch.
+    fn put_cluster(&self, mut batch: Batch) -> Batch {
+        if let Some(cluster) = self.cluster {
+            batch = records::put_cluster(cluster, batch);
+        }
+        if let Some(snapshot) = &self.snapshot {
+            batch = records::put_snapshot(snapshot, batch);
+        }
+        if let Some(older_versions) = self.older_versions {
+            batch = records::put_older_versions(older_versions, batch);
+        }
+        batch
+    }
+}
+
 impl Disk {
     /// `newest` must be at least the number of every state in the store.
-    fn new(store: Store, journal: Option<Journal>, newest: u64, rebuilt: u64) -> Self {
+    fn new(store: Store, journal: Journal, trimming: Option<Trimming>, newest: u64, rebuilt: u64) -> Self {
         Self {
+            mark_at_open: store.mark_at_open().map(|mark| with_records(mark, &journal)),
             store,
-            journal,
+            journal: Arc::new(journal),
+            wants_segments: AtomicBool::new(false),
+            has_segments: AtomicBool::new(trimming.is_some()),
+            trimming: tokio::sync::Mutex::new(trimming),
+            trim_wake: Notify::new(),
+            limits: Limits::default(),
             queue: Mutex::default(),
             backlog: Backlog::default(),
             wake: Notify::new(),
@@ -129,7 +163,10 @@ impl Disk {
 
     /// Queues the deletion of a replica. Later writes for the partition belong to a new one.
     pub(super) fn queue_deletion(&self, partition: PartitionId) {
-        self.with_queue(|queue| queue.deleted.push(partition));
+        self.journal.add_deletion(partition);
+        self.with_queue(|queue| {
+            queue.deleted.push((partition, self.last_state_number.load(Ordering::SeqCst)))
+        });
         self.wake.notify_one();
     }
 
@@ -177,62 +214,35 @@ impl Disk {
         Ok(state)
     }
 
-    /// Takes all queued changes as one batch.
-    fn take_batch(&self) -> Result<PreparedBatch, StoreError> {
-        let Queue { dirty, since, deleted, cluster, snapshot, older_versions, .. } =
-            self.with_queue(std::mem::take);
-        // The journal comes first, because the store must never contain a change that the journal lacks.
-        let rotated = self.journal.as_ref().map(|journal| journal.rotate(&dirty)).transpose();
-        let (ahead_of_store, rotation) = rotated.map_err(|error| self.journal_error(&error))?.unzip();
-        let delete = |batch, partition| records::delete(partition, batch);
-        let mut batch = deleted.into_iter().fold(Batch::new(), delete);
-        if let Some(cluster) = cluster {
-            batch = records::put_cluster(cluster, batch);
-        }
-        if let Some(snapshot) = snapshot {
-            batch = records::put_snapshot(&snapshot, batch);
-        }
-        if let Some(older_versions) = older_versions {
-            batch = records::put_older_versions(older_versions, batch);
-        }
-        let mut writes = Vec::with_capacity(dirty.len());
-        for replica in ahead_of_store.into_iter().flatten().chain(dirty) {
-            let (ticket, must_queue);
-            (batch, ticket, must_queue) = replica.take_write(self.journal.is_some(), batch);
-            if must_queue {
-                self.queue_write(&replica, false);
+    fn has_segments(&self) -> bool {
+        self.has_segments.load(Ordering::SeqCst)
+    }
+
+    /// Brings all queued changes to the disk. No other task may do that meanwhile.
+    async fn save(&self) -> Result<SyncedWrites, StoreError> {
+        if !self.has_segments() {
+            let (batch, copy) = self.take_batch()?;
+            if !batch.is_empty() {
+                self.store.write(batch).await?;
             }
-            writes.extend(ticket.map(|ticket| (replica, ticket)));
+            return Ok(self.finish_copy(copy));
         }
-        if let Some(journal) = &self.journal {
-            journal.wait_for_writer();
+        // The states of deleted replicas are left to the trimming.
+        let mut queue = self.with_queue(|queue| {
+            let deleted = std::mem::take(&mut queue.deleted);
+            std::mem::replace(queue, Queue { deleted, ..Queue::default() })
+        });
+        let dirty = Vec::from(std::mem::take(&mut queue.dirty));
+        let writes = self.journal.run(|journal| journal.save(dirty)).await?;
+        if self.journal.present_len() >= self.limits.segment_len {
+            self.trim_wake.notify_one();
         }
-        if let Some(rotation) = rotation.filter(|_| !batch.is_empty()) {
-            batch = self.store.put_journal_position(Some(rotation.followed), batch);
+        // The replicas of a former cluster are deleted by now, and those of this one have not answered yet.
+        let batch = queue.put_cluster(Batch::new());
+        if !batch.is_empty() {
+            self.store.write(batch).await?;
         }
-        Ok(PreparedBatch { batch, writes, rotation, since })
-    }
-
-    /// Writes the changes of these replicas to the journal. This has to happen before anything that depends on them
-    /// leaves the node.
-    fn write_journal<'a>(
-        &self,
-        replicas: impl IntoIterator<Item = &'a Arc<LocalReplica>>,
-    ) -> Result<(), StoreError> {
-        let Some(journal) = &self.journal else { return Ok(()) };
-        journal.write_changes(replicas).map_err(|error| self.journal_error(&error))
-    }
-
-    fn journal_error(&self, error: &std::io::Error) -> StoreError {
-        let path = self.store.path().map(Path::to_owned).unwrap_or_default();
-        StoreError::Failed { path, reason: format!("the journal beside it cannot be written: {error}") }
-    }
-
-    /// The store has everything that the journal recorded before `rotation`.
-    fn trim_journal(&self, rotation: Option<JournalRotation>) {
-        if let (Some(journal), Some(rotation)) = (&self.journal, rotation) {
-            journal.remove_before(rotation);
-        }
+        Ok(writes)
     }
 
     /// Waits until there are changes to write.
@@ -246,13 +256,9 @@ impl Disk {
     }
 }
 
-/// One batch for the store.
-struct PreparedBatch {
-    batch: Batch,
-    /// The replicas in the batch, each with its last write.
-    writes: Vec<(Arc<LocalReplica>, WriteNumber)>,
-    rotation: Option<JournalRotation>,
-    since: Option<Unsynced>,
+/// Adds the records that the segments have on disk to the writes of the store.
+fn with_records(mark: StoreMark, journal: &Journal) -> StoreMark {
+    StoreMark { writes: mark.writes + journal.synced(), ..mark }
 }
 
 impl Replication {
@@ -267,7 +273,7 @@ impl Replication {
         if disk.is_distrusted.load(Ordering::Acquire) {
             return false;
         }
-        let result = disk.write_journal(replicas);
+        let result = disk.journal.write_changes(replicas).map_err(|error| disk.journal.error(&error));
         if let Err(error) = &result {
             self.handle_disk_failed(disk, error);
         }
@@ -281,7 +287,7 @@ impl Replication {
 
     /// Progress of each writer to the disk. It never waits for the disk.
     pub fn disk_writes(&self) -> Vec<Writes> {
-        self.store().map(Store::writes).into_iter().collect()
+        self.shared.disk.iter().flat_map(|disk| [disk.store.writes(), disk.journal.writes()]).collect()
     }
 
     /// Age of the oldest change of a replica that the disk lacks.
@@ -298,7 +304,7 @@ impl Replication {
     /// needs it to recover its cluster.
     pub(super) fn store_snapshot(&self, snapshot: &Arc<Snapshot>, numbering: Option<&Numbering>) {
         let Some(disk) = &self.shared.disk else { return };
-        let mut snapshot = Arc::clone(snapshot);
+        let (has_tables, mut snapshot) = (snapshot.has_tables(), Arc::clone(snapshot));
         if let Some(numbering) = numbering.filter(|_| Numbering::recorded_in(&snapshot).is_none()) {
             let mut completed = Snapshot::clone(&snapshot);
             numbering.record_in(completed.members.iter_mut().map(|member| &mut member.info));
@@ -319,6 +325,7 @@ impl Replication {
             queue.snapshot = Some(snapshot);
             queue.older_versions = older_versions.or(queue.older_versions);
         });
+        disk.wants_segments.fetch_or(has_tables, Ordering::SeqCst);
         disk.wake.notify_one();
     }
 
@@ -330,7 +337,14 @@ impl Replication {
 
     /// Progress mark of the store. Everything up to it is on disk.
     pub fn store_mark(&self) -> Option<StoreMark> {
-        self.store().and_then(Store::mark)
+        let disk = self.shared.disk.as_ref()?;
+        Some(with_records(disk.store.mark()?, &disk.journal))
+    }
+
+    /// Returns whether a mark that another node remembers proves that the store has lost writes.
+    pub fn is_rolled_back(&self, remembered: StoreMark) -> bool {
+        let Some(disk) = &self.shared.disk else { return false };
+        disk.mark_at_open.is_some_and(|found| is_rolled_back(found, disk.store.boot(), remembered))
     }
 
     /// The node's stores are older than other nodes remember. From now on nothing that depends on a replica leaves this
@@ -352,37 +366,37 @@ impl Replication {
         }
     }
 
-    /// Writes the changes of all replicas for as long as the node runs. Each batch waits for further changes, also under
-    /// load, because it costs an fsync and a new file of the journal.
+    /// Writes the changes of all replicas for as long as the node runs. Changes for which no answer waits linger, also
+    /// under load, because each batch costs an fsync.
     pub(super) async fn run_disk_writer(&self, disk: Arc<Disk>) {
         let stopping = self.shared.stopping.clone();
         let _writing = disk.write_lock.lock().await;
         while stopping.run_until_cancelled(disk.wait_for_changes()).await.is_some() {
-            let Ok(permit) = Arc::clone(&disk.batches).acquire_owned().await else { return };
-            let PreparedBatch { batch, writes, rotation, since } = match disk.take_batch() {
-                Ok(prepared) => prepared,
-                Err(error) => return self.handle_disk_failed(&disk, &error),
+            let result = if disk.has_segments() || disk.wants_segments.load(Ordering::SeqCst) {
+                self.save_to_segments(&disk).await
+            } else {
+                self.begin_copy(&disk).await
             };
-            if batch.is_empty() {
-                continue;
+            if let Err(error) = result {
+                return self.handle_disk_failed(&disk, &error);
             }
-            let written = disk.store.submit(batch).await;
-            let (this, disk) = (self.clone(), Arc::clone(&disk));
-            task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
-                let result = written.done().await;
-                drop((permit, since));
-                match result {
-                    Ok(()) => {
-                        disk.trim_journal(rotation);
-                        this.handle_written(writes);
-                    }
-                    Err(error) => this.handle_disk_failed(&disk, &error),
-                }
-            }));
         }
     }
 
-    fn handle_written(&self, writes: Vec<(Arc<LocalReplica>, WriteNumber)>) {
+    /// Saves the queued changes, and migrates to segments if that has not happened yet.
+    async fn save_to_segments(&self, disk: &Disk) -> Result<(), StoreError> {
+        let _permits = disk.batches.acquire_many(BATCHES_MAX as u32).await;
+        self.handle_written(disk.save().await?);
+        if !disk.has_segments() && disk.begin_segments().await? {
+            disk.trim(|| self.replicas()).await?;
+            tracing::info!(
+                "replica logs moved to the journal's segments, versions before 0.1.2 refuse this data"
+            );
+        }
+        Ok(())
+    }
+
+    fn handle_written(&self, writes: SyncedWrites) {
         let now = self.now();
         for (replica, ticket) in writes {
             let mut out = ReplicaActions::default();
@@ -452,7 +466,7 @@ impl Replication {
         }
     }
 
-    /// Writes all queued changes and copies the store's file into `dir`. No other write runs meanwhile.
+    /// Writes all queued changes and copies the store's files into `dir`. No other write runs meanwhile.
     ///
     /// # Errors
     /// The error of the disk. Nothing changed here.
@@ -460,20 +474,24 @@ impl Replication {
         let Some(disk) = self.shared.disk.clone() else { return Ok(()) };
         // A writer holds a permit from the moment at which it takes changes. With all permits taken, no write is in
         // progress.
-        let permits = Arc::clone(&disk.batches).acquire_many_owned(BATCHES_MAX as u32).await;
-        let _permits = permits.map_err(|_| StoreError::Closed)?;
-        loop {
-            let PreparedBatch { batch, writes, rotation, since: _since } = disk.take_batch()?;
-            if batch.is_empty() {
-                break;
-            }
-            disk.store.write(batch).await?;
-            disk.trim_journal(rotation);
-            self.handle_written(writes);
+        let _permits = disk.batches.acquire_many(BATCHES_MAX as u32).await;
+        self.save_all(&disk).await?;
+        let trimming = disk.trimming.lock().await;
+        if trimming.is_some() {
+            let to = DataDir::Real(dir.to_owned());
+            disk.journal.run(move |journal| journal.copy_segments(&to)).await?;
         }
-        let dir = dir.to_owned();
-        let copying = tokio::task::spawn_blocking(move || disk.store.copy_to(&dir));
-        copying.await.unwrap_or(Err(StoreError::Closed))
+        // The store comes last, so that it has each state that the copied records name.
+        let (store, dir) = (disk.store.clone(), dir.to_owned());
+        tokio::task::spawn_blocking(move || store.copy_to(&dir)).await.unwrap_or(Err(StoreError::Closed))
+    }
+
+    async fn save_all(&self, disk: &Disk) -> Result<(), StoreError> {
+        for replica in self.replicas() {
+            disk.queue_write(&replica, false);
+        }
+        self.handle_written(disk.save().await?);
+        Ok(())
     }
 
     /// Writes all changes that aren't on disk yet, and closes the store in good order. There must be no further
@@ -485,22 +503,14 @@ impl Replication {
         for replica in self.replicas() {
             disk.queue_write(&replica, false);
         }
-        loop {
-            let written = match disk.take_batch() {
-                Ok(prepared) if prepared.batch.is_empty() => break,
-                Ok(prepared) => disk.store.write(prepared.batch).await,
-                Err(error) => Err(error),
-            };
-            if let Err(error) = written {
-                // Without this last write the next run sees a crash, and that is correct.
-                return tracing::warn!(
-                    %error,
-                    "last replica changes were not written, the next start recovers as after a crash"
-                );
-            }
-        }
-        match disk.store.close().await {
-            Ok(()) => disk.journal.iter().for_each(Journal::remove_all),
+        let closing = async {
+            while !disk.save().await?.is_empty() {}
+            disk.trim(|| self.replicas()).await?;
+            disk.store.close().await
+        };
+        match closing.await {
+            Ok(()) => run_files::remove_except(&disk.journal.dir, None),
+            // The next run sees a crash, and that is correct.
             Err(error) => {
                 tracing::warn!(
                     %error,

@@ -79,8 +79,8 @@ fn measure_cluster(writes: u64, setting: ReplicationSettings) -> Result<MemoryRu
 
 fn take_sample(cluster: &Cluster, percent: u64) -> MemorySample {
     let files = cluster.data_dirs().map(|dir| {
-        let len = |name| fs::metadata(dir.join(name)).map_or(0, |file| file.len());
-        let all = len(tumen_actors::store::REPLICAS_FILE_NAME) + len(tumen_actors::store::FILE_NAME);
+        let files = fs::read_dir(dir).into_iter().flatten().flatten();
+        let all: u64 = files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
         round_to_hundredths(all as f64 / f64::from(1 << 20))
     });
     MemorySample { percent, rss_mb: cluster.memory(), files_mb: files.collect() }

@@ -37,12 +37,20 @@ impl Disk {
         fs::remove_file(&self.flag).unwrap();
     }
 
-    /// Removes the journal of a killed node, as a power cut does. The one transaction whose fsync hung stays.
+    /// Tears the journal of a killed node after its last fsync, as a power cut does.
     pub fn lose_power(&self) {
+        /// Length and first bytes of the stamp that follows each fsync.
+        const STAMP: (usize, [u8; 4]) = (20, [0xfe, 0xff, 0xff, 0xff]);
         let files = fs::read_dir(&self.data).unwrap().map(|file| file.unwrap().path());
-        let journal: Vec<PathBuf> =
-            files.filter(|file| file.extension().is_some_and(|it| it == "log")).collect();
-        assert!(!journal.is_empty(), "{} has no journal", self.data.display());
-        journal.iter().for_each(|file| fs::remove_file(file).unwrap());
+        let number = |file: &PathBuf| -> Option<u64> {
+            file.file_name()?.to_str()?.strip_prefix("copies.")?.strip_suffix(".segment")?.parse().ok()
+        };
+        let last =
+            files.filter(|file| number(file).is_some()).max_by_key(number).expect("the node has a segment");
+        let mut bytes = fs::read(&last).unwrap();
+        let stamp = bytes.windows(STAMP.1.len()).rposition(|here| here == STAMP.1).unwrap_or(0);
+        bytes.truncate(stamp + STAMP.0);
+        bytes.extend([0xa5; 512]);
+        fs::write(last, bytes).unwrap();
     }
 }

@@ -2,12 +2,13 @@
 //!
 //! ```text
 //!  copies.redb ─ opens ─▶ for each replica: record, log, state, checksums ─ valid ─▶ it continues, with its store id or a
-//!      │                                                             │             new one, even if its state is unreadable
+//!      │                  (with the journal)                         │             new one, even if its state is unreadable
 //!      │                                                             └ damaged ─▶ deleted, and restored from the others
 //!      └─ does not open ─▶ moved aside: all replicas are restored from the others
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,8 +19,12 @@ use tumen_core::partitions::replication::{AckPolicy, Config, ReplicaLog};
 use tumen_core::time::Moment;
 
 use super::Disk;
-use super::journal::{self, Journal, MissingWrites};
+use super::journal::Journal;
+use super::journal::replay::{self, Found, Replayed};
+use super::journal::run_files::{self, MissingWrites};
+use super::journal::segments::{self, Manifest};
 use super::records::{self, CLUSTER_KEY, DISTRUSTED_KEY, Damage, ReadError, StoredContents, StoredReplica};
+use super::trimming::Trimming;
 use crate::clock::{self, Clock};
 use crate::codec;
 use crate::partitions::ClusterKinds;
@@ -69,26 +74,22 @@ impl LoadedReplicas {
         let Some(data_dir) = data_dir.filter(|_| !replicated_kinds.is_empty()) else {
             return Ok(Self { disk: None, replicas: BTreeMap::new(), cluster: None, replicated_kinds });
         };
-        let (dir, name, config) = (data_dir.clone(), node.clone(), config.clone());
-        let moved_kinds = replicated_kinds.clone();
-        let blocking =
-            tokio::task::spawn_blocking(move || read_replicas(&dir, &name, &moved_kinds, &config, clock));
-        let why = match blocking.await {
-            Ok(Ok(loaded)) => return Ok(loaded),
-            Ok(Err(LoadFailure::Fatal(why))) => return Err(LoadError(why)),
-            Ok(Err(LoadFailure::Damaged(why))) => why,
-            // The database panicked because of what it found.
-            Err(panicked) => panicked.to_string(),
+        let why = match open(&data_dir, node, &replicated_kinds, config, clock).await {
+            Ok(loaded) => return Ok(loaded),
+            Err(LoadFailure::Fatal(why)) => return Err(LoadError(why)),
+            Err(LoadFailure::Damaged(why)) => why,
         };
         let DataDir::Real(path) = &data_dir else { return Err(LoadError(why)) };
         set_aside(path, &why)?;
-        let store = Store::open_replicas(path, node, &clock);
-        let store = store.map_err(|error| LoadError(error.to_string()))?;
-        let journal = begin_journal(&data_dir, &store, Batch::new()).map_err(|failure| match failure {
-            LoadFailure::Fatal(why) | LoadFailure::Damaged(why) => LoadError(why),
-        })?;
-        let disk = Some(Disk::new(store, journal, 0, 1));
-        Ok(Self { disk, replicas: BTreeMap::new(), cluster: None, replicated_kinds })
+        let mut loaded = open(&data_dir, node, &replicated_kinds, config, clock).await.map_err(
+            |failure| match failure {
+                LoadFailure::Fatal(why) | LoadFailure::Damaged(why) => LoadError(why),
+            },
+        )?;
+        if let Some(disk) = &mut loaded.disk {
+            disk.rebuilt = 1;
+        }
+        Ok(loaded)
     }
 }
 
@@ -126,112 +127,274 @@ impl From<StoreError> for LoadFailure {
     }
 }
 
-fn read_replicas(
+impl From<io::Error> for LoadFailure {
+    fn from(error: io::Error) -> Self {
+        Self::Fatal(format!(
+            "the journal in the data directory cannot be used ({error}): check the disk, and start again"
+        ))
+    }
+}
+
+/// Reads the replicas, and brings their present store ids to the disk.
+pub(super) async fn open(
     dir: &DataDir,
     node: &NodeName,
     kinds: &ReplicatedKindsByGroup,
     config: &Config,
     clock: Clock,
 ) -> Result<LoadedReplicas, LoadFailure> {
-    let store = Store::open_replicas_in(dir, node, &clock)?;
-    let data_dir = store.path().and_then(Path::parent).unwrap_or(Path::new(""));
-    let previous = store.previous();
-    if previous == PreviousExit::RolledBack {
-        tracing::warn!(
-            data_dir = %data_dir.display(),
-            "last write of the replica store was incomplete: its replicas continue from the write before, with new \
-             store ids"
-        );
-    }
-    let is_distrusted = store.read(Space::Node, DISTRUSTED_KEY)?.is_some();
-    let missing = match previous {
-        _ if is_distrusted => Err("the data directory is older than other nodes remember".to_owned()),
-        PreviousExit::None | PreviousExit::Clean => Ok(MissingWrites::new()),
-        PreviousExit::Crashed | PreviousExit::RolledBack => journal::recover(data_dir, &store),
+    let is_simulated = matches!(dir, DataDir::Simulated(_));
+    let (dir, node, replicated_kinds, config) = (dir.clone(), node.clone(), kinds.clone(), config.clone());
+    let read = move || Reader::open(dir, &node, clock)?.read(&replicated_kinds, &config, clock);
+    let Contents { disk, replicas, cluster, cleanup } = if is_simulated {
+        read()?
+    } else {
+        // The database may panic because of what it finds.
+        tokio::task::spawn_blocking(read)
+            .await
+            .map_err(|panicked| LoadFailure::Damaged(panicked.to_string()))??
     };
-    if let Err(why) = &missing {
-        tracing::warn!(
-            data_dir = %data_dir.display(), error = why,
-            "replica journal is not usable: replicas that may lack acknowledged entries get new store ids"
-        );
+    if disk.has_segments() {
+        replicas.values().for_each(|replica| disk.queue_write(replica, false));
+        confirm_writes(disk.save().await?);
+        if !cleanup.is_empty() {
+            disk.store.write(cleanup).await?;
+        }
+        disk.trim(|| replicas.values().cloned().collect()).await?;
     }
-    // True if no acknowledged entry can be missing.
-    let is_whole = missing.is_ok();
-    let journal = begin_journal(dir, &store, missing_changes(&store, missing.unwrap_or_default())?)?;
-    let cluster = store.read(Space::Node, CLUSTER_KEY)?;
-    let cluster = cluster.and_then(|bytes| codec::decode(&bytes, 64).ok());
-    if let Some(snapshot) = cluster.and_then(|cluster| records::read_snapshot(&store, cluster)) {
-        kinds.cluster_kinds().handle_stored(snapshot);
-    }
-    let (mut replicas, mut newest, mut damaged) = (BTreeMap::new(), 0, Vec::new());
-    for partition in records::partitions(&store)? {
-        let found = match records::read_replica(&store, partition) {
-            Ok(Some(found)) => found,
-            Ok(None) => continue,
-            Err(ReadError::Damaged(why)) => {
-                tracing::warn!(
-                    %partition, error = %why,
-                    "replica is damaged: it is deleted, and restored from other nodes with a new store id"
-                );
-                damaged.push(partition);
-                continue;
-            }
-            Err(ReadError::Foreign(partition, why)) => {
-                return Err(LoadFailure::Fatal(unreadable_message(partition, &why)));
-            }
-            Err(ReadError::Store(error)) => return Err(error.into()),
-        };
-        newest = newest.max(found.contents.newest_state_number());
-        let new_store_id = clock::new_store_id(&clock);
-        let replica = restore_replica(
-            partition,
-            found,
-            (previous == PreviousExit::RolledBack || is_distrusted, is_whole),
-            new_store_id,
-            kinds,
-            config,
-        );
-        replicas.insert(partition, Arc::new(replica));
-    }
-    if !is_whole {
-        // This has to happen now. Otherwise a crash before the first write would bring back store ids that have ended.
-        write_store_ids(&store, replicas.values())?;
-    }
-    let rebuilt = damaged.len() as u64;
-    if rebuilt > 0 {
-        let delete = |batch, partition| records::delete(partition, batch);
-        store.write_blocking(&damaged.into_iter().fold(Batch::new(), delete)).map_err(|error| {
-            // Not even the damaged replica could be removed.
-            LoadFailure::Damaged(error.to_string())
-        })?;
-    }
-    tracing::info!(replicas = replicas.len(), rebuilt, ?previous, is_whole, "replicas loaded from disk");
-    Ok(LoadedReplicas {
-        disk: Some(Disk::new(store, journal, newest, rebuilt)),
-        replicas,
-        cluster,
-        replicated_kinds: kinds.clone(),
-    })
+    Ok(LoadedReplicas { disk: Some(disk), replicas, cluster, replicated_kinds: kinds.clone() })
 }
 
-/// Writes all replicas with their present store ids.
-fn write_store_ids<'a>(
-    store: &Store,
-    replicas: impl Iterator<Item = &'a Arc<LocalReplica>>,
-) -> Result<(), StoreError> {
-    let distrusted = DISTRUSTED_KEY.to_vec()..[DISTRUSTED_KEY, &[0]].concat();
-    let (mut batch, mut writes) = (Batch::new().remove(Space::Node, distrusted), Vec::new());
-    for replica in replicas {
-        let ticket;
-        (batch, ticket, _) = replica.take_write(false, batch);
-        writes.extend(ticket.map(|ticket| (replica, ticket)));
+/// The replicas of a data directory.
+struct Contents {
+    disk: Disk,
+    replicas: BTreeMap<PartitionId, Arc<LocalReplica>>,
+    cluster: Option<ClusterId>,
+    /// Deletions in the store that have to wait until the segments have the replicas' present store ids.
+    cleanup: Batch,
+}
+
+/// A store, and what its journal adds to it.
+struct Reader {
+    dir: DataDir,
+    store: Store,
+    /// `None` before the switch of formats.
+    manifest: Option<Manifest>,
+    segments: Replayed,
+    /// True if no acknowledged entry can be missing.
+    is_whole: bool,
+    /// True if even entries that were acknowledged after an fsync may be missing, unless the journal is whole.
+    is_rolled_back: bool,
+}
+
+impl Reader {
+    fn open(dir: DataDir, node: &NodeName, clock: Clock) -> Result<Self, LoadFailure> {
+        let store = Store::open_replicas_in(&dir, node, &clock)?;
+        let manifest = Manifest::read(&store)?;
+        let segments = manifest.as_ref().map(|manifest| replay::replay(&dir, manifest)).transpose()?;
+        let mut reader = Self {
+            dir,
+            store,
+            manifest,
+            segments: segments.unwrap_or_default(),
+            is_whole: true,
+            is_rolled_back: false,
+        };
+        let has_crashed = matches!(reader.store.previous(), PreviousExit::Crashed | PreviousExit::RolledBack);
+        if reader.store.read(Space::Node, DISTRUSTED_KEY)?.is_some() {
+            reader.is_rolled_back = true;
+            reader.distrust("the data directory is older than other nodes remember");
+        }
+        reader.check_segments(has_crashed)?;
+        if has_crashed && reader.has_logs_in_store() {
+            reader.apply_run_files()?;
+        }
+        Ok(reader)
     }
-    store.write_blocking(&batch)?;
+
+    /// Returns whether replicas may have the format before the switch.
+    fn has_logs_in_store(&self) -> bool {
+        self.manifest.as_ref().is_none_or(|manifest| manifest.is_migrating && !self.segments.has_gap)
+    }
+
+    fn distrust(&mut self, why: &str) {
+        if std::mem::take(&mut self.is_whole) {
+            tracing::warn!(
+                data_dir = %self.dir.path_of("").display(), error = why,
+                "replica journal is not usable: replicas that may lack acknowledged entries get new store ids"
+            );
+        }
+    }
+
+    fn check_segments(&mut self, has_crashed: bool) -> Result<(), LoadFailure> {
+        let numbers = segments::numbers(&self.dir)?;
+        let Some(manifest) = &self.manifest else {
+            for number in numbers {
+                // An empty one is left by a crash at the start of the migration.
+                let has_records = !self.dir.read(&segments::file_name(number))?.is_empty();
+                if has_records {
+                    self.is_rolled_back = true;
+                    self.distrust("the store does not know the segments beside it, which are moved aside");
+                }
+                segments::free(&self.dir, number, has_records);
+            }
+            return Ok(());
+        };
+        for number in numbers.into_iter().filter(|number| *number < manifest.first) {
+            segments::free(&self.dir, number, false);
+        }
+        if self.segments.is_damaged {
+            tracing::warn!(
+                data_dir = %self.dir.path_of("").display(), lacks_records = self.segments.has_gap,
+                "replica journal is damaged: its segments are moved aside, and its intact replicas continue"
+            );
+        }
+        if has_crashed && self.dir.machine_boot().as_ref() != Some(&manifest.machine_boot) {
+            self.distrust("the machine has restarted since");
+        } else if has_crashed && self.segments.is_torn {
+            self.distrust("its end is torn");
+        }
+        Ok(())
+    }
+
+    /// Writes the changes to the store that the run files have and the segments don't replace.
+    fn apply_run_files(&mut self) -> Result<(), LoadFailure> {
+        if self.store.previous() == PreviousExit::RolledBack {
+            self.is_rolled_back = true;
+            tracing::warn!(
+                data_dir = %self.dir.path_of("").display(),
+                "last write of the replica store was incomplete: its replicas continue from the write before, with new \
+                 store ids"
+            );
+        }
+        match run_files::recover(&self.dir, &self.store) {
+            Ok(mut missing) if self.is_whole => {
+                missing.retain(|partition, _| !self.segments.replicas.contains_key(partition));
+                self.store.write_blocking(&missing_changes(&self.store, missing)?)?;
+            }
+            Ok(_) => {}
+            Err(why) => self.distrust(&why),
+        }
+        Ok(())
+    }
+
+    /// Reads one replica. `None`: there is none.
+    fn read_replica(&mut self, partition: PartitionId) -> Result<Option<StoredReplica>, ReadError> {
+        match self.segments.replicas.remove(&partition) {
+            Some(Found::Written(mut found)) => {
+                if self.segments.is_damaged {
+                    // The log is written again, so that it needs none of these segments.
+                    found.2 = records::Spans::default();
+                }
+                records::complete_replica(&self.store, partition, *found).map(Some)
+            }
+            Some(Found::Damaged) => Err(Damage::Changed("in the journal").into()),
+            None if self.has_logs_in_store() => records::read_replica(&self.store, partition),
+            Some(Found::Deleted) | None => Ok(None),
+        }
+    }
+
+    fn read(
+        mut self,
+        kinds: &ReplicatedKindsByGroup,
+        config: &Config,
+        clock: Clock,
+    ) -> Result<Contents, LoadFailure> {
+        let cluster = self.store.read(Space::Node, CLUSTER_KEY)?;
+        let cluster = cluster.and_then(|bytes| codec::decode(&bytes, 64).ok());
+        if let Some(snapshot) = cluster.and_then(|cluster| records::read_snapshot(&self.store, cluster)) {
+            kinds.cluster_kinds().handle_stored(snapshot);
+        }
+        let in_store: BTreeSet<PartitionId> = records::partitions(&self.store)?.into_iter().collect();
+        let all: BTreeSet<PartitionId> = self.segments.replicas.keys().chain(&in_store).copied().collect();
+        let (mut replicas, mut newest, mut damaged, mut cleanup) =
+            (BTreeMap::new(), 0, Vec::new(), Batch::new());
+        for partition in all {
+            match self.read_replica(partition) {
+                Ok(Some(found)) => {
+                    newest = newest.max(found.contents.newest_state_number());
+                    let (trust, new_store_id) =
+                        ((self.is_rolled_back, self.is_whole), clock::new_store_id(&clock));
+                    let replica = restore_replica(partition, found, trust, new_store_id, kinds, config);
+                    replicas.insert(partition, Arc::new(replica));
+                    continue;
+                }
+                Ok(None) => {}
+                Err(ReadError::Damaged(why)) => {
+                    tracing::warn!(
+                        %partition, error = %why,
+                        "replica is damaged: it is deleted, and restored from other nodes with a new store id"
+                    );
+                    damaged.push(partition);
+                }
+                Err(ReadError::Foreign(partition, why)) => {
+                    return Err(LoadFailure::Fatal(unreadable_message(partition, &why)));
+                }
+                Err(ReadError::Store(error)) => return Err(error.into()),
+            }
+            if in_store.contains(&partition) {
+                cleanup = records::delete(partition, cleanup);
+            }
+        }
+        if !self.is_whole {
+            cleanup = cleanup.remove(Space::Node, DISTRUSTED_KEY.to_vec()..[DISTRUSTED_KEY, &[0]].concat());
+        }
+        let (journal, trimming) = match self.manifest.take() {
+            Some(manifest) => self.continue_segments(manifest).map(|(journal, it)| (journal, Some(it)))?,
+            None => (self.begin_run_files(&replicas, std::mem::take(&mut cleanup))?, None),
+        };
+        damaged.iter().for_each(|partition| journal.add_deletion(*partition));
+        let (rebuilt, previous, is_whole) = (damaged.len() as u64, self.store.previous(), self.is_whole);
+        tracing::info!(replicas = replicas.len(), rebuilt, ?previous, is_whole, "replicas loaded from disk");
+        let mut disk = Disk::new(self.store, journal, trimming, newest, rebuilt);
+        // The missing records explain a newer mark at a peer, and no replica relies on them.
+        disk.mark_at_open.take_if(|_| self.segments.has_gap);
+        Ok(Contents { disk, replicas, cluster, cleanup })
+    }
+
+    /// Starts the journal of this run in a new segment.
+    fn continue_segments(&mut self, mut manifest: Manifest) -> Result<(Journal, Trimming), LoadFailure> {
+        let Replayed { records, next_segment, is_damaged, .. } = self.segments;
+        let lens = std::mem::take(&mut self.segments.lens);
+        // After a kill the operating system may have records that the disk lacks.
+        lens.keys().rev().take(2).try_for_each(|number| self.dir.sync_file(&segments::file_name(*number)))?;
+        let file = segments::create(&self.dir, next_segment)?;
+        (manifest.last, manifest.records) = (next_segment, records);
+        // Until the disk has the new store ids, a crash must not bring back those that have ended.
+        manifest.machine_boot = self.dir.machine_boot().filter(|_| self.is_whole).unwrap_or_default();
+        self.store.write_blocking(&manifest.put(Batch::new()))?;
+        let journal =
+            Journal::with_segments((self.dir.clone(), self.store.boot()), (&manifest, file), records, lens)?;
+        Ok((journal, Trimming { manifest, has_damage: is_damaged }))
+    }
+
+    /// Starts the journal of this run before the switch of formats. The store refers to it, and has `batch` and the
+    /// replicas' new store ids, by one commit. Otherwise a crash in between would bring back store ids that have ended.
+    fn begin_run_files(
+        &self,
+        replicas: &BTreeMap<PartitionId, Arc<LocalReplica>>,
+        mut batch: Batch,
+    ) -> Result<Journal, LoadFailure> {
+        let (run, mut writes) = (self.store.boot(), Vec::new());
+        let journal = Journal::with_run_files(self.dir.clone(), run)?;
+        for replica in replicas.values().filter(|_| !self.is_whole) {
+            let ticket;
+            (batch, ticket, _) = replica.take_write(false, batch);
+            writes.extend(ticket.map(|ticket| (Arc::clone(replica), ticket)));
+        }
+        let followed = JournalPosition { boot: run, records: 0 };
+        self.store.write_blocking(&self.store.put_journal_position(Some(followed), batch))?;
+        confirm_writes(writes);
+        run_files::remove_except(&self.dir, Some(run));
+        Ok(journal)
+    }
+}
+
+/// The disk has these writes. No request has reached their replicas yet, so there are no effects.
+fn confirm_writes(writes: segments::SyncedWrites) {
     for (replica, ticket) in writes {
-        // No request has reached them yet, so there are no effects.
         replica.handle_written(Moment::ZERO, ticket, &mut ReplicaActions::default());
     }
-    Ok(())
 }
 
 /// Creates a batch with the changes that the journal has and the store lacks.
@@ -256,18 +419,6 @@ pub(super) fn missing_changes(store: &Store, missing: MissingWrites) -> Result<B
         batch = contents.put(partition, &write, batch);
     }
     Ok(batch)
-}
-
-/// Starts the journal of this run. The store refers to it as soon as `batch` is on disk.
-fn begin_journal(dir: &DataDir, store: &Store, batch: Batch) -> Result<Option<Journal>, LoadFailure> {
-    let DataDir::Real(data_dir) = dir else { return Ok(None) };
-    let journal = Journal::create(data_dir, store.boot()).map_err(|error| {
-        LoadFailure::Fatal(format!("cannot create a file in {}: {error}", data_dir.display()))
-    })?;
-    let followed = journal.as_ref().map(|_| JournalPosition { boot: store.boot(), records: 0 });
-    store.write_blocking(&store.put_journal_position(followed, batch))?;
-    journal::remove_others(data_dir, journal.as_ref());
-    Ok(journal)
 }
 
 fn unreadable_message(partition: PartitionId, why: &str) -> String {

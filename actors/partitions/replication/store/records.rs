@@ -6,12 +6,14 @@
 //!  ReplicaStates  partition · number, chunk ─▶ part of a state; the replica's record names the valid number
 //! ```
 //!
+//! After the switch of formats only the states remain there. The journal's segments have the rest.
+//!
 //! A log record has the entries of one write. If it starts in the middle of an earlier record, it replaces the rest of
 //! that record and all later ones. So a log is truncated by the next record, or by the end that the replica's record
 //! names.
 
 use std::collections::VecDeque;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -138,9 +140,38 @@ pub(crate) struct StoredContents {
     next_state: Option<(LogPosition, StateRecord)>,
     /// Numbers of states that are no longer needed.
     stale_states: Vec<u64>,
+    /// Places of the log in the segments.
+    pub(crate) spans: Spans,
+}
+
+/// The segments that a replica needs, the oldest first, each with the sequence after which its entries begin.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Spans(VecDeque<(u64, u64)>);
+
+impl Spans {
+    /// This segment receives a write.
+    pub(crate) fn add(&mut self, segment: u64, write: &DiskWrite<Bytes>) {
+        while self.0.pop_back_if(|(_, after)| *after >= write.truncate_after).is_some() {}
+        if self.0.back().is_none_or(|(last, _)| *last != segment) {
+            self.0.push_back((segment, write.truncate_after));
+        }
+        while self.0.get(1).is_some_and(|(_, after)| *after <= write.start.sequence) {
+            self.0.pop_front();
+        }
+    }
+
+    /// The oldest segment that the replica needs. `None`: its log is in none.
+    pub(crate) fn oldest(&self) -> Option<u64> {
+        self.0.front().map(|(segment, _)| *segment)
+    }
 }
 
 impl StoredContents {
+    /// Takes the numbers of the states that the last write does not name, and no later one will.
+    pub(crate) fn take_stale_states(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.stale_states)
+    }
+
     /// The store has all bytes of a state. The next write with this position will name it.
     pub(crate) fn set_state(&mut self, position: LogPosition, state: StateRecord) {
         let former = self.next_state.replace((position, state));
@@ -217,7 +248,7 @@ impl StoredContents {
         }
         let state = self.state_at(write.snapshot_position);
         for number in self.stale_states.drain(..) {
-            batch = batch.remove(Space::ReplicaStates, state_keys(partition, number));
+            batch = delete_states(partition, number..=number, batch);
         }
         let record = ReplicaRecord::of(write, state, self.end);
         batch.put(Space::Replicas, &replica_key(partition), codec::encode(&record))
@@ -262,11 +293,18 @@ pub(crate) fn encode_write(
     write.entries.iter().for_each(|entry| put_entry(bytes, entry));
 }
 
+/// Encodes the deletion of a replica for the journal.
+pub(super) fn encode_deletion(bytes: &mut BytesMut, partition: PartitionId) {
+    bytes.extend_from_slice(&replica_key(partition));
+}
+
 /// Records that wait to be written to the journal.
 #[derive(Debug, Default)]
 pub(crate) struct RecordBuffer {
     pub(super) bytes: BytesMut,
     pub(super) count: u64,
+    /// The segment that receives them. `None` before the switch of formats.
+    pub(crate) segment: Option<u64>,
 }
 
 impl RecordBuffer {
@@ -309,14 +347,31 @@ pub(super) fn decode_write(mut bytes: Bytes) -> Option<(PartitionId, DiskWrite<B
     Some((partition, write, record.state))
 }
 
-/// Deletes all data of a replica.
+/// Deletes all data of a partition.
 pub(super) fn delete(partition: PartitionId, batch: Batch) -> Batch {
+    delete_log(partition, batch)
+        .remove(Space::ReplicaStates, state_keys(partition, 0).start..keys_end(partition))
+}
+
+/// Deletes the record and the log of a replica.
+pub(super) fn delete_log(partition: PartitionId, batch: Batch) -> Batch {
     let key = replica_key(partition);
     let next = [&key[..], &[0]].concat();
     batch
         .remove(Space::Replicas, key.to_vec()..next)
         .remove(Space::ReplicaLogs, log_key(partition, 0)..keys_end(partition))
-        .remove(Space::ReplicaStates, state_keys(partition, 0).start..keys_end(partition))
+}
+
+/// Deletes the records and logs of all replicas, because the segments have them.
+pub(super) fn delete_all_logs(batch: Batch) -> Batch {
+    let all = || Vec::new()..vec![u8::MAX; 64];
+    batch.remove(Space::Replicas, all()).remove(Space::ReplicaLogs, all())
+}
+
+/// Deletes the states with these numbers.
+pub(super) fn delete_states(partition: PartitionId, numbers: RangeInclusive<u64>, batch: Batch) -> Batch {
+    let keys = state_keys(partition, *numbers.start()).start..state_keys(partition, *numbers.end()).end;
+    batch.remove(Space::ReplicaStates, keys)
 }
 
 /// Stores the cluster to which the replicas belong.
@@ -406,6 +461,7 @@ pub(super) fn read_replica(
         state: record.state.map(|state| (record.snapshot, state)),
         next_state: None,
         stale_states: stale_states(store, partition, record.state)?,
+        spans: Spans::default(),
     };
     let saved = SavedReplica {
         id: record.id,
@@ -418,6 +474,34 @@ pub(super) fn read_replica(
     };
     let acks = if record.after_disk { AckPolicy::AfterDisk } else { AckPolicy::BeforeDisk };
     Ok(Some(StoredReplica { saved, acks, contents, state }))
+}
+
+/// Completes a replica from the segments with its state from the store. `write` has the whole log.
+pub(super) fn complete_replica(
+    store: &Store,
+    partition: PartitionId,
+    (write, named, spans): (DiskWrite<Bytes>, Option<StateRecord>, Spans),
+) -> Result<StoredReplica, ReadError> {
+    let state = named.map(|state| read_state(store, partition, state)).transpose()?;
+    if state.is_none() && write.snapshot_position != LogPosition::ZERO {
+        return Err(Damage::Missing("state").into());
+    }
+    let contents = StoredContents {
+        state: named.map(|state| (write.snapshot_position, state)),
+        stale_states: stale_states(store, partition, named)?,
+        spans,
+        ..StoredContents::default()
+    };
+    let saved = SavedReplica {
+        id: write.id,
+        former_store_ids: write.former_store_ids,
+        sealed_fence: write.sealed_fence,
+        commit_index: write.commit_index,
+        snapshot_position: write.snapshot_position,
+        start: write.start,
+        entries: write.entries,
+    };
+    Ok(StoredReplica { saved, acks: write.acks, contents, state })
 }
 
 /// All partitions of which the store has data.
@@ -527,7 +611,8 @@ fn stale_states(
     }
 }
 
-const KEY_LEN: usize = 5;
+/// Length of a partition in a key.
+pub(super) const KEY_LEN: usize = 5;
 
 fn replica_key(partition: PartitionId) -> [u8; KEY_LEN] {
     let group = match partition.group {
@@ -538,7 +623,7 @@ fn replica_key(partition: PartitionId) -> [u8; KEY_LEN] {
     [group, a, b, c, d]
 }
 
-fn partition_of(key: &[u8]) -> Option<PartitionId> {
+pub(super) fn partition_of(key: &[u8]) -> Option<PartitionId> {
     let (group, rest) = key.split_first()?;
     let group = match group {
         0 => GroupId::Users,

@@ -29,12 +29,25 @@ const HELD_REPLIES_MAX: usize = 256;
 /// Approximate size of an entry without its data.
 const ENTRY_HEAD_LEN: u64 = 64;
 
+/// The part of the segments and the store that one replica needs.
+pub(crate) struct DiskUsage {
+    /// The oldest segment that it needs. `None`: its log is in none yet.
+    pub(crate) oldest_segment: Option<u64>,
+    /// Sizes of its log and its last written state, in bytes.
+    pub(crate) log_len: u64,
+    pub(crate) state_len: u64,
+    /// True if a state snapshot would cut its log.
+    pub(crate) can_cut_log: bool,
+}
+
 /// Progress of one replica's disk writes, and the answers that wait for them.
 #[derive(Debug, Default)]
 pub(crate) struct DiskState {
     contents: StoredContents,
     /// Changes that the store lacks: all writes since the last batch, merged into one.
     unsaved: Option<DiskWrite<Bytes>>,
+    /// The last write in a segment, unless an fsync has taken it over.
+    unsynced: Option<WriteNumber>,
     written: WriteNumber,
     /// True if the replica is queued for the next batch.
     is_queued: bool,
@@ -55,7 +68,7 @@ impl DiskState {
         Self { contents, ..Self::default() }
     }
 
-    /// Adds a write to the journal. Returns whether it is the first one that the store lacks.
+    /// Adds a write to the journal. Returns whether the store has to receive it, and lacked no earlier one.
     pub(crate) fn add_to_journal(
         &mut self,
         partition: PartitionId,
@@ -64,6 +77,12 @@ impl DiskState {
     ) -> bool {
         let state = self.contents.state_at(write.snapshot_position);
         journal.add(|bytes| records::encode_write(bytes, partition, &write, state));
+        if let Some(segment) = journal.segment {
+            self.contents.spans.add(segment, &write);
+            self.log_len += len_of(&write);
+            (self.unsaved, self.unsynced) = (None, Some(write.number));
+            return false;
+        }
         let is_first = self.unsaved.is_none();
         self.add_unsaved(write);
         is_first
@@ -85,8 +104,7 @@ impl DiskState {
     ) -> (Batch, Option<WriteNumber>) {
         let Some(write) = self.unsaved.take() else { return (batch, None) };
         let ticket = write.number;
-        let grown: u64 = write.entries.iter().map(|entry| entry.wire_len() as u64 + ENTRY_HEAD_LEN).sum();
-        self.log_len += grown;
+        self.log_len += len_of(&write);
         (self.contents.put(partition, &write, batch), Some(ticket))
     }
 
@@ -131,7 +149,7 @@ impl DiskState {
     /// Stops writing. The answers that wait for a write are dropped.
     fn close(&mut self) {
         self.is_closed = true;
-        self.unsaved = None;
+        (self.unsaved, self.unsynced) = (None, None);
         self.held_replies.clear();
     }
 
@@ -169,18 +187,72 @@ impl DiskState {
     }
 }
 
+fn len_of(write: &DiskWrite<Bytes>) -> u64 {
+    write.entries.iter().map(|entry| entry.wire_len() as u64 + ENTRY_HEAD_LEN).sum()
+}
+
 impl LocalReplica {
     /// Adds the replica's changes to the journal if it acknowledges before its disk has them. `is_saved_next`:
     /// the store receives all changes next. Returns whether the store now lacks changes, and didn't before.
     pub(crate) fn write_to_journal(&self, journal: &mut RecordBuffer, is_saved_next: bool) -> bool {
         let mut inner = self.lock();
-        let is_journaled = inner.may_ack_before_disk();
-        let write = if is_journaled { inner.take_write() } else { None };
-        let Some(disk_state) = &mut inner.disk_state else { return false };
-        if is_saved_next {
+        if is_saved_next && let Some(disk_state) = &mut inner.disk_state {
             disk_state.is_queued = false;
         }
-        write.is_some_and(|write| disk_state.add_to_journal(self.partition, write, journal))
+        inner.may_ack_before_disk() && inner.write_to_journal(self.partition, journal)
+    }
+
+    /// Adds the replica's changes to a segment. Returns the last write that the next fsync brings to the disk.
+    pub(crate) fn write_for_sync(&self, journal: &mut RecordBuffer) -> Option<WriteNumber> {
+        let mut inner = self.lock();
+        inner.write_to_journal(self.partition, journal);
+        let disk_state = inner.disk_state.as_mut()?;
+        disk_state.is_queued = false;
+        disk_state.unsynced.take()
+    }
+
+    /// Adds the replica's whole log to a segment.
+    pub(crate) fn rewrite_log(&self, journal: &mut RecordBuffer) {
+        let mut inner = self.lock();
+        let Some(log_len) = inner.disk_state.as_ref().map(|disk_state| disk_state.log_len) else { return };
+        inner.request_whole_write();
+        inner.write_to_journal(self.partition, journal);
+        if let Some(disk_state) = &mut inner.disk_state {
+            disk_state.log_len = log_len;
+        }
+    }
+
+    /// The part of the disk that this replica needs.
+    pub(crate) fn disk_usage(&self) -> DiskUsage {
+        let inner = self.lock();
+        let (log, contents) =
+            (inner.replica_log(), inner.disk_state.as_ref().map(|disk_state| &disk_state.contents));
+        DiskUsage {
+            oldest_segment: contents.and_then(|contents| contents.spans.oldest()),
+            log_len: log.wire_len() as u64,
+            state_len: contents.map_or(0, StoredContents::state_len),
+            can_cut_log: inner.state_error.is_none() && log.commit_position() > log.snapshot_position(),
+        }
+    }
+
+    /// Takes the numbers of the states that are not needed once the disk has the replica's last write.
+    pub(crate) fn take_stale_states(&self) -> Vec<u64> {
+        self.lock()
+            .disk_state
+            .as_mut()
+            .map(|disk_state| disk_state.contents.take_stale_states())
+            .unwrap_or_default()
+    }
+
+    /// The state has to be written. `false`: that was known already.
+    pub(crate) fn request_state_write(&self) -> bool {
+        self.lock().disk_state.as_mut().is_some_and(DiskState::request_state_write)
+    }
+
+    /// A copy of the replica's log.
+    #[cfg(test)]
+    pub(crate) fn log(&self) -> tumen_core::partitions::replication::ReplicaLog<Bytes> {
+        self.lock().replica_log().clone()
     }
 
     /// Adds the replica's changes to a batch for the store. With a journal, changes that the journal still lacks stay
@@ -337,6 +409,27 @@ impl LocalReplica {
 }
 
 impl Inner {
+    /// Adds all changes to the journal. A replica's first write to the segments has its whole log. Returns whether the
+    /// store now lacks changes, and didn't before.
+    fn write_to_journal(&mut self, partition: PartitionId, journal: &mut RecordBuffer) -> bool {
+        let Some(disk_state) = &self.disk_state else { return false };
+        if journal.segment.is_some() && disk_state.contents.spans.oldest().is_none() {
+            self.request_whole_write();
+        }
+        match (self.take_write(), &mut self.disk_state) {
+            (Some(write), Some(disk_state)) => disk_state.add_to_journal(partition, write, journal),
+            _ => false,
+        }
+    }
+
+    fn request_whole_write(&mut self) {
+        match &mut self.role {
+            Role::Secondary(replica_log) => replica_log.request_whole_write(),
+            Role::Primary(primary) => primary.logic.request_whole_write(),
+            Role::Changing => {}
+        }
+    }
+
     /// This stays true while the disk lags, because an acknowledgement from before may still be on its way.
     fn may_ack_before_disk(&self) -> bool {
         self.config.mode != Mode::Strong || self.replica_log().acks() == AckPolicy::BeforeDisk
@@ -382,7 +475,9 @@ impl Inner {
             || replica_log.acks() == AckPolicy::AfterDisk
             || disk_state.has_held_replies()
             || out.disk_write.is_some();
-        if replica_log.has_writes() && !std::mem::replace(&mut disk_state.is_queued, true) {
+        let has_changes =
+            replica_log.has_writes() || disk_state.unsaved.is_some() || disk_state.unsynced.is_some();
+        if has_changes && !std::mem::replace(&mut disk_state.is_queued, true) {
             out.disk_write = Some(is_urgent);
         }
         let behind =

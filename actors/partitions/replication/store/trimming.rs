@@ -1,0 +1,171 @@
+//! Begins segments, and frees the segments and states that no replica needs.
+//!
+//! ```text
+//!  too many bytes? old logs are rewritten ─▶ note what is needed ─▶ fsync ─▶ manifest ─▶ next segment, old ones removed
+//! ```
+//!
+//! The migration at the switch of formats is the same: it rewrites each log that is in no segment yet, and its manifest
+//! commits together with the deletion of the logs in `copies.redb`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::journal::run_files;
+use super::journal::segments::Manifest;
+use super::{Disk, records};
+use crate::clock;
+use crate::partitions::replication::leadership::local_replica::LocalReplica;
+use crate::partitions::replication::shared::Replication;
+use crate::store::{Batch, StoreError};
+
+/// Interval between two rounds, unless a segment is full earlier.
+const TRIM_EVERY: Duration = Duration::from_secs(1);
+/// Length in bytes from which a log is never rewritten, because its record could be too long.
+const RECORD_LEN_MAX: u64 = 1 << 30;
+
+/// Sizes in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// Length from which a segment is full.
+    pub(super) segment_len: u64,
+    /// The segments may have this size, plus twice the bytes that it takes to free all of them. So freeing at most
+    /// doubles the written bytes.
+    pub(super) spare_len: u64,
+    /// A longer log is cut by a state snapshot and not rewritten, because the journal waits during a rewrite.
+    pub(super) rewrite_len: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { segment_len: 16 << 20, spare_len: 64 << 20, rewrite_len: 8 << 20 }
+    }
+}
+
+/// State between two rounds.
+pub(super) struct Trimming {
+    /// The manifest that the store has.
+    pub(super) manifest: Manifest,
+    /// True if the segments that are freed next have damage, and are kept for an operator.
+    pub(super) has_damage: bool,
+}
+
+impl Disk {
+    /// Continues the journal in the first segment. No batch may be on its way into the store. `false`: no file can be
+    /// opened now.
+    pub(super) async fn begin_segments(&self) -> Result<bool, StoreError> {
+        let mut trimming = self.trimming.lock().await;
+        let Some(file) = self.journal.run(|journal| journal.prepare_segment(1)).await? else {
+            return Ok(false);
+        };
+        let (salt, machine_boot) = (clock::random_u64(), self.journal.machine_boot.clone());
+        let manifest = Manifest { salt, first: 1, last: 1, records: 0, machine_boot, is_migrating: true };
+        self.store.write(self.store.put_segments_format(manifest.put(Batch::new()))).await?;
+        self.journal.continue_in(&manifest, file).map_err(|error| self.journal.error(&error))?;
+        self.has_segments.store(true, Ordering::SeqCst);
+        *trimming = Some(Trimming { manifest, has_damage: false });
+        Ok(true)
+    }
+
+    /// Runs one round. `replicas` returns all replicas of the node.
+    pub(super) async fn trim(
+        &self,
+        replicas: impl FnOnce() -> Vec<Arc<LocalReplica>>,
+    ) -> Result<(), StoreError> {
+        let mut trimming = self.trimming.lock().await;
+        let Some(Trimming { manifest: stored, has_damage }) = &mut *trimming else { return Ok(()) };
+        // A replica that is created after this line writes only to the present segment.
+        let replicas = replicas();
+        self.leave_old_segments(&replicas).await?;
+        let mut batch = Batch::new();
+        for (partition, last_state) in self.with_queue(|queue| std::mem::take(&mut queue.deleted)) {
+            batch = records::delete_states(partition, 0..=last_state, batch);
+        }
+        let machine_boot = self.journal.machine_boot.clone();
+        let mut next = Manifest { first: stored.last, machine_boot, is_migrating: false, ..*stored };
+        for replica in &replicas {
+            next.first = next.first.min(replica.disk_usage().oldest_segment.unwrap_or(u64::MAX));
+            for number in replica.take_stale_states() {
+                batch = records::delete_states(replica.partition, number..=number, batch);
+            }
+        }
+        // After a failure replicas write nothing, so a log may be in no segment.
+        self.failed().cloned().map_or(Ok(()), Err)?;
+        // The records that make segments and states needless must reach the disk first.
+        if self.journal.needs_sync() {
+            self.journal.run(|journal| journal.sync()).await?;
+        }
+        next.records = self.journal.synced();
+        let mut file = None;
+        if self.journal.present_len() >= self.limits.segment_len {
+            let number = next.last + 1;
+            file = self.journal.run(move |journal| journal.prepare_segment(number)).await?;
+            next.last += u64::from(file.is_some());
+        }
+        if next == *stored && batch.is_empty() {
+            return Ok(());
+        }
+        if stored.is_migrating {
+            batch = self.store.put_journal_position(None, records::delete_all_logs(batch));
+        }
+        self.store.write(next.put(batch)).await?;
+        let (former, first) = (std::mem::replace(stored, next), stored.first);
+        if let Some(file) = file {
+            self.journal.continue_in(stored, file).map_err(|error| self.journal.error(&error))?;
+        }
+        let has_damage = std::mem::take(has_damage);
+        if first == former.first && !former.is_migrating {
+            return Ok(());
+        }
+        let freeing = self.journal.run(move |journal| {
+            journal.free_before(first, has_damage);
+            run_files::remove_except(&journal.dir, None);
+            Ok(())
+        });
+        freeing.await
+    }
+
+    /// Makes the replicas leave the oldest segments, as far as all segments together are too large.
+    async fn leave_old_segments(&self, replicas: &[Arc<LocalReplica>]) -> Result<(), StoreError> {
+        let usages: Vec<_> = replicas.iter().map(|replica| replica.disk_usage()).collect();
+        let is_long = |log_len: u64| log_len > self.limits.rewrite_len;
+        let costs = usages.iter().map(|it| it.log_len + if is_long(it.log_len) { it.state_len } else { 0 });
+        let mut room = self.limits.spare_len + 2 * costs.sum::<u64>();
+        let mut lens = self.journal.segment_lens().into_iter().rev();
+        let mut first = lens.next().map_or(0, |(present, _)| present);
+        for (number, len) in lens {
+            let Some(left) = room.checked_sub(len) else { break };
+            (first, room) = (number, left);
+        }
+        for (replica, usage) in replicas.iter().zip(usages) {
+            match usage.oldest_segment {
+                Some(oldest) if oldest >= first => {}
+                Some(_) if is_long(usage.log_len) && usage.can_cut_log => {
+                    if replica.request_state_write() {
+                        self.queue_state_write(replica);
+                    }
+                }
+                Some(_) if usage.log_len > RECORD_LEN_MAX => {}
+                Some(_) | None => {
+                    let rewritten = Arc::clone(replica);
+                    self.journal.run(move |journal| journal.rewrite(&rewritten)).await?;
+                    // The batch confirms the write to the replica, whose answers may wait for it.
+                    self.queue_write(replica, false);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Replication {
+    /// Trims the segments for as long as the node runs. A round is never interrupted.
+    pub(in super::super) async fn run_trimming(&self, disk: Arc<Disk>) {
+        let due = || tokio::time::timeout(TRIM_EVERY, disk.trim_wake.notified());
+        while self.shared.stopping.run_until_cancelled(due()).await.is_some() {
+            if let Err(error) = disk.trim(|| self.replicas()).await {
+                return self.handle_disk_failed(&disk, &error);
+            }
+        }
+    }
+}
