@@ -31,8 +31,8 @@ use tumen_core::cluster::transport::dial_schedule::DialSchedule;
 use tumen_core::cluster::transport::reachability::UnreachableAddress;
 use tumen_core::ids::{NodeBoot, NodeName};
 
-pub use self::state::NetworkConditions;
 use self::state::{Inner, Node, State};
+pub use self::state::{NetworkConditions, Sent};
 use tumen_actors::transport::bulk_stream::{BulkSink, ServeBulk};
 use tumen_actors::transport::{
     Backend, Channel, Cookie, Counts, Deadline, GreetingFactory, Handler, LaneError, Probe, ReplyHandler,
@@ -143,6 +143,11 @@ impl SimulatedNetwork {
     pub fn crash(&self, node: &NodeBoot) {
         // Callers in the crashed node that wait for replies are woken outside the lock.
         drop(self.inner.change(|state| state.crash(node)));
+    }
+
+    /// Returns what one boot of a node has sent, without bulk transfers.
+    pub fn sent_by(&self, node: &NodeBoot) -> Sent {
+        self.inner.lock().nodes.iter().find(|it| it.local == *node).map(|it| it.sent).unwrap_or_default()
     }
 
     /// Ends every node. A node whose handlers own its transport exists until then.

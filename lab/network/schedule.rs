@@ -83,6 +83,7 @@ impl State {
             self.nodes[node].counts.overloaded += 1;
             return Err(SendError::Overloaded);
         }
+        self.nodes[node].sent.add(body.len());
         let body = Bytes::copy_from_slice(body);
         let destination = Destination { link, to: 1 - end, lane: Lane::Control };
         self.transmit(destination, ScheduledEvent::Control { link, end: 1 - end, channel, body });
@@ -128,6 +129,7 @@ impl State {
         it.request_count += 1;
         it.request_bytes += body.len();
         it.requests.insert(id, PendingRequest { done, len: body.len(), service });
+        self.nodes[node].sent.add(body.len());
         self.schedule_after(within, ScheduledEvent::Expire { link, end, id });
         let destination = Destination { link, to: 1 - end, lane: Lane::Data };
         self.transmit(destination, ScheduledEvent::Request { link, end: 1 - end, service, id, within, body });
@@ -155,6 +157,9 @@ impl State {
 
     /// Sends a reply from `end` to the other one.
     pub(super) fn reply(&mut self, link: u64, end: usize, id: u64, outcome: Result<Bytes, LaneError>) {
+        if let Some(link) = self.links.get(&link) {
+            self.nodes[link.ends[end].node].sent.add(outcome.as_ref().map_or(0, Bytes::len));
+        }
         let destination = Destination { link, to: 1 - end, lane: Lane::Data };
         self.transmit(destination, ScheduledEvent::Reply { link, end: 1 - end, id, outcome });
     }

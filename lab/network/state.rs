@@ -155,6 +155,7 @@ pub(super) struct Node {
     /// Planned time of its next dials.
     pub(super) dials_at: Option<Instant>,
     pub(super) counts: Counts,
+    pub(super) sent: Sent,
 }
 
 impl Node {
@@ -184,7 +185,24 @@ impl Node {
             dial_schedule,
             dials_at: None,
             counts: Counts::default(),
+            sent: Sent::default(),
         }
+    }
+}
+
+/// The messages, requests and replies that a node has sent. Sessions have no heartbeats here, and messages no headers.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Sent {
+    /// Their number.
+    pub messages: u64,
+    /// The length of their bodies.
+    pub bytes: u64,
+}
+
+impl Sent {
+    pub(super) const fn add(&mut self, len: usize) {
+        self.messages += 1;
+        self.bytes += len as u64;
     }
 }
 

@@ -197,6 +197,14 @@ impl TestCluster {
         crate::http::routes(self.node(number), tokio_util::sync::CancellationToken::new())
     }
 
+    /// Returns the numbers of messages and bytes that a node has sent. Only for the tests of tumen; it may change in every
+    /// version.
+    #[doc(hidden)]
+    pub fn sent_by(&self, number: usize) -> [u64; 2] {
+        let sent = self.network.sent_by(self.node(number).id());
+        [sent.messages, sent.bytes]
+    }
+
     /// Starts a further node and returns its number.
     pub async fn add_node(&self) -> usize {
         let number = self.lock().members.len();

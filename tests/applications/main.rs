@@ -15,6 +15,7 @@ macro_rules! messages {
 }
 
 mod clients;
+mod cluster_size;
 mod cut_links;
 mod cycles;
 mod deploys;

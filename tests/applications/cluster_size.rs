@@ -1,0 +1,67 @@
+//! What an idle cluster sends, and how long a join and a crash take, on virtual time.
+
+use tokio::time::{Instant, sleep};
+use tumen::Builder;
+use tumen::prelude::*;
+use tumen::testing::TestCluster;
+
+use crate::SECOND;
+use crate::http_client::HttpClient;
+
+const IDLE_SECONDS: u32 = 4;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Idle;
+
+impl Entity for Idle {
+    const KIND: &'static str = "idle";
+}
+
+#[tokio::test]
+async fn an_idle_member_of_a_larger_cluster_sends_no_more() {
+    let (small, large) = (measure(6).await, measure(12).await);
+    assert!(large <= small * 1.1, "{large} messages a second among 12 nodes, and {small} among 6");
+}
+
+#[tokio::test]
+#[ignore = "takes minutes; prints the table of docs/reference/benchmarks.md"]
+async fn clusters_of_up_to_100_nodes_settle() {
+    for nodes in [10, 30, 100] {
+        measure(nodes).await;
+    }
+}
+
+/// Prints the figures of a cluster with four partitions for each node. Returns the median member's messages a second.
+async fn measure(nodes: usize) -> f64 {
+    let setup = move |node: Builder| node.partitions(4 * nodes as u32).entity::<Idle>(|entity| entity);
+    let cluster = TestCluster::new(nodes).seed(1).start(setup).await;
+    sleep(2 * SECOND).await;
+    let version = cluster.any_node().current_epoch();
+    let before: Vec<[u64; 2]> = (0..nodes).map(|number| cluster.sent_by(number)).collect();
+    sleep(IDLE_SECONDS * SECOND).await;
+    let rate = |number: usize| {
+        [0, 1].map(|at| (cluster.sent_by(number)[at] - before[number][at]) as f64 / f64::from(IDLE_SECONDS))
+    };
+    let mut rates: Vec<[f64; 2]> = (0..nodes).map(rate).collect();
+    assert_eq!(cluster.any_node().current_epoch(), version, "an idle cluster changes nothing");
+    let (_, shown) = HttpClient::of(&cluster).send("GET /cluster", "").await;
+    let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+    let leader = rates.remove(cluster.number_of(&shown["leader"].as_str().unwrap().parse().unwrap()));
+    rates.sort_by(|one, other| one[0].total_cmp(&other[0]));
+    let member = rates[rates.len() / 2];
+
+    let begun = Instant::now();
+    let added = cluster.add_node().await;
+    cluster.settle().await;
+    let (join, begun) = (begun.elapsed(), Instant::now());
+    cluster.crash(added).await;
+    cluster.settle().await;
+    let [member_rate, leader_rate] =
+        [member, leader].map(|[messages, bytes]| format!("{messages:.0}/s, {bytes:.0} B/s"));
+    eprintln!(
+        "{nodes} nodes: member {member_rate}; leader {leader_rate}; join {join:.2?}; crash {:.2?}",
+        begun.elapsed()
+    );
+    cluster.assert_invariants();
+    member[0]
+}
