@@ -85,7 +85,7 @@ pub struct Election {
     is_leader: bool,
     /// Time of the last message from a leader, or of this voter's start.
     last_leader_message: Moment,
-    /// Until then, a candidate that this voter voted for has time to win.
+    /// Until then, a candidate that this voter voted for has time to win. That may be the voter itself.
     granted_until: Moment,
     /// No question is sent before this.
     next_attempt: Moment,
@@ -237,6 +237,11 @@ impl Election {
     fn stand_for_election(&mut self, now: Moment) -> Effect {
         let retry = if self.crash_proven { self.timing.retry_proven } else { self.timing.retry };
         self.pre_votes = None;
+        // A rival that stood now would depose this voter just after its victory, and cost another lease. With a proof all
+        // voters stand at once on purpose.
+        if !self.crash_proven {
+            self.granted_until = now + retry;
+        }
         self.next_attempt = now + retry + self.random_below(retry);
         Effect::StandForElection
     }
@@ -422,6 +427,15 @@ mod tests {
         assert!(!election.would_vote(at(402), true) && election.would_vote(at(481), true));
         assert_eq!(election.handle_tick(at(480)), None);
         assert!(election.wake_at().unwrap() <= at(561), "but not for ever");
+    }
+
+    #[test]
+    fn a_candidate_encourages_no_rival_while_it_has_time_to_win() {
+        let mut election = voter(1);
+        assert_eq!(election.handle_tick(at(400)), Some(Effect::RequestPreVotes { round: 1 }));
+        assert!(election.would_vote(at(400), true), "two voters that only ask must not block each other");
+        assert_eq!(election.handle_pre_vote(at(401), 1, Life(2)), Some(Effect::StandForElection));
+        assert!(!election.would_vote(at(402), true) && election.would_vote(at(481), true));
     }
 
     #[test]
