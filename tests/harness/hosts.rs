@@ -53,7 +53,6 @@ impl std::ops::Sub for Traffic {
 impl Hosts {
     /// Turns the test's namespace into a router. A test can do this once.
     pub(crate) fn new() -> Self {
-        assert!(isolation::is_isolated(), "a test with hosts begins with `hosts::has_passed()`");
         run(
             None,
             "ip link set lo up
@@ -147,6 +146,7 @@ pub(crate) fn enter(keeper: u32, program: impl AsRef<std::ffi::OsStr>) -> Comman
 
 /// Runs a script on a host, or in the test's namespace.
 fn run(keeper: Option<u32>, script: &str) {
+    assert!(isolation::is_isolated(), "a test with hosts begins with `hosts::has_passed()`");
     let mut shell = keeper.map_or_else(|| Command::new("sh"), |keeper| enter(keeper, "sh"));
     let output = shell.args(["-ec", script]).output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr);

@@ -37,20 +37,22 @@ impl Disk {
         fs::remove_file(&self.flag).unwrap();
     }
 
-    /// Tears the journal of a killed node after its last fsync, as a power cut does.
+    /// Notes what the files contain, just after [`Self::hang`]. No later write can reach a disk that hangs.
+    pub fn note_content(&self) {
+        let content = self.data.with_extension("content");
+        fs::create_dir(&content).unwrap();
+        for file in fs::read_dir(&self.data).unwrap().map(Result::unwrap) {
+            // The node may have removed the file meanwhile.
+            let copied = fs::copy(file.path(), content.join(file.file_name()));
+            assert!(copied.is_ok() || !file.path().exists(), "{copied:?}");
+        }
+    }
+
+    /// Leaves a killed node only the noted content. All hosts of the test have a new boot id from now on.
     pub fn lose_power(&self) {
-        /// Length and first bytes of the stamp that follows each fsync.
-        const STAMP: (usize, [u8; 4]) = (20, [0xfe, 0xff, 0xff, 0xff]);
-        let files = fs::read_dir(&self.data).unwrap().map(|file| file.unwrap().path());
-        let number = |file: &PathBuf| -> Option<u64> {
-            file.file_name()?.to_str()?.strip_prefix("copies.")?.strip_suffix(".segment")?.parse().ok()
-        };
-        let last =
-            files.filter(|file| number(file).is_some()).max_by_key(number).expect("the node has a segment");
-        let mut bytes = fs::read(&last).unwrap();
-        let stamp = bytes.windows(STAMP.1.len()).rposition(|here| here == STAMP.1).unwrap_or(0);
-        bytes.truncate(stamp + STAMP.0);
-        bytes.extend([0xa5; 512]);
-        fs::write(last, bytes).unwrap();
+        fs::remove_dir_all(&self.data).unwrap();
+        fs::rename(self.data.with_extension("content"), &self.data).unwrap();
+        let (random, id) = ("/proc/sys/kernel/random", self.data.with_extension("boot"));
+        super::run(None, &format!("cat {random}/uuid > {id:?}; mount --bind {id:?} {random}/boot_id"));
     }
 }

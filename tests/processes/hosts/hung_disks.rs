@@ -8,7 +8,7 @@ use tumen_harness::hosts::{self, Disk};
 use tumen_harness::{Cluster, PATIENCE, check, wait_until};
 
 /// The bound of docs/guarantees.md: the longest time for which `sync` acknowledges writes that no disk has.
-const UNSYNCED_MAX: Duration = Duration::from_secs(2);
+const UNSYNCED_MAX: Duration = Duration::from_millis(1100);
 /// Allowance for a reply's way to the client, and for a write that the disk writer has not begun yet.
 const MARGIN: Duration = Duration::from_millis(250);
 const NOTICED_WITHIN: Duration = Duration::from_secs(10);
@@ -80,7 +80,7 @@ fn if_all_disks_hang_acknowledgements_stop_and_a_power_cut_loses_only_the_last_o
     // A power cut may lose acknowledged writes in `sync`, so the checked history has a hang without one.
     with_checked_history(&mut cluster, |cluster| {
         disks.iter().for_each(Disk::hang);
-        thread::sleep(2 * UNSYNCED_MAX);
+        thread::sleep(Duration::from_secs(4));
         disks.iter().for_each(Disk::resume);
         super::wait_until_whole(cluster);
     });
@@ -89,6 +89,7 @@ fn if_all_disks_hang_acknowledgements_stop_and_a_power_cut_loses_only_the_last_o
         thread::sleep(Duration::from_secs(2));
         disks.iter().for_each(Disk::hang);
         let hung = Instant::now();
+        disks.iter().for_each(Disk::note_content);
         let named = time_until(hung, NOTICED_WITHIN, || has_reason(cluster, &[0, 1, 2], "disk_stalled"));
         thread::sleep(NOTICED_WITHIN.saturating_sub(hung.elapsed()));
         (0..3).for_each(|number| cluster.kill9(number));
