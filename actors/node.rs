@@ -157,11 +157,10 @@ pub enum NotReady {
         /// The reason why that one cannot be read, with the worker's kind and the field.
         why: String,
     },
-    /// Some partitions still lack counted replicas. Until they have them, their data may not survive the loss of another
-    /// node.
-    #[error("{whole} of {all} partitions with a replica here have all their replicas")]
+    /// The node catches up after its start or an absence. Until it has, some data may not survive the loss of another node.
+    #[error("{whole} of {all} partitions with a replica here are complete, see `tumen partitions --moves`")]
     Copying {
-        /// Number of partitions with a replica here that have all the replicas they should.
+        /// Number of partitions with a replica here that are complete.
         whole: usize,
         /// Number of partitions with a replica here.
         all: usize,
@@ -584,11 +583,22 @@ impl Runtime {
             let failing = progress.failing.values().next().cloned();
             return Err(NotReady::Starting { running: progress.running, wanted: progress.wanted, failing });
         }
-        let (whole, all) = parts.runtime.replication.count_complete(&snapshot);
-        if whole < all {
-            return Err(NotReady::Copying { whole, all });
+        match parts.runtime.replication.check_caught_up(&snapshot) {
+            Some((whole, all)) => Err(NotReady::Copying { whole, all }),
+            None => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Checks that the node is ready, that all its replicas are complete, and that all replicas of the partitions that it
+    /// leads count.
+    ///
+    /// # Errors
+    /// The reason why that is not so.
+    pub fn complete(&self) -> Result<(), NotReady> {
+        self.ready()?;
+        let snapshot = self.parts.view.snapshots.newest();
+        let (whole, all) = snapshot.map_or((0, 0), |it| self.parts.runtime.replication.count_complete(&it));
+        if whole < all { Err(NotReady::Copying { whole, all }) } else { Ok(()) }
     }
 
     /// Returns true if this node votes, in a cluster where every member should vote. In a larger cluster the leader selects

@@ -77,6 +77,7 @@ spec:
           ports: [{ name: cluster, containerPort: 7100 }, { name: https, containerPort: 8080 }]
           # Reading a large data directory may take minutes.
           startupProbe: { httpGet: { path: /health, port: 8080 }, periodSeconds: 2, failureThreshold: 300 }
+          # A restarted pod is ready once its replicas have caught up. The others stay ready meanwhile.
           readinessProbe: { httpGet: { path: /ready, port: 8080 }, periodSeconds: 2 }
           livenessProbe: { httpGet: { path: /health, port: 8080 }, timeoutSeconds: 5, failureThreshold: 6 }
           # There is no CPU limit, because a throttled node loses its lease.

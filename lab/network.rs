@@ -1,7 +1,7 @@
 //! The simulated network: many nodes in one process, with tokio's clock and a seed for all random numbers.
 //!
 //! ```text
-//!   node ─cast, request─▶ link: latency, in order ─▶ agenda (by time) ─▶ driver ─▶ handler, server, caller
+//!   node ─cast, request─▶ link: bandwidth, latency ─▶ agenda (by time) ─▶ driver ─▶ handler, server, caller
 //!                          │cut: held back until healed, or until silence ends the session
 //!                          │frozen: held back until thawed
 //! ```
@@ -10,6 +10,7 @@
 //! The network gives the same guarantees as the real lanes: messages arrive in order, or the session ends. A lost packet
 //! causes no lost message there, so there is no packet loss here: a link delays, is cut, or breaks.
 
+mod bandwidth;
 mod dials;
 mod driver;
 mod schedule;
@@ -54,6 +55,7 @@ impl SimulatedNetwork {
         let state = State {
             rng: SmallRng::seed_from_u64(seed),
             conditions,
+            bytes_per_second: None,
             origin: Instant::now(),
             schedule: BTreeMap::new(),
             scheduled_count: 0,
@@ -89,6 +91,17 @@ impl SimulatedNetwork {
     /// Changes the behaviour for further messages.
     pub fn set_conditions(&self, conditions: NetworkConditions) {
         self.inner.change(|state| state.conditions = conditions);
+    }
+
+    /// Limits the rate at which each node sends, and at which it receives. `None`, the default: no limit. Zero counts as one.
+    pub fn set_bandwidth(&self, bytes_per_second: Option<u64>) {
+        self.inner.change(|state| state.bytes_per_second = bytes_per_second.map(|rate| rate.max(1)));
+    }
+
+    /// Returns the number of bytes that were sent to all boots of a node, without headers.
+    pub fn received_bytes(&self, node: &NodeName) -> u64 {
+        let state = self.inner.lock();
+        state.nodes.iter().filter(|it| it.local.node == *node).map(|it| it.interface.received_bytes).sum()
     }
 
     /// Cuts both directions between each of `some` and each of `others`. Messages are held back. They arrive late if the cut

@@ -21,7 +21,7 @@ use tumen_core::Moment;
 use tumen_core::cluster::configuration::Key;
 use tumen_core::cluster::control::{Command, ControlState, Outcome};
 use tumen_core::cluster::coordinator::{
-    AskError, Coordinator, Effect, LossOutcome, Now, UnreadableReplicas, certify_change,
+    AskError, Coordinator, Effect, LaggingReplicas, LossOutcome, Now, UnreadableReplicas, certify_change,
 };
 use tumen_core::cluster::format::SwitchStage;
 use tumen_core::cluster::kinds::KnownKinds;
@@ -124,6 +124,8 @@ pub enum AssignmentCoordinatorMsg {
     Unreadable(UnreadableReplicas),
     /// The complete list of nodes that should lead nothing, because their disk is stalled.
     StalledDisks(std::collections::BTreeSet<NodeName>),
+    /// The reports of all nodes about their replicas that lag.
+    Lagging(LaggingReplicas),
     /// Outcome of a proposed snapshot.
     Committed {
         /// Version of the snapshot.
@@ -180,6 +182,7 @@ impl fmt::Debug for AssignmentCoordinatorMsg {
             Self::ControlStateChanged(_) => "ControlStateChanged",
             Self::Unreadable(_) => "Unreadable",
             Self::StalledDisks(_) => "StalledDisks",
+            Self::Lagging(_) => "Lagging",
             Self::Committed { .. } => "Committed",
             Self::InSyncUpdated => "InSyncUpdated",
             Self::Configured { .. } => "Configured",
@@ -636,6 +639,7 @@ impl Actor for AssignmentCoordinator {
             AssignmentCoordinatorMsg::Unreadable(unreadable) => {
                 coordinator.handle_unreadable(now, unreadable)
             }
+            AssignmentCoordinatorMsg::Lagging(reports) => coordinator.handle_lagging(now, reports),
             AssignmentCoordinatorMsg::Committed { version, outcome } => {
                 log_outcome(version, &outcome);
                 match outcome {

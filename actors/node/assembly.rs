@@ -353,6 +353,8 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
         let (snapshots, members) = (snapshots.clone(), parts.members.clone());
         lifecycle.spawn_until_stopping(members_store::follow(file, me, loopback, snapshots, members));
     }
+    lifecycle.spawn_until_stopping(Arc::clone(reports).report_lagging());
+    lifecycle.spawn_until_stopping(Arc::clone(reports).follow_lagging(runtime.ports.coordinator.clone()));
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_lost());
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_full_keys());
     let watching = Box::pin(disk_stalls::follow(Arc::clone(parts)));

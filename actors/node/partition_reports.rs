@@ -12,6 +12,7 @@
 //! matches the snapshot is not reported, so a cluster at rest sends no reports.
 
 mod full_keys;
+mod lagging;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -9,13 +9,14 @@
 //! | Part | Its state | Its files |
 //! |---|---|---|
 //! | [`store`] | [`Disk`](store::Disk): queued changes, journal, failure | records, journal, trimming, loading |
-//! | [`transfer`] | messages for each node, running and waiting [`Transfers`] | frames, schedule, compress |
+//! | [`transfer`] | messages for each node, running and waiting [`Transfers`] | peer queue, frames, schedule, pacing, compress, listing |
 //! | [`leadership`] | [`LocalReplica`]: log, state, primary | local replica, in-sync updates, state |
 //!
 //! [`shared`] connects them. This file starts everything and applies the snapshots. `Replication` belongs to the node and
 //! not to the actors that use it. So a restarted worker or manager finds the same replicas, with the same store ids.
 
 mod comparison;
+mod completeness;
 mod leadership;
 pub mod phases;
 mod replica_table;
@@ -112,6 +113,7 @@ impl Replication {
             stalled_disks: Mutex::default(),
             phase_stats: PhaseStats::new(),
             comparisons: Comparisons::default(),
+            has_caught_up: false.into(),
             stopping: CancellationToken::new(),
         };
         let replication = Self { shared: Arc::new(shared) };
@@ -162,6 +164,7 @@ impl Replication {
         self.shared.replicas.handle_generation(snapshot.generation);
         self.follow_snapshot(snapshot);
         self.handle_cluster(snapshot);
+        self.handle_own_status(snapshot);
         self.cluster_kinds().handle_snapshot(snapshot);
         let numbering = self.cluster_kinds().numbering();
         self.store_snapshot(snapshot, numbering.as_ref());
@@ -296,30 +299,6 @@ impl Replication {
         (reply, position, age)
     }
 
-    /// Number of partitions whose replicas all count, as far as this node knows, and number of partitions with a
-    /// replica here. Replicas on lost or leaving nodes are not expected to count. Nor are those on nodes that are away,
-    /// because a primary that never reached them can't see whether they count.
-    pub fn count_complete(&self, snapshot: &Snapshot) -> (usize, usize) {
-        let index = snapshot.member_index(self.shared.me.as_str()).map(|at| at as u32);
-        let Some(index) = index.filter(|_| self.has_replicated_kinds()) else { return (0, 0) };
-        let leaving = self.departures().leaving(snapshot);
-        let (mut complete, mut all) = (0, 0);
-        for (partition, assignment) in snapshot.partitions() {
-            let replicated = snapshot.group(partition.group).is_some_and(|group| group.spec.replicated);
-            if !replicated || !assignment.copies.contains(&index) {
-                continue;
-            }
-            let members = assignment.copies.iter().map(|at| &snapshot.members[*at as usize]);
-            let members =
-                members.filter(|member| member.status.may_serve() && !leaving.contains(member.name()));
-            let nodes: Vec<NodeName> = members.map(|member| member.name().clone()).collect();
-            all += 1;
-            complete +=
-                usize::from(self.replica(partition).is_some_and(|replica| replica.are_in_sync(&nodes)));
-        }
-        (complete, all)
-    }
-
     /// All replicas on this node, and the state of its disk.
     pub fn status(&self) -> Status {
         let status = |replica: Arc<LocalReplica>| ReplicaStatus {
@@ -435,7 +414,7 @@ impl Replication {
             self.apply_stalled_disks();
             for replica in self.replicas() {
                 let mut out = ReplicaActions::default();
-                replica.handle_timer(now, disk_lags, &mut out);
+                self.run_replica_timers(now, &replica, disk_lags, &mut out);
                 if expires {
                     // The mark of a restore is a session.
                     if !self.shared.lease_guard.restore_pause().blocks_calls() {

@@ -261,7 +261,7 @@ impl Fleet {
         let names: BTreeSet<&str> = running.iter().map(|node| self.nodes[*node].name.as_str()).collect();
         let mut seen: Option<(u64, String)> = None;
         for NodeAddresses { http, .. } in running.into_iter().map(|node| &self.nodes[node]) {
-            client.get_json::<Ready>(http, "/ready")?;
+            client.get_json::<Ready>(http, "/ready?replicas=all")?;
             let cluster: Cluster = client.get_json(http, "/cluster")?;
             let up: BTreeSet<&str> = cluster
                 .nodes

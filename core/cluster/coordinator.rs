@@ -20,6 +20,7 @@ mod follow_up;
 mod format_switch;
 mod kinds;
 mod known_nodes;
+mod lagging;
 mod losses;
 mod probing;
 mod replica_placement;
@@ -39,6 +40,7 @@ use self::follow_up::RebalanceFollowUp;
 use self::format_switch::FormatSwitch;
 pub use self::known_nodes::{Departure, WindowConfig};
 use self::known_nodes::{KnownNodes, Window};
+pub use self::lagging::LaggingReplicas;
 pub use self::losses::LossOutcome;
 use self::losses::PendingLosses;
 use self::probing::LastProbe;
@@ -171,6 +173,8 @@ pub struct Coordinator {
     stalled_disks: BTreeSet<NodeName>,
     /// Order of the snapshot in which no unreadable replica is primary without need.
     checked_for_unreadable: Option<(Version, u64)>,
+    /// Replicas that count and lack data, by the reports of their nodes.
+    lagging: Option<LaggingReplicas>,
     /// Planning for balance pauses until then, after a strategy failed or releases did not arrive.
     planning_paused_until: Moment,
     /// Nothing is proposed until then, after a proposal failed. Without this pause, a Raft node that rejects proposals
@@ -220,6 +224,7 @@ impl Coordinator {
             unreadable: UnreadableReplicas::new(),
             stalled_disks: BTreeSet::new(),
             checked_for_unreadable: None,
+            lagging: None,
             planning_paused_until: Moment::ZERO,
             proposals_paused_until: Moment::ZERO,
             last_probes: BTreeMap::new(),

@@ -26,6 +26,8 @@ pub enum Feature {
     ControlBypass,
     /// The node reads state snapshots that are compressed as an LZ4 frame.
     StateFrames,
+    /// The node reports its replicas that lag, and the progress of the copies that it sends.
+    CatchUp,
     /// The node takes the numbers of kinds from its cluster, reads kinds by name, and keeps the data of kinds that it lacks.
     KindNames,
     /// The node reads calls whose idempotency key has a note.
@@ -42,7 +44,7 @@ pub enum Feature {
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -50,6 +52,7 @@ impl Feature {
         Self::CallChains,
         Self::ControlBypass,
         Self::StateFrames,
+        Self::CatchUp,
         Self::KindNames,
         Self::KeyNotes,
         Self::RestorePause,
@@ -68,6 +71,7 @@ impl Feature {
             Self::CallChains => "call-chains",
             Self::ControlBypass => "control-bypass",
             Self::StateFrames => "state-frames",
+            Self::CatchUp => "catch-up",
             Self::KindNames => "kind-names",
             Self::KeyNotes => "key-notes",
             Self::RestorePause => "restore-pause",

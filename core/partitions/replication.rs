@@ -33,7 +33,8 @@ use std::time::Duration;
 pub use self::report::{CopyReport, CopyState, Report, State};
 pub use log::{Body, Entry, Payload};
 pub use primary::{
-    AppendError, Effect, LossNotAccepted, Phase, Primary, SealProgress, StateSnapshotRejected,
+    AppendError, Awaited, BacklogProgress, Effect, LossNotAccepted, Phase, Primary, SealProgress,
+    StateSnapshotRejected,
 };
 pub use replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, SavedReplica, WriteNumber};
 

@@ -10,6 +10,8 @@
 //! deterministic: the same calls at the same moments give the same results.
 
 pub mod messages;
+pub mod progress;
+pub mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -229,14 +229,17 @@ impl BulkTransfer {
         header: Bytes,
         mut queue: mpsc::Receiver<Chunk>,
     ) -> Result<Bytes, LaneError> {
-        self.wait_latency().await?;
+        self.transmit(header.len()).await?;
         let (chunks, stream) = mpsc::channel(4);
         let (reply_to, reply) = oneshot::channel();
         server.serve_bulk(BulkStream::new(from, header, stream, reply_to));
         loop {
             let chunk = queue.recv().await.ok_or(LaneError::Lost { maybe_delivered: true })?;
-            let last = matches!(chunk, Chunk::End);
-            self.wait_latency().await?;
+            let (len, last) = match &chunk {
+                Chunk::Data(bytes) => (bytes.len(), false),
+                Chunk::End => (0, true),
+            };
+            self.transmit(len).await?;
             tokio::select! {
                 sent = chunks.send(chunk) => sent.map_err(|_| LaneError::Unanswered)?,
                 () = wait_closed(&mut self.closed) => return Err(LaneError::Lost { maybe_delivered: true }),
@@ -249,21 +252,24 @@ impl BulkTransfer {
             reply = reply => reply.map_err(|_| LaneError::Unanswered)?,
             () = wait_closed(&mut self.closed) => return Err(LaneError::Lost { maybe_delivered: true }),
         };
-        self.wait_latency().await?;
+        self.transmit(0).await?;
         Ok(reply)
     }
 
-    /// Waits for the latency of one message. While the connection is cut, waits until it is healed or the session ends.
-    async fn wait_latency(&mut self) -> Result<(), LaneError> {
+    /// Waits until `len` bytes have arrived. While the connection is cut, waits until it is healed or the session ends.
+    async fn transmit(&mut self, len: usize) -> Result<(), LaneError> {
         loop {
-            let (open, latency) = {
+            let (open, until) = {
                 let mut state = self.network.lock();
                 let frozen = state.nodes[self.from].frozen || state.nodes[self.to].frozen;
-                (state.can_reach(self.from, self.to) && !frozen, state.latency())
+                let latency = state.latency();
+                match state.can_reach(self.from, self.to) && !frozen {
+                    true => (true, state.occupy(self.from, self.to, len) + latency),
+                    false => (false, Instant::now() + Duration::from_millis(1)),
+                }
             };
-            let wait = if open { latency } else { Duration::from_millis(1) };
             tokio::select! {
-                () = tokio::time::sleep(wait) => if open { return Ok(()) },
+                () = tokio::time::sleep_until(until) => if open { return Ok(()) },
                 () = wait_closed(&mut self.closed) => return Err(LaneError::Lost { maybe_delivered: true }),
             }
         }

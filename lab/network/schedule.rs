@@ -185,6 +185,7 @@ impl State {
             return;
         }
         let cut = !self.can_reach(from, to);
+        let sent_at = self.occupy(from, to, if cut { 0 } else { action.body_len() });
         let Some(end) = self.links.get_mut(&destination.link).map(|link| &mut link.ends[destination.to])
         else {
             return;
@@ -192,7 +193,7 @@ impl State {
         if cut {
             end.held_back.push((destination, action));
         } else {
-            let at = end.arrival_time(destination.lane, Instant::now() + latency);
+            let at = end.arrival_time(destination.lane, sent_at + latency);
             self.schedule_at(at, action);
         }
     }

@@ -15,6 +15,7 @@ use tumen_core::cluster::transport::SendWindow;
 use tumen_core::cluster::transport::dial_schedule::{Dial, DialSchedule};
 use tumen_core::ids::{NodeBoot, NodeName};
 
+use super::bandwidth::Interface;
 use tumen_actors::transport::{
     Channel, Cookie, Counts, Event, GreetingFactory, Handler, Handlers, LaneError, Probe, ReplyHandler,
     Serve, Service, Session, Settings, Subscriber,
@@ -64,6 +65,8 @@ impl Drop for Inner {
 pub(super) struct State {
     pub(super) rng: SmallRng,
     pub(super) conditions: NetworkConditions,
+    /// Bandwidth of each node in each direction. `None`: no limit.
+    pub(super) bytes_per_second: Option<u64>,
     pub(super) origin: Instant,
     /// Ordered by time, and then by the order of planning.
     pub(super) schedule: BTreeMap<(Instant, u64), ScheduledEvent>,
@@ -156,6 +159,7 @@ pub(super) struct Node {
     pub(super) dials_at: Option<Instant>,
     pub(super) counts: Counts,
     pub(super) sent: Sent,
+    pub(super) interface: Interface,
 }
 
 impl Node {
@@ -186,6 +190,7 @@ impl Node {
             dials_at: None,
             counts: Counts::default(),
             sent: Sent::default(),
+            interface: Interface::default(),
         }
     }
 }

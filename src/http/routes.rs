@@ -9,7 +9,7 @@ use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{get, post, put};
 use axum::{Json, Router};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tumen_core::GroupId;
@@ -152,8 +152,28 @@ async fn alive(State(app): State<AppState>) -> Json<shapes::Health> {
     Json(shapes::Health { status: "alive".into(), name, boot })
 }
 
-async fn ready(State(app): State<AppState>) -> Result<Json<shapes::Ready>, ErrorResponse> {
-    match app.node.not_ready_text() {
+/// Query of `GET /ready`. Probes may add parameters of their own.
+#[derive(Deserialize)]
+struct ReadyQuery {
+    replicas: Option<String>,
+}
+
+async fn ready(
+    State(app): State<AppState>,
+    query: Result<Query<ReadyQuery>, QueryRejection>,
+) -> Result<Json<shapes::Ready>, ErrorResponse> {
+    let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
+    app.node.wait_for_short_changes().await;
+    let obstacle = match query.replicas.as_deref() {
+        None => app.node.not_ready_text(),
+        Some("all") => {
+            app.node.not_ready_text().or_else(|| Some(app.node.runtime().complete().err()?.to_string()))
+        }
+        Some(_) => {
+            return Err(ErrorResponse::bad_request("the only value of `replicas` is `all`".to_owned()));
+        }
+    };
+    match obstacle {
         None => Ok(Json(shapes::Ready { ready: true })),
         Some(why) => Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", why)),
     }

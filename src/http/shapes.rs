@@ -12,6 +12,7 @@ use tumen_core::GroupId;
 use crate::state::KvEntry;
 
 mod backup;
+mod catching_up;
 mod configuration;
 mod draining;
 mod events;
@@ -30,6 +31,7 @@ pub use backup::{
     BackupContents, BackupKind, BeginRestore, EndOfRecords, KeptByKind, RestoreStage, RestoreStatus,
     Restored, UnfinishedRestore, UnregisteredKinds,
 };
+pub use catching_up::{CatchingUp, NodeCatchUp};
 pub use configuration::{ConfigEntries, ConfigEntry, ConfigNews, ConfigWritten};
 pub use draining::{Departed, DrainProgress, OrderDrain, SetWeight, Undrained, WeightSet};
 pub use events::{Event, Rejoined};
@@ -332,7 +334,7 @@ pub struct Draining {
     pub version: u64,
 }
 
-/// Response to `GET /moves`: the transfers of state snapshots in the cluster, including waiting ones.
+/// Response to `GET /moves`: the transfers in the cluster, including waiting ones. It also has the fields of [`CatchingUp`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moves {
     /// The transfers, by partition.
@@ -343,14 +345,14 @@ pub struct Moves {
     pub unreachable: Vec<String>,
 }
 
-/// The transfer of one state snapshot.
+/// The transfer of one state snapshot, or of the log entries that one replica has missed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copying {
     /// Id of the partition.
     pub partition: String,
-    /// Node that sends the state snapshot.
+    /// Node that sends.
     pub from: String,
-    /// Node that receives the state snapshot.
+    /// Node that receives.
     pub to: String,
     /// `waiting` or `copying`.
     pub state: String,

@@ -1,25 +1,39 @@
-//! `GET /moves` lists the transfers of state snapshots. `POST /partitions/full-sync` and `POST /partitions/{id}/push` bring
+//! `GET /moves` lists the transfers of replicas. `POST /partitions/full-sync` and `POST /partitions/{id}/push` bring
 //! replicas up to date and compare them.
 
 use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
+use serde::Serialize;
 use tumen_core::PartitionId;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::partitions::replica_check::{CopyReport, PartitionReport};
 use tumen_core::partitions::transfers::messages::Shown;
+use tumen_core::partitions::transfers::progress::CatchUp;
 
 use super::app::{AppState, no_snapshot};
 use super::error_response::ErrorResponse;
 use super::shapes;
 use crate::node::{Partition, ReplicaComparison};
 
-pub(super) async fn list(State(app): State<AppState>) -> Json<shapes::Moves> {
+/// Response to `GET /moves`.
+#[derive(Serialize)]
+pub(super) struct MovesWithProgress {
+    #[serde(flatten)]
+    moves: shapes::Moves,
+    #[serde(flatten)]
+    progress: shapes::CatchingUp,
+}
+
+pub(super) async fn list(State(app): State<AppState>) -> Json<MovesWithProgress> {
     let snapshot = app.node.snapshot();
-    let (moves, missing) = app.node.moves().await;
+    let ((moves, missing), catch_ups) = tokio::join!(app.node.moves(), app.node.catch_ups());
     let moves: Vec<_> = moves.iter().map(|transfer| transfer_shape(snapshot.as_deref(), transfer)).collect();
     let unreachable = missing.iter().map(ToString::to_string).collect();
-    Json(shapes::Moves { count: moves.len(), moves, unreachable })
+    Json(MovesWithProgress {
+        moves: shapes::Moves { count: moves.len(), moves, unreachable },
+        progress: shapes::CatchingUp { catching_up: catch_ups.iter().map(catch_up_shape).collect() },
+    })
 }
 
 pub(super) async fn full_sync(State(app): State<AppState>) -> Result<Json<shapes::FullSync>, ErrorResponse> {
@@ -51,6 +65,16 @@ fn transfer_shape(snapshot: Option<&Snapshot>, transfer: &Shown) -> shapes::Copy
         bytes_done: transfer.bytes_done,
         bytes_total: transfer.bytes_total,
         age_ms: transfer.age_ms,
+    }
+}
+
+fn catch_up_shape(catch_up: &CatchUp) -> shapes::NodeCatchUp {
+    shapes::NodeCatchUp {
+        node: catch_up.node.to_string(),
+        partitions: catch_up.partitions,
+        bytes_left: catch_up.bytes_left,
+        bytes_per_second: catch_up.bytes_per_second,
+        seconds_left: catch_up.seconds_left(),
     }
 }
 

@@ -30,6 +30,9 @@ use crate::json::{JsonInterface, ReadArgs};
 /// Interval between two checks of readiness while a caller waits for it.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
+/// Maximum wait of a readiness probe for partitions that start, or for a change of the voters.
+const SHORT_CHANGE_WITHIN: Duration = Duration::from_millis(500);
+
 /// Minimum time that HTTP requests under way have to finish, regardless of how long the node took to hand over.
 const HTTP_STOP_MIN: Duration = Duration::from_millis(500);
 
@@ -189,6 +192,23 @@ impl Node {
         } else {
             format!(". Unreachable: {}", list_addresses(&unreached))
         }
+    }
+
+    /// Waits briefly while the node applies a snapshot or the voters change. That happens on all nodes at the same time, so
+    /// a probe that failed for it would take them all out of service.
+    pub(crate) async fn wait_for_short_changes(&self) {
+        let is_changing = || {
+            matches!(
+                self.missing_condition(),
+                Some(NotReady::Starting { failing: None, .. } | NotReady::NotVoting)
+            )
+        };
+        let changed = async {
+            while is_changing() {
+                tokio::time::sleep(POLL_EVERY).await;
+            }
+        };
+        drop(tokio::time::timeout(SHORT_CHANGE_WITHIN, changed).await);
     }
 
     /// Returns the reason as text for people, with what has to happen first.

@@ -7,6 +7,7 @@ use tokio::task::JoinHandle;
 use tumen_core::partitions::replica_check::Report;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::transfers::messages::Shown;
+use tumen_core::partitions::transfers::progress::CatchUp;
 use tumen_core::{NodeName, PartitionId};
 
 use super::handle::Node;
@@ -88,10 +89,17 @@ impl Node {
         }
     }
 
-    /// Returns the transfers of state snapshots in the cluster, including waiting ones, and the members that did not answer.
+    /// Returns the transfers of state snapshots and of missed log entries in the cluster, including waiting ones, and the
+    /// members that did not answer.
     pub async fn moves(&self) -> (Vec<Shown>, Vec<NodeName>) {
         let members = self.members().unwrap_or_else(|_| vec![self.name().clone()]);
         self.runtime().replication().transfers_of(&members).await
+    }
+
+    /// Returns the progress of the nodes that receive replicas.
+    pub(crate) async fn catch_ups(&self) -> Vec<CatchUp> {
+        let Some(snapshot) = self.snapshot() else { return Vec::new() };
+        self.runtime().replication().catch_ups(&snapshot).await
     }
 
     async fn compare(&self, nodes: Vec<NodeName>, only: Option<PartitionId>) -> Result<ReplicaComparison> {

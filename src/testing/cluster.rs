@@ -322,6 +322,18 @@ impl TestCluster {
         self.disk(number).inspect(|disk| disk.set_stalled(false));
     }
 
+    /// Limits the bytes per second that each node sends, and that it receives. `None`, the default: no limit. Messages wait
+    /// in the order of their arrival, so a large one delays all others of both nodes.
+    pub fn set_bandwidth(&self, bytes_per_second: Option<u64>) {
+        self.note(format_args!("set the bandwidth to {bytes_per_second:?} bytes per second"));
+        self.network.set_bandwidth(bytes_per_second);
+    }
+
+    /// Returns the number of bytes that other nodes have sent to all boots of a node.
+    pub fn received_bytes(&self, number: usize) -> u64 {
+        self.network.received_bytes(self.node(number).name())
+    }
+
     /// Ends all splits, cuts and freezes.
     pub fn heal(&self) {
         self.note(format_args!("heal"));

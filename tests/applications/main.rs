@@ -36,6 +36,7 @@ mod registry;
 mod releases;
 mod reminder_clocks;
 mod restores;
+mod slow_links;
 mod stop_hooks;
 mod timer_rollback;
 mod timers;

@@ -409,7 +409,7 @@ impl Cluster {
             };
             let mut first: Option<Json> = None;
             for number in self.awake() {
-                self.try_get(number, "/ready")?;
+                self.try_get(number, "/ready?replicas=all")?;
                 let shown = self.try_get(number, "/cluster")?;
                 let up = up(&shown);
                 check(up == names, || format!("{} holds {up:?} for up", self.nodes[number].name))?;

@@ -95,7 +95,7 @@ fn the_quick_start_stays_one_cluster_with_all_keys_when_node_1_is_killed_and_sta
 fn run(cluster: &mut Cluster, seed: u64, keeps_all: bool, trouble: impl FnOnce(&mut Cluster, &Kept)) {
     for number in 0..cluster.len() {
         cluster.launch(number);
-        wait_until("it is ready", PATIENCE, || cluster.try_get(number, "/ready"));
+        wait_until("it is ready", PATIENCE, || cluster.try_get(number, "/ready?replicas=all"));
     }
     let kept = Kept::of(cluster.get(0, "/cluster")["id"].clone());
     let nodes: Vec<String> = (0..cluster.len()).map(|number| cluster.node(number).http.clone()).collect();
@@ -139,7 +139,7 @@ fn wait_until_whole(cluster: &Cluster, id: &Json) {
     for number in 0..cluster.len() {
         let name = &cluster.node(number).name;
         wait_until(&format!("{name} says that all copies are there"), PATIENCE, || {
-            cluster.try_get(number, "/ready")?;
+            cluster.try_get(number, "/ready?replicas=all")?;
             let shown = cluster.try_get(number, "/cluster")?;
             assert_eq!(&shown["id"], id, "{name} is ready in another cluster: {shown}");
             let health = cluster.try_get(number, "/health/cluster")?;

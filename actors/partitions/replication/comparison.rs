@@ -127,7 +127,7 @@ impl Replication {
         }
     }
 
-    fn is_connected(&self, node: &NodeName) -> bool {
+    pub(super) fn is_connected(&self, node: &NodeName) -> bool {
         self.shared.transport.sessions().iter().any(|session| session.peer.node == *node)
     }
 
@@ -153,7 +153,7 @@ impl Replication {
         let at = pick_position(positions.into_iter().flatten().chain(own))?;
         // This sends them the commit index immediately.
         let mut out = ReplicaActions::default();
-        replica.handle_timer(self.now(), self.check_disk_lag(), &mut out);
+        self.run_replica_timers(self.now(), &replica, self.check_disk_lag(), &mut out);
         self.perform(&replica, out);
         let hash_requests = nodes.iter().map(|node| async move {
             if !self.is_connected(node) {
@@ -216,6 +216,7 @@ impl Replication {
         match request {
             ReplicaRequest::Admit(header) => ReplicaRequestReply::Admission(self.admit(from, header)),
             ReplicaRequest::ListTransfers => ReplicaRequestReply::Transfers(self.local_transfers()),
+            ReplicaRequest::ListOutgoing => ReplicaRequestReply::Outgoing(self.local_outgoing()),
             ReplicaRequest::PauseApply(partition) => {
                 ReplicaRequestReply::AppliedThrough(self.hold_local_state(partition, HOLD_FOR))
             }

@@ -7,7 +7,7 @@
 //!                                                     └─▶ replies, if the lease is still valid
 //! ```
 
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ use super::replica_table::ReplicaTable;
 use super::stalled_disks::StalledDisks;
 use super::state_parts::StateParts;
 use super::store::Disk;
-use super::transfer::PeerQueue;
+use super::transfer::peer_queue::PeerQueue;
 use super::transfer::schedule::Transfers;
 use crate::clock::Clock;
 use crate::partitions::ClusterKinds;
@@ -72,6 +72,8 @@ pub(super) struct Shared {
     pub(super) stalled_disks: Mutex<StalledDisks>,
     pub(super) phase_stats: PhaseStats,
     pub(super) comparisons: Comparisons,
+    /// True once all replicas on this node were complete, until the cluster continues without the node.
+    pub(super) has_caught_up: AtomicBool,
     pub(super) stopping: CancellationToken,
 }
 
@@ -214,7 +216,7 @@ impl Replication {
         lease_guard.is_open() && (replica.partition.group != GroupId::Users || lease_guard.mark_relied_on())
     }
 
-    fn peer_queue(&self, node: NodeName) -> Arc<PeerQueue> {
+    pub(super) fn peer_queue(&self, node: NodeName) -> Arc<PeerQueue> {
         let mut peer_queues = self.shared.peer_queues.lock().unwrap_or_else(PoisonError::into_inner);
         let new = |node: &NodeName| {
             let peer_queue = Arc::new(PeerQueue::new(node.clone()));

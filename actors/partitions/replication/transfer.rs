@@ -11,21 +11,27 @@
 //! ```
 //!
 //! [`Transfers`](schedule::Transfers) decides when a state may be sent. A new primary that fetches the newest log doesn't
-//! queue, because its partition isn't served until it has the log.
+//! queue, because its partition isn't served until it has the log. All states and backlogs leave in bursts that
+//! [`pacing`] fits to the link.
 
 pub(in crate::partitions) mod compress;
 pub(super) mod frames;
+mod listing;
+mod pacing;
+pub(super) mod peer_queue;
 pub(super) mod schedule;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, broadcast, oneshot};
+use tokio::sync::{broadcast, oneshot};
 use tokio::time::Instant;
-use tumen_core::ids::{NodeName, PartitionId};
-use tumen_core::partitions::replication::wire::{Reply as CopyReply, Request, StateSnapshotHeader};
-use tumen_core::partitions::transfers::messages::{Admission, ReplicaRequest, ReplicaRequestReply, Shown};
+use tumen_core::ids::NodeName;
+use tumen_core::partitions::fence::Fence;
+use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapshotHeader};
+use tumen_core::partitions::transfers::messages::{Admission, ReplicaRequest, ReplicaRequestReply};
+use tumen_core::partitions::transfers::window::BurstWindow;
 use tumen_core::partitions::transfers::{Allowance, Handover};
 
 use self::compress::CompressionStats;
@@ -45,172 +51,10 @@ use crate::transport::{
 /// uncompressed length.
 type TransferHeader = (StateSnapshotHeader, u64, Option<u64>);
 
-/// Approximate limits in bytes: entries of one partition in a frame, and all entries of a frame.
-const BATCH_LEN_MAX: usize = 256 << 10;
-const FRAME_LEN_MAX: usize = 1 << 20;
-/// Maximum number of one partition's entries in a frame.
-const BATCH_ENTRIES_MAX: usize = 4096;
-/// Maximum wait for the answer to a frame.
-const FRAME_WITHIN: Duration = Duration::from_secs(2);
-/// Maximum number of frames to one node that wait for their answers.
-const FRAMES_MAX: usize = 16;
-/// Maximum number of messages that wait for one node. Further ones are dropped, and the state machine repeats them.
-const WAITING_MAX: usize = 1 << 16;
-/// Maximum wait for another node's list of transfers.
-const TRANSFERS_WITHIN: Duration = Duration::from_secs(2);
 /// Maximum wait for the receiver's permission.
 const ADMIT_WITHIN: Duration = Duration::from_secs(2);
 /// Pause before the next try if the receiver has no room.
 const RETRY_WAIT: Duration = Duration::from_millis(50);
-
-/// Messages to the replicas of one other node. Those of all partitions share frames.
-pub(super) struct PeerQueue {
-    node: NodeName,
-    waiting: Mutex<WaitingMessages>,
-    wake: Notify,
-    frames: Arc<Semaphore>,
-}
-
-#[derive(Default)]
-struct WaitingMessages {
-    requests: Vec<Request<Bytes>>,
-    /// Replicas with entries for the node, in the order of their arrival, and the index of each.
-    ready: Vec<Arc<LocalReplica>>,
-    ready_at: foldhash::HashMap<PartitionId, usize>,
-}
-
-impl PeerQueue {
-    pub(super) fn new(node: NodeName) -> Self {
-        let frames = Arc::new(Semaphore::new(FRAMES_MAX));
-        Self { node, waiting: Mutex::default(), wake: Notify::new(), frames }
-    }
-
-    fn with<T>(&self, act: impl FnOnce(&mut WaitingMessages) -> T) -> T {
-        act(&mut self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Queues one message.
-    pub(super) fn send(&self, request: Request<Bytes>) {
-        self.with(|waiting| {
-            if waiting.requests.len() < WAITING_MAX {
-                waiting.requests.push(request);
-            }
-        });
-        self.wake.notify_one();
-    }
-
-    /// Queues a partition whose entries wait for the node.
-    pub(super) fn queue_entries(&self, replica: &Arc<LocalReplica>) {
-        let is_first = self.with(|WaitingMessages { ready, ready_at, .. }| {
-            let (len, replica) = (ready.len(), Arc::clone(replica));
-            match ready.get_mut(*ready_at.entry(replica.partition).or_insert(len)) {
-                Some(queued) => *queued = replica,
-                None => ready.push(replica),
-            }
-            len == 0
-        });
-        if is_first {
-            self.wake.notify_one();
-        }
-    }
-
-    /// Waits until there are messages to send.
-    async fn wait_for_messages(&self) {
-        self.wake.notified().await;
-    }
-
-    /// Takes all queued messages and partitions.
-    fn take(&self) -> (Vec<Request<Bytes>>, Vec<Arc<LocalReplica>>) {
-        self.with(|waiting| {
-            waiting.ready_at.clear();
-            (std::mem::take(&mut waiting.requests), waiting.ready.split_off(0))
-        })
-    }
-}
-
-impl Replication {
-    /// Sends the messages that wait for one node.
-    pub(super) async fn run_peer_queue(&self, peer_queue: &Arc<PeerQueue>) {
-        loop {
-            peer_queue.wait_for_messages().await;
-            // Tasks that are about to append further entries run first, so that these travel in the same frame.
-            tokio::task::yield_now().await;
-            loop {
-                let Ok(permit) = Arc::clone(&peer_queue.frames).acquire_owned().await else { return };
-                let (requests, ready) = peer_queue.take();
-                if requests.is_empty() && ready.is_empty() {
-                    break;
-                }
-                // The other node answers these requests only after its disk has written, in every mode. So they get a
-                // frame of their own, and no other answer waits for them.
-                let needs_disk = |request: &Request<Bytes>| !matches!(request, Request::Append { .. });
-                let (disk_requests, mut requests): (Vec<_>, Vec<_>) =
-                    requests.into_iter().partition(needs_disk);
-                let mut permit = Some(permit);
-                if !disk_requests.is_empty() {
-                    self.send_frame(&peer_queue.node, &disk_requests, permit.take());
-                }
-                let now = self.now();
-                let mut len = 0;
-                let mut sent = Vec::with_capacity(ready.len());
-                requests.reserve(ready.len());
-                for replica in ready {
-                    if len >= FRAME_LEN_MAX {
-                        peer_queue.queue_entries(&replica);
-                        continue;
-                    }
-                    let Some((request, more)) =
-                        replica.take_batch(now, &peer_queue.node, BATCH_ENTRIES_MAX, BATCH_LEN_MAX)
-                    else {
-                        continue;
-                    };
-                    if let Request::Append { entries, .. } = &request {
-                        len += entries.iter().map(|entry| entry.wire_len()).sum::<usize>();
-                    }
-                    requests.push(request);
-                    if more {
-                        peer_queue.queue_entries(&replica);
-                    }
-                    sent.push(replica);
-                }
-                if requests.is_empty() || !self.write_journal(&sent) {
-                    continue;
-                }
-                if permit.is_none() {
-                    permit = Arc::clone(&peer_queue.frames).acquire_owned().await.ok();
-                }
-                self.send_frame(&peer_queue.node, &requests, permit);
-            }
-        }
-    }
-
-    fn send_frame(&self, node: &NodeName, requests: &[Request<Bytes>], permit: Option<OwnedSemaphorePermit>) {
-        let (receiver, by) = (self.clone(), node.clone());
-        let encode = |buffer: &mut BytesMut| {
-            requests.iter().for_each(|request| frames::put_request(buffer, request));
-        };
-        self.shared.transport.request(node, Service::Replication, FRAME_WITHIN, encode, move |answer| {
-            drop(permit);
-            receiver.handle_replies(&by, answer);
-        });
-    }
-
-    /// Handles the answer to a frame. Without an answer, the state machine repeats its messages.
-    fn handle_replies(&self, by: &NodeName, answer: Result<Bytes, LaneError>) {
-        let Ok(bytes) = answer else { return };
-        let replies = match frames::take_replies(by, bytes) {
-            Ok(replies) => replies,
-            Err(error) => return tracing::warn!(from = %by, %error, "malformed replication reply dropped"),
-        };
-        let now = self.now();
-        for reply in replies {
-            let Some(replica) = self.replica(reply.fence().partition) else { continue };
-            let mut out = ReplicaActions::default();
-            replica.handle_reply(now, reply, &mut out);
-            self.perform(&replica, out);
-        }
-    }
-}
 
 impl Serve for Replication {
     fn serve(&self, batch: &mut Vec<IncomingRequest>) {
@@ -283,6 +127,26 @@ enum TransferError {
     InvalidReply,
 }
 
+/// Reason why a state is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// This node is primary, and a replica catches up. The configured limits apply.
+    CatchUp,
+    /// A new primary fetches it.
+    Takeover,
+}
+
+impl Purpose {
+    /// Fails if the receiver has no use for the state any longer.
+    fn check_needed(self, replica: &LocalReplica, fence: &Fence, to: &NodeName) -> Result<(), TransferError> {
+        let is_needed = match self {
+            Self::CatchUp => replica.must_send_snapshot(fence, to),
+            Self::Takeover => replica.has_sealed(fence),
+        };
+        is_needed.then_some(()).ok_or(TransferError::NotNeeded)
+    }
+}
+
 impl Replication {
     /// Subscribes to events about state snapshots that this node sends or receives.
     pub fn transfer_events(&self) -> broadcast::Receiver<TransferEvent> {
@@ -311,41 +175,6 @@ impl Replication {
         })
     }
 
-    /// State snapshots that this node sends or receives.
-    pub fn local_transfers(&self) -> Vec<Shown> {
-        self.shared.transfers.list(self.now())
-    }
-
-    /// State snapshots between these nodes, each listed once, and the nodes that did not answer.
-    pub async fn transfers_of(&self, nodes: &[NodeName]) -> (Vec<Shown>, Vec<NodeName>) {
-        let requests = nodes.iter().map(|node| async move {
-            if *node == self.shared.me {
-                return (node, Some(self.local_transfers()));
-            }
-            match self.request_replica(node, ReplicaRequest::ListTransfers, TRANSFERS_WITHIN).await {
-                Ok(ReplicaRequestReply::Transfers(transfers)) => (node, Some(transfers)),
-                Ok(_) | Err(_) => (node, None),
-            }
-        });
-        let lists = futures_util::future::join_all(requests).await;
-        let silent: Vec<NodeName> = lists
-            .iter()
-            .filter(|(_, transfers)| transfers.is_none())
-            .map(|(node, _)| (*node).clone())
-            .collect();
-        let mut all = Vec::new();
-        for (node, transfers) in lists {
-            // A sender also lists the transfers that wait. A receiver's list counts only if the sender did not answer.
-            let mut transfers = transfers.unwrap_or_default();
-            transfers.retain(|transfer| {
-                transfer.handover.from == *node || silent.contains(&transfer.handover.from)
-            });
-            all.extend(transfers);
-        }
-        all.sort();
-        (all, silent)
-    }
-
     /// Decides whether another node may send a state now.
     pub(super) fn admit(&self, from: NodeName, header: StateSnapshotHeader) -> Admission {
         if !self.shared.replicas.is_confirmed() || !self.shared.replicas.is_of_this_side(&header.fence) {
@@ -356,6 +185,7 @@ impl Replication {
         if !replica.would_accept_snapshot(&header) {
             return Admission::Obsolete;
         }
+        replica.handle_left_behind();
         self.shared.transfers.admit(self.now(), from, &header)
     }
 
@@ -371,13 +201,16 @@ impl Replication {
             return self.start_transfers(startable);
         }
         // Another primary requests it and can't open its partition before it has it.
+        let handover = Handover { partition: replica.partition, from: self.shared.me.clone(), to };
+        if !self.shared.transfers.handle_fetched(self.now(), &handover) {
+            return;
+        }
         let (this, replica) = (self.clone(), Arc::clone(replica));
         task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
-            let Ok(_permit) = Arc::clone(&this.shared.transfers.urgent_permits).acquire_owned().await else {
-                return;
-            };
-            let handover = Handover { partition: replica.partition, from: this.shared.me.clone(), to };
-            if let Err(why) = this.send_state(&replica, &handover, header, false).await {
+            let _permit = this.shared.transfers.urgent_permits.acquire().await;
+            let sent = this.send_state(&replica, &handover, header, Purpose::Takeover).await;
+            this.shared.transfers.handle_fetch_ended(&handover);
+            if let Err(why) = sent {
                 tracing::debug!(
                     partition = %handover.partition, to = %handover.to, error = %why,
                     "state snapshot not sent"
@@ -417,22 +250,26 @@ impl Replication {
         }
     }
 
-    /// Serialises a state and sends it. `is_paced`: the bandwidth limit of this node applies.
+    /// Serialises a state and sends it.
     async fn send_state(
         &self,
         replica: &Arc<LocalReplica>,
         handover: &Handover,
         mut header: StateSnapshotHeader,
-        is_paced: bool,
+        purpose: Purpose,
     ) -> Result<Option<CopyReply<Bytes>>, TransferError> {
+        purpose.check_needed(replica, &header.fence, &handover.to)?;
+        // The log may be cut as soon as the state is serialised.
+        replica.keep_log_for(&header.fence, &handover.to, None);
         let (position, state) = self.serialise_state(replica, |parts| parts).await?;
+        replica.keep_log_for(&header.fence, &handover.to, Some((position, state.len())));
         // This state is newer than the last saved one, and it is committed too.
         header.position = position;
         let len = state.len() as u64;
         let started_at = Instant::now();
         self.shared.transfers.publish(TransferEvent::Started { handover: handover.clone(), bytes: len });
         let mut done = 0;
-        let sent = self.send_chunks(replica, handover, header, state, is_paced, &mut done).await;
+        let sent = self.send_chunks(replica, handover, header, state, purpose, &mut done).await;
         let failure = sent.as_ref().err().map(ToString::to_string);
         let took = started_at.elapsed();
         self.shared.transfers.publish(TransferEvent::Finished {
@@ -450,7 +287,7 @@ impl Replication {
         handover: &Handover,
         header: StateSnapshotHeader,
         state: StateParts,
-        is_paced: bool,
+        purpose: Purpose,
         done: &mut u64,
     ) -> Result<Option<CopyReply<Bytes>>, TransferError> {
         let transfers = &self.shared.transfers;
@@ -461,19 +298,26 @@ impl Replication {
         let opening =
             self.shared.transport.open_bulk(&handover.to, Service::Handover, codec::encode(&transfer_header));
         let mut sink = opening.await?;
-        self.shared.transfers.handle_send_progress(handover, 0, len);
+        transfers.handle_send_progress(handover, 0, len);
+        transfers.meters().handle_state(self.now(), &handover.to, len);
+        let mut window = BurstWindow::default();
+        let mut burst_left = window.burst_len();
         for mut bytes in parts.0 {
             while !bytes.is_empty() {
-                let mut chunk_len = bytes.len().min(CHUNK_LEN_MAX);
-                if is_paced {
-                    chunk_len = chunk_len.min(self.wait_for_bandwidth(chunk_len).await);
-                    if !replica.must_send_snapshot(&header.fence, &handover.to) {
-                        return Err(TransferError::NotNeeded);
-                    }
+                if burst_left == 0 {
+                    self.finish_burst(&handover.to, &mut window).await;
+                    burst_left = window.burst_len();
                 }
+                let mut chunk_len = bytes.len().min(CHUNK_LEN_MAX).min(burst_left);
+                if purpose == Purpose::CatchUp {
+                    chunk_len = chunk_len.min(self.wait_for_bandwidth(chunk_len).await);
+                }
+                purpose.check_needed(replica, &header.fence, &handover.to)?;
                 sink.send(bytes.split_to(chunk_len)).await?;
+                burst_left -= chunk_len;
                 *done += chunk_len as u64;
-                self.shared.transfers.handle_send_progress(handover, *done, len);
+                transfers.handle_send_progress(handover, *done, len);
+                transfers.meters().handle_sent(self.now(), &handover.to, chunk_len as u64);
             }
         }
         let reply = sink.finish().await?;
@@ -581,7 +425,9 @@ impl OutgoingTransfer {
         }
         let (partition, to) = (self.handover.partition, self.handover.to.clone());
         let sent = match this.request_admission(&to, self.header).await {
-            Ok(Admission::Admitted) => this.send_state(&replica, &self.handover, self.header, true).await,
+            Ok(Admission::Admitted) => {
+                this.send_state(&replica, &self.handover, self.header, Purpose::CatchUp).await
+            }
             Ok(Admission::Busy) => return self.retry_later().await,
             Ok(Admission::Obsolete) => Err(TransferError::NotNeeded),
             Err(why) => Err(why),

@@ -32,7 +32,7 @@ pub(super) enum OperatorCommand {
         /// Only partitions with a replica on this node.
         #[arg(long, value_name = "NAME")]
         node: Option<String>,
-        /// Show the running and the queued state transfers instead.
+        /// Show the running and the queued transfers instead, and the time left for each node that receives some.
         #[arg(long, conflicts_with = "node")]
         moves: bool,
         /// Bring all replicas up to date and compare them instead. The exit code is 1 if a replica could not be found equal.
@@ -196,9 +196,7 @@ impl OperatorCommand {
         let done = match self {
             Self::Status(_) => status(&client, common.json),
             Self::Nodes(_) => nodes(&client, common.json),
-            Self::Partitions { moves: true, .. } => {
-                show(&client.get("/moves")?, common.json, transfers::transfer_table)
-            }
+            Self::Partitions { moves: true, .. } => transfers::list(&client, common.json),
             Self::Partitions { verify: true, .. } => {
                 return ignore_broken_pipe(transfers::verify(&client, common.json));
             }
@@ -308,6 +306,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         two_clusters: Option<&'a str>,
         #[serde(skip_serializing_if = "Option::is_none")]
         restore: Option<&'a tumen::http::shapes::UnfinishedRestore>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        catching_up: Vec<tumen::http::shapes::NodeCatchUp>,
     }
     let response = client.get::<Cluster>("/cluster")?;
     let nodes = all_nodes(&response);
@@ -317,6 +317,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let lost = lost_partitions(client)?;
     let two_clusters = founding::two_clusters(client)?;
     let restore = restore::unfinished(client)?;
+    let catching_up = transfers::catching_up(client)?;
     if json {
         let because = unready.as_deref();
         let lost = lost.iter().map(|partition| &*partition.id).collect();
@@ -328,6 +329,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             not_ready_because: because,
             two_clusters: two_clusters.as_deref(),
             restore: restore.as_ref(),
+            catching_up,
             lost,
         };
         return Ok(print_line(serde_json::to_string(&status).map_err(io::Error::from)?)?);
@@ -349,6 +351,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     ];
     for [label, value] in lines {
         print_line(format_args!("{label:<12}{value}"))?;
+    }
+    for catch_up in &catching_up {
+        print_line(format_args!("{:<12}{}", "copying", transfers::catch_up_text(catch_up)))?;
     }
     for difference in settings::differences(client)? {
         print_line(format_args!("{:<12}{difference}", "settings"))?;

@@ -2,12 +2,42 @@
 
 use std::process::ExitCode;
 
-use tumen::http::shapes::{Compared, ComparedCopy, Copying, FullSync, Moves};
+use tumen::http::shapes::{CatchingUp, Compared, ComparedCopy, Copying, FullSync, Moves, NodeCatchUp};
 
 use super::client::{CliError, Client};
 use super::output::{show, table};
 
-pub(super) fn transfer_table(moves: &Moves) -> String {
+/// Prints the transfers, and the progress of each node that receives some.
+pub(super) fn list(client: &Client, json: bool) -> Result<(), CliError> {
+    let response = client.get::<Moves>("/moves")?;
+    let progress: CatchingUp = serde_json::from_str(&response.raw).unwrap_or_default();
+    show(&response, json, |moves| {
+        let lines = progress.catching_up.iter().map(catch_up_text);
+        std::iter::once(transfer_table(moves)).chain(lines).collect::<Vec<_>>().join("\n")
+    })
+}
+
+/// The nodes that receive replicas. Nodes of older versions do not report them.
+pub(super) fn catching_up(client: &Client) -> Result<Vec<NodeCatchUp>, CliError> {
+    match client.get::<CatchingUp>("/moves") {
+        Ok(progress) => Ok(progress.value.catching_up),
+        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Vec::new()),
+        Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
+        Err(why) => Err(why),
+    }
+}
+
+/// `node-4 lacks 30 partitions: about 52.1 MB, 5 s left at 11.2 MB/s`.
+pub(super) fn catch_up_text(catch_up: &NodeCatchUp) -> String {
+    let NodeCatchUp { node, partitions, bytes_left, bytes_per_second, seconds_left, .. } = catch_up;
+    let lacks = format!("{node} lacks {partitions} partition{}", if *partitions == 1 { "" } else { "s" });
+    let Some(seconds) = *seconds_left else { return format!("{lacks}: nothing was sent in the last 10 s") };
+    let time = if seconds < 120 { format!("{seconds} s") } else { format!("{} min", seconds.div_ceil(60)) };
+    let (left, rate) = (megabytes(*bytes_left), megabytes(*bytes_per_second));
+    format!("{lacks}: about {left:.1} MB, {time} left at {rate:.1} MB/s")
+}
+
+fn transfer_table(moves: &Moves) -> String {
     let row = |copying: &Copying| {
         let Copying { partition, from, to, state, bytes_done, bytes_total, age_ms } = copying;
         let of = |total: u64| format!("{:.1} of {:.1} MB", megabytes(*bytes_done), megabytes(total));
@@ -71,4 +101,25 @@ fn unreachable_text(nodes: &[String]) -> String {
 
 fn megabytes(bytes: u64) -> f64 {
     bytes as f64 / 1e6
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn progress_names_the_size_and_the_time_left() {
+        let text = |partitions: u64, seconds_left: Option<u64>| {
+            let catch_up = json!({
+                "node": "node-4", "partitions": partitions, "bytes_left": 52_100_000, "bytes_per_second": 11_200_000,
+                "seconds_left": seconds_left,
+            });
+            catch_up_text(&serde_json::from_value(catch_up).unwrap())
+        };
+        assert_eq!(text(30, Some(5)), "node-4 lacks 30 partitions: about 52.1 MB, 5 s left at 11.2 MB/s");
+        assert!(text(30, Some(130)).contains("3 min left"));
+        assert_eq!(text(1, None), "node-4 lacks 1 partition: nothing was sent in the last 10 s");
+    }
 }

@@ -142,7 +142,10 @@ impl Coordinator {
 
     /// Plans for joins, returns, departures, expiries and balance, if there is cause to.
     pub(super) fn draft_change(&mut self, now: Now, leading: LeaderTerm, snapshot: &Snapshot) -> Vec<Effect> {
-        if self.config.rebalance == RebalancePolicy::Manual && !self.rebalance_requested {
+        if self.config.rebalance == RebalancePolicy::Manual
+            && !self.rebalance_requested
+            && !self.any_lags(&snapshot.members)
+        {
             self.follow_up.end_once_settled(snapshot);
         }
         self.advance_setting_change(snapshot);
@@ -188,7 +191,7 @@ impl Coordinator {
             if changed || places_replicas {
                 self.replace_replicas(&mut draft, snapshot, node_returned);
             }
-            draft.promote(&self.readable_snapshot(snapshot), |_| true);
+            draft.promote(&self.promotable_snapshot(snapshot, &draft.members), |_| true);
             draft
         };
         if draft.matches(snapshot) {
@@ -290,7 +293,7 @@ impl Coordinator {
         }
         // During the wait, in-sync replicas may have changed, so the chosen primary may no longer be in sync. The
         // former primary of a partition that was released meanwhile then continues, under another epoch.
-        pending.draft.promote(&self.readable_snapshot(snapshot), |_| true);
+        pending.draft.promote(&self.promotable_snapshot(snapshot, &pending.draft.members), |_| true);
         let late = std::mem::take(&mut pending.unreleased);
         if !late.is_empty() {
             self.abandon_setting(&mut pending.draft, snapshot, &late);
@@ -326,7 +329,7 @@ impl Coordinator {
         let mut draft = Draft::new(snapshot, members);
         let continuing =
             |member: &Member| snapshot.member(member.name().as_str()).is_some_and(|m| m.id() == member.id());
-        draft.promote(&self.readable_snapshot(snapshot), continuing);
+        draft.promote(&self.promotable_snapshot(snapshot, &draft.members), continuing);
         let blocked = self.still_serving(now.moment, draft.handovers(snapshot));
         blocked.iter().for_each(|handover| draft.keep_partition(snapshot, handover.partition));
         self.propose_draft(now, leading, snapshot, &draft)
@@ -415,8 +418,8 @@ impl Coordinator {
         members: Vec<Member>,
     ) -> Result<Draft, AskError> {
         let mut draft = self.setting_change.draft(snapshot, members);
-        let readable = self.readable_snapshot(snapshot);
-        for (at, group) in readable.groups.iter().enumerate() {
+        let promotable = self.promotable_snapshot(snapshot, &draft.members);
+        for (at, group) in promotable.groups.iter().enumerate() {
             let previous = layout_of(snapshot, group);
             let in_sync = group.spec.replicated.then(|| in_sync_of(snapshot, group));
             let spec = &draft.specs[at];
@@ -425,7 +428,7 @@ impl Coordinator {
                 self.with_drained_replicas(layout, (snapshot, &snapshot.groups[at]), spec, &draft.members);
             draft.rows[at] = rows_of(&layout);
         }
-        draft.promote(&self.readable_snapshot(snapshot), |_| true);
+        draft.promote(&promotable, |_| true);
         Ok(draft)
     }
 

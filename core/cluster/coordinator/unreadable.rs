@@ -47,7 +47,7 @@ impl Coordinator {
             return Vec::new();
         }
         let mut draft = Draft::new(snapshot, snapshot.members.clone());
-        draft.promote(&self.readable_snapshot(snapshot), |_| true);
+        draft.promote(&self.promotable_snapshot(snapshot, &draft.members), |_| true);
         if draft.matches(snapshot) {
             self.checked_for_unreadable = Some(snapshot.order());
             return Vec::new();

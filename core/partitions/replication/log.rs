@@ -144,6 +144,21 @@ impl<E: Payload> Log<E> {
         }
     }
 
+    /// Sizes in bytes of the entries after `after` and up to `last`, as far as the log contains them.
+    pub(super) fn lens(&self, after: u64, last: u64) -> impl Iterator<Item = usize> {
+        let first = after.max(self.start.sequence) + 1;
+        (first..=last).map_while(|sequence| self.get(sequence).map(Entry::wire_len))
+    }
+
+    /// True if the entries after `after` and up to `last` have more than `len_max` bytes.
+    pub(super) fn exceeds(&self, after: u64, last: u64, len_max: usize) -> bool {
+        let mut len = 0;
+        self.lens(after, last).any(|entry_len| {
+            len += entry_len;
+            len > len_max
+        })
+    }
+
     /// Sequence number after which the entries up to `position` have at most `bytes_max` bytes.
     pub(super) fn start_of_last_bytes(&self, position: LogPosition, bytes_max: usize) -> u64 {
         let len = position.sequence.saturating_sub(self.start.sequence);

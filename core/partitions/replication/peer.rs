@@ -20,6 +20,16 @@ pub(super) enum Stage {
     StateSnapshot(LogPosition),
 }
 
+/// Committed entries that a replica lacked when it began to receive the log, and those that were committed since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Backlog {
+    /// Sequence number of its last entry. It follows the commit index until all entries up to it are sent.
+    pub(super) end: u64,
+    pub(super) since: Moment,
+    /// Number of bytes that were sent.
+    pub(super) sent_len: u64,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Peer {
     pub(super) node: NodeName,
@@ -43,6 +53,10 @@ pub(super) struct Peer {
     pub(super) retry_timer: Option<Moment>,
     /// Time of the latest message of any kind.
     pub(super) last_sent: Option<Moment>,
+    /// Set until the replica has acknowledged its backlog.
+    pub(super) backlog: Option<Backlog>,
+    /// Maximum number of bytes that the log keeps for the replica beyond the usual ones.
+    pub(super) keep_len_max: usize,
 }
 
 impl Peer {
@@ -60,6 +74,8 @@ impl Peer {
             sent_commit_index: 0,
             retry_timer: None,
             last_sent: None,
+            backlog: None,
+            keep_len_max: 0,
         }
     }
 
@@ -146,6 +162,8 @@ impl Peer {
     /// Sends all unanswered entries again.
     pub(super) fn resend_unacked(&mut self) {
         self.next = self.acked + 1;
+        // The replica may be gone for long.
+        self.keep_len_max = 0;
     }
 
     /// Number of entries under way to the replica.

@@ -10,6 +10,7 @@
 //! boot has exactly one `Primary`. A second one would write other entries at the same positions. If the actor that owns
 //! it is lost, the epoch is released.
 
+mod catching_up;
 mod membership_changes;
 mod serving;
 mod takeover;
@@ -25,6 +26,7 @@ use crate::ids::{Epoch, NodeName, Revision};
 use crate::partitions::fence::Fence;
 use crate::time::Moment;
 
+pub use catching_up::{Awaited, BacklogProgress};
 pub use serving::AppendError;
 pub use takeover::{LossNotAccepted, SealProgress};
 
@@ -227,9 +229,14 @@ impl<E: Payload> Primary<E> {
                 self.catch_up(now, at, &mut effects);
             }
             Reply::Acked { end, .. } if is_known => {
+                let was_streaming = peer.stage == Stage::Streaming;
                 if !peer.acknowledge(end, log) {
                     return effects;
                 }
+                if !was_streaming {
+                    peer.find_backlog(now, log, self.quorum_index);
+                }
+                peer.record_answer();
                 peer.retry_timer = Some(now);
             }
             Reply::Behind { prev, last, commit_position, .. } if is_known => {
@@ -345,6 +352,16 @@ impl<E: Payload> Primary<E> {
 
     /// Repeats unanswered messages. Call it every [`Config::retry_every`].
     pub fn handle_timer(&mut self, now: Moment) -> Vec<Effect<E>> {
+        self.handle_timer_with(now, |_, _| false)
+    }
+
+    /// As [`Self::handle_timer`], for a caller that knows whether an answer of a node can still arrive. Entries and fetches
+    /// are not repeated while it can, however slow the link is.
+    pub fn handle_timer_with(
+        &mut self,
+        now: Moment,
+        can_arrive: impl Fn(&NodeName, Awaited) -> bool,
+    ) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         if self.has_ended() {
             return effects;
@@ -352,8 +369,13 @@ impl<E: Payload> Primary<E> {
         let retry_every = self.config.retry_every;
         for at in 0..self.peers.len() {
             let peer = &mut self.peers[at];
-            if peer.stage == Stage::Streaming && peer.in_flight() > 0 && peer.needs_retry(now, retry_every) {
+            let is_late =
+                peer.stage == Stage::Streaming && peer.in_flight() > 0 && peer.needs_retry(now, retry_every);
+            if is_late
+                && !peer.retry_timer.is_some_and(|sent_by| can_arrive(&peer.node, Awaited::Ack { sent_by }))
+            {
                 peer.resend_unacked();
+                peer.find_backlog(now, &self.own.log, self.quorum_index);
             }
             // If the log no longer contains the next entry, the replica needs a state snapshot.
             let is_cut = self.opening_sequence > 0
@@ -364,7 +386,7 @@ impl<E: Payload> Primary<E> {
             }
         }
         self.notify_idle(now, &mut effects);
-        self.retry_source(now, &mut effects);
+        self.retry_source(now, |node| can_arrive(node, Awaited::Log), &mut effects);
         self.send_seal_requests(now, &mut effects);
         self.advance(now, &mut effects);
         effects
@@ -401,12 +423,14 @@ impl<E: Payload> Primary<E> {
     /// snapshot, or requests a new one.
     fn catch_up(&mut self, now: Moment, at: usize, effects: &mut Vec<Effect<E>>) {
         let peer = &mut self.peers[at];
-        if self.opening_sequence == 0
-            || matches!(peer.stage, Stage::StateSnapshot(_))
-            || peer.stream_from(&self.own.log)
-        {
+        if self.opening_sequence == 0 || matches!(peer.stage, Stage::StateSnapshot(_)) {
             return;
         }
+        if peer.stream_from(&self.own.log) {
+            peer.find_backlog(now, &self.own.log, self.quorum_index);
+            return peer.record_answer();
+        }
+        (peer.backlog, peer.keep_len_max) = (None, 0);
         let (position, Some(id)) = (self.own.snapshot_position(), &peer.id) else { return };
         if position <= peer.commit_position {
             effects.push(Effect::SaveStateSnapshot);

@@ -200,6 +200,11 @@ impl<E: Payload> ReplicaLog<E> {
     /// entries of limited size. Returns false, without a change, if the position is not committed yet or not newer than
     /// the last state snapshot.
     pub fn handle_state_snapshot_saved(&mut self, position: LogPosition, keep: u64) -> bool {
+        self.cut_log(position, keep, u64::MAX)
+    }
+
+    /// As [`Self::handle_state_snapshot_saved`], and keeps all entries after `needed_after` too.
+    pub(super) fn cut_log(&mut self, position: LogPosition, keep: u64, needed_after: u64) -> bool {
         if position.sequence > self.commit_index
             || position <= self.snapshot_position
             || !self.log.contains(position)
@@ -207,9 +212,9 @@ impl<E: Payload> ReplicaLog<E> {
             return false;
         }
         self.snapshot_position = position;
-        self.log.trim_to(
-            position.sequence.saturating_sub(keep).max(self.log.start_of_last_bytes(position, KEEP_LEN_MAX)),
-        );
+        let start =
+            position.sequence.saturating_sub(keep).max(self.log.start_of_last_bytes(position, KEEP_LEN_MAX));
+        self.log.trim_to(start.min(needed_after));
         self.writes.dirty = true;
         true
     }

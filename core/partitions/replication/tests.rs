@@ -417,3 +417,59 @@ fn a_primary_without_a_disk_keeps_the_entries_that_its_slowest_replica_lacks() {
     primary.handle_state_snapshot_saved(NOW, last).unwrap();
     assert_eq!(primary.own_replica().start().sequence, 4);
 }
+
+/// Appends entries of `len` bytes, and commits them with the replica on `b`.
+fn commit(primary: &mut Primary<Bytes>, count: usize, len: usize) -> LogPosition {
+    let data = Bytes::from(vec![0; len]);
+    let last = (0..count).map(|_| primary.append(&fence(1), data.clone()).unwrap()).max().unwrap();
+    primary.handle_reply(NOW, acked(id("b", 1), 1, last.sequence));
+    last
+}
+
+#[test]
+fn entries_are_repeated_only_if_their_acknowledgement_cannot_arrive() {
+    let (mut primary, later) = (serving(Config::default()), Moment::from_millis(60_000));
+    primary.append(&fence(1), data()).unwrap();
+    primary.take_batch(NOW, &name("b"), 8, 1 << 20).unwrap();
+    primary.handle_timer_with(later, |_, awaited| awaited == Awaited::Ack { sent_by: NOW });
+    assert_eq!(primary.ready_peers().count(), 0);
+    primary.handle_timer_with(later, |_, _| false);
+    assert_eq!(primary.ready_peers().count(), 1);
+}
+
+#[test]
+fn a_replica_that_lacks_few_large_entries_does_not_count_yet() {
+    let (mut primary, c) = (serving(Config::default()), name("c"));
+    commit(&mut primary, 3, 100_000);
+    assert_eq!(primary.handle_reply(NOW, sealed(id("c", 2), &[], 1, LogPosition::ZERO)), []);
+    primary.take_batch(NOW, &c, 3, usize::MAX).unwrap();
+    assert_eq!(primary.handle_reply(NOW, acked(id("c", 2), 1, 3)), []);
+    commit(&mut primary, 1, 100_000);
+    assert_eq!(primary.backlogs().map(|backlog| backlog.unsent_len / 100_000).collect::<Vec<_>>(), [2]);
+    primary.take_batch(NOW, &c, 8, usize::MAX).unwrap();
+    assert!(!primary.sends_backlog_to(&c));
+    let effects = primary.handle_reply(NOW, acked(id("c", 2), 1, 5));
+    assert!(
+        matches!(effects[..], [Effect::RequestInSyncUpdate { change: Change::Swap(..), .. }]),
+        "{effects:?}"
+    );
+}
+
+#[test]
+fn the_log_is_kept_for_a_running_state_snapshot_up_to_a_limit() {
+    let mut primary = serving(Config::default());
+    let write_and_cut = |primary: &mut Primary<Bytes>| {
+        let last = commit(primary, 10, 1 << 20);
+        primary.handle_state_snapshot_saved(NOW, last).unwrap();
+        (last, primary.own_replica().start())
+    };
+    let (position, _) = write_and_cut(&mut primary);
+    let effects = primary.handle_reply(NOW, sealed(id("c", 2), &[], 1, LogPosition::ZERO));
+    assert!(matches!(effects[..], [Effect::SendStateSnapshot { .. }]), "{effects:?}");
+    primary.handle_state_snapshot_started(&name("c"), position, 25 << 20);
+    assert_eq!(write_and_cut(&mut primary).1, position);
+    primary.handle_reply(NOW, acked(id("c", 2), 1, position.sequence));
+    assert_eq!(write_and_cut(&mut primary).1, position, "the entries after it are on their way");
+    let (last, start) = write_and_cut(&mut primary);
+    assert_eq!(start.sequence, last.sequence - 3, "they have become larger than the state");
+}

@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::Handover;
-use crate::ids::PartitionId;
+use super::progress::Outgoing;
+use crate::ids::{NodeName, PartitionId};
 use crate::partitions::identity::LogPosition;
 use crate::partitions::replica_check::{Found, Report};
 use crate::partitions::replication::wire::StateSnapshotHeader;
@@ -32,6 +33,9 @@ pub enum ReplicaRequest {
     FullSync,
     /// Same as [`ReplicaRequest::FullSync`], for one partition, if the receiver leads it.
     SyncPartition(PartitionId),
+    /// Requests the progress of the copies that the receiver sends. It needs
+    /// [`Feature::CatchUp`](crate::cluster::feature::Feature::CatchUp). The reply is [`ReplicaRequestReply::Outgoing`].
+    ListOutgoing,
 }
 
 /// A reply to a [`ReplicaRequest`].
@@ -49,6 +53,8 @@ pub enum ReplicaRequestReply {
     Report(Report),
     /// Too many requests of this kind are running. Nothing was done.
     Busy,
+    /// Progress of the copies that the replying node sends, by receiver.
+    Outgoing(Vec<(NodeName, Outgoing)>),
 }
 
 /// Decision about a state snapshot.

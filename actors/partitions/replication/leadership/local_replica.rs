@@ -18,6 +18,7 @@
 //!
 //! Only the state pauses. The log, its acknowledgements and the primary's workers continue.
 
+mod catching_up;
 mod entry_buffer;
 mod persistence;
 mod primary;
@@ -38,13 +39,15 @@ use tumen_core::partitions::replica_check::Found;
 use tumen_core::partitions::replica_set::Record;
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
-    AckPolicy, Body, Config, DeferredReply, Effect, LossNotAccepted, Phase, Primary, ReplicaId, ReplicaLog,
-    Report, SealProgress,
+    AckPolicy, Awaited, Body, Config, DeferredReply, Effect, LossNotAccepted, Phase, Primary, ReplicaId,
+    ReplicaLog, Report, SealProgress,
 };
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::time::Moment;
 use tumen_core::wire::stable_hash;
 
+use self::catching_up::Lag;
+pub(crate) use self::catching_up::NextBatch;
 use self::entry_buffer::EntryBuffer;
 pub(crate) use self::persistence::DiskState;
 use self::primary::{HeldReply, PrimaryState};
@@ -134,6 +137,8 @@ struct Inner {
     kinds: ReplicatedKinds,
     /// Store id of this node's replica that counts, as a primary reported last.
     in_sync_store_id: Option<Life>,
+    /// Distance of a secondary replica to its primary.
+    lag: Lag,
     /// The last primary that sent a message, with its fence.
     last_primary: Option<(Fence, NodeBoot)>,
     /// Reason why the state is unusable, if it is.
@@ -223,6 +228,7 @@ impl LocalReplica {
             config,
             kinds,
             in_sync_store_id: None,
+            lag: Lag::Unknown,
             last_primary: None,
             state_error,
             is_partial: false,
@@ -237,20 +243,6 @@ impl LocalReplica {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns whether the replicas on these nodes all count. The primary knows that of all replicas, another replica
-    /// only of itself.
-    pub(crate) fn are_in_sync(&self, nodes: &[NodeName]) -> bool {
-        let inner = self.lock();
-        match &inner.role {
-            Role::Primary(primary) => {
-                let is_open = matches!(primary.logic.phase(), Phase::Serving | Phase::Releasing);
-                is_open && nodes.iter().all(|node| primary.logic.is_in_sync(node))
-            }
-            Role::Secondary(replica_log) => inner.in_sync_store_id == Some(replica_log.id().life),
-            Role::Changing => false,
-        }
     }
 
     /// Subscribes to the phase of this node as primary.
@@ -314,6 +306,10 @@ impl LocalReplica {
                 | Request::Append { in_sync_store_id: counts, .. } => Some(*counts),
                 Request::Fetch { .. } => None,
             };
+            let commit_index = match &request {
+                Request::Append { commit_index, .. } => Some(*commit_index),
+                Request::Seal { .. } | Request::Fetch { .. } => None,
+            };
             let mut answer = match &mut inner.role {
                 Role::Secondary(replica_log) => replica_log.handle_request(now, &inner.config, request),
                 Role::Primary(primary) => {
@@ -323,6 +319,9 @@ impl LocalReplica {
                 }
                 Role::Changing => unreachable!("seen from outside the lock"),
             };
+            if let Some(commit_index) = commit_index {
+                inner.lag.handle_append(now, commit_index, &answer.reply);
+            }
             if let Some(in_sync_store_id) =
                 announced.filter(|_| !matches!(answer.reply, CopyReply::Refused { .. }))
             {
@@ -476,13 +475,20 @@ impl LocalReplica {
         });
     }
 
-    /// Runs the timers. `disk_lags`: acknowledgements have to wait for the disk.
-    pub(crate) fn handle_timer(&self, now: Moment, disk_lags: bool, out: &mut ReplicaActions) {
+    /// Runs the timers. `disk_lags`: acknowledgements have to wait for the disk. For `can_arrive` see
+    /// [`Primary::handle_timer_with`].
+    pub(crate) fn handle_timer(
+        &self,
+        now: Moment,
+        disk_lags: bool,
+        can_arrive: impl Fn(&NodeName, Awaited) -> bool,
+        out: &mut ReplicaActions,
+    ) {
         self.with(out, |inner, effects, _| {
             inner.set_disk_lags(disk_lags);
             inner.hold.take_if(|hold| hold.expires_at <= now);
             if let Role::Primary(primary) = &mut inner.role {
-                effects.extend(primary.logic.handle_timer(now));
+                effects.extend(primary.logic.handle_timer_with(now, can_arrive));
                 effects.extend(primary.take_commit_updates(now));
             }
         });
@@ -560,21 +566,6 @@ impl LocalReplica {
             effects.extend(more);
             Ok(survivors)
         })
-    }
-
-    /// Takes the next entries for the replica on this node. The flag says whether more wait.
-    pub(crate) fn take_batch(
-        &self,
-        now: Moment,
-        node: &NodeName,
-        entries_max: usize,
-        bytes_max: usize,
-    ) -> Option<(Request<Bytes>, bool)> {
-        let mut inner = self.lock();
-        let Role::Primary(primary) = &mut inner.role else { return None };
-        let request = primary.logic.take_batch(now, node, entries_max, bytes_max)?;
-        let more = primary.logic.ready_peers().any(|ready| ready == node);
-        Some((request, more))
     }
 
     /// Answers a message that only reads from the committed state, and says when that was certainly the newest.
@@ -757,7 +748,12 @@ impl Inner {
     /// Ends the role of primary.
     fn step_down(&mut self) {
         match std::mem::replace(&mut self.role, Role::Changing) {
-            Role::Primary(primary) => self.role = Role::Secondary(Box::new(primary.into_replica_log())),
+            Role::Primary(primary) => {
+                if primary.has_opened() {
+                    self.lag = Lag::None;
+                }
+                self.role = Role::Secondary(Box::new(primary.into_replica_log()));
+            }
             role => self.role = role,
         }
     }

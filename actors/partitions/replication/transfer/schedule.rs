@@ -11,14 +11,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, broadcast};
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::replication::wire::StateSnapshotHeader;
 use tumen_core::partitions::transfers::messages::{Admission, Shown};
-use tumen_core::partitions::transfers::{Allowance, Handover, Limits, TokenBucket, TransferQueue};
+use tumen_core::partitions::transfers::progress::Meters;
+use tumen_core::partitions::transfers::{
+    Allowance, Handover, Limits, TokenBucket, TransferProgress, TransferQueue,
+};
 use tumen_core::time::Moment;
 
 use super::compress::{CompressionCounters, Layout};
@@ -78,6 +81,8 @@ struct OutgoingTransfers {
     scheduler: TransferQueue,
     /// All transfers that wait, run, or pause because the receiver had no room.
     requested: BTreeMap<Handover, RequestedTransfer>,
+    /// State snapshots that new primaries fetch.
+    fetched: BTreeMap<Handover, TransferProgress>,
 }
 
 /// Incoming transfers.
@@ -96,9 +101,10 @@ pub(crate) struct Transfers {
     sending: Mutex<OutgoingTransfers>,
     receiving: Mutex<IncomingTransfers>,
     bucket: Mutex<TokenBucket>,
+    meters: Mutex<Meters>,
     events: broadcast::Sender<TransferEvent>,
     /// Permits for state snapshots that a new primary fetches. They don't wait for the other transfers.
-    pub(super) urgent_permits: Arc<Semaphore>,
+    pub(super) urgent_permits: Semaphore,
     pub(super) compression: CompressionCounters,
     all_read_frames: AtomicBool,
 }
@@ -120,14 +126,16 @@ impl Transfers {
             sending: Mutex::new(OutgoingTransfers {
                 scheduler: TransferQueue::new(outgoing),
                 requested: BTreeMap::new(),
+                fetched: BTreeMap::new(),
             }),
             receiving: Mutex::new(IncomingTransfers {
                 scheduler: TransferQueue::new(incoming),
                 reserved: BTreeMap::new(),
             }),
             bucket: Mutex::new(TokenBucket::new(now, pace.bytes_per_second, burst)),
+            meters: Mutex::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
-            urgent_permits: Arc::new(Semaphore::new(pace.limits.from_node_max.max(1) as usize)),
+            urgent_permits: Semaphore::new(pace.limits.from_node_max.max(1) as usize),
             compression: CompressionCounters::default(),
             all_read_frames: AtomicBool::new(false),
         }
@@ -190,7 +198,35 @@ impl Transfers {
 
     /// Records the progress of an outgoing transfer.
     pub(super) fn handle_send_progress(&self, handover: &Handover, done: u64, total: u64) {
-        lock(&self.sending).scheduler.handle_progress(handover, done, Some(total));
+        let mut sending = lock(&self.sending);
+        sending.scheduler.handle_progress(handover, done, Some(total));
+        if let Some(fetched) = sending.fetched.get_mut(handover) {
+            (fetched.bytes_done, fetched.bytes_total) = (done, Some(total));
+        }
+    }
+
+    /// A new primary fetches a state snapshot. Returns false if that already waits or is being sent.
+    pub(super) fn handle_fetched(&self, now: Moment, handover: &Handover) -> bool {
+        let mut sending = lock(&self.sending);
+        let is_new = !sending.fetched.contains_key(handover);
+        sending.fetched.entry(handover.clone()).or_insert_with(|| TransferProgress {
+            handover: handover.clone(),
+            requested_at: now,
+            started_at: None,
+            bytes_done: 0,
+            bytes_total: None,
+        });
+        is_new
+    }
+
+    /// A state snapshot that a new primary fetched has ended, successfully or not.
+    pub(super) fn handle_fetch_ended(&self, handover: &Handover) {
+        lock(&self.sending).fetched.remove(handover);
+    }
+
+    /// Measurements of the bytes that this node sends to others that catch up.
+    pub(super) fn meters(&self) -> MutexGuard<'_, Meters> {
+        lock(&self.meters)
     }
 
     /// Frees the place of a transfer that pauses or has ended. If it was requested again with another header meanwhile,
@@ -217,7 +253,7 @@ impl Transfers {
     /// Removes waiting transfers that are no longer needed.
     pub(super) fn retain(&self, now: Moment, is_wanted: impl Fn(&Handover, &StateSnapshotHeader) -> bool) {
         let mut sending = lock(&self.sending);
-        let OutgoingTransfers { scheduler, requested } = &mut *sending;
+        let OutgoingTransfers { scheduler, requested, .. } = &mut *sending;
         let gone = requested.extract_if(.., |handover, transfer| {
             !scheduler.is_running(handover) && !is_wanted(handover, &transfer.header)
         });
@@ -273,6 +309,13 @@ impl Transfers {
         lock(&self.receiving).scheduler.handle_ended(now, handover);
     }
 
+    /// Returns whether a state snapshot from this node is arriving or being installed.
+    pub(super) fn is_receiving_from(&self, node: &NodeName) -> bool {
+        let receiving = lock(&self.receiving);
+        let mut handovers = receiving.scheduler.progress().map(|progress| progress.handover);
+        handovers.any(|handover| handover.from == *node && !receiving.reserved.contains_key(&handover))
+    }
+
     /// All transfers from and to this node, for operators.
     pub(super) fn list(&self, now: Moment) -> Vec<Shown> {
         let mut transfers = Vec::new();
@@ -291,24 +334,22 @@ impl Transfers {
                 bytes_total: progress.and_then(|progress| progress.bytes_total),
             });
         }
+        let show = |progress: TransferProgress| Shown {
+            handover: progress.handover,
+            waits: progress.bytes_total.is_none(),
+            age_ms: millis(now.since(progress.requested_at)),
+            bytes_done: progress.bytes_done,
+            bytes_total: progress.bytes_total,
+        };
+        transfers.extend(sending.fetched.values().cloned().map(show));
         drop(sending);
         let receiving = lock(&self.receiving);
-        transfers.extend(
-            receiving.scheduler.progress().filter(|progress| progress.bytes_total.is_some()).map(
-                |progress| Shown {
-                    handover: progress.handover,
-                    waits: false,
-                    age_ms: millis(now.since(progress.requested_at)),
-                    bytes_done: progress.bytes_done,
-                    bytes_total: progress.bytes_total,
-                },
-            ),
-        );
+        transfers.extend(receiving.scheduler.progress().map(show).filter(|shown| !shown.waits));
         transfers
     }
 }
 
-fn millis(time: Duration) -> u64 {
+pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -198,7 +198,7 @@ pub async fn cluster(world: &SimulatedNetwork, n: usize) -> Vec<Runtime> {
 }
 
 pub async fn all_ready(nodes: &[Runtime]) {
-    until("all nodes are ready", || nodes.iter().all(|node| node.ready().is_ok())).await;
+    until("all nodes are ready", || nodes.iter().all(|node| node.complete().is_ok())).await;
 }
 
 pub async fn three_vote(nodes: &[Runtime]) {

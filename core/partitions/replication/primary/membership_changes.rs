@@ -162,12 +162,13 @@ impl<E: Payload> Primary<E> {
         changes
     }
 
-    /// Replicas that are wanted, are not members, and have almost all entries of the primary.
+    /// Replicas that are wanted, are not members, have no backlog, and have almost all entries of the primary.
     fn ready_replicas(&self) -> impl Iterator<Item = ReplicaId> {
         let required =
             self.quorum_index.max(self.opening_sequence).saturating_sub(self.config.join_lag_entries);
-        let is_ready =
-            move |peer: &&Peer| peer.stage == Stage::Streaming && peer.acked > 0 && peer.acked >= required;
+        let is_ready = move |peer: &&Peer| {
+            peer.stage == Stage::Streaming && peer.backlog.is_none() && peer.acked >= required.max(1)
+        };
         let peers = self.peers.iter().filter(is_ready).filter_map(|peer| peer.id.as_ref());
         let is_new = |replica: &&ReplicaId| self.may_join(&replica.node) && !self.record.contains(replica);
         std::iter::once(self.own.id()).chain(peers).filter(is_new).cloned()

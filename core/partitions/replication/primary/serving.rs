@@ -72,7 +72,10 @@ impl<E: Payload> Primary<E> {
         }
         let room = usize::try_from(window - peer.in_flight()).unwrap_or(usize::MAX);
         let limits = (entries_max.min(room), bytes_max);
-        peer.append((now, fence), (&self.own.log, commit_index), &self.record, limits)
+        let first = peer.next;
+        let request = peer.append((now, fence), (&self.own.log, commit_index), &self.record, limits)?;
+        peer.record_batch(first, &self.own.log, commit_index);
+        Some(request)
     }
 
     /// A message with only the commit index for the replica on this node, if the replica does not have it yet and no
@@ -110,10 +113,10 @@ impl<E: Payload> Primary<E> {
             let lag = self.progress().map(|(_, acked)| position.sequence.saturating_sub(acked)).max();
             keep = keep.min(lag.unwrap_or(0));
         }
-        if !self.own.handle_state_snapshot_saved(position, keep) {
+        if !self.own.cut_log(position, keep, self.needed_after(position)) {
             return Err(StateSnapshotRejected);
         }
-        Ok(self.handle_timer(now))
+        Ok(self.handle_timer_with(now, |_, _| true))
     }
 
     /// A state snapshot could not be sent to this node, or received no answer. The primary determines again what the

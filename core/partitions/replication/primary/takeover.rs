@@ -240,11 +240,18 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Repeats the request if the source has not answered, and selects another source after a while.
-    pub(super) fn retry_source(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn retry_source(
+        &mut self,
+        now: Moment,
+        can_arrive: impl Fn(&NodeName) -> bool,
+        effects: &mut Vec<Effect<E>>,
+    ) {
         let Some(source) = &mut self.source else { return };
         let changed = |peer: &Peer| peer.node == source.id.node && peer.id.as_ref() != Some(&source.id);
         let changed = self.peers.iter().any(changed);
-        if !changed && now.since(source.requested_at) < self.config.retry_every {
+        if !changed
+            && (now.since(source.requested_at) < self.config.retry_every || can_arrive(&source.id.node))
+        {
             return;
         }
         source.retries += 1;

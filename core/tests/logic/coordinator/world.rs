@@ -9,7 +9,9 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tumen_core::cluster::configuration::Key;
 use tumen_core::cluster::control::{Command, ControlState, Founding, InSyncUpdate};
-use tumen_core::cluster::coordinator::{Config, Coordinator, Effect, Now, UnreadableReplicas};
+use tumen_core::cluster::coordinator::{
+    Config, Coordinator, Effect, LaggingReplicas, Now, UnreadableReplicas,
+};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::lease::{self, Holder, Release, Reply, Request};
 use tumen_core::cluster::loopback::Loopback;
@@ -526,6 +528,15 @@ impl World {
         for id in self.alive().collect::<Vec<_>>() {
             let effects =
                 self.nodes.get_mut(&id).unwrap().coordinator.handle_unreadable(now, unreadable.clone());
+            self.run(&id, effects);
+        }
+    }
+
+    /// Gives every node these reports about replicas that lag.
+    pub(crate) fn report_lagging(&mut self, reports: &LaggingReplicas) {
+        let now = self.clock();
+        for id in self.alive().collect::<Vec<_>>() {
+            let effects = self.nodes.get_mut(&id).unwrap().coordinator.handle_lagging(now, reports.clone());
             self.run(&id, effects);
         }
     }

@@ -1,0 +1,91 @@
+//! Whether the replicas on this node count and have caught up: for its readiness, and for the leader's choice of primaries.
+//!
+//! ```text
+//!  start, or lost and back ─▶ catching up: not ready ─ all its replicas are complete ─▶ ready, also while it gets further ones
+//! ```
+//!
+//! If a node is drained or lost, all others receive replicas at the same time. They must stay ready meanwhile.
+
+use std::sync::atomic::Ordering;
+
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::ids::{NodeName, PartitionId};
+
+use super::shared::Replication;
+
+impl Replication {
+    /// Number of partitions whose replicas are all complete, as far as this node knows, and number of partitions with a
+    /// replica here. Replicas on lost or leaving nodes are not expected to count. Nor are those on nodes that are away,
+    /// because a primary that never reached them can't see whether they count.
+    pub fn count_complete(&self, snapshot: &Snapshot) -> (usize, usize) {
+        self.count_complete_on(snapshot, |_| true)
+    }
+
+    /// Number of complete replicas on this node and of all that it should have, while it catches up after a start or an
+    /// absence. `None`: it has caught up.
+    pub fn check_caught_up(&self, snapshot: &Snapshot) -> Option<(usize, usize)> {
+        if self.shared.has_caught_up.load(Ordering::Acquire) {
+            return None;
+        }
+        let (complete, all) = self.count_complete_on(snapshot, |node| *node == self.shared.me);
+        if complete == all && self.may_serve_in(snapshot) {
+            self.shared.has_caught_up.store(true, Ordering::Release);
+        }
+        (complete < all).then_some((complete, all))
+    }
+
+    /// Partitions in which the leader may take this node's replica for complete although it isn't, sorted.
+    pub fn lagging(&self, snapshot: &Snapshot) -> Vec<PartitionId> {
+        let (now, me) = (self.now(), &self.shared.me);
+        let counted = snapshot.partitions().filter(|(_, assignment)| assignment.is_in_sync(me));
+        let missing =
+            counted.map(|(partition, _)| partition).filter(|partition| self.replica(*partition).is_none());
+        let mut lagging: Vec<PartitionId> = missing.collect();
+        for replica in self.replicas() {
+            let is_counted = snapshot.assignment(replica.partition).is_some_and(|it| it.is_in_sync(me));
+            if replica.lags(now, is_counted) {
+                lagging.push(replica.partition);
+            }
+        }
+        lagging.sort_unstable();
+        lagging
+    }
+
+    /// If a snapshot continues without this boot, its replicas may miss writes from now on.
+    pub(super) fn handle_own_status(&self, snapshot: &Snapshot) {
+        if !self.may_serve_in(snapshot) && self.shared.has_caught_up.swap(false, Ordering::AcqRel) {
+            self.replicas().iter().for_each(|replica| replica.handle_left_behind());
+        }
+    }
+
+    fn may_serve_in(&self, snapshot: &Snapshot) -> bool {
+        let member = snapshot.member(self.shared.me.as_str());
+        member.is_some_and(|member| member.id() == self.shared.transport.local() && member.status.may_serve())
+    }
+
+    /// As [`Self::count_complete`], for the replicas on the selected nodes.
+    fn count_complete_on(
+        &self,
+        snapshot: &Snapshot,
+        is_selected: impl Fn(&NodeName) -> bool,
+    ) -> (usize, usize) {
+        let index = snapshot.member_index(self.shared.me.as_str()).map(|at| at as u32);
+        let Some(index) = index.filter(|_| self.has_replicated_kinds()) else { return (0, 0) };
+        let (now, leaving) = (self.now(), self.departures().leaving(snapshot));
+        let (mut complete, mut all) = (0, 0);
+        for (partition, assignment) in snapshot.partitions() {
+            let replicated = snapshot.group(partition.group).is_some_and(|group| group.spec.replicated);
+            if !replicated || !assignment.copies.contains(&index) {
+                continue;
+            }
+            let members = assignment.copies.iter().map(|at| &snapshot.members[*at as usize]);
+            let nodes = members.filter(|member| member.status.may_serve()).map(|member| member.name());
+            let nodes: Vec<NodeName> =
+                nodes.filter(|node| is_selected(node) && !leaving.contains(node)).cloned().collect();
+            all += 1;
+            complete +=
+                usize::from(self.replica(partition).is_some_and(|replica| replica.are_complete(now, &nodes)));
+        }
+        (complete, all)
+    }
+}

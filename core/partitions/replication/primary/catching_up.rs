@@ -1,0 +1,120 @@
+//! Replicas that catch up: their backlog, and the part of the log that is kept for them.
+//!
+//! ```text
+//!  far behind ─▶ state snapshot at P ─▶ backlog: committed entries after P, paced ─▶ all acknowledged: it may count
+//!                └──────────── the log is kept from P on, up to a limit ─────────┘
+//! ```
+//!
+//! Nothing here affects safety. It decides when bytes are sent, and when a replica is worth counting.
+
+use super::Primary;
+use crate::ids::NodeName;
+use crate::partitions::replication::LogPosition;
+use crate::partitions::replication::log::{Log, Payload};
+use crate::partitions::replication::peer::{Backlog, Peer, Stage};
+use crate::time::Moment;
+
+/// A replica that lacks at most this many committed bytes has no backlog.
+const BACKLOG_LEN_MIN: usize = 4 << 10;
+/// Number of bytes that the log keeps for a replica that catches up. During and after a state snapshot it keeps as many as
+/// that has, if those are more. Beyond that a new state snapshot is the shorter way.
+const KEEP_LEN: usize = 16 << 20;
+
+/// An answer that a primary waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Awaited {
+    /// The acknowledgement of entries.
+    Ack {
+        /// The first of them was sent at this time or earlier.
+        sent_by: Moment,
+    },
+    /// The entries or the state snapshot that a new primary fetches.
+    Log,
+}
+
+/// Progress of a replica's backlog, for display.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BacklogProgress {
+    /// Node of the replica.
+    pub node: NodeName,
+    /// Time at which the backlog was found.
+    pub since: Moment,
+    /// Number of bytes that were sent.
+    pub sent_len: u64,
+    /// Number of bytes that were not sent yet.
+    pub unsent_len: u64,
+}
+
+impl<E: Payload> Primary<E> {
+    /// The state snapshot for the replica on this node is at `position` or later, and has `len` bytes as far as known. The
+    /// log keeps the entries that follow it.
+    pub fn handle_state_snapshot_started(&mut self, node: &NodeName, position: LogPosition, len: usize) {
+        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.node == *node)
+            && let Stage::StateSnapshot(at) = &mut peer.stage
+        {
+            *at = position.max(*at);
+            peer.keep_len_max = len.max(KEEP_LEN);
+        }
+    }
+
+    /// True if the next entries for the replica on this node belong to its backlog. They should leave room for others.
+    pub fn sends_backlog_to(&self, node: &NodeName) -> bool {
+        self.peers.iter().any(|peer| peer.sends_backlog() && peer.node == *node)
+    }
+
+    /// Progress of the replicas that receive a backlog.
+    pub fn backlogs(&self) -> impl Iterator<Item = BacklogProgress> {
+        self.peers.iter().filter(|peer| peer.sends_backlog()).filter_map(|peer| {
+            let Backlog { since, sent_len, .. } = peer.backlog?;
+            let unsent_len = self.own.log.lens(peer.next - 1, self.quorum_index).sum::<usize>() as u64;
+            Some(BacklogProgress { node: peer.node.clone(), since, sent_len, unsent_len })
+        })
+    }
+
+    /// Sequence number after which replicas that catch up need the log, if it is cut at `position`. A replica that needs more
+    /// than its limit is left out.
+    pub(super) fn needed_after(&self, position: LogPosition) -> u64 {
+        let log = &self.own.log;
+        let needed_after = |peer: &Peer| {
+            let after = match peer.stage {
+                Stage::StateSnapshot(at) => at.sequence,
+                Stage::Streaming => peer.acked,
+                Stage::Probing => return None,
+            };
+            let fits =
+                after >= log.start().sequence && !log.exceeds(after, position.sequence, peer.keep_len_max);
+            fits.then_some(after)
+        };
+        let served =
+            self.peers.iter().filter(|peer| peer.keep_len_max > 0 && !self.gone_nodes.contains(&peer.node));
+        served.filter_map(needed_after).min().unwrap_or(u64::MAX)
+    }
+}
+
+impl Peer {
+    /// The replica continues after its last acknowledged entry. If it lacks many committed ones, they are its backlog.
+    pub(super) fn find_backlog<E: Payload>(&mut self, now: Moment, log: &Log<E>, commit_index: u64) {
+        self.backlog = log.exceeds(self.acked, commit_index, BACKLOG_LEN_MIN).then(|| {
+            let new = Backlog { end: commit_index, since: now, sent_len: 0 };
+            Backlog { end: commit_index, ..self.backlog.unwrap_or(new) }
+        });
+    }
+
+    /// The replica has answered. The log is kept for it until it has acknowledged its backlog.
+    pub(super) fn record_answer(&mut self) {
+        self.backlog.take_if(|backlog| backlog.end <= self.acked);
+        self.keep_len_max = if self.backlog.is_some() { self.keep_len_max.max(KEEP_LEN) } else { 0 };
+    }
+
+    /// A batch that began at `first` was sent.
+    pub(super) fn record_batch<E: Payload>(&mut self, first: u64, log: &Log<E>, commit_index: u64) {
+        if let Some(backlog) = self.backlog.as_mut().filter(|backlog| first <= backlog.end) {
+            backlog.end = commit_index;
+            backlog.sent_len += log.lens(first - 1, self.next - 1).sum::<usize>() as u64;
+        }
+    }
+
+    fn sends_backlog(&self) -> bool {
+        self.stage == Stage::Streaming && self.backlog.is_some_and(|backlog| self.next <= backlog.end)
+    }
+}
