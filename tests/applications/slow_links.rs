@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use tumen::http::shapes::{CatchingUp, Moves};
 use tumen::prelude::*;
-use tumen::testing::{Recorder, TestCluster};
+use tumen::testing::{Recorder, TestCluster, TestClusterBuilder};
 use tumen_core::wire::stable_hash;
 
 use crate::SECOND;
@@ -45,11 +45,11 @@ impl EntityQuery<Get> for Slot {
     }
 }
 
-async fn start(nodes: usize, partitions: u32) -> TestCluster {
+async fn start(cluster: TestClusterBuilder, partitions: u32) -> TestCluster {
     let setup = move |node: tumen::Builder| {
         node.partitions(partitions).entity::<Slot>(|e| e.handles::<Set>().queries::<Get>())
     };
-    TestCluster::new(nodes).start(setup).await
+    cluster.start(setup).await
 }
 
 fn blob_key(number: usize) -> String {
@@ -181,7 +181,7 @@ fn assert_leads_some(cluster: &TestCluster, number: usize) {
 
 #[tokio::test]
 async fn an_added_node_catches_up() {
-    let cluster = start(3, 8).await;
+    let cluster = start(TestCluster::new(3), 8).await;
     fill(&cluster.node(0), 1).await;
     assert_catches_up(&cluster, 3, [0, 1], async { assert_eq!(cluster.add_node().await, 3) }).await;
     assert_leads_some(&cluster, 3);
@@ -189,7 +189,7 @@ async fn an_added_node_catches_up() {
 
 #[tokio::test]
 async fn a_node_that_lost_its_data_catches_up() {
-    let cluster = start(3, 8).await;
+    let cluster = start(TestCluster::new(3), 8).await;
     fill(&cluster.node(0), 1).await;
     cluster.crash(2).await;
     cluster.settle().await;
@@ -199,7 +199,7 @@ async fn a_node_that_lost_its_data_catches_up() {
 
 #[tokio::test]
 async fn a_node_that_missed_writes_catches_up() {
-    let cluster = start(3, 8).await;
+    let cluster = start(TestCluster::new(3), 8).await;
     cluster.split(&[2]);
     cluster.settle().await;
     sleep(2 * SECOND).await;
@@ -209,8 +209,20 @@ async fn a_node_that_missed_writes_catches_up() {
 }
 
 #[tokio::test]
+async fn a_node_that_returns_with_its_disk_counts_and_catches_up() {
+    let cluster = start(TestCluster::new(3).disks(), 8).await;
+    cluster.stop(2).await;
+    cluster.settle().await;
+    fill(&cluster.node(0), 1).await;
+    let (snapshot, away) = (cluster.node(0).snapshot().unwrap(), cluster.node(2));
+    assert!(snapshot.partitions().all(|(_, assignment)| assignment.is_in_sync(away.name())));
+    assert_catches_up(&cluster, 2, [0, 1], cluster.restart(2)).await;
+    assert_leads_some(&cluster, 2);
+}
+
+#[tokio::test]
 async fn a_node_catches_up_from_a_state_snapshot() {
-    let cluster = start(3, 1).await;
+    let cluster = start(TestCluster::new(3), 1).await;
     fill(&cluster.node(0), 4).await;
     cluster.crash(2).await;
     cluster.settle().await;
@@ -221,7 +233,7 @@ async fn a_node_catches_up_from_a_state_snapshot() {
 
 #[tokio::test]
 async fn a_new_primary_that_lags_fetches_the_state_once() {
-    let cluster = start(3, 1).await;
+    let cluster = start(TestCluster::new(3), 1).await;
     let primary = cluster.primary_of("any");
     // The first of the others by name takes over. It is cut off too briefly to learn that it lags.
     let (heir, source) = [(1, 2), (0, 2), (0, 1)][primary];
@@ -246,9 +258,10 @@ async fn a_new_primary_that_lags_fetches_the_state_once() {
 
 #[tokio::test]
 async fn nodes_stay_ready_while_they_take_over_the_replicas_of_another() {
-    let cluster = start(4, 8).await;
-    fill(&cluster.node(0), 1).await;
-    cluster.set_bandwidth(Some(BYTES_PER_SECOND));
+    let cluster = start(TestCluster::new(4), 8).await;
+    // Each node sends and receives, so calls pass twice as many queues.
+    fill(&cluster.node(0), 2).await;
+    cluster.set_bandwidth(Some(2 * BYTES_PER_SECOND));
     let status = async |number, request| http(&cluster, number, request, &[], "").await.0;
     cluster.stop(3).await;
     sleep(SECOND / 4).await;

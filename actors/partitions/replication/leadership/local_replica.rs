@@ -272,7 +272,7 @@ impl LocalReplica {
         let mut effects = Vec::new();
         let result = act(&mut inner, &mut effects, out);
         inner.apply_effects(self.partition, effects, out);
-        inner.finish_event(out);
+        inner.finish_event(self.partition, out);
         inner.count_phases(self.partition, out);
         self.publish_status(&mut inner);
         result
@@ -895,7 +895,7 @@ impl Inner {
     }
 
     /// Runs after every event: applies the log, releases replies, and cuts the log.
-    fn finish_event(&mut self, out: &mut ReplicaActions) {
+    fn finish_event(&mut self, partition: PartitionId, out: &mut ReplicaActions) {
         self.apply_committed();
         self.request_writes(out);
         if self.disk_state.is_none() && self.replica_log().needs_snapshot(&self.config) {
@@ -905,10 +905,8 @@ impl Inner {
                 }
                 Role::Primary(_) => {
                     let effects = self.save_snapshot();
-                    debug_assert!(
-                        effects.iter().all(|effect| matches!(effect, Effect::Send { .. })),
-                        "{effects:?}"
-                    );
+                    // A replica may need a state snapshot after this cut.
+                    self.apply_effects(partition, effects, out);
                 }
                 Role::Changing => {}
             }
