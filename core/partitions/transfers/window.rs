@@ -114,7 +114,9 @@ mod tests {
     fn a_delay_with_another_cause_slows_a_copy_only_if_it_is_long() {
         let mut window = BurstWindow::default();
         run(&mut window, 1_000, 1);
-        assert!(run(&mut window, 12_500, 100) >= 10, "{window:?}");
+        let before = window.burst_len();
+        run(&mut window, 12_500, 100);
+        assert!(window.burst_len() > 2 * before, "{window:?}");
         run(&mut window, 12_500, 300);
         assert_eq!(window.burst_len(), LEN_MIN);
     }

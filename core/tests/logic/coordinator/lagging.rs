@@ -37,10 +37,10 @@ fn a_node_that_returns_leads_only_partitions_that_have_caught_up() {
     world.pass(ms(100));
     world.kill(&former);
     world.pass(ms(2000));
-    assert!(world.snapshot().partitions().all(|(_, assignment)| assignment.is_in_sync(&name(2))));
     world.start(2);
     world.pass(ms(4000));
     assert_eq!(world.snapshot().member("node-2").unwrap().status, Status::Up);
+    assert!(world.snapshot().partitions().all(|(_, assignment)| assignment.is_in_sync(&name(2))));
     assert!(led_by(&world, 2).is_empty(), "the report of its former boot does not count");
     report(&mut world, &[2], 0..16);
     assert!(led_by(&world, 2).is_empty());
