@@ -88,7 +88,7 @@ fn two_that_cannot_reach_each_other_both_serve_through_the_third() {
     wait_until("the link is relayed", PATIENCE, || {
         let health =
             cluster.http.get(&cluster.node(leader).http, "/health/cluster").unwrap().text().to_owned();
-        tumen_harness::check(health.contains("link_cut"), || health.clone())
+        check(health.contains("link_cut"), || health.clone())
     });
     cluster.put(cut[1], &own, "relayed");
     cluster.heal();
