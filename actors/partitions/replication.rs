@@ -188,6 +188,7 @@ impl Replication {
             let (wanted, gone) = self.wanted_and_unavailable(snapshot, assignment);
             replica.handle_assignment(now, wanted, gone, &mut out);
             replica.handle_leaving(now, &leaving, &mut out);
+            replica.handle_replication(now, snapshot, &mut out);
             self.perform(&replica, out);
         }
         let nodes = u32::try_from(snapshot.members.len()).unwrap_or(u32::MAX);

@@ -59,6 +59,10 @@ pub enum Change {
     /// them again. It also does if fewer than S of the former stores are left, and every member has reported the bytes
     /// that its disk kept. In that case entries that were acknowledged but not yet on disk may be missing.
     Renew(Vec<ReplicaId>),
+    /// Lowers `high` towards this number of replicas, which an operator has set. The members stay.
+    ///
+    /// Voters before version 0.1.2 can't read it, so it is requested only after the switch of formats.
+    Lower(u32),
 }
 
 /// Reason why a change is invalid. Nothing changed.
@@ -84,6 +88,9 @@ pub enum Illegal {
     /// The replica set would have more than [`MEMBERS_MAX`] members.
     #[error("{0} replicas exceed the limit")]
     TooMany(usize),
+    /// `high` exceeds neither the wanted number of replicas nor the number of members.
+    #[error("the write quorum is as low as this number of replicas allows")]
+    NotLower,
 }
 
 /// Maximum number of members of one partition.
@@ -145,6 +152,7 @@ impl Record {
                 next.high = next.high.saturating_sub(1).max(next.members.len() as u32);
             }
             Change::Renew(replicas) => next.renew(replicas)?,
+            Change::Lower(replicas) => next.high = self.lowered_high(*replicas).ok_or(Illegal::NotLower)?,
         }
         let (left, needed) = (next.members.len(), next.write_quorum());
         if left < needed {
@@ -176,12 +184,10 @@ impl Record {
         Ok(Self { epoch: self.epoch.next(), revision: Revision::ZERO, members: survivors, high })
     }
 
-    /// Returns the replica set after an operator lowered the wanted number of replicas. `None`: `high` stays the same.
-    /// The members stay, and are removed one by one.
-    pub fn lowered(&self, replicas: u32) -> Option<Self> {
-        let high = self.high.min(replicas).max(self.members.len() as u32);
-        let revision = self.revision.next();
-        (high < self.high).then(|| Self { high, revision, ..self.clone() })
+    /// Returns `high` if an operator wants this number of replicas. `None`: it stays the same. It never falls below the
+    /// number of members, which are removed one by one.
+    pub fn lowered_high(&self, replicas: u32) -> Option<u32> {
+        Some(replicas.max(self.members.len() as u32)).filter(|high| *high < self.high)
     }
 
     /// Returns the replica set for the next primary.
@@ -263,7 +269,12 @@ mod tests {
         let too_few = Err(Illegal::TooFew { left: 1, needed: 2 });
         assert_eq!(three.changed(&Change::Drop(replica("c", 1))), too_few);
         assert_eq!(
-            three.lowered(2).unwrap().changed(&Change::Drop(replica("c", 1))).unwrap().write_quorum(),
+            three
+                .changed(&Change::Lower(2))
+                .unwrap()
+                .changed(&Change::Drop(replica("c", 1)))
+                .unwrap()
+                .write_quorum(),
             1
         );
         let left = three.changed(&Change::Retire(replica("c", 1))).unwrap();

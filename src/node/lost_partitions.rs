@@ -36,13 +36,16 @@ impl Node {
     /// that are left, or starts empty if there is none. Acknowledged writes that only missing replicas have are lost. They
     /// stay lost even if such a replica returns later.
     ///
+    /// A stalled partition, whose primary has too few replicas left for a write, loses nothing. Its writes need fewer
+    /// replicas afterwards, until nodes are added.
+    ///
     /// The partition's primary determines which replicas are left. The leader checks against the committed members that too
     /// few of them can answer. The method returns what was given up once the snapshot is committed. A repeated call changes
     /// nothing, because the partition is not lost then.
     ///
     /// # Errors
-    /// The partition is not lost, or a reachable replica has not yet reported its data: nothing is given up. The cluster has
-    /// no leader, or the partition has no primary that answers. [`Error::NoAnswer`]: the loss may still be accepted.
+    /// The partition is neither lost nor stalled, or a reachable replica has not yet reported its data: nothing is given up.
+    /// The cluster has no leader, or the partition has no primary that answers. [`Error::NoAnswer`]: the loss may still be accepted.
     pub async fn accept_loss(&self, partition: PartitionId) -> Result<AcceptLossOutcome> {
         let deadline = Instant::now() + ACCEPT_WITHIN;
         loop {

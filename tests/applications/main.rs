@@ -31,6 +31,7 @@ mod http_schemas;
 mod idempotency_keys;
 mod kinds;
 mod kinds_on_disk;
+mod lost_nodes;
 mod message_names;
 mod registry;
 mod releases;

@@ -59,6 +59,7 @@ impl Replication {
         let mode = snapshot.group(fence.partition.group).map(|group| group.spec.mode).unwrap_or_default();
         replica.become_primary(self.now(), (fence, mode), assignment.record(), wanted, gone, &mut out);
         replica.handle_leaving(self.now(), &self.departures().leaving(snapshot), &mut out);
+        replica.handle_replication(self.now(), snapshot, &mut out);
         self.perform(&replica, out);
     }
 

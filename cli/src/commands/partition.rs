@@ -18,10 +18,13 @@ pub(super) enum PartitionCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Accept the data loss of a lost partition for good. It continues with the remaining data, or empty if none is left.
+    /// Give up the missing replicas of a lost or stalled partition. It continues with the remaining data, or empty if none is left.
     ///
-    /// Acknowledged writes that no remaining replica has are lost, even if a replica with them returns later. The command is
-    /// refused if the partition is not lost. First start all nodes that may still have its data.
+    /// Acknowledged writes that no remaining replica has are lost, even if a replica with them returns later. First start all
+    /// nodes that may still have its data.
+    ///
+    /// A stalled partition loses no write: it continues with the present replicas, and a write then needs fewer of them until
+    /// nodes are added. The command is refused if the partition is neither lost nor stalled.
     AcceptLoss {
         /// Id of the partition, such as `partition-7`.
         id: String,

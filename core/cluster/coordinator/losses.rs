@@ -1,4 +1,4 @@
-//! Accepted losses: on an operator's request, a lost partition continues with the replicas that are left.
+//! Accepted losses: on an operator's request, a lost or stalled partition continues with the replicas that are left.
 //!
 //! ```text
 //!  requested ─▶ its primary: is it lost? ─ no ─▶ rejected

@@ -10,6 +10,7 @@
 //! boot has exactly one `Primary`. A second one would write other entries at the same positions. If the actor that owns
 //! it is lost, the epoch is released.
 
+mod accepted_loss;
 mod catching_up;
 mod membership_changes;
 mod serving;
@@ -149,6 +150,8 @@ pub struct Primary<E> {
     gone_nodes: Vec<NodeName>,
     /// Nodes that stop or leave as planned, or have done so.
     leaving_nodes: Vec<NodeName>,
+    /// Number of replicas that the operator has set, if the write quorum may follow it.
+    replication: Option<u32>,
     peers: Vec<Peer>,
     source: Option<LogSource>,
     /// True if too many stores were lost, so that the present stores of all members replace the former ones.
@@ -183,6 +186,7 @@ impl<E: Payload> Primary<E> {
             wanted_nodes,
             gone_nodes,
             leaving_nodes: Vec::new(),
+            replication: None,
             peers: Vec::new(),
             source: None,
             renewing: false,
@@ -345,6 +349,17 @@ impl<E: Payload> Primary<E> {
         let mut effects = Vec::new();
         if !self.has_ended() && self.leaving_nodes != leaving_nodes {
             self.leaving_nodes = leaving_nodes;
+            self.advance(now, &mut effects);
+        }
+        effects
+    }
+
+    /// The operator wants this number of replicas, however many nodes there are. The write quorum falls to what that number
+    /// needs. `None`: the voters may not know [`Change::Lower`].
+    pub fn handle_replication(&mut self, now: Moment, replication: Option<u32>) -> Vec<Effect<E>> {
+        let mut effects = Vec::new();
+        if !self.has_ended() && self.replication != replication {
+            self.replication = replication;
             self.advance(now, &mut effects);
         }
         effects

@@ -28,7 +28,7 @@ pub enum State {
     Opening,
     /// The partition is served.
     Serving,
-    /// The partition is served, but no write is acknowledged, because fewer than W members are available.
+    /// The primary has all entries, but no write is acknowledged, because fewer than W members are available.
     Stalled,
     /// The primary releases the partition.
     Releasing,
@@ -77,8 +77,11 @@ impl<E: Payload> Primary<E> {
         let copies: Vec<CopyReport> = record.members.iter().map(member_report).collect();
         let answered = copies.iter().filter(|copy| copy.state == CopyState::Here).count();
         let (write_quorum, seal_quorum) = (record.write_quorum(), record.seal_quorum());
+        let present = copies.iter().filter(|copy| alive(&copy.id.node)).count();
         let state = match self.phase() {
             Phase::Sealing if progress.is_lost(&alive) => State::Lost,
+            // With more, the primary drops the missing members and opens.
+            Phase::Opening if present < record.high.div_ceil(2) as usize => State::Stalled,
             Phase::Sealing | Phase::Adopting | Phase::Opening => State::Opening,
             Phase::Serving if answered < write_quorum => State::Stalled,
             Phase::Serving => State::Serving,

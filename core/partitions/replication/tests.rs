@@ -355,6 +355,23 @@ fn an_accepted_loss_continues_with_the_newest_logs_and_ends_the_epoch() {
 }
 
 #[test]
+fn a_serving_primary_gives_up_members_only_without_a_write_quorum_and_ends_the_epoch() {
+    let mut primary = serving(Config::default());
+    let last = primary.append(&fence(1), data()).unwrap();
+    let two = |node: &NodeName| node.as_str() != "b";
+    assert_eq!(primary.handle_loss_accepted(two), Err(LossNotAccepted::NotSealing));
+    let one = |node: &NodeName| node.as_str() == "a";
+    let (remains, effects) = primary.handle_loss_accepted(one).unwrap();
+    assert_eq!(
+        (&remains.survivors[..], &effects[..]),
+        (&[(id("a", 1), last)][..], &[Effect::Released { last }][..])
+    );
+    assert!(remains.check_lost(one).is_ok() && remains.check_lost(two).is_err(), "the leader checks again");
+    assert_eq!(primary.handle_reply(NOW, acked(id("b", 1), 1, 2)), []);
+    assert_eq!(primary.commit_index(), 1);
+}
+
+#[test]
 fn a_loss_is_accepted_only_after_all_available_members_answered() {
     let members = [("a", 1), ("b", 1), ("c", 1), ("d", 1), ("e", 1)];
     let mut primary = nominated(Config::default(), with_two_committed("a"), record(2, &members));

@@ -157,6 +157,25 @@ fn one_of_two_continues_and_the_other_returns_empty() {
     holds("two of which one is gone", world);
 }
 
+/// Two of three members are gone, and only one of them has the last acknowledged entry.
+fn stalled(budget: Budget) -> World {
+    let prelude = vec![Do(Append(0)), DeliverTo(1), Do(Gone(1)), Do(Gone(2)), Do(Learn(0))];
+    World { candidates: vec![0, 2], prelude, ..three(budget) }
+}
+
+#[test]
+fn a_stalled_partition_loses_nothing_if_its_missing_members_are_given_up() {
+    holds("stalled", stalled(Budget { appends: 1, promotions: 1, lapses: 1, losses: 1, changes: 1, ..NONE }));
+}
+
+#[test]
+fn the_write_quorum_falls_with_the_wanted_replicas_after_members_are_gone() {
+    let mut world = stalled(Budget { appends: 1, promotions: 1, lapses: 1, changes: 3, ..NONE });
+    world.wanted_sets.push(vec![0]);
+    world.prelude.extend([Do(ChangeWanted), Do(Learn(0))]);
+    holds("lowered", world);
+}
+
 #[test]
 fn three_epochs_one_after_the_other() {
     let budget = Budget { promotions: 2, lapses: 2, ..NONE };

@@ -31,7 +31,7 @@ use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tumen_core::cluster::control::InSyncUpdate;
 use tumen_core::cluster::recovery::HeldReplica;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::snapshot::{Mode, Snapshot};
 use tumen_core::ids::{Epoch, Generation, GroupId, Life, NodeBoot, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
@@ -455,6 +455,17 @@ impl LocalReplica {
         });
     }
 
+    /// A snapshot says how many replicas the operator wants.
+    pub(crate) fn handle_replication(&self, now: Moment, snapshot: &Snapshot, out: &mut ReplicaActions) {
+        let group = snapshot.group(self.partition.group).filter(|_| snapshot.has_tables());
+        self.with(out, |inner, effects, _| {
+            if let Role::Primary(primary) = &mut inner.role {
+                effects
+                    .extend(primary.logic.handle_replication(now, group.map(|group| group.spec.replication)));
+            }
+        });
+    }
+
     /// Sets the mode of the snapshot in which the partition has this epoch.
     pub(crate) fn set_mode(
         &self,
@@ -550,7 +561,7 @@ impl LocalReplica {
         }
     }
 
-    /// Releases the epoch if the partition is lost, and returns the surviving replicas.
+    /// Releases the epoch if the partition is lost or stalled, and returns the surviving replicas.
     pub(crate) fn accept_loss(
         &self,
         epoch: Epoch,

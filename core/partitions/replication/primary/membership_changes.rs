@@ -32,6 +32,8 @@ impl<E: Payload> Primary<E> {
         // A requested change may take effect at any time, so the request is repeated until the outcome is known. This
         // applies even if the new member has failed since, because the next change can only follow this one.
         let due = match pending.requested_at {
+            // The same members hold the same entries, and a lower W only raises S.
+            None if matches!(pending.change, Change::Lower(_)) => true,
             None => self.quorum_index_of(&pending.next) >= self.quorum_index.max(self.opening_sequence),
             Some(requested_at) => now.since(requested_at) >= self.config.retry_every,
         };
@@ -75,6 +77,12 @@ impl<E: Payload> Primary<E> {
         members.len() + retired == self.wanted_nodes.len()
             && members.iter().all(|replica| is_wanted(replica) && is_present(replica))
             && self.member_to_retire().is_none()
+            && self.lowering().is_none()
+    }
+
+    /// The change that is due if the partition once had more members than it has now and than the operator wants.
+    fn lowering(&self) -> Option<Change> {
+        self.replication.filter(|replicas| self.record.lowered_high(*replicas).is_some()).map(Change::Lower)
     }
 
     /// True if this node leaves and its replica is no longer a member.
@@ -124,7 +132,7 @@ impl<E: Payload> Primary<E> {
                 record.members.iter().map(|member| self.successor_of(member)).collect();
             return all.map(Change::Renew).into_iter().collect();
         }
-        let mut changes = Vec::new();
+        let mut changes = Vec::from_iter(self.lowering());
         let (restored, new_replicas): (Vec<ReplicaId>, Vec<ReplicaId>) =
             self.ready_replicas().partition(|new| record.life_on(&new.node).is_some());
         // Several members lost their stores at once. With one swap at a time, W members of the new set might never
@@ -142,7 +150,9 @@ impl<E: Payload> Primary<E> {
             }
         }
         let others = || record.members.iter().filter(|member| member.node != self.own.id().node);
-        let gone_member = others().find(|member| self.gone_nodes.contains(&member.node));
+        // The one with the shortest log goes first, because W of the remaining members must have the committed entries.
+        let gone_members = others().filter(|member| self.gone_nodes.contains(&member.node));
+        let gone_member = gone_members.min_by_key(|member| self.acked_by(member));
         let surplus_member = others().find(|member| !self.wanted_nodes.contains(&member.node));
         let enough = record.members.len() >= self.wanted_nodes.len();
         for new in new_replicas {

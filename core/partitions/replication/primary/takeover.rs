@@ -16,7 +16,7 @@ const FETCH_RETRIES_MAX: u8 = 10;
 /// Members that delay the opening of a partition, and the remaining data of the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealProgress {
-    /// Seal quorum S: number of members that must have sealed the new epoch.
+    /// Seal quorum S: number of members that must have sealed the new epoch. For a stalled partition, the write quorum.
     pub needed: usize,
     /// Number of members that have sealed it.
     pub sealed: usize,
@@ -32,7 +32,7 @@ pub struct SealProgress {
 /// Reason why an operator cannot accept a loss. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum LossNotAccepted {
-    /// The partition is open, is about to open, or is being released.
+    /// The partition has a write quorum, is about to open, or is being released.
     #[error("the partition is not lost: enough of its replicas answered")]
     NotSealing,
     /// Enough members may still answer.
@@ -100,23 +100,6 @@ impl<E: Payload> Primary<E> {
             }
         }
         progress
-    }
-
-    /// An operator accepts the loss of the partition. From the next epoch on, the replica set consists of the remaining
-    /// data of its members only. This epoch is released immediately, so that later answers cannot change the set.
-    ///
-    /// # Errors
-    /// The loss cannot be accepted. Nothing changed.
-    pub fn handle_loss_accepted(
-        &mut self,
-        alive: impl Fn(&NodeName) -> bool,
-    ) -> Result<(SealProgress, Vec<Effect<E>>), LossNotAccepted> {
-        if self.phase != Phase::Sealing || self.record.is_unopened() {
-            return Err(LossNotAccepted::NotSealing);
-        }
-        let progress = self.seal_progress();
-        progress.check_lost(alive)?;
-        Ok((progress, self.release_now()))
     }
 
     /// Selects the best log once S members have sealed the epoch. It contains all acknowledged entries, because every W

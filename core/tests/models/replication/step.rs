@@ -182,10 +182,6 @@ impl World {
             Action::ChangeWanted => {
                 state.left.wanted_sets -= 1;
                 state.register.wanted_set += 1;
-                let replica_count = self.wanted_sets[state.register.wanted_set as usize].len() as u32;
-                if let Some(lowered) = state.register.record.lowered(replica_count) {
-                    state.register.record = lowered;
-                }
                 state.register.version += 1;
             }
             Action::Gone(at) => {
@@ -300,14 +296,13 @@ impl World {
         Some(())
     }
 
-    /// True if the present primary reports the partition as lost.
+    /// True if the present primary reports the partition as lost or stalled.
     fn is_reported_lost(&self, state: &State) -> bool {
         let Register { record, primary: (at, _), gone, .. } = &state.register;
         let primary = state.nodes[*at as usize].primary();
-        primary.filter(|primary| primary.fence().epoch == record.epoch).is_some_and(|primary| {
-            primary.phase() == Phase::Sealing
-                && primary.seal_progress().check_lost(|node| !gone.contains(&index_of(node))).is_ok()
-        })
+        primary
+            .filter(|primary| primary.fence().epoch == record.epoch)
+            .is_some_and(|primary| primary.check_loss(|node| !gone.contains(&index_of(node))).is_ok())
     }
 
     /// The primary releases its epoch and reports the remaining data. The voters commit a replica set that contains
@@ -315,6 +310,7 @@ impl World {
     fn accept_loss(&self, state: &mut State, successor: u8) -> Option<()> {
         let Register { primary: (at, _), gone, .. } = state.register.clone();
         let Role::Primary(primary) = &mut state.nodes[at as usize].role else { return None };
+        let is_stalled = primary.phase() > Phase::Sealing;
         let accepted = primary.handle_loss_accepted(|node| !gone.contains(&index_of(node)));
         let (standing, effects) = accepted.ok()?;
         self.run(state, at, effects);
@@ -325,7 +321,10 @@ impl World {
         let left = |sequence: &u64, entry: &Entry<Value>| {
             *sequence <= end && best.as_ref().and_then(|node| node.entry(*sequence)) == Some(entry)
         };
-        state.given_up.extend(state.promised.extract_if(.., |sequence, entry| !left(sequence, entry)));
+        // A stalled partition must keep all of them.
+        state
+            .given_up
+            .extend(state.promised.extract_if(.., |sequence, entry| !is_stalled && !left(sequence, entry)));
         state.accepted += 1;
         state.register.record = state.register.record.with_loss_accepted(survivors).unwrap();
         state.register.primary = (successor, state.nodes[successor as usize].run);
@@ -339,7 +338,7 @@ impl World {
         let gone = || register.gone.iter().map(|at| name(*at)).collect::<Vec<_>>();
         let leaving = || register.leaving.iter().map(|at| name(*at)).collect::<Vec<_>>();
         let wanted = self.wanted(&register);
-        let epoch = register.record.epoch;
+        let (epoch, replication) = (register.record.epoch, Some(wanted.len() as u32));
         let record =
             self.mutant.bend_record(&register, &state.nodes, &self.wanted_sets[register.wanted_set as usize]);
         let node = &mut state.nodes[at as usize];
@@ -348,6 +347,7 @@ impl World {
             let mut effects = primary.handle_record(now, register.record.clone());
             effects.extend(primary.handle_assignment(now, wanted.clone(), gone()));
             effects.extend(primary.handle_leaving(now, leaving()));
+            effects.extend(primary.handle_replication(now, replication));
             self.run(state, at, effects);
         }
         let node = &mut state.nodes[at as usize];
@@ -359,6 +359,7 @@ impl World {
             let (mut primary, mut effects) =
                 Primary::new(now, self.config(), fence(epoch), *replica, record, wanted, gone());
             effects.extend(primary.handle_leaving(now, leaving()));
+            effects.extend(primary.handle_replication(now, replication));
             node.role = Role::Primary(Box::new(primary));
             self.run(state, at, effects);
         }
