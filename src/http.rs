@@ -50,6 +50,7 @@ mod stored_entities;
 #[cfg(test)]
 pub(crate) mod testing;
 mod transfers;
+mod upgrade;
 
 use std::io;
 

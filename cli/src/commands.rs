@@ -35,6 +35,7 @@ mod restore;
 mod settings;
 mod state;
 mod transfers;
+mod upgrade;
 mod watch;
 
 use std::error::Error;

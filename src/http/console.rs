@@ -27,7 +27,7 @@ use tumen_core::wire::stable_hash;
 
 use super::app::AppState;
 use super::error_response::ErrorResponse;
-use super::{draining, events, health, shapes};
+use super::{draining, events, health, shapes, upgrade};
 
 /// Longest and shortest time between two frames.
 const FRAME_EVERY: Duration = Duration::from_secs(1);
@@ -82,6 +82,7 @@ impl Viewer {
                 "health",
                 json!({ "status": health.status, "reasons": health.reasons, "partitions": health.partitions }),
             ),
+            ("format", json!(upgrade::format_of(&node))),
             ("invariants", json!(node.invariants())),
         ] {
             self.add_changed(&mut frame, name, &part.to_string());

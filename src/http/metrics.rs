@@ -18,6 +18,7 @@ use tumen_actors::partitions::promotions;
 use tumen_actors::partitions::replication::phases::{self, MODES, ReplicationStats};
 use tumen_actors::store::COMMIT_DURATIONS;
 use tumen_core::GroupId;
+use tumen_core::cluster::format::Format;
 use tumen_core::cluster::health::Status;
 use tumen_core::cluster::local_view::LocalView;
 use tumen_core::cluster::member::{self, Member};
@@ -186,6 +187,13 @@ fn put_cluster(page: &mut Page, node: &Node) {
         "tumen_plan_version",
         "Version of the newest snapshot that this node knows.",
         node.current_epoch().0,
+    );
+    let help = "Format of the cluster's data, or 0 without a snapshot. `tumen cluster upgrade` switches to the newest.";
+    page.gauge("tumen_data_format", help, snapshot.map_or(0, |snapshot| snapshot.format().number().into()));
+    page.gauge(
+        "tumen_data_format_newest",
+        "Newest format that this node knows.",
+        Format::NEWEST.number().into(),
     );
     page.gauge("tumen_term", "Newest term of a leader that this node knows.", runtime.term().0);
     let is_leader = node.leader().as_ref() == Some(node.name());

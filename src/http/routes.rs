@@ -46,6 +46,7 @@ use super::shapes;
 use super::state;
 use super::stored_entities;
 use super::transfers;
+use super::upgrade;
 use crate::node::{Node, Partition, PartitionStats};
 use crate::worker::check_key;
 
@@ -71,6 +72,8 @@ pub(crate) fn routes(node: Node, stopping: CancellationToken) -> Router {
         .route("/cluster/views", get(health::views))
         .route("/cluster/settings", get(settings::list))
         .route("/cluster/settings/{name}", put(settings::put))
+        .route("/cluster/format", get(upgrade::format))
+        .route("/cluster/upgrade", post(upgrade::upgrade))
         .route("/cluster/found", post(founding::found_cluster))
         .route("/cluster/rejoin", post(founding::rejoin_cluster))
         .route("/config", get(cluster_config::get_all))

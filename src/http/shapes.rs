@@ -17,6 +17,7 @@ mod configuration;
 mod draining;
 mod events;
 mod exchange;
+mod format;
 mod health;
 mod names;
 mod process;
@@ -36,6 +37,7 @@ pub use configuration::{ConfigEntries, ConfigEntry, ConfigNews, ConfigWritten};
 pub use draining::{Departed, DrainProgress, OrderDrain, SetWeight, Undrained, WeightSet};
 pub use events::{Event, Rejoined};
 pub use exchange::{Group, GroupMember, GroupMembers, Groups, Said, Topic, Topics};
+pub use format::{ClusterFormat, ClusterUpgraded};
 pub use health::{
     BalanceHealth, ClusterHealth, HealthReason, HealthTally, LagHealth, NodeHealth, NodesHealth,
     PartitionHealth, PartitionsHealth, ReplicaHealth,

@@ -5,6 +5,7 @@ use tumen::testing::TestCluster;
 use tumen::{Format, SplitPolicy};
 
 use crate::SECOND;
+use crate::http_client::HttpClient;
 use crate::kinds::{Kind, Sums, register};
 
 const KINDS: &[Kind] = &[Kind::Credits, Kind::Wallet];
@@ -89,4 +90,26 @@ async fn sides_keep_their_format_and_a_switch_on_one_of_them_holds_after_they_me
     assert_format(&cluster, 0..3, Format::Tables);
     split().await;
     assert_format(&cluster, 0..3, Format::Tables);
+}
+
+#[tokio::test]
+async fn routes_and_metrics_remind_of_the_switch_while_the_cluster_is_healthy() {
+    let cluster = TestCluster::new(3).old_format().start(|node| node.health_interval(SECOND)).await;
+    tokio::time::sleep(3 * SECOND).await;
+    let http = HttpClient::of(&cluster);
+    for (request, expected) in [
+        (
+            "GET /cluster/format",
+            r#"{"format":2,"newest":3,"older_nodes":[],"advice":"run `tumen cluster upgrade`"#,
+        ),
+        ("GET /metrics", "\ntumen_data_format 2\n"),
+        ("GET /health/cluster", r#""reasons":[]"#),
+        ("POST /cluster/upgrade", r#""changed":true"#),
+        ("POST /cluster/upgrade", r#""changed":false"#),
+        ("GET /cluster/format", r#"{"format":3,"newest":3,"older_nodes":[],"advice":null}"#),
+        ("GET /metrics", "\ntumen_data_format 3\n"),
+    ] {
+        let (status, body) = http.send(request, "").await;
+        assert!(status == 200 && body.contains(expected), "{request}: {status} {body}");
+    }
 }

@@ -129,6 +129,7 @@ function frameOf100Nodes(seconds) {
     cluster: { name: "large", mode: "sync", version: 7, term: 1, leader: "node-1", nodes },
     map: Array.from({ length: 512 }, (_, at) => [`partition-${at}`, 1, roles(at)]),
     health: { status: "degraded", reasons: [{ code: "node_lost", status: "degraded", message: "node-42 is lost" }], partitions: { critical: 0, total: 512 } },
+    format: { format: 2, newest: 3, older_nodes: [], advice: "run `tumen cluster upgrade`" },
     invariants: { invariants: {}, seen: [] },
     loads: Object.fromEntries(nodes.filter(({ state }) => state === "up").map((node) => [node.name, load])),
   };
@@ -152,6 +153,7 @@ test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => 
   await shows(page, "rate", /99,000 in all/);
   await shows(page, "latency", /0.5 ms p50\s+0.9 ms p90\s+1.8 ms p99/);
   assert.match(await page.innerText("#nodes tbody tr"), /^node-42\s+lost/);
+  await shows(page, "reasons", /format is still 2.\s+run tumen cluster upgrade/);
   await checkViews(page, "100-nodes");
   await page.getByLabel("Filter nodes").fill("zone-0");
   assert.equal(await page.locator("#nodes tbody tr").count(), 34);

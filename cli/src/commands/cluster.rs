@@ -3,7 +3,7 @@
 use clap::Subcommand;
 
 use super::client::{CliError, Client, CommonArgs};
-use super::{founding, recover, settings};
+use super::{founding, recover, settings, upgrade};
 
 /// Subcommands of `tumen cluster`.
 #[derive(Debug, Subcommand)]
@@ -22,6 +22,13 @@ pub(super) enum ClusterCommand {
     /// The settings that all nodes share.
     #[command(flatten)]
     Settings(settings::SettingsCommand),
+    /// Switch the cluster to the newest data format, after tumen was upgraded on all nodes. This is final.
+    ///
+    /// Until the switch a cluster keeps the format of tumen 0.1.1 and can go back to that version. Afterwards it refuses
+    /// older nodes, and they can't open its data directories. Requests continue meanwhile. `tumen status` shows the format.
+    ///
+    /// The command is refused while a member runs an older version, even if that member is stopped. It is safe to repeat.
+    Upgrade(CommonArgs),
     /// Make a node that waits for members of its former cluster found a new, empty cluster without them.
     ///
     /// Use this only if those members are gone for good; `tumen status` lists them. The node refuses if it waits for no
@@ -39,7 +46,7 @@ impl ClusterCommand {
         match self {
             Self::Recover(args) => args.common(),
             Self::Settings(command) => command.common(),
-            Self::Found(common) => common,
+            Self::Upgrade(common) | Self::Found(common) => common,
             Self::Rejoin(args) => &args.common,
         }
     }
@@ -50,6 +57,7 @@ pub(super) fn run(client: &Client, json: bool, command: &ClusterCommand) -> Resu
     match command {
         ClusterCommand::Recover(args) => recover::run(client, json, args),
         ClusterCommand::Settings(command) => settings::run(client, json, command),
+        ClusterCommand::Upgrade(_) => upgrade::run(client, json),
         ClusterCommand::Found(_) => founding::found_cluster(client, json),
         ClusterCommand::Rejoin(args) => founding::rejoin_cluster(client, args),
     }

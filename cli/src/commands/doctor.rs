@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tumen::http::shapes::{
-    Cluster, ClusterHealth, Invariants, Partition, PartitionStats, Partitions, Ready, Seeds, UnreachedSeed,
+    Cluster, ClusterHealth, HealthReason, Invariants, Partition, PartitionStats, Partitions, Ready, Seeds,
+    UnreachedSeed,
 };
 use tumen_core::cluster::transport::reachability::format_wait;
 
@@ -17,6 +18,7 @@ use super::client::{CliError, Client};
 use super::founding::two_clusters;
 use super::output::print_line;
 use super::settings;
+use super::upgrade::{data_format, format_text};
 
 /// Maximum number of listed addresses.
 const SEEDS_NAMED_MAX: usize = 8;
@@ -80,6 +82,11 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     if found.iter().any(|finding| finding.code == "disk_stalled") {
         found.retain(|finding| finding.code != "uneven");
     }
+    if let Some(stalled) = health_reason(client, "partitions_stalled")? {
+        let advice = "Start the missing nodes (`tumen partition show ID` lists them). If they are gone for good, \
+                      `tumen partition accept-loss ID` continues with the remaining replicas.";
+        found.insert(0, Finding::new("stalled", format!("{}.", stalled.message), advice));
+    }
     if !lost.is_empty() {
         // Lost partitions are the most urgent problem, so they come first.
         found.insert(0, loss_finding(&lost));
@@ -93,10 +100,15 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         let advice = "First save the data of the cluster that you remove: `tumen backup DIR`.";
         found.insert(0, Finding::new("two_clusters", what, advice));
     }
+    // An older format is no problem: an operator keeps it for as long as the upgrade may be taken back.
+    let older_format = data_format(client)?.filter(|format| format.advice.is_some());
     if json {
         let mut report = serde_json::json!({ "findings": found });
         if !survey.not_asked.is_empty() {
             report["not_asked"] = serde_json::json!(survey.not_asked);
+        }
+        if let Some(format) = &older_format {
+            report["data_format"] = serde_json::json!(format);
         }
         print_line(report)?;
     } else {
@@ -105,6 +117,9 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         }
         for Finding { what, advice, .. } in &found {
             print_line(format_args!("{what}\n  {advice}"))?;
+        }
+        if let Some(format) = older_format.as_ref().and_then(format_text) {
+            print_line(format_args!("note: the data format is {format}"))?;
         }
         for (name, why) in &survey.not_asked {
             print_line(format_args!("note: the view of {name} is missing: {why}"))?;
@@ -307,15 +322,20 @@ fn findings(
     found
 }
 
-/// Reports partitions with too few replicas although there are enough nodes. Nodes of older versions do not report this.
-fn missing_replicas(client: &Client) -> Result<Option<Finding>, CliError> {
+/// Returns the reason with this code from the cluster's health. Nodes of older versions do not report it.
+fn health_reason(client: &Client, code: &str) -> Result<Option<HealthReason>, CliError> {
     let health = match client.get::<ClusterHealth>("/health/cluster") {
         Ok(health) => health.value,
         Err(CliError::Rejected(why)) if why.code == "not_found" => return Ok(None),
         Err(CliError::Unexpected { .. }) => return Ok(None),
         Err(why) => return Err(why),
     };
-    let reason = health.reasons.into_iter().find(|reason| reason.code == "copies_missing");
+    Ok(health.reasons.into_iter().find(|reason| reason.code == code))
+}
+
+/// Reports partitions with too few replicas although there are enough nodes.
+fn missing_replicas(client: &Client) -> Result<Option<Finding>, CliError> {
+    let reason = health_reason(client, "copies_missing")?;
     Ok(reason.map(|reason| Finding {
         code: "copies_missing",
         node: None,

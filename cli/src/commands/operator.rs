@@ -10,6 +10,7 @@ use tumen::http::shapes::{Cluster, Departed, Node, Partition, PartitionStats, Pa
 use super::client::{CliError, Client, CommonArgs, ParsedResponse, encoded};
 use super::doctor::{count, lost_partitions, name_list, not_ready_reason, violations};
 use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
+use super::upgrade::{data_format, format_text};
 use super::{
     backup, check, cluster, configuration, doctor, draining, entity, exchange, founding, health, names,
     partition, process, restore, settings, state, transfers, watch,
@@ -308,6 +309,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         restore: Option<&'a tumen::http::shapes::UnfinishedRestore>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         catching_up: Vec<tumen::http::shapes::NodeCatchUp>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        data_format: Option<&'a tumen::http::shapes::ClusterFormat>,
     }
     let response = client.get::<Cluster>("/cluster")?;
     let nodes = all_nodes(&response);
@@ -318,6 +321,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let two_clusters = founding::two_clusters(client)?;
     let restore = restore::unfinished(client)?;
     let catching_up = transfers::catching_up(client)?;
+    let format = data_format(client)?;
     if json {
         let because = unready.as_deref();
         let lost = lost.iter().map(|partition| &*partition.id).collect();
@@ -330,6 +334,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             two_clusters: two_clusters.as_deref(),
             restore: restore.as_ref(),
             catching_up,
+            data_format: format.as_ref(),
             lost,
         };
         return Ok(print_line(serde_json::to_string(&status).map_err(io::Error::from)?)?);
@@ -351,6 +356,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     ];
     for [label, value] in lines {
         print_line(format_args!("{label:<12}{value}"))?;
+    }
+    if let Some(format) = format.as_ref().and_then(format_text) {
+        print_line(format_args!("{:<12}{format}", "format"))?;
     }
     for catch_up in &catching_up {
         print_line(format_args!("{:<12}{}", "copying", transfers::catch_up_text(catch_up)))?;

@@ -211,3 +211,29 @@ fn two_clusters_that_neither_can_drop_refuse_each_other() {
         assert_eq!(one.check_peer(&greeting("c", 1)), Ok(()));
     }
 }
+
+#[test]
+fn after_the_switch_an_older_node_is_refused_unless_its_cluster_is_the_one_that_stays() {
+    let cluster = |id, members| ClusterSummary {
+        id: ClusterId(id),
+        founded_at: UnixMillis(0),
+        generation: Generation::ZERO,
+        version: Version::ZERO,
+        members,
+        stranded: false,
+        has_client_data: members > 1,
+    };
+    let switched = |members| {
+        Greeting { member_of: Some(cluster(1, members)), ..greeting("a", 1) }.refusing_older_nodes()
+    };
+    let older = |member_of| Greeting { member_of, ..greeting("b", 1) };
+    for member_of in [None, Some(cluster(1, 3)), Some(cluster(2, 1))] {
+        let why = switched(3).check_peer(&older(member_of)).unwrap_err().to_string();
+        assert!(why.contains("start b with tumen 0.1.2 or later"), "{why}");
+    }
+    assert_eq!(switched(1).check_peer(&older(Some(cluster(2, 3)))), Ok(()));
+    let mut newer = greeting("c", 1);
+    newer.info.services.push(crate::cluster::feature::Feature::Tables.service());
+    assert_eq!(switched(3).check_peer(&newer), Ok(()));
+    assert_eq!(switched(3).replicated_kinds(), newer.replicated_kinds());
+}

@@ -3,6 +3,7 @@
 use super::*;
 use crate::cluster::configuration::{ExpectedVersion, Json, Key, Write};
 use crate::cluster::control::Command;
+use crate::cluster::format::SwitchStage;
 use crate::cluster::proposed_snapshot::ProposedSnapshot;
 use crate::cluster::snapshot::{GroupSpec, Mode};
 use crate::ids::{Boot, ClusterName, GroupId, Life, NodeBoot};
@@ -134,4 +135,15 @@ fn what_is_kept_depends_on_how_many_replicas_a_write_needed() {
     // If replies wait for no replica, only the primary's replica has everything.
     let all = remaining_partitions(&snapshot, &mine, &[], |_| false);
     assert_eq!((all[1].kept, all[5].kept), (Kept::Most, Kept::All));
+}
+
+#[test]
+fn a_recovery_keeps_the_format_whichever_member_survives() {
+    for stage in [SwitchStage::Open, SwitchStage::Closed, SwitchStage::Done] {
+        let mut former = snapshot_with(&[&["a", "b", "c"]]);
+        stage.record_in(&mut former.members);
+        let next =
+            ControlState::default().recovered(&former, &node("c"), &[], Term(LEAP), (7, UnixMillis(8)));
+        assert_eq!(next.snapshot.unwrap().switch_stage(), stage);
+    }
 }

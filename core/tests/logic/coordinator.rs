@@ -1,6 +1,7 @@
 //! Tests of the leader's state machine with several nodes: fixed scenarios, and storms of seeded random faults.
 
 mod drains;
+mod formats;
 mod lagging;
 mod settings;
 mod world;

@@ -16,7 +16,7 @@ const ADVICE = {
   disk_stalled: "Check the disk of this node. If it stays stalled, kill the node and replace the disk.",
   partitions_lost: "Start the nodes that have the data. If they are gone for good, run `tumen partition accept-loss`.",
   partitions_unserved: "Start a node that has a replica of these partitions.",
-  partitions_stalled: "Start the missing replicas. `tumen partition show` lists them.",
+  partitions_stalled: "Start the missing replicas. `tumen partition show` lists them. If they are gone for good, run `tumen partition accept-loss`.",
   partitions_opening: "`tumen partition show` lists the nodes that they wait for.",
   copies_missing: "Bring missing nodes back, or add nodes.",
   copies_joining: "Wait. `tumen partitions --moves` shows the progress.",
@@ -37,7 +37,7 @@ const reason = (status, message, advice) =>
   element("li", {}, element("p", { class: status }, message), element("p", { class: "muted" }, ...withCode(advice)));
 const violators = (loads) => Object.keys(loads).filter((name) => loads[name].violations > 0);
 
-export function showHealth({ cluster, health, loads }) {
+export function showHealth({ cluster, health, loads, format }) {
   const up = cluster.nodes.filter((node) => node.state === "up").length;
   const { total, critical } = health.partitions;
   show("summary", figure(`${up}/${cluster.nodes.length}`, "nodes up"), figure(`${number(total - critical)}/${number(total)}`, "partitions served"));
@@ -49,7 +49,9 @@ export function showHealth({ cluster, health, loads }) {
     ...violators(loads).map((name) => reason("critical", `${name} has seen a violated invariant`, report)),
     ...sorted.map(({ status, message, code }) => reason(status, message, ADVICE[code] ?? "Run `tumen doctor`.")),
   ];
-  if (reasons.length === 0) reasons.push(reason("healthy", "Everything is served.", "There is nothing to do."));
+  const idle = format.advice ? "" : "There is nothing to do.";
+  if (reasons.length === 0) reasons.push(reason("healthy", "Everything is served.", idle));
+  if (format.advice) reasons.push(reason("", `The data format is still ${format.format}.`, format.advice));
   show("reasons", ...reasons);
 }
 

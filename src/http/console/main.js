@@ -15,9 +15,9 @@ let state = {};
 
 function onFrame(frame, isFirst) {
   state = { ...(isFirst ? { map: null } : state), ...frame };
-  const { cluster, source, health } = state;
+  const { cluster, source, health, format } = state;
   show("cluster-name", `· cluster ${cluster.name}`);
-  show("source", `seen by ${source.name} · mode ${cluster.mode} · snapshot ${cluster.version} · term ${cluster.term}`);
+  show("source", `seen by ${source.name} · mode ${cluster.mode} · format ${format.format ?? "none"} · snapshot ${cluster.version} · term ${cluster.term}`);
   showStatus(health.status, "");
   byId("panels").hidden = false;
   byId("login").hidden = true;

@@ -15,6 +15,7 @@ use tumen_core::cluster::coordinator::{
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::lease::{self, Holder, Release, Reply, Request};
 use tumen_core::cluster::loopback::Loopback;
+use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::NodeInfo;
 use tumen_core::cluster::snapshot::{GroupSpec, Mode, Snapshot};
 use tumen_core::ids::*;
@@ -158,9 +159,10 @@ impl World {
             .next_back()
     }
 
+    /// Starts a node of this version. Its cluster admits older nodes until [`Self::upgrade`].
     pub(crate) fn start(&mut self, n: usize) -> NodeBoot {
         let features = Feature::ALL.into_iter().map(Feature::service);
-        self.start_with(n, features.chain([machine().service()]).collect())
+        self.start_with(n, features.chain([machine().service(), Mark::FoundsOldFormat.service()]).collect())
     }
 
     /// Starts a node of version 0.1.0.
