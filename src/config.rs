@@ -143,6 +143,9 @@ settings_table! {
         /// Time that the leader waits for a lost node before it has the node's replicas created again on other nodes.
         /// Partitions whose primary was on the node get a new one immediately.
         plain rebuild_after: Duration = "30s" [in "0s" to "24h"];
+        /// Time for which a node that has failed twice in a row gets no primaries after its return. It doubles with each
+        /// further failure, up to 32 times this. The node's replicas count meanwhile. 0s turns the pause off.
+        plain failback_pause: Duration = "10s" [in "0s" to "1h"];
         /// Time that a node that stopped in good order stays a member and keeps its replicas, so that a rolling restart
         /// moves no data. It applies only with `data_dir`; with 0s the node leaves immediately. The default is twice the 30
         /// s that orchestrators give a process to stop, so that a stop and a start both fit. It is usually longer than

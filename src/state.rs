@@ -73,7 +73,7 @@ pub struct NodeState {
     /// Name of the node.
     pub name: String,
     /// `up`, `leaving`, `away` or `lost`. The state is `unreachable` if the answering node is cut off from the majority and
-    /// from this node.
+    /// from this node, and `restarted` if a new process of the node runs that is not admitted yet.
     pub state: String,
     /// Address of its cluster port.
     pub address: String,

@@ -24,6 +24,7 @@ use tumen_core::cluster::coordinator::{
     AskError, Coordinator, Effect, LaggingReplicas, LossOutcome, Now, UnreadableReplicas, certify_change,
 };
 use tumen_core::cluster::format::SwitchStage;
+use tumen_core::cluster::health::PausedFailback;
 use tumen_core::cluster::kinds::KnownKinds;
 use tumen_core::cluster::lease::{self, Release, Reply};
 use tumen_core::cluster::member::{Member, NodeInfo};
@@ -68,6 +69,8 @@ pub trait CoordinatorEnvironment: Send + Sync + 'static {
     fn release_locally(&self, partitions: Vec<Release>);
     /// Delivers a lease reply for this node itself.
     fn reply_locally(&self, reply: Reply);
+    /// Replaces the pauses that health shows.
+    fn report_failbacks(&self, paused: Vec<PausedFailback>);
 }
 
 /// Outcome of a proposal.
@@ -704,6 +707,7 @@ impl Actor for AssignmentCoordinator {
             }
         };
         self.run_effects(&myself, state, effects);
+        self.environment.report_failbacks(state.coordinator.paused_failbacks(now.moment));
         log_failure(state);
         answer_loss_requests(state);
         answer_refused_settings(state);

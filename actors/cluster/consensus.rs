@@ -43,6 +43,7 @@ mod handle;
 mod raft_network;
 #[expect(clippy::result_large_err, reason = "openraft's errors are as large as they are")]
 mod raft_store;
+mod round_trips;
 mod rpc;
 mod serve;
 mod settings;
@@ -232,6 +233,7 @@ impl ConsensusState {
         let Some(running) = &mut self.running else { return };
         let now = shared.clock.now();
         running.update_last_message(shared.last_leader_message());
+        running.election.set_round_trip(shared.majority_round_trip().unwrap_or_default());
         let mut effect = None;
         match message {
             ConsensusMsg::RaftStateChanged { electorate, leading, vote, membership } => {
@@ -295,7 +297,12 @@ impl ConsensusState {
             };
             let (shared, myself) = (Arc::clone(&self.handle.shared), self.myself.clone());
             task::spawn(async move {
-                let (voter, deadline) = (Life(voter), shared.settings.election_timeout_max);
+                let voter = Life(voter);
+                let deadline = shared
+                    .connections
+                    .exchange
+                    .round_trips()
+                    .deadline(&node, shared.settings.election_timeout_max);
                 let reply = shared.connections.exchange.send_request(
                     &node,
                     Some(voter),

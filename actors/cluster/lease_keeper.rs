@@ -47,6 +47,11 @@ impl Lease {
         act(&mut self.holder.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Returns the settings of leases.
+    pub fn config(&self) -> Config {
+        self.with(|holder| holder.config())
+    }
+
     /// Returns the releases that no snapshot has acknowledged yet.
     pub fn releases(&self) -> Vec<Release> {
         self.with(|holder| holder.releases().collect())

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
-use tumen_core::cluster::health::Reason;
+use tumen_core::cluster::health::{PausedFailback, Reason};
 use tumen_core::cluster::local_view::Connectivity;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Epoch, NodeBoot, NodeName, PartitionId, Term, Version};
@@ -27,6 +27,8 @@ pub(super) struct ClusterView {
     pub(super) health: Health,
     /// Health reasons that follow from the reports about links.
     pub(super) link_reasons: watch::Sender<Vec<Reason>>,
+    /// The pauses that this node imposes while it leads.
+    pub(super) paused_failbacks: watch::Sender<Vec<PausedFailback>>,
     pub(super) events: Events,
     leader: watch::Sender<(Term, Option<NodeName>)>,
     /// The voters, as the leader of this term announced them.
@@ -45,6 +47,7 @@ impl ClusterView {
             lost_partitions: LostPartitionTracker::default(),
             health,
             link_reasons: watch::Sender::default(),
+            paused_failbacks: watch::Sender::default(),
             events: Events::default(),
             leader: watch::Sender::default(),
             announced_voters: watch::Sender::default(),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tumen_core::cluster::control::{Command, ControlState};
+use tumen_core::cluster::health::PausedFailback;
 use tumen_core::cluster::kinds::KnownKinds;
 use tumen_core::cluster::lease::{Release, Reply};
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest, RequestResult};
@@ -76,6 +77,12 @@ impl CoordinatorEnvironment for NodeEnvironment {
     fn release_locally(&self, partitions: Vec<Release>) {
         if let Some(parts) = self.parts.upgrade() {
             parts.runtime.ports.manager.cast(PartitionManagerMsg::RequestRelease(partitions));
+        }
+    }
+
+    fn report_failbacks(&self, paused: Vec<PausedFailback>) {
+        if let Some(parts) = self.parts.upgrade() {
+            parts.view.paused_failbacks.send_replace(paused);
         }
     }
 

@@ -1,16 +1,21 @@
-//! Reports about the links between nodes. Only some nodes can observe such a fact, and the health of every node shows it.
+//! Reports about links that are cut, flap or are slow. Only some nodes can observe such a fact, and the health of every node shows it.
 //!
 //! ```text
-//!  relayed sessions here ─▶ topic `cut-links` ─▶ every node: HealthMonitor
+//!  relayed sessions here ──────────▶ topic `cut-links` ───┐
+//!  the leader's pauses ────────────▶ topic `failbacks` ───┼─▶ every node: HealthMonitor
+//!  round trips to the other voters ▶ topic `slow-voters` ─┘
 //! ```
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tumen_core::cluster::health::{CutLink, Reason};
+use tumen_core::cluster::health::{CutLink, PausedFailback, Reason};
+use tumen_core::cluster::lease;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
+use tumen_core::ids::NodeBoot;
 
 use super::parts::NodeParts;
 use crate::cluster::pubsub::Hub;
@@ -19,20 +24,42 @@ use crate::{codec, transport};
 /// Publishes this node's reports, and collects those of the members.
 pub(super) struct LinkReports {
     cut_links: Reports<CutLink>,
+    failbacks: Reports<PausedFailback>,
+    /// Round trips in milliseconds.
+    slow_voters: Reports<u64>,
+    round_trip_max: Duration,
 }
 
 impl LinkReports {
-    pub(super) fn new() -> Self {
-        Self { cut_links: Reports::new("cut-links") }
+    pub(super) fn new(lease: lease::Config) -> Self {
+        Self {
+            cut_links: Reports::new("cut-links"),
+            failbacks: Reports::new("failbacks"),
+            slow_voters: Reports::new("slow-voters"),
+            round_trip_max: lease.round_trip_max(),
+        }
     }
 
     /// Exchanges the reports, and requests a health check if their sum has changed.
     pub(super) fn refresh(&mut self, parts: &NodeParts, snapshot: &Snapshot) {
-        let reasons: Vec<Reason> = self.cut_links(parts, snapshot).into_iter().collect();
+        let own = parts.view.paused_failbacks.borrow().clone();
+        let paused =
+            self.failbacks.exchange(&parts.hub, snapshot, own).into_iter().map(Reason::FailbackPaused);
+        let reasons: Vec<Reason> =
+            paused.chain(self.cut_links(parts, snapshot)).chain(self.slow_voters(parts, snapshot)).collect();
         if *parts.view.link_reasons.borrow() != reasons {
             parts.view.link_reasons.send_replace(reasons);
             parts.view.health.request_check();
         }
+    }
+
+    fn slow_voters(&mut self, parts: &NodeParts, snapshot: &Snapshot) -> Option<Reason> {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let own = parts.raft.consensus().majority_round_trip().filter(|time| *time > self.round_trip_max);
+        // Rounded, so that the report rarely changes.
+        let own = own.map(|time| millis(time).next_multiple_of(50)).into_iter().collect();
+        let round_trip_ms = self.slow_voters.exchange(&parts.hub, snapshot, own).into_iter().max()?;
+        Some(Reason::VotersSlow { round_trip_ms, limit_ms: millis(self.round_trip_max) })
     }
 
     fn cut_links(&mut self, parts: &NodeParts, snapshot: &Snapshot) -> Option<Reason> {
@@ -66,7 +93,12 @@ impl<T: PartialEq + Serialize + DeserializeOwned> Reports<T> {
         } else if own != self.published && hub.retain(&self.topic, codec::pack(&own)).is_ok() {
             self.published = own;
         }
-        let may_serve = |id| snapshot.members.iter().any(|it| it.id() == id && it.status.may_serve());
+        // A new boot counts before it is admitted, because the reported problem may prevent that.
+        let may_serve = |id: &NodeBoot| {
+            snapshot
+                .member(id.node.as_str())
+                .is_some_and(|it| it.info.boot() <= id.boot && it.status.may_serve())
+        };
         let messages = hub.current(&self.topic);
         let lists = messages.iter().filter(|message| may_serve(&message.publisher));
         lists

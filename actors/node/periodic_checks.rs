@@ -32,7 +32,7 @@ const AT_REST_AFTER: Duration = Duration::from_secs(30);
 /// Checks this node's contact until it stops. A stopping node ends its own lease and sessions, which is no outage.
 pub(super) async fn follow_connectivity(parts: Arc<NodeParts>) {
     let mut lease_watch = LeaseWatch::default();
-    let (mut link_reports, mut reported_at) = (LinkReports::new(), Moment::ZERO);
+    let (mut link_reports, mut reported_at) = (LinkReports::new(parts.runtime.lease.config()), Moment::ZERO);
     let mut ticks = tokio::time::interval(CHECK_CONNECTIVITY_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !parts.lifecycle.is_stopping() {
@@ -46,6 +46,7 @@ pub(super) async fn follow_connectivity(parts: Arc<NodeParts>) {
         }
         let leased = parts.runtime.lease_guard.is_open()
             || snapshot.as_deref().is_some_and(|snapshot| receives_snapshots(&parts, snapshot));
+        let is_member = snapshot.as_ref().is_some_and(|snapshot| snapshot.names(&parts.id));
         let cut_off = lease_watch.check(parts.clock.now(), snapshot.map(|snapshot| snapshot.cluster), leased);
         let sessions = parts.transport.sessions().into_iter().map(|session| session.peer);
         let reached = sessions.chain([parts.id.clone()]).collect();
@@ -55,8 +56,8 @@ pub(super) async fn follow_connectivity(parts: Arc<NodeParts>) {
             continue;
         }
         parts.view.connectivity.send_replace(Arc::new(now));
-        // While this node reaches a majority, a changed session must persist for a while before it counts for health.
-        if cut_off || before.cut_off {
+        // While a member reaches a majority, a changed session must persist for a while before it counts for health.
+        if cut_off || before.cut_off || !is_member {
             parts.view.health.request_check();
         }
     }

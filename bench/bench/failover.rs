@@ -121,7 +121,8 @@ pub(crate) fn measure(load: Duration, mode: Mode) -> Result<Figures, DemoError> 
 fn start_cluster(mode: Mode) -> Result<(Fleet, Duration), DemoError> {
     let mode = mode.show();
     let flags = ["--cluster", "bench", "--partitions", "64", "--replication", "3", "--min-nodes", "3"];
-    let flags = flags.into_iter().chain(["--mode", &mode]).map(str::to_owned).collect();
+    let flags =
+        flags.into_iter().chain(["--mode", &mode, "--failback-pause", "0s"]).map(str::to_owned).collect();
     let mut fleet = Fleet::new(NODES, flags, Arc::default())?.with_disks();
     let boot = fleet.start()?;
     Ok((fleet, boot))

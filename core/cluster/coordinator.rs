@@ -10,17 +10,19 @@
 //!
 //! A partition gets a new epoch only after its former primary released it, the primary's lease is surely over, or its
 //! process is proven dead. A snapshot that replaces lost primaries waits for no release. A snapshot for joins, departures
-//! and balance waits for releases, and leaves a partition in place if its release does not arrive.
+//! and balance waits for releases, and leaves a partition in place until its release arrives.
 
 mod config;
 mod departure_tracker;
 mod drafting;
 mod expected_returns;
+mod failback;
 mod follow_up;
 mod format_switch;
 mod kinds;
 mod known_nodes;
 mod lagging;
+mod late_releases;
 mod losses;
 mod probing;
 mod replica_placement;
@@ -36,11 +38,13 @@ use std::time::Duration;
 pub use self::config::{Config, CrashDetection, CreatePolicy, RebalancePolicy};
 use self::departure_tracker::DepartureTracker;
 pub use self::drafting::{Move, Preview, certify_change, layout_of};
+use self::failback::Failbacks;
 use self::follow_up::RebalanceFollowUp;
 use self::format_switch::FormatSwitch;
 pub use self::known_nodes::{Departure, WindowConfig};
 use self::known_nodes::{KnownNodes, Window};
 pub use self::lagging::LaggingReplicas;
+use self::late_releases::LateReleases;
 pub use self::losses::LossOutcome;
 use self::losses::PendingLosses;
 use self::probing::LastProbe;
@@ -154,6 +158,8 @@ pub struct Coordinator {
     creation_requested: bool,
     rebalance_requested: bool,
     follow_up: RebalanceFollowUp,
+    failbacks: Failbacks,
+    late_releases: LateReleases,
     /// Requested in-sync updates that were not proposed yet: the newest one for each partition.
     in_sync_updates: BTreeMap<PartitionId, InSyncUpdate>,
     /// True while the outcome of proposed in-sync updates is unknown.
@@ -214,6 +220,8 @@ impl Coordinator {
             creation_requested: false,
             rebalance_requested: false,
             follow_up: RebalanceFollowUp::default(),
+            failbacks: Failbacks::default(),
+            late_releases: LateReleases::default(),
             in_sync_updates: BTreeMap::new(),
             in_sync_updates_proposed: false,
             departures: DepartureTracker::default(),
@@ -303,6 +311,7 @@ impl Coordinator {
             self.setting_change.clear();
             self.format_switch.forget_request();
             self.follow_up.handle_elected(now.moment, self.config.rebalance == RebalancePolicy::Auto);
+            self.late_releases = LateReleases::default();
             self.last_quorum_ack = None;
             self.reconnected_at = None;
             self.last_probes.clear();
@@ -344,6 +353,12 @@ impl Coordinator {
         }
         if new_order > known_order && control.version() == self.control.version() {
             self.follow_up.handle_replicas_in_sync(now.moment);
+        }
+        if let Some((previous, next)) = self.control.snapshot.clone().zip(control.snapshot.as_ref())
+            && previous.version < next.version
+        {
+            self.follow_failbacks(now.moment);
+            self.failbacks.handle_snapshot(now, &previous, next, self.config.failback_pause);
         }
         self.control = control.clone();
         if self.departures.handle_configuration(&control.configuration) {
@@ -489,6 +504,8 @@ impl Coordinator {
     /// The only function that starts planning. Every event handler calls it.
     fn decide(&mut self, now: Now) -> Vec<Effect> {
         let Some(leading) = self.leading.filter(|leading| leading.is_ready) else { return Vec::new() };
+        self.follow_failbacks(now.moment);
+        self.retry_late_releases(now.moment);
         let mut effects = self.probe_silent_members(now.moment);
         if let Some(snapshot) =
             self.control.snapshot.clone().filter(|_| now.moment >= self.proposals_paused_until)
@@ -648,6 +665,8 @@ impl Coordinator {
             .chain(self.losses.deadlines())
             .chain(self.departures.due_at())
             .chain(self.follow_up.due_at())
+            .chain(self.failbacks.due_at())
+            .chain(self.late_releases.due_at())
             .chain(pauses)
             .chain(self.window.closes_at(&self.config.window)))
         .filter(|at| *at > now)

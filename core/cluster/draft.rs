@@ -159,6 +159,21 @@ impl Draft {
         }
     }
 
+    /// Puts a node first in a partition's row if it may lead. [`Self::promote`] then checks its replica.
+    pub fn prefer_primary(&mut self, previous: &Snapshot, partition: PartitionId, node: &NodeName) {
+        let may_lead = self.member(node.as_str()).is_some_and(|member| member.status.may_lead());
+        let group = previous.groups.iter().position(|group| group.id == partition.group);
+        if let Some(row) =
+            group.filter(|_| may_lead).and_then(|at| self.rows[at].get_mut(partition.index as usize))
+        {
+            if !row.contains(node) && !row.is_empty() {
+                // The node takes the place of the former primary.
+                row.remove(0);
+            }
+            put_first(row, node.clone());
+        }
+    }
+
     /// Returns the groups of the resulting snapshot, with epochs that follow the primaries.
     ///
     /// `released` holds the partitions whose primary released its present epoch. They get a new epoch even if the primary

@@ -99,6 +99,8 @@ pub struct Election {
     stood_on_proof: bool,
     /// Time at which the leader called this voter to succeed it.
     called_at: Option<Moment>,
+    /// Time in which a majority has answered lately.
+    round_trip: Duration,
     random_state: u64,
 }
 
@@ -119,10 +121,16 @@ impl Election {
             crash_proven: false,
             stood_on_proof: false,
             called_at: None,
+            round_trip: Duration::ZERO,
             random_state: seed,
         };
         election.handle_leader_message(now);
         election
+    }
+
+    /// Sets the time in which a majority has answered lately. Questions wait for their answers at least this long.
+    pub const fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
     }
 
     /// A leader's message was accepted.
@@ -216,6 +224,7 @@ impl Election {
         // If answers take longer than the pause, each would arrive after the next question, without end. So the pause grows.
         let longer = self.rounds_without_leader.saturating_sub(QUICK_ROUNDS).min(8);
         let pause = (pause * (1 << longer)).min(self.timing.lease.max(pause));
+        let pause = pause.max(self.round_trip.min(self.timing.lease * 4));
         self.rounds_without_leader = self.rounds_without_leader.saturating_add(1);
         self.next_attempt = now + pause + self.random_below(pause);
         Some(Effect::RequestPreVotes { round: self.round })

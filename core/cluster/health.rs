@@ -28,7 +28,7 @@ pub use self::balance::Balance;
 pub use self::change::Change;
 pub use self::partitions::{PartitionHealth, Standing, Told};
 use self::reason::ReasonKey;
-pub use self::reason::{About, CutLink, Lag, Reason, Status, Troubled};
+pub use self::reason::{About, CutLink, Lag, PausedFailback, Reason, Status, Troubled};
 use crate::cluster::local_view::LocalView;
 use crate::cluster::member::{Member, Status as Membership};
 use crate::cluster::snapshot::Snapshot;
@@ -208,7 +208,10 @@ impl Monitor {
         let mut found = node_problems(seen);
         found
             .extend(partitions::partition_problems(&partitions, seen.lag_limit, |code| self.is_raised(code)));
-        found.extend(balance_problems(&balance));
+        let is_failback_paused = reported.iter().any(|reason| matches!(reason, Reason::FailbackPaused(_)));
+        let is_explained =
+            |reason: &Reason| is_failback_paused && matches!(reason, Reason::PrimariesUneven { .. });
+        found.extend(balance_problems(&balance).into_iter().filter(|reason| !is_explained(reason)));
         found.extend_from_slice(reported);
         self.record_findings(seen.now, !seen.leased, found);
         let reasons: Vec<Reason> =
@@ -301,9 +304,12 @@ fn node_problems(seen: &Seen<'_>) -> Vec<Reason> {
     if !seen.led {
         found.push(Reason::NoLeader);
     }
-    for member in snapshot.members.iter().filter(|member| member.id() != seen.me) {
+    for member in snapshot.members.iter().filter(|member| *member.name() != seen.me.node) {
         let node = member.name().clone();
         match member.status {
+            status if has_restarted(seen, member) && status != Membership::Away => {
+                found.push(Reason::NodeRestarted { node });
+            }
             Membership::Lost => found.push(Reason::NodeLost { node }),
             Membership::Away => found.push(Reason::NodeAway { node }),
             Membership::Up | Membership::Leaving if !seen.reached.contains(member.id()) => {
@@ -313,6 +319,12 @@ fn node_problems(seen: &Seen<'_>) -> Vec<Reason> {
         }
     }
     found
+}
+
+/// Returns whether a newer boot of a member runs: this one, or one with a session.
+fn has_restarted(seen: &Seen<'_>, member: &Member) -> bool {
+    (*member.name() == seen.me.node && member.info.boot() < seen.me.boot)
+        || seen.view().is_some_and(|view| view.has_restarted(member.id()))
 }
 
 /// Finds uneven distributions, in groups whose strategy guarantees an even one.
@@ -346,6 +358,7 @@ fn node_health(seen: &Seen<'_>, reasons: &[Reason]) -> Vec<NodeHealth> {
         let about = |reason: &&Reason| reason.node() == Some(member.name()) || own(reason);
         let reasons: Vec<Reason> = reasons.iter().filter(about).cloned().collect();
         let status = match member.status {
+            _ if has_restarted(seen, member) => Status::Degraded,
             Membership::Lost => Status::Critical,
             _ => reasons.iter().map(Reason::status).max().unwrap_or_default(),
         };

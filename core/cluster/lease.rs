@@ -206,6 +206,12 @@ pub enum ConfigError {
 }
 
 impl Config {
+    /// The longest round trip between nodes at which leases are renewed in time. A grant has to outlast two round trips, the
+    /// leader's to a majority and the node's to the leader, and the intervals between them.
+    pub fn round_trip_max(&self) -> Duration {
+        self.length / 3
+    }
+
     /// Checks that the settings are in range and fit together.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let Self { length, drift_ppm, election_timeout_max } = *self;

@@ -120,9 +120,21 @@ impl<'a> LocalView<'a> {
         member.status.may_serve() && !self.is_unreachable(member.id(), member.status)
     }
 
-    /// State of a member, for people and programs: `up`, `leaving`, `away`, `lost` or `unreachable`.
+    /// State of a member, for people and programs: `up`, `leaving`, `away`, `lost`, `unreachable` or `restarted`.
     pub fn state_of(&self, id: &NodeBoot, status: Status) -> &'static str {
-        if self.is_unreachable(id, status) { "unreachable" } else { status.name() }
+        let is_unreachable = self.is_unreachable(id, status);
+        if (is_unreachable || status == Status::Lost) && self.has_restarted(id) {
+            "restarted"
+        } else if is_unreachable {
+            "unreachable"
+        } else {
+            status.name()
+        }
+    }
+
+    /// Returns whether the node reaches a newer boot of a member, and no longer the member's own.
+    pub fn has_restarted(&self, id: &NodeBoot) -> bool {
+        self.reached.range(id..).next().is_some_and(|next| next.node == id.node && next != id)
     }
 
     /// The member that is primary of an assignment. Always `None` on a node that is cut off, because it cannot know.
@@ -158,7 +170,8 @@ impl<'a> LocalView<'a> {
     /// Returns a number that changes with everything that the view shows. It is the snapshot's hash if the view adds
     /// nothing.
     pub fn tag(&self) -> u64 {
-        if !self.cut_off && self.lost.is_empty() {
+        let restarted = || self.snapshot.members.iter().filter(|member| self.has_restarted(member.id()));
+        if !self.cut_off && self.lost.is_empty() && restarted().next().is_none() {
             return self.snapshot.hash;
         }
         let mut all = StableHasher::new();
@@ -174,6 +187,7 @@ impl<'a> LocalView<'a> {
                 all.write_str(member.name().as_str());
             }
         }
+        restarted().for_each(|member| all.write_u64(member.info.boot().0));
         all.finish()
     }
 }

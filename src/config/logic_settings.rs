@@ -56,6 +56,7 @@ impl Config {
                 ..defaults.window
             },
             rebuild_after: self.rebuild_after,
+            failback_pause: self.failback_pause,
             lease: self.lease(),
             ..defaults
         }

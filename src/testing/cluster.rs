@@ -298,6 +298,13 @@ impl TestCluster {
         self.network.cut_one_way(&[self.node(from).name().clone()], &[self.node(to).name().clone()]);
     }
 
+    /// Sets the time that each further message takes from one node to another. Default 1 ms.
+    pub fn set_latency(&self, latency: Duration) {
+        self.note(format_args!("set the latency to {latency:?}"));
+        self.network
+            .set_conditions(NetworkConditions { latency: latency..latency, ..NetworkConditions::default() });
+    }
+
     /// Sets the wall clock of one node, which [`Node::now`], reminders and cron expressions follow. Timers and leases don't.
     /// After a restart the node has the cluster's time again.
     pub fn set_clock(&self, number: usize, time: SystemTime) {

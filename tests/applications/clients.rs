@@ -64,7 +64,7 @@ impl Load {
     /// Asserts that all requests succeed for some seconds, each within `limit`, and that each of these nodes has some.
     pub(crate) async fn assert_served(&self, nodes: &[usize], limit: Duration) {
         self.requests.take();
-        sleep(3 * SECOND).await;
+        sleep(limit.max(3 * SECOND)).await;
         let requests = self.requests.take();
         for node in nodes {
             let own: Vec<_> = requests.iter().filter(|(number, ..)| number == node).collect();

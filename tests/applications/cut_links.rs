@@ -88,10 +88,11 @@ async fn a_node_that_starts_behind_a_cut_receives_its_data_and_serves_names_and_
     let cluster = TestCluster::new(3).start(|node| setup(node).echo()).await;
     let [leader, a, b] = leader_first(&cluster, 3)[..] else { unreachable!() };
     let keys: Vec<String> = (0..40).map(|index| index.to_string()).collect();
-    // More entries than a log keeps, so that whole states are sent.
     let value = Value { bytes: vec![7; 100].into(), content_type: String::new() };
-    for round in 0..1200 {
-        let puts = keys.iter().take(if round == 0 { 40 } else { 8 }).map(async |key| {
+    // One partition gets more entries than its log keeps, so that its whole state is sent.
+    for round in 0..60 {
+        let puts = keys.iter().map(async |key| {
+            let key = if round == 0 { key } else { &keys[0] };
             let put = Put { key: key.clone().into(), value: value.clone() };
             cluster.node(leader).call(key, put).await.unwrap();
         });

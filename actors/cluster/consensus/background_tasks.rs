@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use openraft::ServerState;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::Instant;
 use tumen_core::ids::Term;
 
+use super::round_trips::GROWTH_MAX;
 use super::shared::{ConsensusMsg, Shared, electorate};
 use super::status::Ack;
 use super::types::{Raft, Vote};
@@ -70,12 +72,13 @@ pub(super) async fn send_heartbeats(shared: Arc<Shared>, raft: Arc<Raft>) {
     }
 }
 
-/// Verifies regularly that a majority still follows this node, with one request at a time.
+/// Verifies regularly that a majority still follows this node.
 ///
 /// openraft itself reports how long ago a majority answered, but by a clock that stops while the process or the machine is
 /// frozen. So this task reads a clock that does not stop, before each request.
 pub(super) async fn confirm_leadership(shared: Arc<Shared>, raft: Arc<Raft>) {
     let mut leadership = shared.published.leadership.subscribe();
+    let mut confirming = JoinSet::new();
     loop {
         if leadership
             .wait_for(|leadership| leadership.is_leader && !leadership.is_transferring)
@@ -84,25 +87,42 @@ pub(super) async fn confirm_leadership(shared: Arc<Shared>, raft: Arc<Raft>) {
         {
             return;
         }
-        let before = leading_vote(&raft);
-        let at = shared.clock.now();
-        // A leader that is cut off never gets an answer.
-        let patience = shared.settings.election_timeout_max;
-        let asked = tokio::time::timeout(patience, raft.ensure_linearizable()).await;
-        // The answer counts only if the term is still the same.
-        let vote =
-            before.filter(|_| matches!(asked, Ok(Ok(_)))).filter(|vote| leading_vote(&raft) == Some(*vote));
-        let Some(vote) = vote else {
-            tracing::debug!(?asked, "leadership not confirmed by a majority, retrying");
-            tokio::time::sleep(shared.settings.heartbeat / 2).await;
-            continue;
-        };
-        shared.published.acks.send_replace(Some(Ack { at, term: Term(vote.leader_id.term) }));
-        tokio::select! {
-            () = tokio::time::sleep(shared.settings.ack_every) => {}
-            () = shared.ack_wanted.notified() => {}
+        while confirming.try_join_next().is_some() {}
+        confirming.spawn(confirm_once(Arc::clone(&shared), Arc::clone(&raft)).boxed());
+        let next_at = Instant::now() + shared.settings.ack_every;
+        match tokio::time::timeout_at(next_at, confirming.join_next()).await {
+            Ok(Some(Ok(true))) => drop(tokio::time::timeout_at(next_at, shared.ack_wanted.notified()).await),
+            Ok(_) => tokio::time::sleep(shared.settings.heartbeat / 2).await,
+            // With slow round trips the requests overlap, so that the newest acknowledgement is as young as possible.
+            Err(_) => {}
         }
     }
+}
+
+/// Asks the majority once, and publishes its acknowledgement. Returns false if there is none.
+async fn confirm_once(shared: Arc<Shared>, raft: Arc<Raft>) -> bool {
+    let before = leading_vote(&raft);
+    let at = shared.clock.now();
+    // A leader that is cut off never gets an answer.
+    let shortest = shared.settings.election_timeout_max;
+    let patience =
+        (shared.majority_round_trip().unwrap_or_default() * 2).clamp(shortest, shortest * GROWTH_MAX);
+    let asked = tokio::time::timeout(patience, raft.ensure_linearizable()).await;
+    // The answer counts only if the term is still the same.
+    let vote =
+        before.filter(|_| matches!(asked, Ok(Ok(_)))).filter(|vote| leading_vote(&raft) == Some(*vote));
+    let Some(vote) = vote else {
+        tracing::debug!(?asked, "leadership not confirmed by a majority, retrying");
+        return false;
+    };
+    shared.published.acks.send_if_modified(|newest| {
+        let is_newer = newest.is_none_or(|newest| newest.at <= at);
+        if is_newer {
+            *newest = Some(Ack { at, term: Term(vote.leader_id.term) });
+        }
+        is_newer
+    });
+    true
 }
 
 /// Returns the vote by which this node leads.

@@ -152,6 +152,11 @@ impl Handle {
         self.commit(Command::FoundCluster(founding), deadline).await
     }
 
+    /// Returns the time in which a majority of the voters has answered lately, if this node has asked them.
+    pub fn majority_round_trip(&self) -> Option<Duration> {
+        self.shared.majority_round_trip()
+    }
+
     /// Commits a command by a majority, and returns its outcome.
     ///
     /// If no majority has acknowledged this leader recently, the leader first requests that. A command that cannot be

@@ -56,12 +56,9 @@ impl VoterConnection {
         let Some(node) = &self.voter_node.node else {
             return Err(unreachable(&io::Error::other("a voter without a node")));
         };
-        let reply = self.connections.exchange.send_request(
-            node,
-            Some(Life(self.store_id)),
-            request,
-            option.hard_ttl(),
-        );
+        let deadline = self.connections.exchange.round_trips().deadline(node, option.hard_ttl());
+        let reply =
+            self.connections.exchange.send_request(node, Some(Life(self.store_id)), request, deadline);
         reply.await.map_err(|error| match error {
             RequestError::Timeout | RequestError::UnexpectedReply => {
                 RPCError::Network(NetworkError::new(&error))

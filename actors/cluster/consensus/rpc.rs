@@ -22,8 +22,10 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use tumen_core::ids::{Life, NodeName};
 
+use super::round_trips::RoundTrips;
 use super::types::{LogId, TypeConfig};
 use crate::codec;
 
@@ -146,17 +148,24 @@ pub(super) struct RpcChannel {
     port: Arc<dyn RaftPort>,
     open_requests: Mutex<BTreeMap<u64, OpenRequest>>,
     next_id: AtomicU64,
+    round_trips: Mutex<RoundTrips>,
 }
 
 struct OpenRequest {
     node: NodeName,
     reply_to: oneshot::Sender<Reply>,
+    sent_at: Instant,
 }
 
 impl RpcChannel {
     pub(super) fn new(port: Arc<dyn RaftPort>) -> Self {
         // A random start value, so that a later instance does not accept replies to this one's requests.
-        Self { port, open_requests: Mutex::default(), next_id: AtomicU64::new(crate::clock::random_u64()) }
+        Self {
+            port,
+            open_requests: Mutex::default(),
+            round_trips: Mutex::default(),
+            next_id: AtomicU64::new(crate::clock::random_u64()),
+        }
     }
 
     /// Sends a request to a node, and waits for its reply until the deadline.
@@ -170,19 +179,23 @@ impl RpcChannel {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let body = encode(&Message::Request { id, store_id, request }).ok_or(Refusal::TooLong)?;
         let (reply_to, reply) = oneshot::channel();
+        let sent_at = Instant::now();
         {
             let mut open = self.lock();
             if open.len() >= OPEN_REQUESTS_MAX {
                 return Err(RequestError::TooManyRequests);
             }
-            open.insert(id, OpenRequest { node: node.clone(), reply_to });
+            open.insert(id, OpenRequest { node: node.clone(), reply_to, sent_at });
         }
         let _guard = OpenRequestGuard { channel: self, id };
         self.port.send(node, body)?;
         match tokio::time::timeout(deadline, reply).await {
             Ok(Ok(Reply::Refused(why))) => Err(RequestError::Refused(why)),
             Ok(Ok(reply)) => Ok(reply),
-            Ok(Err(_)) | Err(_) => Err(RequestError::Timeout),
+            Ok(Err(_)) | Err(_) => {
+                self.round_trips().handle_overdue(id, sent_at);
+                Err(RequestError::Timeout)
+            }
         }
     }
 
@@ -202,7 +215,14 @@ impl RpcChannel {
         {
             // The caller may have stopped waiting at this moment.
             let _ = open.reply_to.send(reply);
+            self.round_trips().handle_reply(from, open.sent_at);
+        } else {
+            self.round_trips().handle_late_reply(from, id);
         }
+    }
+
+    pub(super) fn round_trips(&self) -> std::sync::MutexGuard<'_, RoundTrips> {
+        self.round_trips.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, OpenRequest>> {

@@ -15,7 +15,7 @@ pub struct Settings {
     /// After a leader's last message the voters reject every other candidate for this long. If a leader falls silent,
     /// another one leads within this time and a fifth. Default 300 ms. At least six heartbeats, so that some may be late.
     /// Less than half of a node's lease, which is checked with the settings of leases. It is also the deadline for a
-    /// voter's reply, so it must allow for a round trip with an fsync.
+    /// voter's reply, which grows up to tenfold if replies are slower.
     pub election_timeout_max: Duration,
     /// A leader sends a heartbeat every one and a half of these. Default 50 ms.
     pub heartbeat: Duration,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use openraft::{CommittedLeaderId, ServerState};
@@ -196,6 +197,12 @@ impl Shared {
     pub(super) fn is_ack_recent(&self) -> bool {
         let recent = self.settings.ack_every * 2 + self.settings.heartbeat;
         self.published.acks.borrow().is_some_and(|ack| self.clock.now().since(ack.at) < recent)
+    }
+
+    /// Returns the time in which a majority of the voters has answered lately, if this node has asked them.
+    pub(super) fn majority_round_trip(&self) -> Option<Duration> {
+        let metrics = self.published.metrics.borrow();
+        self.connections.exchange.round_trips().of_majority(metrics.voters.values())
     }
 
     /// Returns the node that leadership is being transferred to.

@@ -18,7 +18,7 @@ openraft::declare_raft_types!(
         Node = VoterNode,
         Entry = openraft::Entry<TypeConfig>,
         SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = openraft::TokioRuntime,
+        AsyncRuntime = super::round_trips::PatientRuntime,
 );
 
 pub(crate) type Raft = openraft::Raft<TypeConfig>;

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tumen::http::shapes::{
-    Cluster, ClusterHealth, HealthReason, Invariants, Partition, PartitionStats, Partitions, Ready, Seeds,
-    UnreachedSeed,
+    Cluster, Invariants, Partition, PartitionStats, Partitions, Ready, Seeds, UnreachedSeed,
 };
 use tumen_core::cluster::transport::reachability::format_wait;
 
@@ -73,6 +72,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         found.extend(missing_replicas(client)?);
     }
     comparison::correct(&mut found, &cluster, &survey);
+    add_unstable_links(client, &mut found)?;
     // A cut link is the cause of other problems, so it precedes them.
     found.splice(..0, differences);
     found.splice(..0, stalled_disks(&survey));
@@ -82,7 +82,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     if found.iter().any(|finding| finding.code == "disk_stalled") {
         found.retain(|finding| finding.code != "uneven");
     }
-    if let Some(stalled) = health_reason(client, "partitions_stalled")? {
+    if let Some(stalled) = super::health::reasons(client, "partitions_stalled")?.pop() {
         let advice = "Start the missing nodes (`tumen partition show ID` lists them). If they are gone for good, \
                       `tumen partition accept-loss ID` continues with the remaining replicas.";
         found.insert(0, Finding::new("stalled", format!("{}.", stalled.message), advice));
@@ -307,7 +307,9 @@ fn findings(
         let what = format!("The primaries are distributed unevenly: one node has {least}, another {most}.");
         add("uneven", what, "Wait until all moves are complete, then run `tumen rebalance`.");
     }
-    for node in cluster.nodes.iter().filter(|node| matches!(node.state.as_str(), "lost" | "away")) {
+    for node in
+        cluster.nodes.iter().filter(|node| matches!(node.state.as_str(), "lost" | "away" | "restarted"))
+    {
         let what = format!("{} is {}.", node.name, node.state);
         let advice = "Start it again. Otherwise other nodes replace its replicas after a while.";
         found.push(Finding::new("node_missing", what, advice).about(&node.name));
@@ -322,20 +324,31 @@ fn findings(
     found
 }
 
-/// Returns the reason with this code from the cluster's health. Nodes of older versions do not report it.
-fn health_reason(client: &Client, code: &str) -> Result<Option<HealthReason>, CliError> {
-    let health = match client.get::<ClusterHealth>("/health/cluster") {
-        Ok(health) => health.value,
-        Err(CliError::Rejected(why)) if why.code == "not_found" => return Ok(None),
-        Err(CliError::Unexpected { .. }) => return Ok(None),
-        Err(why) => return Err(why),
-    };
-    Ok(health.reasons.into_iter().find(|reason| reason.code == code))
+/// Reports nodes that keep failing and voters that answer slowly. Both explain other findings.
+fn add_unstable_links(client: &Client, found: &mut Vec<Finding>) -> Result<(), CliError> {
+    for reason in super::health::reasons(client, "failback_paused")? {
+        found.retain(|finding| finding.code != "uneven");
+        let advice = "Find the cause in the node's log and network. `tumen rebalance` ends the pause.";
+        found.push(Finding {
+            code: "failback_paused",
+            node: reason.node,
+            what: format!("{}.", reason.message),
+            advice,
+        });
+    }
+    for reason in super::health::reasons(client, "voters_slow")? {
+        let advice = "Do not recover the cluster. `tumen_peer_round_trip_seconds` and `tumen_fsync_seconds` show which is slow.";
+        found.insert(
+            0,
+            Finding::new("voters_slow", format!("Leases are at risk: {}.", reason.message), advice),
+        );
+    }
+    Ok(())
 }
 
-/// Reports partitions with too few replicas although there are enough nodes.
+/// Reports partitions with too few replicas although there are enough nodes. Nodes of older versions do not report this.
 fn missing_replicas(client: &Client) -> Result<Option<Finding>, CliError> {
-    let reason = health_reason(client, "copies_missing")?;
+    let reason = super::health::reasons(client, "copies_missing")?.pop();
     Ok(reason.map(|reason| Finding {
         code: "copies_missing",
         node: None,

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 
 use clap::Args;
-use tumen::http::shapes::{Cluster, ClusterHealth, GivenUp};
+use tumen::http::shapes::{Cluster, GivenUp};
 
 use super::client::{CliError, Client, CommonArgs};
 use super::output::show;
@@ -66,13 +66,5 @@ fn confirm(client: &Client) -> Result<(), CliError> {
 /// Returns the contacted node's warning about another cluster of the same name, with the remedy. Nodes of older versions do
 /// not report it.
 pub(super) fn two_clusters(client: &Client) -> Result<Option<String>, CliError> {
-    match client.get::<ClusterHealth>("/health/cluster") {
-        Ok(health) => {
-            let mut reasons = health.value.reasons.into_iter();
-            Ok(reasons.find(|reason| reason.code == "two_clusters").map(|reason| reason.message))
-        }
-        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(None),
-        Err(CliError::Unexpected { .. }) => Ok(None),
-        Err(why) => Err(why),
-    }
+    Ok(super::health::reasons(client, "two_clusters")?.pop().map(|reason| reason.message))
 }

@@ -90,6 +90,16 @@ fn node_table(health: &NodesHealth) -> String {
     table(["NODE", "HEALTH", "STATE", "PRIMARIES", "REPLICAS", "REASONS"], rows)
 }
 
+/// Returns the contacted node's health reasons with this code. Nodes of older versions may have none.
+pub(super) fn reasons(client: &Client, code: &str) -> Result<Vec<HealthReason>, CliError> {
+    match client.get::<ClusterHealth>("/health/cluster") {
+        Ok(health) => Ok(health.value.reasons.into_iter().filter(|reason| reason.code == code).collect()),
+        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Vec::new()),
+        Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
+        Err(why) => Err(why),
+    }
+}
+
 fn reason_text(reasons: &[HealthReason]) -> String {
     match reasons {
         [] => "-".to_owned(),

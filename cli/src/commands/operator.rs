@@ -311,6 +311,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         catching_up: Vec<tumen::http::shapes::NodeCatchUp>,
         #[serde(skip_serializing_if = "Option::is_none")]
         data_format: Option<&'a tumen::http::shapes::ClusterFormat>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        failback_paused: Vec<tumen::http::shapes::HealthReason>,
     }
     let response = client.get::<Cluster>("/cluster")?;
     let nodes = all_nodes(&response);
@@ -322,6 +324,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let restore = restore::unfinished(client)?;
     let catching_up = transfers::catching_up(client)?;
     let format = data_format(client)?;
+    let failback_paused = health::reasons(client, "failback_paused")?;
     if json {
         let because = unready.as_deref();
         let lost = lost.iter().map(|partition| &*partition.id).collect();
@@ -335,6 +338,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             restore: restore.as_ref(),
             catching_up,
             data_format: format.as_ref(),
+            failback_paused,
             lost,
         };
         return Ok(print_line(serde_json::to_string(&status).map_err(io::Error::from)?)?);
@@ -365,6 +369,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     }
     for difference in settings::differences(client)? {
         print_line(format_args!("{:<12}{difference}", "settings"))?;
+    }
+    for reason in failback_paused {
+        print_line(format_args!("{:<12}{}", "failback", reason.message))?;
     }
     if let Some(two_clusters) = two_clusters {
         print_line(format_args!("{:<12}{two_clusters}", "CONFLICT"))?;

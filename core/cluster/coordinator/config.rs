@@ -92,7 +92,10 @@ pub struct Config {
     pub window: WindowConfig,
     /// Time before a lost node's replicas are rebuilt elsewhere. Default 30 s.
     pub rebuild_after: Duration,
-    /// Time limit for a primary to release partitions on request. Default 2 s; after that, the partition stays.
+    /// Time for which a node gets no primaries after its second failure in a row. It doubles with each further one. Default
+    /// 10 s.
+    pub failback_pause: Duration,
+    /// Time limit for a primary to release partitions on request. Default 2 s; after that, the snapshot is made without them.
     pub release_within: Duration,
     /// Lease settings.
     pub lease: lease::Config,
@@ -109,6 +112,7 @@ impl Default for Config {
             loopback: None,
             window: WindowConfig::default(),
             rebuild_after: Duration::from_secs(30),
+            failback_pause: Duration::from_secs(10),
             release_within: Duration::from_secs(2),
             lease: lease::Config::default(),
         }

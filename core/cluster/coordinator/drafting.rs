@@ -295,6 +295,7 @@ impl Coordinator {
         // former primary of a partition that was released meanwhile then continues, under another epoch.
         pending.draft.promote(&self.promotable_snapshot(snapshot, &pending.draft.members), |_| true);
         let late = std::mem::take(&mut pending.unreleased);
+        self.late_releases.record(now.moment, &late, self.follow_up.balances());
         if !late.is_empty() {
             self.abandon_setting(&mut pending.draft, snapshot, &late);
             late.iter().for_each(|handover| pending.draft.keep_partition(snapshot, handover.partition));
@@ -312,6 +313,8 @@ impl Coordinator {
         self.window.close(now.moment);
         if all_released {
             self.rebalance_requested = false;
+        } else if pending.draft.matches(snapshot) && self.released_partitions(snapshot).is_empty() {
+            return Vec::new();
         }
         let since = now.moment.since(pending.requested_at);
         debug_assert!(since <= Duration::from_secs(3600), "a plan waits for releases, not for ever");
@@ -327,8 +330,11 @@ impl Coordinator {
         members: Vec<Member>,
     ) -> Vec<Effect> {
         let mut draft = Draft::new(snapshot, members);
-        let continuing =
-            |member: &Member| snapshot.member(member.name().as_str()).is_some_and(|m| m.id() == member.id());
+        self.add_late_moves(&mut draft, snapshot);
+        let waits = self.failbacks.waiting_filter(&draft.members);
+        let continuing = move |member: &Member| {
+            !waits(member) && snapshot.member(member.name().as_str()).is_some_and(|m| m.id() == member.id())
+        };
         draft.promote(&self.promotable_snapshot(snapshot, &draft.members), continuing);
         let blocked = self.still_serving(now.moment, draft.handovers(snapshot));
         blocked.iter().for_each(|handover| draft.keep_partition(snapshot, handover.partition));
@@ -396,9 +402,17 @@ impl Coordinator {
         previous: Option<&Layout>,
         in_sync: Option<&Layout>,
     ) -> Result<Layout, AskError> {
-        let nodes = self.candidates(members);
+        let (mut nodes, waits) = (self.candidates(members), self.failbacks.waiting_filter(members));
+        if spec.replication == 1 && !spec.replicated {
+            // The only node of a partition is its primary.
+            nodes
+                .iter_mut()
+                .zip(members)
+                .filter(|(_, member)| waits(member))
+                .for_each(|(node, _)| node.weight = 0);
+        }
         let copies_only: Vec<NodeName> =
-            members.iter().filter(|m| !m.status.may_lead()).map(|m| m.name().clone()).collect();
+            members.iter().filter(|m| !m.status.may_lead() || waits(m)).map(|m| m.name().clone()).collect();
         let mut problem = Problem::new(&nodes, spec.partitions, spec.replication);
         problem.previous = previous;
         problem.copies_only = &copies_only;

@@ -32,6 +32,13 @@ impl RebalanceFollowUp {
         self.in_sync_since = None;
     }
 
+    /// A move that had to wait may be possible now.
+    pub(super) fn repeat(&mut self, now: Moment, balancing: bool) {
+        self.is_needed = true;
+        self.balances |= balancing;
+        self.handle_replicas_in_sync(now);
+    }
+
     /// New replicas are in sync, or a new leader checks for itself.
     pub(super) fn handle_replicas_in_sync(&mut self, now: Moment) {
         self.in_sync_since = self.in_sync_since.or(Some(now));

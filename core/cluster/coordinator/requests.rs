@@ -152,6 +152,7 @@ impl Coordinator {
         // Tried once here, so that the requester receives the error of a failing strategy.
         self.draft_balanced(&snapshot, snapshot.members.clone())?;
         self.rebalance_requested = true;
+        self.failbacks.end_pauses(now.moment);
         self.planning_paused_until = now.moment;
         Ok(self.decide(now))
     }

@@ -101,6 +101,17 @@ impl fmt::Display for CutLink {
     }
 }
 
+/// A member that has failed repeatedly, and gets no primaries for a while.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PausedFailback {
+    /// The member.
+    pub node: NodeName,
+    /// Number of its failures in a row.
+    pub failures: u32,
+    /// Time until it gets its share again, unless it fails again.
+    pub seconds_left: u64,
+}
+
 /// One reason why the cluster, as a node knows it, is not healthy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -132,6 +143,20 @@ pub enum Reason {
     LinkCut {
         /// The links, sorted.
         links: Vec<CutLink>,
+    },
+    /// A new boot of a member runs, and the leader has not admitted it yet.
+    NodeRestarted {
+        /// The member.
+        node: NodeName,
+    },
+    /// A member has failed repeatedly, and gets no primaries for a while.
+    FailbackPaused(PausedFailback),
+    /// A majority of the voters answers too slowly for the lease.
+    VotersSlow {
+        /// Time until a majority has answered, in milliseconds.
+        round_trip_ms: u64,
+        /// The longest time that the lease allows, in milliseconds.
+        limit_ms: u64,
     },
     /// Too few replicas of these partitions are left to determine what was written.
     PartitionsLost(Troubled),
@@ -231,6 +256,9 @@ impl Reason {
             Self::NodeAway { .. } => "node_away",
             Self::NodeUnreachable { .. } => "node_unreachable",
             Self::LinkCut { .. } => "link_cut",
+            Self::NodeRestarted { .. } => "node_restarted",
+            Self::FailbackPaused(_) => "failback_paused",
+            Self::VotersSlow { .. } => "voters_slow",
             Self::PartitionsLost(_) => "partitions_lost",
             Self::PartitionsUnserved(_) => "partitions_unserved",
             Self::PartitionsStalled(_) => "partitions_stalled",
@@ -280,6 +308,9 @@ impl Reason {
             | Self::DiskStalled { .. }
             | Self::CertificateExpired { .. }
             | Self::LinkCut { .. }
+            | Self::NodeRestarted { .. }
+            | Self::FailbackPaused(_)
+            | Self::VotersSlow { .. }
             | Self::NodeUnreachable { .. } => About::Nodes,
             Self::PartitionsLost(_)
             | Self::PartitionsUnserved(_)
@@ -300,8 +331,12 @@ impl Reason {
     /// The node that it concerns, if any.
     pub const fn node(&self) -> Option<&NodeName> {
         match self {
-            Self::DiskStalled { node, .. } => Some(node),
-            Self::NodeLost { node } | Self::NodeAway { node } | Self::NodeUnreachable { node } => Some(node),
+            Self::DiskStalled { node, .. }
+            | Self::NodeRestarted { node }
+            | Self::FailbackPaused(PausedFailback { node, .. })
+            | Self::NodeLost { node }
+            | Self::NodeAway { node }
+            | Self::NodeUnreachable { node } => Some(node),
             _ => None,
         }
     }
@@ -345,6 +380,12 @@ impl Reason {
                     ("partitions", troubled.partitions),
                 ]
             }
+            Self::FailbackPaused(paused) => {
+                vec![("failures", paused.failures.into()), ("seconds_left", paused.seconds_left)]
+            }
+            Self::VotersSlow { round_trip_ms, limit_ms } => {
+                vec![("limit_ms", *limit_ms), ("round_trip_ms", *round_trip_ms)]
+            }
             Self::LinkCut { links } => vec![("links", links.len() as u64)],
             Self::ZonesShared { partitions } => vec![("partitions", *partitions)],
             Self::EntitiesUnreadable { entities, .. } => vec![("entities", *entities)],
@@ -359,6 +400,7 @@ impl Reason {
             | Self::NodeAway { .. }
             | Self::DiskStalled { .. }
             | Self::RestoreUnfinished { .. }
+            | Self::NodeRestarted { .. }
             | Self::NodeUnreachable { .. } => Vec::new(),
         }
     }
@@ -371,6 +413,7 @@ impl Reason {
             Self::NoLeader | Self::NodeUnreachable { .. } if cut_off => Duration::ZERO,
             Self::NoLeader
             | Self::NodeUnreachable { .. }
+            | Self::VotersSlow { .. }
             | Self::PartitionsStalled(_)
             | Self::PartitionsOpening(_)
             | Self::CopiesJoining { .. }
@@ -386,9 +429,10 @@ impl Reason {
     /// Time for which it must be absent before it stops counting.
     pub(super) fn cleared_after(&self, config: &Config) -> Duration {
         match self {
-            Self::NodeUnreachable { .. } | Self::CopiesBehind(_) | Self::WritesRefused(_) => {
-                config.settled_after()
-            }
+            Self::NodeUnreachable { .. }
+            | Self::VotersSlow { .. }
+            | Self::CopiesBehind(_)
+            | Self::WritesRefused(_) => config.settled_after(),
             _ => Duration::ZERO,
         }
     }
@@ -422,6 +466,16 @@ impl fmt::Display for Reason {
             Self::NodeLost { node } => write!(f, "{node} is lost"),
             Self::NodeAway { node } => write!(f, "{node} has stopped and is expected back"),
             Self::NodeUnreachable { node } => write!(f, "{node} cannot be reached from this node"),
+            Self::NodeRestarted { node } => write!(f, "{node} has restarted and is not a member again yet"),
+            Self::FailbackPaused(PausedFailback { node, failures, seconds_left }) => write!(
+                f,
+                "{node} has failed {failures} times in a row, and gets its primaries back in {seconds_left} s"
+            ),
+            Self::VotersSlow { round_trip_ms, limit_ms } => write!(
+                f,
+                "a majority of the voters answers after {round_trip_ms} ms, and leases expire above {limit_ms} ms; \
+                 check their network and disks, or raise --lease on all nodes"
+            ),
             Self::LinkCut { links } => {
                 let named = links.iter().take(LINKS_NAMED_MAX).map(ToString::to_string);
                 let more = links.len().saturating_sub(LINKS_NAMED_MAX);

@@ -131,6 +131,27 @@ fn told(state: State, here: u32, behind: u64) -> Told {
 }
 
 #[test]
+fn members_that_have_restarted_are_neither_lost_nor_unreachable() {
+    for (status, leased) in [(Membership::Lost, true), (UP, false)] {
+        let mut scene = Scene::of(&[status; 3]);
+        // The snapshot names the former boot of each node, and only `node-3` has no new one.
+        for member in &mut scene.snapshot.as_mut().unwrap().members {
+            member.info.id.boot = Boot::ZERO;
+        }
+        (scene.leased, scene.reached) = (leased, [boot(1), boot(2)].into());
+        let (assessment, _) = scene.look(at(0));
+        let codes = |node: &NodeHealth| node.reasons.iter().map(Reason::code).collect::<Vec<_>>();
+        let third = if leased { "node_lost" } else { "node_unreachable" };
+        let shown: Vec<_> = assessment.nodes.iter().map(codes).collect();
+        assert_eq!(shown, [vec![], vec!["node_restarted"], vec![third]]);
+        assert!(assessment.nodes[..2].iter().all(|node| node.status == Status::Degraded));
+        let view = LocalView::new(scene.snapshot.as_ref().unwrap(), !leased, &scene.reached, &scene.lost);
+        let states: Vec<_> = assessment.nodes.iter().map(|node| view.state_of(&node.id, status)).collect();
+        assert_eq!(states, ["restarted", "restarted", &third[5..]]);
+    }
+}
+
+#[test]
 fn three_nodes_that_have_everything_are_healthy() {
     let mut scene = Scene::of(&[UP; 3]);
     let (assessment, changes) = scene.look(at(0));

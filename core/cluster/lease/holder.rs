@@ -217,6 +217,11 @@ impl Holder {
         if self.paused { self.next_request_at } else { self.next_request_at.min(self.lease_end) }
     }
 
+    /// The settings of leases.
+    pub const fn config(&self) -> Config {
+        self.config
+    }
+
     /// The snapshot that the node has applied.
     pub const fn applied_snapshot(&self) -> SnapshotId {
         self.applied_snapshot

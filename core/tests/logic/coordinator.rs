@@ -3,6 +3,7 @@
 mod drains;
 mod formats;
 mod lagging;
+mod late_releases;
 mod settings;
 mod world;
 

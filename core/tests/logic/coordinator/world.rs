@@ -79,6 +79,10 @@ pub(crate) struct World {
     pub(crate) refusing: BTreeSet<NodeName>,
     /// Number of proposals per thousand that are committed without a known outcome.
     pub(crate) unknown_outcomes: u32,
+    /// Time that a partition's workers take to stop. Without it they stop like a message arrives.
+    pub(crate) stop_takes: Option<Duration>,
+    /// True while no request for a release arrives.
+    pub(crate) loses_release_requests: bool,
     pub(crate) snapshots: Vec<Arc<Snapshot>>,
 }
 
@@ -132,6 +136,8 @@ impl World {
             weight: 100,
             refusing: BTreeSet::new(),
             unknown_outcomes: 0,
+            stop_takes: None,
+            loses_release_requests: false,
             snapshots: Vec::new(),
         }
     }
@@ -285,6 +291,7 @@ impl World {
                     let to = reply.to.clone();
                     self.send(&to, Event::Reply(reply));
                 }
+                Effect::RequestRelease { .. } if self.loses_release_requests => {}
                 Effect::RequestRelease { to, partitions } => {
                     self.send(&to, Event::ReleaseRequested(partitions));
                 }
@@ -359,9 +366,10 @@ impl World {
         let mut released = Vec::new();
         for effect in effects {
             match effect {
-                reconcile::Effect::Stop { partition, epoch } => {
-                    self.send(me, Event::Stopped(partition, epoch));
-                }
+                reconcile::Effect::Stop { partition, epoch } => match self.stop_takes {
+                    Some(wait) => self.post_in(me, wait, Event::Stopped(partition, epoch)),
+                    None => self.send(me, Event::Stopped(partition, epoch)),
+                },
                 reconcile::Effect::Start { .. } => {}
                 reconcile::Effect::Release { partition, epoch } => {
                     released.push(Release { partition, epoch });

@@ -1,0 +1,126 @@
+//! Deadlines for the replies of other voters. They grow with the measured round trips.
+//!
+//! A longer wait for a reply is safe: Raft relies on no deadline, and a lease counts from the moment before its request.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
+use tokio::time::Instant;
+use tumen_core::ids::NodeName;
+
+/// Largest multiple of its configured length that a deadline reaches.
+pub(super) const GROWTH_MAX: u32 = 10;
+/// Time for which a measurement counts.
+const VALID_FOR: Duration = Duration::from_secs(3);
+/// The most requests whose late replies are still measured.
+const OVERDUE_MAX: usize = 256;
+
+/// The last round trip to each voter.
+#[derive(Debug, Default)]
+pub(super) struct RoundTrips {
+    /// Each with the time of its reply.
+    last: BTreeMap<NodeName, (Duration, Instant)>,
+    /// Requests whose deadline has passed, each with its id and the time at which it was sent.
+    overdue: VecDeque<(u64, Instant)>,
+}
+
+impl RoundTrips {
+    pub(super) fn handle_reply(&mut self, from: &NodeName, sent_at: Instant) {
+        self.last.retain(|_, (_, at)| at.elapsed() < VALID_FOR);
+        self.last.insert(from.clone(), (sent_at.elapsed(), Instant::now()));
+    }
+
+    pub(super) fn handle_overdue(&mut self, id: u64, sent_at: Instant) {
+        if self.overdue.len() >= OVERDUE_MAX {
+            self.overdue.pop_front();
+        }
+        self.overdue.push_back((id, sent_at));
+    }
+
+    pub(super) fn handle_late_reply(&mut self, from: &NodeName, id: u64) {
+        if let Some((_, sent_at)) = self.overdue.iter().find(|(overdue, _)| *overdue == id).copied() {
+            self.handle_reply(from, sent_at);
+        }
+    }
+
+    /// Returns the deadline for a reply of `node`: twice its last round trip, and at least the configured one.
+    pub(super) fn deadline(&self, node: &NodeName, configured: Duration) -> Duration {
+        self.of(node).map_or(configured, |last| (last * 2).clamp(configured, configured * GROWTH_MAX))
+    }
+
+    /// Returns the time after which a majority of the voters has answered. This node is one of them, and needs no time.
+    pub(super) fn of_majority<'a>(
+        &self,
+        voters: impl ExactSizeIterator<Item = &'a NodeName>,
+    ) -> Option<Duration> {
+        let others_needed = voters.len() / 2;
+        let mut measured: Vec<Duration> = voters.filter_map(|node| self.of(node)).collect();
+        measured.sort_unstable();
+        measured.get(others_needed.checked_sub(1)?).copied()
+    }
+
+    fn of(&self, node: &NodeName) -> Option<Duration> {
+        self.last.get(node).filter(|(_, at)| at.elapsed() < VALID_FOR).map(|(last, _)| *last)
+    }
+}
+
+/// tokio for openraft, with timeouts that leave room for the grown deadlines. openraft's own are fixed at its start, and
+/// longer ones in its configuration would also slow every election.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct PatientRuntime;
+
+impl AsyncRuntime for PatientRuntime {
+    type JoinError = tokio::task::JoinError;
+    type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
+    type Sleep = tokio::time::Sleep;
+    type Instant = Instant;
+    type TimeoutError = tokio::time::error::Elapsed;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
+    type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
+    type OneshotSender<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
+    type OneshotReceiver<T: OptionalSend> = tokio::sync::oneshot::Receiver<T>;
+    type OneshotReceiverError = tokio::sync::oneshot::error::RecvError;
+
+    fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
+    where
+        T: Future + OptionalSend + 'static,
+        T::Output: OptionalSend + 'static,
+    {
+        TokioRuntime::spawn(future)
+    }
+
+    fn sleep(duration: Duration) -> Self::Sleep {
+        TokioRuntime::sleep(duration)
+    }
+
+    fn sleep_until(deadline: Instant) -> Self::Sleep {
+        TokioRuntime::sleep_until(deadline)
+    }
+
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(
+        duration: Duration,
+        future: F,
+    ) -> Self::Timeout<R, F> {
+        TokioRuntime::timeout(duration.saturating_mul(GROWTH_MAX), future)
+    }
+
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        deadline: Instant,
+        future: F,
+    ) -> Self::Timeout<R, F> {
+        TokioRuntime::timeout_at(deadline, future)
+    }
+
+    fn is_panic(join_error: &Self::JoinError) -> bool {
+        TokioRuntime::is_panic(join_error)
+    }
+
+    fn thread_rng() -> Self::ThreadLocalRng {
+        TokioRuntime::thread_rng()
+    }
+
+    fn oneshot<T: OptionalSend>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>) {
+        TokioRuntime::oneshot()
+    }
+}
