@@ -1,8 +1,8 @@
 //! Entities: one actor for each key, whose state and reminders are replicated with its partition.
 //!
 //! ```text
-//!  primary   EntityWorker ─▶ EntityHost ─▶ Activation ─▶ handler ─▶ new record + reply ─▶ log ─▶ Records
-//!  replicas  log ─▶ EntityStore
+//!  primary   EntityWorker ─▶ EntityHost ─▶ Activation ─▶ handler ─▶ new record + reply ─▶ log ─▶ table
+//!  replicas  log ─▶ table ─▶ EntityStore
 //! ```
 //!
 //! | File | Job |
@@ -12,23 +12,26 @@
 //! | `host` | which handler of which entity runs next |
 //! | `handler` | one run of a handler, from the stored record to the next |
 //! | `timers` | the timers that a failed handler leaves behind |
-//! | `records` | the primary's records at the end of the log, and the reminders that are due |
+//! | `records` | the primary's records at the end of the log, and the changes that replace them |
+//! | `exports` | entities with their collections, page by page |
 //! | `store` | the committed records on every replica, and reads |
 //! | `unreadable` | which stored entities this program can't read |
 //! | `deadlock` | cycles between handlers that different callers started |
 
 mod deadlock;
+mod exports;
 mod handler;
 mod host;
 mod kind;
 mod records;
 mod store;
-mod table;
 mod timers;
 mod unreadable;
 mod worker;
 
-pub use kind::{EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, LiveEntity, Trigger};
+pub use kind::{
+    EncodedState, EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, LiveEntity, Trigger,
+};
 pub(crate) use store::kinds_in;
 pub use store::worker_kind;
 pub use timers::EntityTimers;

@@ -40,6 +40,7 @@ pub mod private_files;
 pub mod restore_pause;
 pub mod store;
 pub mod subscription;
+pub mod table;
 mod task;
 pub mod trace;
 pub mod transport;

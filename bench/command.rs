@@ -17,7 +17,8 @@ use tumen_core::cluster::snapshot::Mode;
 use crate::bench::measuring::default_threads;
 use crate::bench::protocol::{Contestant, Role};
 use crate::bench::{
-    assign, calls, child, children, config, entities, failover, handover, names, pubsub, route, tls, write,
+    assign, calls, child, children, config, entities, failover, handover, names, pubsub, route, tables, tls,
+    write,
 };
 
 /// Writes an authority and one certificate for these nodes into a directory.
@@ -160,6 +161,8 @@ enum Bench {
     Calls,
     /// Queries and writes of entities, compared with `calls`; activations, and memory per idle entity.
     Entities,
+    /// Cost of a list at two lengths, a million idempotency keys, and a failover at two numbers of entities.
+    Tables,
     /// Time from a node's death to the first reply for each of its keys; also start-up time, memory and elections.
     Failover,
     /// Write pauses while primaries move, throughput of state transfers compared with a bare socket, and delays on the topic
@@ -231,6 +234,7 @@ pub fn run_bench(args: &BenchArgs, allocations: fn() -> u64, issue: IssueCertifi
             }
         }
         Bench::Entities => run_rounds(args, entities::measure),
+        Bench::Tables => run_rounds(args, tables::measure),
         Bench::Tls => run_rounds(args, |rounds, threads| tls::measure(rounds, threads, issue)),
         Bench::Write => match write::measure(args.rounds.unwrap_or(5) as usize, args.mode, args.steady) {
             Ok(figures) => print_figures(args.json, &figures, || format_writes(&figures)),

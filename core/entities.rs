@@ -1,21 +1,20 @@
 //! Entities as the replicas store them: one record of bytes for each entity, with its state and its reminders.
 //!
 //! ```text
-//!  handler returns ─▶ EntityRecord ─▶ the partition's log ─▶ EntityTable of every replica
+//!  handler returns ─▶ EntityRecord ─▶ the partition's log ─▶ the table of every replica
 //! ```
 //!
 //! Replicas never decode a state. So they need no code of the application, and they keep entities of any kind and version.
 
+pub mod export;
 mod record;
 mod reminders;
 pub mod requests;
-mod table;
 #[cfg(test)]
 mod tests;
 
-pub use record::{EntityRecord, KEY_LEN_MAX, STATE_LEN_MAX, split_id};
+pub use record::{COLLECTIONS_MAX, EntityRecord, KEY_LEN_MAX, STATE_LEN_MAX, split_id};
 pub use reminders::{REMINDERS_MAX, Reminder, ReminderError, Reminders};
-pub use table::EntityTable;
 
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::GroupId;

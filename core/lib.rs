@@ -29,6 +29,7 @@ pub mod names;
 pub mod partitioner;
 pub mod partitions;
 pub mod supervision;
+pub mod table;
 mod text;
 pub mod time;
 pub mod trace_context;

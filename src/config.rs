@@ -196,6 +196,9 @@ settings_table! {
         plain crash_proof: CrashDetection = "loopback";
         /// Deadline of a call, including its retries, if the caller sets none.
         plain call_deadline: Duration = "5s" [in "1ms" to "1h"];
+        /// Minimum time for which a partition remembers an idempotency key and its reply. The value of the partition's primary
+        /// counts, so give all nodes the same. Time in which the partition is not served doesn't count.
+        plain idempotency_retention: Duration = "1h" [in "1s" to "8760h"];
         /// Time that a caller waits for a child to start. It includes the answer of the name's directory, which has to
         /// arrive within `call_deadline`. A child may take 20 s to start. With a shorter deadline, the caller of a slow
         /// start receives the error that the start is still in progress.

@@ -49,5 +49,5 @@ pub use entity_ref::EntityRef;
 pub use handlers::EntityHandlers;
 pub(crate) use handlers::register;
 pub use listing::Entities;
-pub use traits::{Entity, EntityHandler, EntityQuery};
+pub use traits::{Entity, EntityAsyncQuery, EntityHandler, EntityQuery};
 pub use tumen_core::entities::{KEY_LEN_MAX, REMINDERS_MAX, STATE_LEN_MAX};

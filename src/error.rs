@@ -63,7 +63,7 @@ pub enum Error {
     /// The call has a new idempotency key, and its partition has no room for it. Nothing changed.
     #[error(
         "overloaded: {KEYS_FULL}; nothing was changed. Calls without a key and retries of earlier calls continue. Retry later: \
-         a key expires an hour after its first use"
+         a key expires after `idempotency_retention`, by default an hour after its first use"
     )]
     KeysFull,
     /// A restore has not written all its records yet. Nothing changed.

@@ -13,19 +13,19 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::EntityRecord;
 
 use self::schema::Schema;
 pub(crate) use self::text::{compact, embedded};
 use crate::error::{Error, Result};
 use crate::node::KeyedContent;
+use crate::node::entity_copies::EntityCopy;
 use crate::worker::{Message, decode, decode_message, encode};
 
 /// Converts the JSON arguments of a kind of child into the encoding of its start function, or returns the error.
 pub(crate) type ReadArgs = fn(&str) -> Result<Bytes, String>;
 
 /// Converts the state of an entity into JSON.
-pub(crate) type WriteState = fn(&EntityRecord) -> Result<Vec<u8>>;
+pub(crate) type WriteState = fn(EntityCopy) -> Result<Vec<u8>>;
 
 /// The application's part of the HTTP API.
 #[derive(Default)]

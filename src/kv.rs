@@ -8,12 +8,15 @@
 //!
 //! A node hosts it if its builder calls [`kv()`](crate::Builder::kv). The command `tumen node` always hosts it.
 
-mod table;
+mod values;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tumen_core::table::Row;
+use tumen_core::table::values::ValueRow;
 
-use self::table::Table;
+pub(crate) use self::values::Values;
+use self::values::kept_in;
 use crate::error::{Error, Result};
 use crate::worker::{Backup, Context, Handle, Message, Query, Replicated, Worker, WorkerHandlers, check_key};
 
@@ -187,11 +190,9 @@ impl Message for Delete {
 
 /// The entries of one partition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Kv {
-    values: Table<Kept>,
-    /// Newest version of any value. All keys share the counter, so a key that is deleted and stored again gets a higher
-    /// version.
-    version: u64,
+    values: Values,
 }
 
 impl Kv {
@@ -209,9 +210,29 @@ impl Kv {
 
 impl Kv {
     fn set(&mut self, key: Bytes, value: Value, cx: &mut Context<Self>) -> Result<Stored> {
-        let before = self.values.len();
-        cx.commit(self, Change::Set(key, value))?;
-        Ok(Stored { new: self.values.len() > before, version: self.version })
+        let (former, row) = (self.values.get(&key), self.values.next_row(&key, &value));
+        let growth =
+            row.as_bytes().len().saturating_sub(former.as_ref().map_or(0, |former| former.as_bytes().len()));
+        if !self.values.has_room(growth) {
+            return Err(Error::rejected(
+                "the key's partition is full; delete keys, or restore a backup into a cluster with more partitions",
+            ));
+        }
+        self.commit(row, Change::Set(key, value), cx)?;
+        Ok(Stored { new: former.is_none(), version: self.values.version() })
+    }
+
+    fn unset(&mut self, key: Bytes, cx: &mut Context<Self>) -> Result<()> {
+        self.commit(Row::deletion(&key), Change::Unset(key), cx)
+    }
+
+    /// Logs the row, or before the switch of formats the change with the same effect.
+    fn commit(&mut self, row: Row, change: Change, cx: &mut Context<Self>) -> Result<()> {
+        if cx.has_tables() {
+            cx.commit_row(row, |row| self.values.write(row))
+        } else {
+            cx.commit(self, change)
+        }
     }
 }
 
@@ -233,15 +254,14 @@ impl Replicated for Kv {
     const IS_BUILT_IN: bool = true;
 
     fn apply(&mut self, change: Change) {
-        match change {
-            Change::Set(key, value) => {
-                self.version += 1;
-                self.values.set(&key, Kept { value, version: self.version });
-            }
-            Change::Unset(key) => {
-                self.values.remove(&key);
-            }
-        }
+        self.values.write(match change {
+            Change::Set(key, value) => self.values.next_row(&key, &value),
+            Change::Unset(key) => Row::deletion(&key),
+        });
+    }
+
+    fn table_values(&mut self) -> Option<&mut Values> {
+        Some(&mut self.values)
     }
 
     fn fork(&self) -> Result<Self> {
@@ -251,8 +271,10 @@ impl Replicated for Kv {
 
 impl Backup for Kv {
     fn parts(&self, after: &[u8]) -> impl Iterator<Item = (Vec<u8>, Change)> {
-        let values = self.values.after(Some(after));
-        values.map(|(key, kept)| (key.to_vec(), Change::Set(Bytes::copy_from_slice(key), kept.value.clone())))
+        let part = |row: Row| {
+            (row.key().to_vec(), Change::Set(Bytes::copy_from_slice(row.key()), kept_in(&row).value))
+        };
+        self.values.after(Some(after)).map(part)
     }
 }
 
@@ -269,7 +291,7 @@ impl Handle<CompareAndSet> for Kv {
         let CompareAndSet { key, expected, value } = request;
         check_key(&key)?;
         value.as_ref().map_or(Ok(()), Value::check)?;
-        let version = self.values.get(&key).map(|kept| kept.version);
+        let version = self.values.get(&key).and_then(|row| Some(ValueRow::of(&row)?.version));
         let is_expected = match expected {
             Precondition::Nothing => version.is_none(),
             Precondition::Anything => version.is_some(),
@@ -282,7 +304,7 @@ impl Handle<CompareAndSet> for Kv {
             Some(value) => self.set(key, value, cx).map(Compared::Stored),
             None => {
                 if version.is_some() {
-                    cx.commit(self, Change::Unset(key))?;
+                    self.unset(key, cx)?;
                 }
                 Ok(Compared::Removed)
             }
@@ -293,7 +315,7 @@ impl Handle<CompareAndSet> for Kv {
 impl Query<Get> for Kv {
     fn query(&self, get: Get) -> Result<Option<Kept>> {
         check_key(&get.key)?;
-        Ok(self.values.get(&get.key).cloned())
+        Ok(self.values.get(&get.key).as_ref().map(kept_in))
     }
 }
 
@@ -301,14 +323,15 @@ impl Query<Scan> for Kv {
     fn query(&self, Scan { after }: Scan) -> Result<Page> {
         let mut page = Page::default();
         let mut room = PAGE_LEN_MAX;
-        for (key, Kept { value, .. }) in self.values.after(after.as_deref()) {
+        for row in self.values.after(after.as_deref()) {
+            let (key, value) = (row.key(), kept_in(&row).value);
             let len = key.len() + value.bytes.len() + value.content_type.len();
             if len > room && !page.entries.is_empty() {
                 page.more = true;
                 break;
             }
             room = room.saturating_sub(len);
-            page.entries.push((Bytes::copy_from_slice(key), value.clone()));
+            page.entries.push((Bytes::copy_from_slice(key), value));
         }
         Ok(page)
     }
@@ -319,7 +342,7 @@ impl Handle<Delete> for Kv {
         check_key(&delete.key)?;
         let existed = self.values.get(&delete.key).is_some();
         if existed {
-            cx.commit(self, Change::Unset(delete.key))?;
+            self.unset(delete.key, cx)?;
         }
         Ok(existed)
     }

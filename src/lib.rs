@@ -67,6 +67,7 @@
 //!   External systems can use it to reject writes of an older one.
 
 mod audit;
+pub mod collections;
 pub mod config;
 pub mod entity;
 pub mod error;
@@ -92,7 +93,9 @@ pub mod text;
 mod timers;
 pub mod worker;
 
-pub use entity::{Entities, Entity, EntityContext, EntityHandler, EntityHandlers, EntityQuery, EntityRef};
+pub use entity::{
+    Entities, Entity, EntityAsyncQuery, EntityContext, EntityHandler, EntityHandlers, EntityQuery, EntityRef,
+};
 pub use error::{Error, Result};
 #[doc(hidden)]
 pub use http::shapes::Event;

@@ -17,6 +17,7 @@ mod cluster_settings;
 mod cluster_view;
 mod cluster_wide;
 mod draining;
+pub(crate) mod entity_copies;
 mod entity_records;
 mod events;
 mod founding;

@@ -2,7 +2,7 @@
 
 pub use serde::{Deserialize, Serialize};
 
-pub use crate::entity::{Entity, EntityContext, EntityHandler, EntityQuery, EntityRef};
+pub use crate::entity::{Entity, EntityAsyncQuery, EntityContext, EntityHandler, EntityQuery, EntityRef};
 pub use crate::error::{Error, Result};
 pub use crate::names::{Child, ChildContext, ChildRef, Receive};
 pub use crate::node::{AssignmentsUpdated, Node};

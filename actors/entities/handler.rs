@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
-use tumen_core::entities::{EntityRecord, STATE_LEN_MAX};
+use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::kind::{EntityKind, EntityScope, LiveEntity, Trigger};
+use super::kind::{EncodedState, EntityKind, EntityScope, LiveEntity, Trigger};
 use crate::call_chain;
 use crate::partitions::call_durations::Outcome;
 use crate::partitions::worker::panic_text;
@@ -49,17 +50,24 @@ pub(super) struct HandlerRun {
 /// Result of a handler.
 pub(super) struct HandlerResult {
     pub(super) reply: Reply,
-    /// The record to store, if the entity has changed.
-    pub(super) record: Option<EntityRecord>,
+    /// `None`: the entity is unchanged.
+    pub(super) update: Option<Update>,
     /// The object, unless it must be loaded again.
     pub(super) entity: Option<Box<dyn LiveEntity>>,
     /// True if the reply is an error of the runtime, and not the result of the application's handler.
     pub(super) is_refused: bool,
 }
 
+/// What a handler has changed.
+pub(super) struct Update {
+    pub(super) record: EntityRecord,
+    /// See [`EncodedState::items`].
+    pub(super) items: Vec<(Bytes, usize)>,
+}
+
 impl HandlerRun {
-    /// Runs the handler within its time limit. Returns the entity's id with the result.
-    pub(super) async fn run(self, id: Arc<str>, callers: CallChain) -> (Arc<str>, HandlerResult) {
+    /// Runs the handler within its time limit. Returns `tag` with the result.
+    pub(super) async fn run<T>(self, tag: T, id: Arc<str>, callers: CallChain) -> (T, HandlerResult) {
         let within = self.kind.handle_within;
         let handler = pin!(self.handle());
         let handler = call_chain::scope(Arc::clone(&id), callers, handler);
@@ -79,14 +87,14 @@ impl HandlerRun {
         let why = match ended {
             Ok(Ok(Ok(result))) => {
                 end_span(result.reply.as_ref().err());
-                return (id, result);
+                return (tag, result);
             }
             Ok(Ok(Err(why))) => why,
             Ok(Err(panic)) => failed(format!("it panicked: {}", panic_text(&*panic))),
             Err(_) => failed(format!("it did not return within {within:?} (Entity::HANDLE_WITHIN)")),
         };
         end_span(Some(&why));
-        (id, HandlerResult { reply: Err(why), record: None, entity: None, is_refused })
+        (tag, HandlerResult { reply: Err(why), update: None, entity: None, is_refused })
     }
 
     async fn handle(self) -> Result<HandlerResult, CallError> {
@@ -108,31 +116,40 @@ impl HandlerRun {
         entity.scope().has_handler_begun = false;
         let reply = entity.handle(trigger).await;
         let is_refused = reply.is_err() && !entity.scope().has_handler_begun;
-        let record = match (next_record(&kind, &mut *entity, stored.as_ref()), &reply) {
-            (Ok(record), Ok(_)) | (Ok(record @ None), Err(_)) => record,
-            (_, Err(_)) => return Ok(HandlerResult { reply, record: None, entity: None, is_refused }),
+        let update = match (next_update(&kind, &mut *entity, stored.as_ref()), &reply) {
+            (Ok(update), Ok(_)) | (Ok(update @ None), Err(_)) => update,
+            (_, Err(_)) => return Ok(HandlerResult { reply, update: None, entity: None, is_refused }),
             (Err(why), Ok(_)) => return Err(CallError::Rejected(format!("{why}; the entity is unchanged"))),
         };
         let stays = !is_last && !entity.scope().is_deleted;
-        Ok(HandlerResult { reply, record, entity: stays.then_some(entity), is_refused })
+        Ok(HandlerResult { reply, update, entity: stays.then_some(entity), is_refused })
     }
 }
 
-/// Returns the record of a live entity, unless it equals the stored one.
-fn next_record(
+/// Returns the changes of a live entity, unless it equals the stored one.
+fn next_update(
     kind: &EntityKind,
     entity: &mut dyn LiveEntity,
     stored: Option<&EntityRecord>,
-) -> Result<Option<EntityRecord>, String> {
+) -> Result<Option<Update>, String> {
     if entity.scope().is_deleted {
-        return Ok(stored.map(|stored| EntityRecord::deletion(stored.id())));
+        return Ok(
+            stored.map(|stored| Update { record: EntityRecord::deletion(stored.id()), items: Vec::new() })
+        );
     }
-    let state = entity.encode(stored).map_err(|why| format!("the state cannot be encoded: {why}"))?;
-    if state.len() > STATE_LEN_MAX {
-        let len = state.len();
-        return Err(format!("the state would have {len} bytes, and an entity has at most {STATE_LEN_MAX}"));
+    let EncodedState { bytes, collections, items, .. } =
+        entity.encode(stored).map_err(|why| format!("the state cannot be encoded: {why}"))?;
+    if bytes.len() > STATE_LEN_MAX {
+        let len = bytes.len();
+        return Err(format!(
+            "the state would have {len} bytes, and an entity has at most {STATE_LEN_MAX} outside of its collections"
+        ));
+    }
+    if collections.len() > COLLECTIONS_MAX {
+        return Err(format!("an entity has at most {COLLECTIONS_MAX} collections with items"));
     }
     let EntityScope { id, reminders, .. } = entity.scope();
-    let record = EntityRecord::new(id, kind.state_version, &state, reminders);
-    Ok(stored.is_none_or(|stored| stored.as_bytes() != record.as_bytes()).then_some(record))
+    let record = EntityRecord::owning(id, kind.state_version, &bytes, reminders, &collections);
+    let has_changed = !items.is_empty() || stored.is_none_or(|stored| stored.as_bytes() != record.as_bytes());
+    Ok(has_changed.then_some(Update { record, items }))
 }

@@ -11,10 +11,12 @@ use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, Reminders};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::table::CollectionId;
 
 use super::timers::EntityTimers;
 use crate::clock::Clock;
 use crate::partitions::state_machine::DurableLog;
+use crate::table::Table;
 
 /// A kind of entity that a node hosts.
 pub struct EntityKind {
@@ -79,7 +81,7 @@ pub trait EntityType: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Box<dyn LiveEntity>, CallError>>;
 
     /// Answers a query from the stored state, or from that of a new entity.
-    fn query(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply;
+    fn query(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>, table: &Table) -> Reply;
 
     /// Returns the reason if a stored state can't be read.
     fn check(&self, stored: &EntityRecord) -> Result<(), String>;
@@ -90,8 +92,8 @@ pub trait LiveEntity: Send + 'static {
     /// Runs one handler or hook. Only the reply to a message has bytes.
     fn handle(&mut self, trigger: Trigger) -> BoxFuture<'_, Reply>;
 
-    /// Serialises the state. `stored` is its present record.
-    fn encode(&self, stored: Option<&EntityRecord>) -> Result<Vec<u8>, String>;
+    /// Serialises the state, and takes the changes of its collections. `stored` is its present record.
+    fn encode(&self, stored: Option<&EntityRecord>) -> Result<EncodedState, String>;
 
     /// The scope that it received when it was loaded.
     fn scope(&mut self) -> &mut EntityScope;
@@ -104,6 +106,19 @@ pub trait LiveEntity: Send + 'static {
 
     /// Replaces its timers by earlier ones.
     fn replace_timers(&mut self, timers: Option<Arc<dyn EntityTimers>>);
+}
+
+/// The state of an entity after a handler.
+#[derive(Debug, Default)]
+pub struct EncodedState {
+    /// The state, with field names.
+    pub bytes: Vec<u8>,
+    /// The collections to which it refers, sorted.
+    pub collections: Vec<CollectionId>,
+    /// Those of them that are new.
+    pub created: Vec<CollectionId>,
+    /// Changes of their items, each with the length of the items that it puts.
+    pub items: Vec<(Bytes, usize)>,
 }
 
 /// Reason why a handler runs.
@@ -131,6 +146,8 @@ pub struct EntityScope {
     pub clock: Clock,
     /// The partition's log.
     pub log: Arc<dyn DurableLog>,
+    /// The partition's table at the end of that log.
+    pub table: Table,
     /// The reminders that are stored if the handler succeeds.
     pub reminders: Reminders,
     /// True if the entity is deleted if the handler succeeds.

@@ -1,60 +1,68 @@
-//! The primary's records at the end of the log, with an index by the time of the next reminder.
+//! The primary's entities at the end of the log, and the changes that replace them.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::requests::{Envelope, QUERY};
-use tumen_core::partitions::entry::Changes;
+use tumen_core::entities::requests::{EXPORT, Envelope, QUERY};
+use tumen_core::partitions::entry::{Changes, KindId};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::table::{Part, collections};
 
+use super::exports::Exports;
 use super::kind::EntityKinds;
 use super::store::{EntityStore, malformed};
 use super::unreadable::UnreadableEntities;
 use crate::codec::STATE_LEN_MAX;
 use crate::partitions::StateMachine;
 use crate::partitions::delivery::Delivery;
-use crate::partitions::replication::WorkerLog;
+use crate::table::{Reader, Table};
 
-/// Maximum length of a partition's records, in bytes. They must fit into a state snapshot beside the other workers.
+/// Maximum length of a partition's entities and collections, in bytes. They must fit into a state snapshot beside the other
+/// workers.
 const PARTITION_LEN_MAX: usize = STATE_LEN_MAX / 2;
-/// Number of messages whose records are looked up together.
-pub(super) const LOOKUPS_TOGETHER: usize = 8;
+/// Number of queries whose records are looked up together.
+const LOOKUPS_TOGETHER: usize = 8;
 
 pub(super) struct Records {
     store: EntityStore,
+    /// Id of the entities' worker in log entries.
+    kind: KindId,
     unreadable: UnreadableEntities,
-    reminders: BTreeSet<(UnixMillis, EntityRecord)>,
-    /// Entities by [`Reminders::scheduled_at`](tumen_core::entities::Reminders::scheduled_at).
-    scheduled: BTreeSet<(UnixMillis, EntityRecord)>,
+    exports: Exports,
+    /// This partition's share of each kind's counter of stored entities.
+    counts: Vec<i64>,
+}
+
+/// Collects the changes of one log entry, within the limits of the entry and of the partition.
+pub(super) struct EntryChanges<'a> {
+    kind: &'a KindId,
+    /// Number of bytes by which the partition may still grow.
+    room: &'a mut usize,
+    changes: Changes,
 }
 
 impl Records {
-    pub(super) fn new(store: EntityStore) -> Self {
-        store.table.unordered().for_each(|record| count(&store.kinds, record, 1));
-        let scheduled = store.table.unordered().filter_map(scheduled_entry).collect();
-        let unreadable = UnreadableEntities::new(store.kinds.clone(), &store.table);
-        Self {
-            reminders: store.table.unordered().filter_map(reminder_entry).collect(),
-            scheduled,
-            unreadable,
-            store,
-        }
+    pub(super) fn new(store: EntityStore, kind: KindId) -> Self {
+        let (unreadable, counts) =
+            (UnreadableEntities::new(store.kinds.clone(), &store.table), vec![0; store.kinds.0.len()]);
+        let table = store.table.clone();
+        let mut records = Self { store, kind, unreadable, exports: Exports::default(), counts };
+        table.read().entity_counts().into_iter().for_each(|(kind, count)| records.count(kind, count as i64));
+        records
     }
 
     pub(super) const fn kinds(&self) -> &EntityKinds {
         &self.store.kinds
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.store.table.encoded_len() == 0
+    pub(super) const fn table(&self) -> &Table {
+        &self.store.table
     }
 
-    pub(super) fn get(&self, id: &str) -> Option<&EntityRecord> {
-        self.store.table.get(id)
+    pub(super) fn read(&self) -> Reader<'_> {
+        self.store.table.read()
     }
 
     /// Answers queries. Their lookups run back to back, so that the processor waits for their memory at the same time.
@@ -63,137 +71,118 @@ impl Records {
         for group in batch.chunks(LOOKUPS_TOGETHER) {
             let queries: [_; LOOKUPS_TOGETHER] =
                 std::array::from_fn(|at| Envelope::decode(&group.get(at)?.body));
-            let stored = queries.each_ref().map(|query| self.get(query.as_ref()?.id));
+            let reader = self.read();
+            let stored = queries
+                .each_ref()
+                .map(|query| reader.entity(query.as_ref()?.id))
+                .map(|stored| stored.cloned());
+            drop(reader);
             let found = queries.iter().zip(stored).take(group.len());
-            replies.extend(found.map(|(query, stored)| {
-                let query = query.as_ref().ok_or_else(malformed)?;
-                self.store.answer(query, stored).inspect_err(|_| self.check_readable(query.id))
-            }));
+            replies.extend(
+                found.map(|(query, stored)| {
+                    self.answer(query.as_ref().ok_or_else(malformed)?, stored.as_ref())
+                }),
+            );
         }
         replies
     }
 
     /// Answers a request that only reads.
-    pub(super) fn read(&self, message: MessageId, body: Bytes) -> Reply {
-        if message == QUERY
-            && let Some(query) = Envelope::decode(&body)
-        {
-            return self
-                .store
-                .answer(&query, self.get(query.id))
-                .inspect_err(|_| self.check_readable(query.id));
+    pub(super) fn handle_read(&mut self, now: Instant, message: MessageId, body: Bytes) -> Reply {
+        match message {
+            QUERY => {
+                let query = Envelope::decode(&body).ok_or_else(malformed)?;
+                let stored = self.read().entity(query.id).cloned();
+                self.answer(&query, stored.as_ref())
+            }
+            EXPORT => self.exports.handle(now, &self.store.table, &body),
+            _ => self.store.query(message, body),
         }
-        self.store.query(message, body)
+    }
+
+    fn answer(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
+        self.store.answer(query, stored).inspect_err(|_| self.check_readable(stored))
     }
 
     /// Counts an entity if its stored state can't be read.
-    pub(super) fn check_readable(&self, id: &str) {
-        self.get(id).into_iter().for_each(|stored| self.unreadable.check(stored));
+    pub(super) fn check_readable(&self, stored: Option<&EntityRecord>) {
+        stored.into_iter().for_each(|stored| self.unreadable.check(stored));
     }
 
-    /// Continues the check of all states. Returns the time at which to call this again.
-    pub(super) fn check_next(&mut self, now: Instant) -> Option<Instant> {
-        self.unreadable.check_next(&self.store.table, now)
+    /// Continues the check of all states, and ends idle exports. Returns the time at which to call this again.
+    pub(super) fn handle_time(&mut self, now: Instant) -> Option<Instant> {
+        self.unreadable.check_next(&self.store.table, now).into_iter().chain(self.exports.expire(now)).min()
     }
 
-    /// The entities that have reminders, with the time of their first one, the earliest first.
-    pub(super) fn reminders(&self) -> impl Iterator<Item = (UnixMillis, &EntityRecord)> {
-        self.reminders.iter().map(|(due, record)| (*due, record))
+    /// Number of bytes by which the partition may still grow.
+    pub(super) fn room(&self) -> usize {
+        self.read().room(Part::Entities, PARTITION_LEN_MAX)
     }
 
-    /// The entities with a reminder that was scheduled after this time by the wall clock, the latest first.
-    pub(super) fn scheduled_after(&self, time: UnixMillis) -> impl Iterator<Item = &EntityRecord> {
-        self.scheduled.iter().rev().take_while(move |(at, _)| *at > time).map(|(_, record)| record)
+    /// Begins a log entry, which takes its bytes from `room`.
+    pub(super) fn begin_entry<'a>(&'a self, room: &'a mut usize) -> EntryChanges<'a> {
+        EntryChanges { kind: &self.kind, room, changes: Changes::default() }
     }
 
-    /// Logs these records as one entry, together with the reply to the request that caused them.
-    ///
-    /// # Errors
-    /// Nothing changed, and the request was answered with this error.
-    pub(super) fn commit(
-        &mut self,
-        log: &WorkerLog,
-        records: &[EntityRecord],
-        request: Option<(Delivery, Reply)>,
-    ) -> Result<(), CallError> {
-        let changes = match self.changes(log, records) {
-            Ok(changes) => changes,
-            Err(why) => {
-                if let Some((mut delivery, _)) = request {
-                    delivery.is_refused = true;
-                    log.finish_concurrent(delivery, Changes::default(), Err(why.clone()))?;
-                }
-                return Err(why);
-            }
-        };
-        self.store.unapplied().extend(records.iter().cloned());
-        let logged = match request {
-            Some((delivery, reply)) => log.finish_concurrent(delivery, changes, reply),
-            None if records.is_empty() => Ok(()),
-            None => log.append_changes(changes).map(drop),
-        };
-        for record in records {
-            match logged {
-                Ok(()) => self.apply(record),
-                Err(_) => drop(self.store.unapplied().pop_back()),
-            }
-        }
-        logged
-    }
-
-    fn changes(&self, log: &WorkerLog, records: &[EntityRecord]) -> Result<Changes, CallError> {
-        let mut changes = Changes::default();
-        for record in records {
-            let len = record.as_bytes().len();
-            let grows = || self.get(record.id()).is_none_or(|former| former.as_bytes().len() < len);
-            if self.store.table.encoded_len() + len > PARTITION_LEN_MAX && grows() {
-                return Err(CallError::Rejected(format!(
-                    "the entities of this partition have reached {PARTITION_LEN_MAX} bytes; nothing changed; delete \
-                     entities, or restore a backup into a cluster with more partitions"
-                )));
-            }
-            let pushed = changes.push(log.kind(), Bytes::copy_from_slice(record.as_bytes()));
-            pushed.map_err(|why| CallError::Rejected(why.to_string()))?;
-        }
-        Ok(changes)
-    }
-
-    fn apply(&mut self, record: &EntityRecord) {
-        let former = self.store.table.apply(record.clone());
+    /// The log has the change from `former` to `record`.
+    pub(super) fn handle_logged(&mut self, former: Option<&EntityRecord>, record: &EntityRecord) {
         self.unreadable.handle_replaced(record);
-        if let Some(entry) = former.as_ref().and_then(reminder_entry) {
-            self.reminders.remove(&entry);
-            if let Some(entry) = scheduled_entry(&entry.1) {
-                self.scheduled.remove(&entry);
-            }
+        if former.is_some() == record.is_deletion() {
+            self.count(record.kind_and_key().0, if record.is_deletion() { -1 } else { 1 });
         }
-        if let Some(entry) = reminder_entry(record) {
-            self.reminders.insert(entry);
-            self.scheduled.extend(scheduled_entry(record));
+    }
+
+    fn count(&mut self, kind: &str, change: i64) {
+        let mut kinds = self.store.kinds.0.iter().zip(&mut self.counts);
+        if let Some((kind, count)) = kinds.find(|(known, _)| known.name == kind) {
+            *count += change;
+            kind.counters.stored.fetch_add(change, Ordering::Relaxed);
         }
-        count(self.kinds(), record, i64::from(!record.is_deletion()) - i64::from(former.is_some()));
     }
 }
 
 impl Drop for Records {
     fn drop(&mut self) {
-        self.store.unapplied().clear();
-        self.store.table.unordered().for_each(|record| count(self.kinds(), record, -1));
+        for (kind, count) in self.store.kinds.0.iter().zip(&self.counts) {
+            kind.counters.stored.fetch_sub(*count, Ordering::Relaxed);
+        }
     }
 }
 
-fn reminder_entry(record: &EntityRecord) -> Option<(UnixMillis, EntityRecord)> {
-    Some((record.reminders().first()?.due, record.clone()))
-}
+impl EntryChanges<'_> {
+    /// Replaces a record, and deletes the collections that it no longer owns.
+    pub(super) fn replace(
+        &mut self,
+        former: Option<&EntityRecord>,
+        record: &EntityRecord,
+    ) -> Result<(), CallError> {
+        if former.is_some_and(|former| former.as_bytes() == record.as_bytes()) {
+            return Ok(());
+        }
+        let dropped = former.into_iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id));
+        collections::clear(dropped).map_or(Ok(()), |change| self.push(change.into(), 0))?;
+        let len = if record.is_deletion() { 0 } else { record.as_bytes().len() };
+        self.push(
+            Bytes::from_owner(record.clone()),
+            len.saturating_sub(former.map_or(0, |it| it.as_bytes().len())),
+        )
+    }
 
-fn scheduled_entry(record: &EntityRecord) -> Option<(UnixMillis, EntityRecord)> {
-    Some((record.reminders().scheduled_at()?, record.clone()))
-}
+    /// Adds a change by which the partition grows by at most `growth` bytes.
+    pub(super) fn push(&mut self, change: Bytes, growth: usize) -> Result<(), CallError> {
+        *self.room = self.room.checked_sub(growth).ok_or_else(|| {
+            CallError::Rejected(format!(
+                "the entities of this partition have reached {PARTITION_LEN_MAX} bytes, or its table is full; nothing \
+                 changed; delete entities, or restore a backup into a cluster with more partitions"
+            ))
+        })?;
+        self.changes.push(self.kind.clone(), change).map_err(|_| {
+            let why = "a handler may write at most 8 MiB, state and items together; nothing changed; write them in several calls";
+            CallError::Rejected(why.into())
+        })
+    }
 
-fn count(kinds: &EntityKinds, record: &EntityRecord, change: i64) {
-    if change != 0
-        && let Ok(kind) = kinds.get(record.kind_and_key().0)
-    {
-        kind.counters.stored.fetch_add(change, Ordering::Relaxed);
+    pub(super) fn finish(self) -> Changes {
+        self.changes
     }
 }

@@ -1,40 +1,37 @@
 //! The committed entities of a partition on one replica, and the requests that only read them.
 
 use std::any::Any;
-use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use serde::Serialize;
 use tumen_core::Kind;
-use tumen_core::entities::requests::{CALL, COUNT, Envelope, GET, Page, QUERY, RESTORE, SCAN, Scan, WAITERS};
+use tumen_core::entities::requests::{
+    CALL, COUNT, EXPORT, Envelope, GET, Page, QUERY, RESTORE, SCAN, Scan, WAITERS,
+};
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::table::Part;
 
 use super::kind::EntityKinds;
-use super::table::HashedTable;
 use crate::codec;
 use crate::partitions::worker::panic_text;
 use crate::partitions::{
     ChangeBuffer, Kinds, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind,
 };
+use crate::table::Table;
 
 /// Maximum length of a page without its last entity, in bytes.
-const PAGE_LEN_MAX: usize = 1 << 20;
-const UNREADABLE: &str = "an entity's record is damaged, or a newer version of tumen wrote it";
+pub(super) const PAGE_LEN_MAX: usize = 1 << 20;
 
 /// Returns the kind of worker that runs these kinds of entity.
 pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
-    let queries = vec![QUERY, GET, SCAN, COUNT, WAITERS];
+    let queries = vec![QUERY, GET, SCAN, COUNT, WAITERS, EXPORT];
     let messages = queries.iter().chain(&[CALL, RESTORE]).map(|id| (*id, WORKER_KIND)).collect();
     let create = move || -> Box<dyn StateMachine> {
-        Box::new(EntityStore {
-            kinds: kinds.clone(),
-            table: HashedTable::default(),
-            unapplied: Arc::default(),
-        })
+        Box::new(EntityStore { kinds: kinds.clone(), table: Table::default() })
     };
     let name = Kind::new(WORKER_KIND).expect("the name is valid");
     let factory = WorkerFactory::Replicated(Arc::new(create));
@@ -50,31 +47,23 @@ pub(crate) fn kinds_in(workers: &Kinds) -> EntityKinds {
 }
 
 /// The entities of a partition at one position of its log.
-#[derive(Clone)]
 pub(super) struct EntityStore {
     pub(super) kinds: EntityKinds,
-    pub(super) table: HashedTable,
-    /// Records that the primary's fork has logged, in order. The replica on the same node takes them from here instead of copying
-    /// them from the log, so each state is in memory once.
-    unapplied: Arc<Mutex<VecDeque<EntityRecord>>>,
+    pub(super) table: Table,
 }
 
 impl EntityStore {
-    pub(super) fn unapplied(&self) -> MutexGuard<'_, VecDeque<EntityRecord>> {
-        self.unapplied.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs a query of the application.
     pub(super) fn answer(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
         let code = &self.kinds.get(query.kind)?.code;
-        catch_unwind(AssertUnwindSafe(|| code.query(query, stored))).unwrap_or_else(|panic| {
+        catch_unwind(AssertUnwindSafe(|| code.query(query, stored, &self.table))).unwrap_or_else(|panic| {
             Err(CallError::WorkerFailed(format!("it panicked: {}", panic_text(&*panic))))
         })
     }
 
     fn page(&self, scan: &Scan) -> Page {
         let (mut page, mut len) = (Page::default(), 0);
-        for record in self.table.scan(&scan.prefix, &scan.after) {
+        for record in self.table.read().entities(&scan.prefix, &scan.after) {
             page.more = len > PAGE_LEN_MAX.min(scan.len_max as usize);
             if page.more {
                 break;
@@ -85,26 +74,37 @@ impl EntityStore {
         }
         page
     }
+
+    fn count(&self, prefix: &str) -> u64 {
+        let reader = self.table.read();
+        match prefix.split_once('/') {
+            Some((kind, "")) => reader.entity_counts().get(kind).copied().unwrap_or(0),
+            _ => reader.entities(prefix, "").count() as u64,
+        }
+    }
 }
 
 impl StateMachine for EntityStore {
+    fn attach_to_table(&mut self, table: &Table) -> Option<Part> {
+        self.table = table.clone();
+        Some(Part::Entities)
+    }
+
     fn apply(&mut self, change: &[u8]) -> Result<(), String> {
-        let logged = self.unapplied().pop_front_if(|logged| logged.as_bytes() == change);
-        self.table.apply(logged.or_else(|| EntityRecord::decode(change)).ok_or(UNREADABLE)?);
-        Ok(())
+        self.table.apply(None, std::iter::once((Part::Entities, change)))
     }
 
     fn fork(&self) -> Result<Box<dyn StateMachine>, String> {
-        Ok(Box::new(self.clone()))
+        Err("entities are rows of the replica's table, which is never copied".into())
     }
 
     fn snapshot(&self) -> Result<Bytes, String> {
-        Ok(self.table.encode().into())
+        Ok(self.table.committed().encode_entities().into())
     }
 
+    /// Only a new replica reads a snapshot, and it drops its table after an error.
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        self.table = HashedTable::decode(snapshot).ok_or(UNREADABLE)?;
-        Ok(())
+        self.table.load(Part::Entities, snapshot)
     }
 
     fn query(&self, message: MessageId, body: Bytes) -> Reply {
@@ -112,11 +112,12 @@ impl StateMachine for EntityStore {
         match message {
             QUERY => {
                 let query = Envelope::decode(&body).ok_or_else(malformed)?;
-                self.answer(&query, self.table.get(query.id))
+                let stored = self.table.read().entity(query.id).cloned();
+                self.answer(&query, stored.as_ref())
             }
-            GET => Ok(Bytes::copy_from_slice(self.table.get(text()?).map_or(&[], EntityRecord::as_bytes))),
+            GET => Ok(self.table.read().entity(text()?).cloned().map(Bytes::from_owner).unwrap_or_default()),
             SCAN => encode_reply(&self.page(&codec::decode_body(&body).map_err(|_| malformed())?)),
-            COUNT => encode_reply(&(self.table.scan(text()?, "").count() as u64)),
+            COUNT => encode_reply(&self.count(text()?)),
             _ => Err(malformed()),
         }
     }

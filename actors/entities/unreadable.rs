@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tumen_core::entities::EntityRecord;
 
 use super::kind::EntityKinds;
-use super::table::HashedTable;
+use crate::table::Table;
 
 /// Pause between two rounds of checks. The partition handles messages meanwhile.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
@@ -24,33 +24,35 @@ const LOGGED_MAX: usize = 3;
 
 pub(super) struct UnreadableEntities {
     kinds: EntityKinds,
-    unchecked: Vec<EntityRecord>,
+    /// Number of places in the table that are left.
+    unchecked: usize,
     next_round: Instant,
     found: Mutex<foldhash::HashSet<EntityRecord>>,
 }
 
 impl UnreadableEntities {
-    pub(super) fn new(kinds: EntityKinds, table: &HashedTable) -> Self {
-        let (unchecked, next_round) = (table.unordered().cloned().collect(), Instant::now() + CHECK_EVERY);
+    pub(super) fn new(kinds: EntityKinds, table: &Table) -> Self {
+        let (unchecked, next_round) = (table.read().entity_places(), Instant::now() + CHECK_EVERY);
         Self { kinds, unchecked, next_round, found: Mutex::default() }
     }
 
     /// Runs a round of checks if one is due. Returns the time of the next one.
-    pub(super) fn check_next(&mut self, table: &HashedTable, now: Instant) -> Option<Instant> {
-        if self.unchecked.is_empty() {
+    pub(super) fn check_next(&mut self, table: &Table, now: Instant) -> Option<Instant> {
+        if self.unchecked == 0 {
             return None;
         }
         if now >= self.next_round {
             let mut len = 0;
             for _ in 0..CHECKED_AT_ONCE {
-                let Some(former) = self.unchecked.pop_if(|_| len < CHECKED_LEN_MAX) else { break };
-                len += former.state().len();
-                table.get(former.id()).into_iter().for_each(|stored| self.check(stored));
+                let Some(place) = self.unchecked.checked_sub(1).filter(|_| len < CHECKED_LEN_MAX) else {
+                    break;
+                };
+                self.unchecked = place;
+                let Some(stored) = table.read().entity_at(place).cloned() else { continue };
+                len += stored.state().len();
+                self.check(&stored);
             }
             self.next_round = now + CHECK_EVERY;
-            if self.unchecked.is_empty() {
-                self.unchecked = Vec::new();
-            }
         }
         Some(self.next_round)
     }

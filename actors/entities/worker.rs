@@ -46,7 +46,7 @@ impl Actor for EntityWorker {
         let log = self.replication.open_worker_log(info.fence, self.kind_index).await?;
         let store: Box<dyn Any> = log.state_machine()?;
         let store = store.downcast::<EntityStore>().map_err(|_| "this KIND is reserved for entities")?;
-        Ok(EntityWorkerState { log, host: None, records: Some(Records::new(*store)) })
+        Ok(EntityWorkerState { records: Some(Records::new(*store, log.kind())), log, host: None })
     }
 
     async fn handle(

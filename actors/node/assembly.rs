@@ -70,6 +70,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     };
     let config = replication::Config {
         snapshot_every_entries: TRUNCATE_AFTER_ENTRIES,
+        key_retention: settings.key_retention,
         ..replication::Config::default()
     };
     let id = NodeBoot::new(settings.name.clone(), store.boot());

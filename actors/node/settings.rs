@@ -88,6 +88,8 @@ pub struct Settings {
     pub rejoin_grace: Duration,
     /// Deadline for a graceful stop.
     pub stop_within: Duration,
+    /// Minimum time for which an idempotency key is kept.
+    pub key_retention: Duration,
     /// Limits for the transfer of replicas: how many at a time, and how fast.
     pub pace: Pace,
     /// Creates the user's own assignment strategies.

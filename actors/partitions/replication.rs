@@ -157,6 +157,7 @@ impl Replication {
         let all_read_names = snapshot.all_have(Feature::NamedFields);
         let encoding = if all_read_names { Encoding::Named } else { Encoding::Positional };
         self.shared.replicas.kinds().common_encoding().set(encoding);
+        self.shared.replicas.kinds().common_encoding().set_has_tables(snapshot.has_tables());
         self.shared.transfers.set_all_read_frames(snapshot.all_have(Feature::StateFrames));
         if !self.has_replicated_kinds() {
             return;

@@ -363,11 +363,10 @@ impl Router {
                 CallProgress::Other(rest) => break ready!(rest.as_mut().poll(cx)),
                 CallProgress::FirstTry { version, pending, numbered } => {
                     let outcome = ready!(pending.poll(deadline, cx));
-                    let is_answered = matches!(
-                        outcome,
-                        AttemptOutcome::Reply(Ok(_)) | AttemptOutcome::ReplyWithPosition { .. }
-                    );
-                    if is_answered && numbered.as_mut().is_none_or(|(slot, _)| slot.try_finish()) {
+                    if let AttemptOutcome::Reply(Ok(body)) | AttemptOutcome::ReplyWithPosition { body, .. } =
+                        &outcome
+                        && numbered.as_mut().is_none_or(|(slot, _)| slot.try_finish(body.len()))
+                    {
                         break call.finish(outcome);
                     }
                     *progress = self.continue_call(call, deadline, numbered.take(), (*version, outcome));

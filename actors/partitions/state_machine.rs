@@ -16,8 +16,10 @@ use tumen_core::ids::PartitionId;
 use tumen_core::partitions::entry::{Change, Changes, KindId, TooManyChanges};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::table::Part;
 
 use super::worker::{RunningWorker, WorkerInfo};
+use crate::table::Table;
 
 /// A replicated worker's state on one replica of a partition. On the primary it becomes a [`RunningWorker`].
 pub trait StateMachine: Any + Send {
@@ -63,6 +65,13 @@ pub trait StateMachine: Any + Send {
             None => self.restore(&state.bytes).map(|()| Completeness::Complete),
             Some(_) => Err("it was written by a newer version of tumen".to_owned()),
         }
+    }
+
+    /// Offers the replica's table. A machine whose state is a part of it returns that part. The replica then applies its
+    /// changes itself, and the primary's worker is a new machine with the table at the end of the log instead of a fork.
+    fn attach_to_table(&mut self, table: &Table) -> Option<Part> {
+        let _ = table;
+        None
     }
 
     /// From now on this machine holds the state of a replica up to the commit index. It is no longer a fork that runs
@@ -127,6 +136,11 @@ pub trait DurableLog: Send + Sync + 'static {
     fn encoding(&self) -> Encoding {
         Encoding::Positional
     }
+
+    /// True after the cluster's switch of formats.
+    fn has_tables(&self) -> bool {
+        false
+    }
 }
 
 /// Collects the changes of one worker until they are logged.
@@ -146,6 +160,11 @@ impl ChangeBuffer {
     /// Encoding of changes that every member can read.
     pub fn encoding(&self) -> Encoding {
         self.log.encoding()
+    }
+
+    /// True after the cluster's switch of formats.
+    pub fn has_tables(&self) -> bool {
+        self.log.has_tables()
     }
 
     /// Adds one change without field names and calls `apply`.

@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 
 use super::calls::{ractor_nodes, raw_rpc, tumen_nodes};
 use super::protocol::{BenchCommand, Contestant, Role};
-use super::{config, entities, handover, load, names, pubsub, write};
+use super::{config, entities, handover, load, names, pubsub, tables, write};
 
 /// Runs one child process. It reports its address, then carries out orders until its input ends.
 ///
@@ -19,6 +19,9 @@ pub(crate) async fn run(contestant: Contestant, role: Role, to: Option<String>) 
         (Contestant::Tumen, Role::Echo, Some(to)) => tumen_nodes::run_echo_node(&to, commands).await,
         (Contestant::Entities, Role::Caller | Role::Echo, to) => {
             entities::nodes::run_commands(to, commands).await
+        }
+        (Contestant::Tables, Role::Caller | Role::Echo, to) => {
+            tables::nodes::run_commands(to, commands).await
         }
         (Contestant::Kv, Role::Caller, Some(to)) => write::client::run_commands(&to, commands).await,
         (Contestant::Names, Role::Caller | Role::Echo, to) => names::client::run_commands(to, commands).await,

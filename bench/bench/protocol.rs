@@ -30,6 +30,8 @@ pub(crate) enum Contestant {
     Handover,
     /// Entities on one of two nodes.
     Entities,
+    /// Entities with collections on three nodes with disks.
+    Tables,
 }
 
 /// Effect of a message on an entity.
@@ -66,6 +68,7 @@ impl fmt::Display for Contestant {
             Self::Pg => "pg",
             Self::Handover => "handover",
             Self::Entities => "entities",
+            Self::Tables => "tables",
         })
     }
 }
@@ -140,6 +143,8 @@ pub(super) enum BenchCommand {
     WatchHandover,
     /// Measure the topic `control` on an idle cluster.
     WatchAlone,
+    /// An order for tables only.
+    Tables(super::tables::nodes::Order),
 }
 
 /// Writes the result of an order as one line.

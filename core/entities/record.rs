@@ -2,9 +2,12 @@
 //!
 //! ```text
 //!  format (u8) · length of the id (u16) · state version (u32) · length of the state (u32) · id · state · reminders
+//!
+//!  format 2 has between state and reminders:   mark (u64) · number of collections (u16) · their ids, sorted
 //! ```
 //!
-//! Numbers are little-endian. The id is `kind/key`. A record without a state deletes its entity.
+//! Numbers are little-endian. The id is `kind/key`. A record without a state deletes its entity. Only an entity with
+//! collections has format 2.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -13,13 +16,19 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use super::reminders::Reminders;
+use crate::table::{CollectionId, join};
 
 /// Maximum length of an entity's key, in bytes.
 pub const KEY_LEN_MAX: usize = 1024;
 /// Maximum length of an entity's encoded state, in bytes.
 pub const STATE_LEN_MAX: usize = 2 << 20;
+/// Maximum number of collections with items in one entity.
+pub const COLLECTIONS_MAX: usize = 4096;
 
 const FORMAT: u8 = 1;
+const WITH_COLLECTIONS: u8 = 2;
+/// Length of the mark and of the number of collections.
+const COLLECTIONS_HEADER_LEN: usize = 10;
 const HEADER_LEN: usize = 11;
 
 /// Splits an id into kind and key. `None`: it is no valid id.
@@ -36,15 +45,47 @@ pub struct EntityRecord(Arc<[u8]>);
 impl EntityRecord {
     /// Creates a record. The caller has checked the id ([`split_id`]) and the length of the state.
     pub fn new(id: &str, version: u32, state: &[u8], reminders: &Reminders) -> Self {
-        let mut bytes = Vec::with_capacity(HEADER_LEN + id.len() + state.len());
-        bytes.push(FORMAT);
-        bytes.extend((id.len() as u16).to_le_bytes());
-        bytes.extend(version.to_le_bytes());
-        bytes.extend((state.len() as u32).to_le_bytes());
-        bytes.extend_from_slice(id.as_bytes());
-        bytes.extend_from_slice(state);
-        reminders.encode(&mut bytes);
-        Self(bytes.into())
+        Self::owning(id, version, state, reminders, &[])
+    }
+
+    /// As [`Self::new`], for an entity that owns these collections. They are sorted, and at most [`COLLECTIONS_MAX`].
+    pub fn owning(
+        id: &str,
+        version: u32,
+        state: &[u8],
+        reminders: &Reminders,
+        owned: &[CollectionId],
+    ) -> Self {
+        let (mut header, mut end) = ([FORMAT; HEADER_LEN], Vec::new());
+        header[1..3].copy_from_slice(&(id.len() as u16).to_le_bytes());
+        header[3..7].copy_from_slice(&version.to_le_bytes());
+        header[7..].copy_from_slice(&(state.len() as u32).to_le_bytes());
+        if !owned.is_empty() {
+            header[0] = WITH_COLLECTIONS;
+            end.extend(0_u64.to_le_bytes());
+            end.extend((owned.len() as u16).to_le_bytes());
+            end.extend(owned.iter().flat_map(|id| id.0));
+        }
+        reminders.encode(&mut end);
+        Self(join([&header, id.as_bytes(), state, &end].into_iter()))
+    }
+
+    /// The same record with other reminders.
+    #[must_use]
+    pub fn with_reminders(&self, reminders: &Reminders) -> Self {
+        let mut end = Vec::new();
+        reminders.encode(&mut end);
+        Self(join([&self.0[..self.reminders_start()], &end].into_iter()))
+    }
+
+    /// The same record with this [mark](Self::mark). A record without collections has none.
+    #[must_use]
+    pub fn with_mark(&self, mark: u64) -> Self {
+        if !self.has_collections() {
+            return self.clone();
+        }
+        let (start, rest) = self.0.split_at(self.state_end());
+        Self(join([start, &mark.to_le_bytes(), &rest[8..]].into_iter()))
     }
 
     /// Creates the record that deletes an entity.
@@ -54,8 +95,15 @@ impl EntityRecord {
 
     /// Checks and copies the bytes of a record. `None`: they are damaged, or have a later format.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let record = (bytes.len() >= HEADER_LEN && bytes[0] == FORMAT).then(|| Self(bytes.into()))?;
-        Reminders::decode(bytes.get(record.state_end()..)?)?;
+        let is_known = bytes.len() >= HEADER_LEN && matches!(bytes[0], FORMAT | WITH_COLLECTIONS);
+        let record = is_known.then(|| Self(bytes.into()))?;
+        if record.has_collections() {
+            bytes.get(record.state_end()..)?.get(..COLLECTIONS_HEADER_LEN)?;
+        }
+        Reminders::decode(bytes.get(record.reminders_start()..)?)?;
+        if record.has_collections() && (record.is_deletion() || !record.collection_ids().is_sorted()) {
+            return None;
+        }
         split_id(std::str::from_utf8(record.id_bytes()).ok()?)?;
         Some(record)
     }
@@ -94,7 +142,43 @@ impl EntityRecord {
 
     /// The reminders.
     pub fn reminders(&self) -> Reminders {
-        Reminders::decode(&self.0[self.state_end()..]).unwrap_or_default()
+        Reminders::decode(&self.0[self.reminders_start()..]).unwrap_or_default()
+    }
+
+    /// True if the entity owns a collection.
+    #[inline]
+    pub fn has_collections(&self) -> bool {
+        self.0[0] == WITH_COLLECTIONS
+    }
+
+    /// The collections that the entity owns, sorted. They are deleted with it.
+    pub fn collections(&self) -> impl Iterator<Item = CollectionId> {
+        self.collection_ids().iter().copied().map(CollectionId)
+    }
+
+    /// True if the entity owns this collection.
+    pub fn owns(&self, collection: CollectionId) -> bool {
+        self.collection_ids().binary_search(&collection.0).is_ok()
+    }
+
+    /// Identity of the [copy](super::export) from which the entity was restored. 0 after its next handler.
+    pub fn mark(&self) -> u64 {
+        let mark = self.0[self.state_end()..].first_chunk().filter(|_| self.has_collections());
+        mark.map_or(0, |mark| u64::from_le_bytes(*mark))
+    }
+
+    fn collection_ids(&self) -> &[[u8; 16]] {
+        let ids = self.0.get(self.state_end() + COLLECTIONS_HEADER_LEN..self.reminders_start());
+        ids.unwrap_or_default().as_chunks().0
+    }
+
+    #[inline]
+    fn reminders_start(&self) -> usize {
+        if !self.has_collections() {
+            return self.state_end();
+        }
+        let ids = self.state_end() + COLLECTIONS_HEADER_LEN;
+        ids + 16 * usize::from(u16::from_le_bytes([self.0[ids - 2], self.0[ids - 1]]))
     }
 
     #[inline]
@@ -118,6 +202,14 @@ impl EntityRecord {
     }
 }
 
+/// The whole record.
+impl AsRef<[u8]> for EntityRecord {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// The id.
 impl Borrow<[u8]> for EntityRecord {
     #[inline]
     fn borrow(&self) -> &[u8] {

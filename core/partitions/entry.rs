@@ -27,9 +27,9 @@ pub const CHANGES_LEN_MAX: usize = 8 << 20;
 /// Maximum number of sessions that one entry ends, and of sessions whose replies it removes.
 pub const EXPIRED_MAX: usize = 1 << 10;
 
-/// Maximum length of an encoded entry in bytes: the largest changes, the largest reply, their headers, and the name of
-/// their kind. The changes of one entry come from one worker.
-pub const ENTRY_LEN_MAX: usize = CHANGES_LEN_MAX + CHANGES_MAX * 8 + BODY_LEN_MAX + 1024;
+/// Maximum length of an encoded entry in bytes: the largest changes, the largest reply, their headers, the name of
+/// their kind, and the note of a key. The changes of one entry come from one worker.
+pub const ENTRY_LEN_MAX: usize = CHANGES_LEN_MAX + CHANGES_MAX * 8 + BODY_LEN_MAX + 4096;
 
 /// Index of a worker's kind in a list of replicated kinds: the cluster's in a log entry, otherwise the program's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -181,6 +181,14 @@ pub enum Entry {
     },
     /// Changes without a request id: of a hook such as `on_promote`, or of a request that has none.
     Changes(Changes),
+    /// Changes together with rows of the runtime, such as the idempotency key of their request. Only after the switch of
+    /// formats.
+    Rows {
+        /// Changes of a worker's state.
+        changes: Changes,
+        /// Encoded [rows](crate::table::Row). At most [`CHANGES_MAX`].
+        rows: SmallVec<[Bytes; 1]>,
+    },
 }
 
 impl Entry {
@@ -189,9 +197,28 @@ impl Entry {
     pub fn changes(&self) -> &[Change] {
         match self {
             Self::OpenSession { .. } | Self::Expire(_) => &[],
-            Self::Step { changes, .. } | Self::Completed { changes, .. } | Self::Changes(changes) => {
-                changes.as_slice()
-            }
+            Self::Step { changes, .. }
+            | Self::Completed { changes, .. }
+            | Self::Changes(changes)
+            | Self::Rows { changes, .. } => changes.as_slice(),
+        }
+    }
+
+    /// The changes of a request, and its reply if it has one by now.
+    pub const fn changes_and_reply(&self) -> Option<(&Changes, Option<&Reply>)> {
+        match self {
+            Self::Step { changes, .. } => Some((changes, None)),
+            Self::Completed { changes, reply, .. } => Some((changes, Some(reply))),
+            _ => None,
+        }
+    }
+
+    /// Rows of the runtime.
+    #[inline]
+    pub fn rows(&self) -> &[Bytes] {
+        match self {
+            Self::Rows { rows, .. } => rows,
+            _ => &[],
         }
     }
 
@@ -199,7 +226,7 @@ impl Entry {
     pub const fn identity(&self) -> Option<&RequestIdentity> {
         match self {
             Self::Step { identity, .. } | Self::Completed { identity, .. } => Some(identity),
-            Self::OpenSession { .. } | Self::Expire(_) | Self::Changes(_) => None,
+            Self::OpenSession { .. } | Self::Expire(_) | Self::Changes(_) | Self::Rows { .. } => None,
         }
     }
 }

@@ -71,6 +71,8 @@ pub struct Config {
     pub keep_entries: u64,
     /// Number of entries after which the next state snapshot is due. Default 65,536.
     pub snapshot_every_entries: u64,
+    /// Minimum time for which a primary keeps an idempotency key. Default 1 h.
+    pub key_retention: Duration,
 }
 
 impl Default for Config {
@@ -87,6 +89,7 @@ impl Default for Config {
             sends_commit_index_at_once: false,
             keep_entries: 4096,
             snapshot_every_entries: 65_536,
+            key_retention: Duration::from_secs(3600),
         }
     }
 }

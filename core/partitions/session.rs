@@ -8,7 +8,8 @@
 //!
 //! [`Sessions`] is part of the partition's replicated state, and only log entries change it. It is therefore as durable
 //! as the workers' data and always consistent with it. [`open_requests`] contains the state that only the primary has, and
-//! [`client`] the client's side. [`keys`] finds the record of an idempotency key. (See RIFL, Lee et al. 2015, and section 6.3 of Ongaro's thesis.)
+//! [`client`] the client's side. [`keys`] finds the record of an idempotency key. It is here until the switch of
+//! formats, and in the table afterwards ([`key_rows`]). (See RIFL, Lee et al. 2015, and section 6.3 of Ongaro's thesis.)
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,6 +31,7 @@ use stored_reply::StoredReply;
 
 pub mod client;
 pub mod control;
+pub mod key_rows;
 pub mod keys;
 pub mod open_requests;
 mod results;
@@ -44,13 +46,13 @@ pub struct SessionLimits {
     /// Maximum distance between a request's number and the client's lowest unanswered one. Default 4,096. The client's
     /// value must not exceed the partition's.
     pub window: u64,
-    /// Maximum total length of the replies that one session keeps, in bytes. Default 1 MiB. The last reply may exceed
-    /// it.
+    /// Maximum total length of the replies that one session keeps, in bytes. Default 16 MiB. The last reply may exceed
+    /// it. A client leaves a session in which a slow request holds back an eighth of it.
     pub session_bytes_max: usize,
     /// Maximum total length of the replies that all sessions keep, in bytes. Default 64 MiB. It must be at least twice
     /// `session_bytes_max`. Keys have the same amount for themselves, so they never take the room of sessions.
     pub bytes_max: usize,
-    /// Maximum number of idempotency keys. Default 65,536.
+    /// Maximum number of idempotency keys that are no rows. Default 65,536.
     pub keys_max: usize,
     /// Time without a request after which a session ends. Default 10 min. A client stops using a session after half of
     /// this time, so both sides must have the same value.
@@ -64,7 +66,7 @@ impl Default for SessionLimits {
         Self {
             sessions_max: 4096,
             window: 4096,
-            session_bytes_max: 1 << 20,
+            session_bytes_max: 16 << 20,
             bytes_max: 64 << 20,
             keys_max: 1 << 16,
             idle: Duration::from_secs(600),
@@ -269,7 +271,7 @@ impl Sessions {
                     RecordedResult::Replied { at: position, reply: StoredReply::copy_of(reply) },
                 );
             }
-            Entry::Changes(_) => {}
+            Entry::Changes(_) | Entry::Rows { .. } => {}
         }
     }
 

@@ -84,7 +84,7 @@ impl<E: Entity> EntityContext<E> {
         self.scope.reminders.take(name).is_some()
     }
 
-    /// Deletes the entity with its reminders and timers, if the handler returns `Ok`. The next message finds a new entity.
+    /// Deletes the entity with its collections, reminders and timers, if the handler returns `Ok`. The next message finds a new entity.
     pub const fn delete(&mut self) {
         self.scope.is_deleted = true;
     }

@@ -11,7 +11,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::request::MessageId;
 
-use super::traits::{Entity, EntityHandler, EntityQuery};
+use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
 use crate::node::{
     Address, EncodedMessage, Forms, KeyedContent, Node, ReplicaRead, readdressed, with_message_name,
@@ -75,7 +75,7 @@ impl<E: Entity> EntityRef<E> {
     /// As [`Self::call`].
     pub fn query<M: Message>(&self, message: M) -> impl Future<Output = Result<M::Reply>> + Send
     where
-        E: EntityQuery<M>,
+        E: EntityAsyncQuery<M>,
     {
         self.send(QUERY, message, self.node.call_options())
     }
@@ -90,7 +90,7 @@ impl<E: Entity> EntityRef<E> {
         max_age: Duration,
     ) -> Result<ReplicaRead<M::Reply>>
     where
-        E: EntityQuery<M>,
+        E: EntityAsyncQuery<M>,
     {
         self.node.check_not_restoring()?;
         let ((body, moved), node) = (self.envelope(&message)?, &self.node);

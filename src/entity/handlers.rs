@@ -10,8 +10,9 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::entities::{
-    EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, LiveEntity, Trigger,
+    EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, LiveEntity, Trigger,
 };
+use tumen_actors::table::Table;
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::EntityRecord;
@@ -20,13 +21,17 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, run_handler};
 use super::state::{self, Surplus};
-use super::traits::{Entity, EntityHandler, EntityQuery};
+use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
 use crate::json::{JsonRoute, Receiver};
+use crate::node::entity_copies::EntityCopy;
 use crate::node::{Application, NodeCell};
 use crate::timers::Timers;
 use crate::worker::message_table::{MessageTable, SameName, SortedMessages, find_message, names_of};
 use crate::worker::{Message, decode_message, encode_reply};
+
+const WAITING_QUERY: &str =
+    "a query may await only the collections of its entity; use a handler for calls and timers";
 
 type AnswerQuery<E> = fn(&E, &[u8]) -> Reply;
 
@@ -52,10 +57,11 @@ impl<E: Entity> EntityHandlers<E> {
     #[must_use]
     pub fn queries<M: Message>(mut self) -> Self
     where
-        E: EntityQuery<M>,
+        E: EntityAsyncQuery<M>,
     {
         self.queries.add::<M>(|entity, body| {
-            let reply = entity.query(decode_message::<M>(body, Encoding::Named)?);
+            let reply = entity.answer(decode_message::<M>(body, Encoding::Named)?).now_or_never();
+            let reply = reply.ok_or_else(|| CallError::Rejected(WAITING_QUERY.into()))?;
             encode_reply::<M>(&reply.map_err(Error::into_call_error)?, Encoding::Named)
         });
         self
@@ -76,7 +82,7 @@ impl<E: Entity> EntityHandlers<E> {
     #[must_use]
     pub fn queries_http<M: Message>(mut self, name: &'static str) -> Self
     where
-        E: EntityQuery<M>,
+        E: EntityAsyncQuery<M>,
     {
         self.routes.push(JsonRoute::of::<M>(Receiver::EntityQuery, E::KIND, name));
         self.queries::<M>()
@@ -128,8 +134,9 @@ pub(crate) fn register<E: Entity>(
     Ok(())
 }
 
-fn state_as_json<E: Entity>(record: &EntityRecord) -> Result<Vec<u8>> {
-    serde_json::to_vec(&state::read::<E>(record)?)
+fn state_as_json<E: Entity>(copy: EntityCopy) -> Result<Vec<u8>> {
+    let record = copy.record.clone();
+    serde_json::to_vec(&state::read_copy::<E>(copy)?)
         .map_err(|why| Error::rejected(format!("the state of {:?} has no JSON form: {why}", record.id())))
 }
 
@@ -154,7 +161,7 @@ impl<E: Entity> EntityType for TypedKind<E> {
         Box::pin(async move {
             let cx = EntityContext { scope, node: self.node.wait().await, timers: Timers::new() };
             let (state, surplus) = match &stored {
-                Some(record) => state::load::<E>(record)?,
+                Some(record) => state::load::<E>(record, &cx.scope.table)?,
                 None => (E::create(cx.key()), Surplus::default()),
             };
             let handlers = Arc::clone(&self.handlers);
@@ -162,11 +169,11 @@ impl<E: Entity> EntityType for TypedKind<E> {
         })
     }
 
-    fn query(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
+    fn query(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>, table: &Table) -> Reply {
         let found = find_message(&self.queries, query.message);
         let answer = found.ok_or_else(|| unknown_message(E::KIND, query.message, "queries"))?.function;
         match stored {
-            Some(record) => answer(&state::read(record)?, query.body),
+            Some(record) => answer(&state::read(record, table)?, query.body),
             None => answer(&E::create(query.key), query.body),
         }
     }
@@ -208,8 +215,8 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
         }
     }
 
-    fn encode(&self, stored: Option<&EntityRecord>) -> Result<Vec<u8>, String> {
-        state::write(&self.state, stored, self.surplus)
+    fn encode(&self, stored: Option<&EntityRecord>) -> Result<EncodedState, String> {
+        state::write(&self.state, &self.cx.scope, stored, self.surplus)
     }
 
     fn scope(&mut self) -> &mut EntityScope {

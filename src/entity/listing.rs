@@ -39,16 +39,16 @@ impl Node {
 }
 
 impl<E: Entity> Entities<E> {
-    /// Returns a copy of one entity's state, or `None` if it isn't stored.
+    /// Returns a copy of one entity's state, or `None` if it isn't stored. Its collections have all their items in memory.
     ///
     /// # Errors
     /// As [`EntityRef::query`](super::EntityRef::query).
     pub async fn get(&self, key: &str) -> Result<Option<E>> {
-        let record = self.node.entity_record(E::KIND, key).await?;
-        record.map(|record| Ok(state::read(&record)?)).transpose()
+        let copy = self.node.entity_copy(E::KIND, key, usize::MAX).await?;
+        copy.map(|copy| Ok(state::read_copy(copy)?)).transpose()
     }
 
-    /// Deletes an entity with its reminders, even if its state can't be read. No handler or hook runs. No effect if it isn't
+    /// Deletes an entity with its reminders and collections, even if its state can't be read. No handler or hook runs. No effect if it isn't
     /// stored.
     ///
     /// # Errors
@@ -77,12 +77,12 @@ impl<E: Entity> Entities<E> {
     }
 
     /// Returns key and state of each entity whose key begins with `prefix`, one partition after the other. The stream
-    /// holds about 256 KiB at a time. It yields an error for each unreadable state and each partition that doesn't answer,
+    /// holds about 256 KiB at a time, or one entity with its collections. It yields an error for each unreadable state and each partition that doesn't answer,
     /// and then continues.
     pub fn export(&self, prefix: &str) -> impl Stream<Item = Result<(String, E)>> + Send + Unpin + use<E> {
-        self.node.entity_records(E::KIND, prefix).map(|record| {
-            let record = record?;
-            Ok((record.kind_and_key().1.to_owned(), state::read(&record)?))
+        self.node.entity_records(E::KIND, prefix).map(|copy| {
+            let copy = copy?;
+            Ok((copy.record.kind_and_key().1.to_owned(), state::read_copy(copy)?))
         })
     }
 }

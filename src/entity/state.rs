@@ -1,12 +1,19 @@
 //! Reads and writes the state of an entity, which another version of the application may have stored.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
+use tumen_actors::entities::{EncodedState, EntityScope};
+use tumen_actors::table::Table;
+use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::encoding::{self, Encoding, rewrite};
 use tumen_core::entities::EntityRecord;
 use tumen_core::partitions::request::CallError;
+use tumen_core::table::CollectionId;
 
 use super::traits::Entity;
+use crate::collections::binding;
+use crate::node::entity_copies::EntityCopy;
 use crate::worker::StoredState;
 use crate::worker::stored::{Reading, decode_state};
 
@@ -22,18 +29,28 @@ pub(super) struct Surplus {
 }
 
 /// Decodes a stored state, and migrates it if it is older.
-pub(super) fn read<E: Entity>(record: &EntityRecord) -> Result<E, CallError> {
-    decode(record).map(|(state, _)| state).map_err(|why| unreadable(record, &why))
+pub(super) fn read<E: Entity>(record: &EntityRecord, table: &Table) -> Result<E, CallError> {
+    binding::reading(table, record, || decode(record))
+        .map(|(state, _)| state)
+        .map_err(|why| unreadable(record, &why))
+}
+
+/// As [`read`], for a state whose collections have their items in memory.
+pub(super) fn read_copy<E: Entity>(EntityCopy { record, items }: EntityCopy) -> Result<E, CallError> {
+    binding::copying(items, || decode(&record))
+        .map(|(state, _)| state)
+        .map_err(|why| unreadable(&record, &why))
 }
 
 /// Returns the reason if a state can't be read.
 pub(super) fn check<E: Entity>(record: &EntityRecord) -> Result<(), String> {
-    decode::<E>(record).map(drop)
+    binding::unread(|| decode::<E>(record)).map(drop)
 }
 
 /// Decodes a state for handlers.
-pub(super) fn load<E: Entity>(record: &EntityRecord) -> Result<(E, Surplus), CallError> {
-    let (state, reading) = decode::<E>(record).map_err(|why| unreadable(record, &why))?;
+pub(super) fn load<E: Entity>(record: &EntityRecord, table: &Table) -> Result<(E, Surplus), CallError> {
+    let (state, reading) =
+        binding::reading(table, record, || decode::<E>(record)).map_err(|why| unreadable(record, &why))?;
     let (stored, has_duplicates) = (record.state(), reading.has_duplicates);
     if has_duplicates {
         tracing::warn!(entity = ?record.id(), "state has a field under two names, one of its values is taken");
@@ -42,8 +59,10 @@ pub(super) fn load<E: Entity>(record: &EntityRecord) -> Result<(E, Surplus), Cal
         && (stored.len() <= ALWAYS_COMPARED_LEN_MAX || reading.may_lack_data());
     let has_unknown = has_duplicates
         || is_compared
-            && encoding::encode(&state)
-                .is_ok_and(|known| encoding::has_unknown(stored, &known, rewrite::<E>));
+            && binding::unread(|| {
+                encoding::encode(&state)
+                    .is_ok_and(|known| encoding::has_unknown(stored, &known, rewrite::<E>))
+            });
     Ok((state, Surplus { has_unknown, has_duplicates }))
 }
 
@@ -68,14 +87,57 @@ fn unreadable(record: &EntityRecord, why: &str) -> CallError {
     ))
 }
 
-/// Encodes the state after a handler, with the data of `stored` that `E` doesn't know.
+/// Encodes the state after a handler, and takes the changes of its collections.
 pub(super) fn write<E: Entity>(
     state: &E,
+    scope: &EntityScope,
     stored: Option<&EntityRecord>,
     surplus: Surplus,
-) -> Result<Vec<u8>, String> {
-    let (bytes, stored) =
-        (encoding::encode(state).map_err(|why| why.to_string())?, stored.map(EntityRecord::state));
+) -> Result<EncodedState, String> {
+    let mut saved =
+        binding::saving(&scope.table, || encoding::encode(state)).map_err(|why| why.to_string())?;
+    saved.bytes = binding::unread(|| complete::<E>(saved.bytes, stored.map(EntityRecord::state), surplus))?;
+    if !saved.collections.is_empty() || stored.is_some_and(EntityRecord::has_collections) {
+        check_collections(&mut saved, scope, stored)?;
+    }
+    Ok(saved)
+}
+
+/// Sorts the collections of a state, and checks that they are its own.
+fn check_collections(
+    saved: &mut EncodedState,
+    scope: &EntityScope,
+    stored: Option<&EntityRecord>,
+) -> Result<(), String> {
+    let EncodedState { bytes, collections, created, .. } = saved;
+    if !created.is_empty() && !scope.log.has_tables() {
+        return Err(needs_upgrade("a collection"));
+    }
+    collections.sort_unstable();
+    created.sort_unstable();
+    let is_own = |id| created.binary_search(id).is_ok() || stored.is_some_and(|stored| stored.owns(*id));
+    if !collections.iter().all(is_own) || collections.windows(2).any(|pair| pair[0] == pair[1]) {
+        return Err("it has a collection twice, or one that belongs to another entity or was deleted".into());
+    }
+    // A field that only another version knows keeps its collection.
+    let unseen = stored
+        .into_iter()
+        .flat_map(EntityRecord::collections)
+        .filter(|id| collections.binary_search(id).is_err());
+    let mut unseen = unseen.peekable();
+    if unseen.peek().is_some() {
+        let text = String::from_utf8_lossy(bytes);
+        let named: BTreeSet<_> =
+            text.split(':').filter(|part| part.len() == 32).filter_map(CollectionId::parse).collect();
+        let kept: Vec<_> = unseen.filter(|id| named.contains(id)).collect();
+        collections.extend(kept);
+        collections.sort_unstable();
+    }
+    Ok(())
+}
+
+/// Checks an encoded state, and adds the data of `stored` that `E` doesn't know.
+fn complete<E: Entity>(bytes: Vec<u8>, stored: Option<&[u8]>, surplus: Surplus) -> Result<Vec<u8>, String> {
     if E::CHECKS_READ_BACK && stored != Some(&bytes) {
         encoding::decode::<E>(&bytes).map_err(|why| {
             format!(

@@ -101,11 +101,27 @@ pub trait EntityHandler<M: Message>: Entity {
 }
 
 /// A message that only reads the stored state. It doesn't activate or create the entity, and doesn't wait for a running
-/// handler. Replicas can answer it too.
+/// handler. Replicas can answer it too. To read collections, implement [`EntityAsyncQuery`] instead.
 pub trait EntityQuery<M: Message>: Entity {
     /// Answers the message or rejects it.
     ///
     /// # Errors
     /// [`Error::rejected`] contains the reason.
     fn query(&self, message: M) -> Result<M::Reply>;
+}
+
+/// An [`EntityQuery`] that reads [collections](crate::collections). It is registered and sent in the same way, and sees the
+/// entity at one moment.
+pub trait EntityAsyncQuery<M: Message>: Entity {
+    /// Answers the message or rejects it. The query fails if it waits for anything but its entity's collections.
+    ///
+    /// # Errors
+    /// [`Error::rejected`] contains the reason.
+    fn answer(&self, message: M) -> impl Future<Output = Result<M::Reply>> + Send;
+}
+
+impl<E: EntityQuery<M>, M: Message> EntityAsyncQuery<M> for E {
+    fn answer(&self, message: M) -> impl Future<Output = Result<M::Reply>> + Send {
+        std::future::ready(self.query(message))
+    }
 }

@@ -16,6 +16,7 @@ use super::app::AppState;
 use super::error_response::ErrorResponse;
 use super::messages::{json_response, segment};
 use super::registry::{LIMIT, LIMIT_MAX};
+use crate::collections::READ_LEN_MAX;
 use crate::json::WriteState;
 
 #[derive(Default, Deserialize)]
@@ -57,10 +58,9 @@ pub(super) async fn keys(State(app): State<AppState>, uri: Uri) -> Result<Json<V
 
 pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Response, ErrorResponse> {
     let ((kind, write_state), key) = (find_kind(&app, &uri, 1)?, segment(&uri, 2)?);
-    let record = app.node.entity_record(&kind, &key).await?;
-    let record =
-        record.ok_or_else(|| ErrorResponse::not_found(format!("no {kind} is stored under this key")))?;
-    Ok(json_response(write_state(&record)?))
+    let copy = app.node.entity_copy(&kind, &key, READ_LEN_MAX).await?;
+    let copy = copy.ok_or_else(|| ErrorResponse::not_found(format!("no {kind} is stored under this key")))?;
+    Ok(json_response(write_state(copy)?))
 }
 
 /// Streams one line for each entity, with its state or the reason why it is skipped. The last line is `{"end": COUNT}` or an
@@ -72,7 +72,7 @@ pub(super) async fn export(State(app): State<AppState>, uri: Uri) -> Result<Resp
         move |next| async move {
             let (mut records, count, skipped) = next?;
             let (line, next) = match records.next().await {
-                Some(Ok(record)) => match (json!(record.kind_and_key().1), write_state(&record)) {
+                Some(Ok(copy)) => match (json!(copy.record.kind_and_key().1), write_state(copy)) {
                     (key, Ok(state)) => (
                         format!("{{\"key\":{key},\"state\":{}}}", String::from_utf8_lossy(&state)),
                         Some((records, count + 1, skipped)),

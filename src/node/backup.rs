@@ -12,19 +12,19 @@ use tumen_actors::partitions::router::CallOptions;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::restore::{CONFIRM, Confirm};
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::requests::{Page, RESTORE, SCAN, Scan};
+use tumen_core::entities::requests::RESTORE;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::{ConfigVersion, Kind, PartitionId, entities};
 
-use super::entity_records::read_record;
+use super::entity_copies::read_part;
 use super::handle::Node;
 use super::partition::Partition;
 use crate::error::{Error, Result};
 use crate::worker::backup::{
     Part, Parts, ReadParts, WriteParts, decode_backup, encode_backup, read_id, write_id,
 };
-use crate::worker::{decode, encode};
+use crate::worker::encode;
 
 /// Maximum time to wait for a partition that is not served. It is longer than a cluster needs to replace a primary.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -65,29 +65,14 @@ impl Node {
         len_max: u32,
     ) -> Result<Parts> {
         if kind.as_str() == entities::WORKER_KIND {
-            return self.read_entity_parts(kind, partition, &after, len_max).await;
+            return self.read_entity_parts(partition, &after, len_max).await;
         }
         let body = encode_backup(&ReadParts { after, len_max }).map_err(Error::rejected)?;
         let (reply, _) =
             self.call_until_served(kind.as_str(), partition, read_id(kind.as_str()), body).await?;
-        decode_backup(&reply).map_err(|why| Error::failed(format!("parts of {kind} cannot be read: {why}")))
-    }
-
-    /// The part of an entity has its id as the key, and its record as the change.
-    async fn read_entity_parts(
-        &self,
-        kind: &Kind,
-        partition: PartitionId,
-        after: &[u8],
-        len_max: u32,
-    ) -> Result<Parts> {
-        let after = String::from_utf8_lossy(after).into_owned();
-        let scan = Scan { prefix: String::new(), after, len_max, with_records: true };
-        let body = encode(&scan, Encoding::Positional).map_err(Error::rejected)?;
-        let (reply, _) = self.call_until_served(kind.as_str(), partition, SCAN, body).await?;
-        let Page { items, more } = decode(&reply, Encoding::Positional).map_err(Error::rejected)?;
-        let part = |change: Bytes| Ok(Part { key: read_record(&change)?.id().to_owned().into(), change });
-        Ok(Parts { parts: items.into_iter().map(part).collect::<Result<_>>()?, more })
+        let page: Parts = decode_backup(&reply)
+            .map_err(|why| Error::failed(format!("parts of {kind} cannot be read: {why}")))?;
+        Ok(Parts { next: page.parts.last().filter(|_| page.more).map(|part| part.key.clone()), ..page })
     }
 
     /// Returns any part that workers of this kind store, if there is one.
@@ -110,7 +95,9 @@ impl Node {
         let has_entities = kind.as_str() == entities::WORKER_KIND;
         for Part { key, change } in parts {
             let partition = match has_entities {
-                true => self.partition_of(read_record(&change)?.kind_and_key().1.as_bytes())?,
+                true => self.partition_of(
+                    entities::split_id(read_part(&change)?.id()).unwrap_or_default().1.as_bytes(),
+                )?,
                 false => self.partition_of(&key)?,
             };
             let (calls, room) = (calls.entry(partition).or_default(), room.entry(partition).or_default());

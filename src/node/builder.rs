@@ -194,6 +194,7 @@ impl Builder {
         lease(Duration) |time| time.show();
         crash_proof(CrashDetection) |proof| proof.show();
         call_deadline(Duration) |time| time.show();
+        idempotency_retention(Duration) |time| time.show();
         start_deadline(Duration) |time| time.show();
         stop_deadline(Duration) |time| time.show();
         stop_delay(Duration) |time| time.show();

@@ -17,6 +17,7 @@ use tumen_core::entities::{EntityRecord, KEY_LEN_MAX, split_id};
 use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
 
+use super::entity_copies::EntityCopy;
 use super::handle::Node;
 use crate::error::{Error, Result};
 use crate::worker::{decode, encode};
@@ -25,6 +26,8 @@ use crate::worker::{decode, encode};
 const CONCURRENCY: usize = 64;
 /// Approximate length of a page of records, in bytes.
 const PAGE_LEN: usize = 256 << 10;
+pub(super) const UNREADABLE: &str =
+    "an entity's record is damaged, or a newer version of tumen wrote it; nothing changed";
 
 impl Node {
     pub(crate) fn entity_kinds(&self) -> &EntityKinds {
@@ -38,14 +41,17 @@ impl Node {
         if (1..=KEY_LEN_MAX).contains(&key.len()) { Ok(()) } else { Err(Error::EntityKey { len: key.len() }) }
     }
 
-    pub(crate) fn entity_record<'a>(
+    /// Reads an entity whose collections have at most `len_max` bytes.
+    pub(crate) fn entity_copy<'a>(
         &'a self,
         kind: &'a str,
         key: &'a str,
-    ) -> BoxFuture<'a, Result<Option<EntityRecord>>> {
+        len_max: usize,
+    ) -> BoxFuture<'a, Result<Option<EntityCopy>>> {
         Box::pin(async move {
             self.check_entity(kind, key)?;
-            self.stored_entity(kind, key).await
+            let Some(record) = self.stored_entity(kind, key).await? else { return Ok(None) };
+            self.copy_entity(record, len_max).await
         })
     }
 
@@ -117,17 +123,16 @@ impl Node {
         })
     }
 
-    pub(crate) fn entity_records(
-        &self,
-        kind: &str,
-        prefix: &str,
-    ) -> BoxStream<'static, Result<EntityRecord>> {
-        let (node, prefix) = (self.clone(), format!("{kind}/{prefix}"));
+    pub(crate) fn entity_records(&self, kind: &str, prefix: &str) -> BoxStream<'static, Result<EntityCopy>> {
+        let (node, reader, prefix) = (self.clone(), self.clone(), format!("{kind}/{prefix}"));
         let scan = Scan { prefix, after: String::new(), len_max: PAGE_LEN as u32, with_records: true };
         match self.entity_partitions(kind) {
             Ok(partitions) => stream::iter(partitions)
                 .flat_map(move |partition| node.scan_entities(partition, scan.clone()))
-                .map(|bytes| read_record(&bytes?))
+                .try_filter_map(move |bytes| {
+                    let node = reader.clone();
+                    async move { node.copy_entity(read_record(&bytes)?, usize::MAX).await }
+                })
                 .boxed(),
             Err(why) => stream::iter([Err(why)]).boxed(),
         }
@@ -170,6 +175,5 @@ impl Node {
 }
 
 pub(super) fn read_record(bytes: &[u8]) -> Result<EntityRecord> {
-    let why = "an entity's record is damaged, or a newer version of tumen wrote it; nothing changed";
-    EntityRecord::decode(bytes).ok_or_else(|| Error::rejected(why))
+    EntityRecord::decode(bytes).ok_or_else(|| Error::rejected(UNREADABLE))
 }

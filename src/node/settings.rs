@@ -155,6 +155,7 @@ pub(super) fn settings(
         rejoin_grace: config.rejoin_grace,
         simulated_disk: None,
         stop_within: config.stop_deadline,
+        key_retention: config.idempotency_retention,
         pace: config.pace(),
         strategies: Arc::new(move || {
             strategies

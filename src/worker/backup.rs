@@ -83,6 +83,9 @@ pub(crate) struct Parts {
     pub(crate) parts: Vec<Part>,
     /// `true` if further parts follow.
     pub(crate) more: bool,
+    /// The place after which they follow. The node that asked sets it.
+    #[serde(skip)]
+    pub(crate) next: Option<Bytes>,
 }
 
 /// A part of a worker's state.
@@ -221,7 +224,7 @@ mod tests {
     ) -> Result<(Vec<Bytes>, bool), CallError> {
         let request = ReadParts { after: after.to_owned().into(), len_max };
         let page = ranks.send(read_id("ranks"), encode_backup(&request).unwrap()).await?;
-        let Parts { parts, more } = decode_backup(&page).unwrap();
+        let Parts { parts, more, .. } = decode_backup(&page).unwrap();
         Ok((parts.into_iter().map(|part| part.key).collect(), more))
     }
 

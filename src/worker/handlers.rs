@@ -17,6 +17,7 @@ use tumen_actors::partitions::{RunningWorker, WorkerFactory, WorkerInfo, WorkerK
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::table::RUNTIME_KIND;
 
 use super::backup::{self, Backup, ReadParts, WriteParts, read_id, read_parts, write_id, write_parts};
 use super::context::{Context, RunHandler, run_handler};
@@ -181,6 +182,11 @@ pub(super) fn prepare_kind<W: Worker>(
     handlers: impl FnOnce(WorkerHandlers<W>) -> WorkerHandlers<W>,
 ) -> Result<PreparedKind<W>, WorkerError> {
     let kind = Kind::new(W::KIND).map_err(|why| WorkerError::Kind { worker: type_name::<W>(), why })?;
+    if W::KIND == RUNTIME_KIND {
+        application
+            .problems
+            .push(format!("the KIND {kind} is reserved: give {} another one", type_name::<W>()));
+    }
     let handlers = handlers(WorkerHandlers::empty());
     let merge = handlers.merge;
     application.json.routes.extend(handlers.routes);

@@ -11,8 +11,10 @@ use std::future::Future;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tumen_actors::partitions::ChangeBuffer;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::encoding::Encoding;
+use tumen_core::table::Row;
 
 use super::context::Context;
 use super::handle::Worker;
@@ -85,6 +87,12 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// `true` if values of this kind always have the encoding of version 0.1.0, regardless of the members' versions.
     #[doc(hidden)]
     const IS_BUILT_IN: bool = false;
+
+    /// The state, if it consists of rows in the replica's table. Only the built-in key-value store has such a state.
+    #[doc(hidden)]
+    fn table_values(&mut self) -> Option<&mut crate::kv::Values> {
+        None
+    }
 
     /// Encodes the state for a new replica. Default: the serde encoding.
     ///
@@ -220,6 +228,19 @@ impl<W: Replicated> Context<W> {
         });
         self.has_committed |= committed.is_ok();
         committed.map_err(|why| Error::rejected(why.to_string()))
+    }
+
+    /// True if changes may be rows.
+    pub(crate) fn has_tables(&self) -> bool {
+        self.changes.as_ref().is_some_and(ChangeBuffer::has_tables)
+    }
+
+    /// As [`Self::commit`], for a row of the table. `apply` shows it to the rest of the handler.
+    pub(crate) fn commit_row(&mut self, row: Row, apply: impl FnOnce(Row)) -> Result<()> {
+        let changes = self.changes.as_mut().ok_or_else(|| Error::rejected("this worker has no log"))?;
+        changes.commit(Bytes::from_owner(row.clone()), || apply(row)).map_err(Error::rejected)?;
+        self.has_committed = true;
+        Ok(())
     }
 
     /// Waits until the guarantee of the durability mode holds for all changes so far. Call this before an action outside the

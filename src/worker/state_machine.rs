@@ -14,6 +14,7 @@ use tumen_actors::partitions::{RunningWorker, WorkerFactory, WorkerInfo, WorkerK
 use tumen_core::encoding::{Encoding, decode_positional, decode_reporting_skipped};
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::table::Part;
 
 use super::context::Context;
 use super::handlers::{PreparedKind, Table, TypedWorker, WorkerHandlers, WorkerKindResult, prepare_kind};
@@ -24,6 +25,7 @@ use super::replicated::{Replicated, encoding_of};
 use super::stored::{Reading, StoredState, with_encoding};
 use super::unknown::UnknownData;
 use crate::error::Error;
+use crate::kv::Values;
 use crate::node::{Application, NodeCell};
 
 /// Converts a kind of replicated worker into an untyped value.
@@ -73,6 +75,13 @@ impl<W: Replicated> TypedStateMachine<W> {
             Encoding::Named => Some(StateFormat { version: W::STATE_VERSION, encoding }),
         };
         Ok(StoredBytes { format: description, bytes: bytes.map_err(|why| why.to_string())? })
+    }
+
+    fn replace_worker(&mut self, mut worker: W) {
+        match (self.worker.table_values(), worker.table_values()) {
+            (Some(values), Some(read)) => values.replace_by(read),
+            _ => self.worker = worker,
+        }
     }
 
     #[inline]
@@ -135,7 +144,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        self.worker = W::restore(snapshot).map_err(|why| why.to_string())?;
+        self.replace_worker(W::restore(snapshot).map_err(|why| why.to_string())?);
         self.unknown = UnknownData::NONE;
         Ok(())
     }
@@ -166,8 +175,12 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         // A migration drops unknown data.
         let reading = reading.filter(|_| version == W::STATE_VERSION).unwrap_or_default();
         self.unknown = UnknownData::of_state(&worker, bytes, reading)?;
-        self.worker = worker;
+        self.replace_worker(worker);
         Ok(if reading.lacks_data() { Completeness::Partial } else { Completeness::Complete })
+    }
+
+    fn attach_to_table(&mut self, table: &tumen_actors::table::Table) -> Option<Part> {
+        self.worker.table_values().map(|values| values.attach_to(table))
     }
 
     fn query(&self, message: MessageId, body: Bytes) -> Reply {
@@ -207,6 +220,7 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     }
 
     fn change_buffer(&mut self) -> Option<&mut ChangeBuffer> {
+        self.running.worker.table_values().into_iter().for_each(Values::handle_taken);
         self.running.cx.changes.as_mut()
     }
 

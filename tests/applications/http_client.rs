@@ -11,7 +11,11 @@ pub(crate) struct HttpClient(TowerToHyperService<axum::Router>);
 
 impl HttpClient {
     pub(crate) fn of(cluster: &TestCluster) -> Self {
-        Self(TowerToHyperService::new(cluster.http_routes(0)))
+        Self::at(cluster, 0)
+    }
+
+    pub(crate) fn at(cluster: &TestCluster, node: usize) -> Self {
+        Self(TowerToHyperService::new(cluster.http_routes(node)))
     }
 
     /// Sends a request such as `GET /health`, and returns the status and the body of the response.
@@ -42,7 +46,7 @@ pub(crate) async fn http(
     headers: &[(&str, &str)],
     body: &str,
 ) -> (u16, String) {
-    let client = HttpClient(TowerToHyperService::new(cluster.http_routes(node)));
+    let client = HttpClient::at(cluster, node);
     let (head, body) = client.open(request, headers, body.to_owned()).await.into_parts();
     (head.status.as_u16(), String::from_utf8(to_bytes(body, usize::MAX).await.unwrap().into()).unwrap())
 }

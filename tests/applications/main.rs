@@ -16,6 +16,7 @@ macro_rules! messages {
 
 mod clients;
 mod cluster_size;
+mod collections;
 mod cut_links;
 mod cycles;
 mod deploys;
@@ -39,6 +40,7 @@ mod registry;
 mod releases;
 mod reminder_clocks;
 mod restores;
+mod slow_handlers;
 mod slow_links;
 mod slow_voters;
 mod stop_hooks;

@@ -26,6 +26,7 @@ use tumen_core::cluster::health::Told;
 use tumen_core::cluster::member::{Member, Status};
 use tumen_core::cluster::snapshot::{Assignment, Snapshot};
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::EntityRecord;
 use tumen_core::ids::{ConfigVersion, Epoch, GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
 use tumen_core::partitions::fence::Fence;
@@ -36,7 +37,7 @@ use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::time::Moment;
 
-use self::local_replica::{LocalReplica, ReplicaActions};
+use self::local_replica::{LocalReplica, LockedPrimary, ReplicaActions};
 use super::shared::{InSyncUpdateSender, Replication};
 use crate::codec;
 use crate::partitions::delivery::{AttemptOutcome, Delivery};
@@ -310,7 +311,7 @@ impl WorkerLog {
         now: Moment,
         mut delivery: Option<&mut Delivery>,
     ) -> Result<RunningRequest<'_>, AttemptOutcome> {
-        self.replica.begin_request(now, &self.fence, delivery.as_deref_mut())?;
+        self.replica.lock_primary().begin_request(now, &self.fence, delivery.as_deref_mut())?;
         let identity = delivery.and_then(|delivery| delivery.identity);
         self.set_current_request(CurrentRequest { identity, has_logged_steps: false });
         Ok(RunningRequest { log: self, identity })
@@ -321,29 +322,9 @@ impl WorkerLog {
         self.id.clone()
     }
 
-    /// As [`Self::begin_request`], for a worker that runs several handlers at a time. Such a request logs no steps. It ends
-    /// with [`Self::finish_concurrent`] or [`Self::abandon_concurrent`].
-    pub(crate) fn begin_concurrent(
-        &self,
-        now: Moment,
-        delivery: &mut Delivery,
-    ) -> Result<(), AttemptOutcome> {
-        self.replica.begin_request(now, &self.fence, Some(delivery))
-    }
-
-    /// See [`RunningRequest::finish`].
-    pub(crate) fn finish_concurrent(
-        &self,
-        delivery: Delivery,
-        changes: Changes,
-        reply: Reply,
-    ) -> Result<(), CallError> {
-        RunningRequest { log: self, identity: delivery.identity }.finish(delivery, changes, reply)
-    }
-
-    /// The handler of this request will never return.
-    pub(crate) fn abandon_concurrent(&self, delivery: &Delivery) {
-        drop(RunningRequest { log: self, identity: delivery.identity });
+    /// Locks the log for a worker that runs several handlers at a time.
+    pub(crate) fn lock(&self, now: Moment) -> LockedLog<'_> {
+        LockedLog { log: self, primary: self.replica.lock_primary(), now }
     }
 
     /// Answers requests that only read, once the entries that they saw are committed. The caller must call [`Self::flush`]
@@ -434,6 +415,54 @@ impl WorkerLog {
     }
 }
 
+/// A log that is locked for the requests of one batch. They log no steps. No handler may run meanwhile, and the caller must call
+/// [`WorkerLog::flush`] afterwards.
+pub(crate) struct LockedLog<'a> {
+    log: &'a WorkerLog,
+    primary: LockedPrimary<'a>,
+    now: Moment,
+}
+
+impl LockedLog<'_> {
+    /// See [`WorkerLog::begin_request`]. The request ends with [`Self::finish`] or [`Self::abandon`].
+    pub(crate) fn begin(&mut self, delivery: &mut Delivery) -> Result<(), AttemptOutcome> {
+        self.primary.begin_request(self.now, &self.log.fence, Some(delivery))
+    }
+
+    /// Logs changes, together with the reply to the request that caused them. The table shares the bytes of `record`.
+    ///
+    /// # Errors
+    /// Nothing was logged, and the request was answered with this error.
+    pub(crate) fn finish(
+        &mut self,
+        request: Option<(Delivery, Reply)>,
+        changes: Changes,
+        record: Option<&EntityRecord>,
+    ) -> Result<(), CallError> {
+        let (fence, kind) = (&self.log.fence, self.log.kind);
+        let Some((delivery, reply)) = request else {
+            return if changes.is_empty() {
+                Ok(())
+            } else {
+                self.primary.append_changes(self.now, fence, (changes, record))
+            };
+        };
+        let finished =
+            self.primary.finish_request(self.now, (fence, kind), delivery, (false, changes, record), reply);
+        finished.map_err(|rejected| {
+            let (delivery, why) = *rejected;
+            self.abandon(&delivery);
+            delivery.reply(Err(why.clone()));
+            why
+        })
+    }
+
+    /// The handler of this request will never return.
+    pub(crate) fn abandon(&mut self, delivery: &Delivery) {
+        delivery.identity.iter().for_each(|identity| self.primary.abandon_request(&self.log.fence, identity));
+    }
+}
+
 impl RunningRequest<'_> {
     /// The handler has returned. Its reply leaves once the entries on which it depends are committed. The caller must
     /// call [`WorkerLog::flush`] afterwards.
@@ -459,11 +488,11 @@ impl RunningRequest<'_> {
         let has_logged_steps =
             log.current_request.lock().unwrap_or_else(PoisonError::into_inner).has_logged_steps;
         let reply = if has_logged_steps || !changes.is_empty() { mark_changed(reply) } else { reply };
-        let result = log.replica.finish_request(
+        let result = log.replica.lock_primary().finish_request(
             now,
             (&log.fence, log.kind),
             delivery,
-            (has_logged_steps, changes),
+            (has_logged_steps, changes, None),
             reply,
         );
         if result.is_ok() {
@@ -483,7 +512,7 @@ impl Drop for RunningRequest<'_> {
     fn drop(&mut self) {
         self.log.set_current_request(CurrentRequest::default());
         if let Some(identity) = &self.identity {
-            self.log.replica.abandon_request(&self.log.fence, identity);
+            self.log.replica.lock_primary().abandon_request(&self.log.fence, identity);
         }
     }
 }
@@ -519,6 +548,10 @@ impl DurableLog for WorkerLog {
 
     fn encoding(&self) -> Encoding {
         self.replication.encoding()
+    }
+
+    fn has_tables(&self) -> bool {
+        self.replication.shared.replicas.kinds().common_encoding().has_tables()
     }
 }
 

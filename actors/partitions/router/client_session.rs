@@ -598,11 +598,13 @@ impl<'a> RequestSlot<'a> {
 
     /// The usual case of [`Self::handle_reply`]: the reply counts, and no other request waits for a number. `false`:
     /// nothing changed.
-    pub(super) fn try_finish(&mut self) -> bool {
+    pub(super) fn try_finish(&mut self, reply_len: usize) -> bool {
         let inner = &mut *self.session.lock();
-        // Without waiting requests there are no effects, and the time doesn't matter.
-        self.is_ended = inner.client.waiting_len() == 0
-            && inner.client.handle_reply(inner.last_used_at, self.ticket, self.attempt).is_some();
+        self.is_ended = inner.client.ends_quietly(self.ticket)
+            && inner
+                .client
+                .handle_reply_of_len(inner.last_used_at, self.ticket, self.attempt, reply_len)
+                .is_some();
         inner.callers -= usize::from(self.is_ended);
         self.is_ended
     }
@@ -649,14 +651,16 @@ impl<'a> RequestSlot<'a> {
     /// request ended.
     fn handle_reply(mut self, reply: Reply) -> CallOutcome {
         let mut is_accepted = false;
-        let (ticket, attempt) = (self.ticket, self.attempt);
-        let failure = self.end_request(|client, now| match client.handle_reply(now, ticket, attempt) {
-            Some(effects) => {
-                is_accepted = true;
-                effects
-            }
-            None => Vec::new(),
-        });
+        let (ticket, attempt, len) =
+            (self.ticket, self.attempt, reply.as_ref().map_or(0, |reply| reply.len()));
+        let failure =
+            self.end_request(|client, now| match client.handle_reply_of_len(now, ticket, attempt, len) {
+                Some(effects) => {
+                    is_accepted = true;
+                    effects
+                }
+                None => Vec::new(),
+            });
         match failure {
             _ if is_accepted => CallOutcome::Reply(reply),
             CallError::Timeout { maybe_applied: false } => CallOutcome::RetryInNewSession,

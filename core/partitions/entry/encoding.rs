@@ -58,6 +58,7 @@ const EXPIRE: u8 = 2;
 const STEP: u8 = 3;
 const COMPLETED: u8 = 4;
 const CHANGES: u8 = 5;
+const ROWS: u8 = 6;
 
 const NUMBERED: u8 = 1;
 const KEYED: u8 = 2;
@@ -96,6 +97,12 @@ impl Entry {
                 into.put_u8(CHANGES);
                 put_changes(into, changes);
             }
+            Self::Rows { changes, rows } => {
+                into.put_u8(ROWS);
+                put_changes(into, changes);
+                put_number(into, rows.len() as u64);
+                rows.iter().for_each(|row| put_bytes(into, row));
+            }
         }
     }
 
@@ -108,7 +115,7 @@ impl Entry {
         let changes = name_len + self.changes().iter().map(|change| change.bytes.len() + 8).sum::<usize>();
         match self {
             Self::Completed { reply, .. } => changes + reply.as_ref().map_or(64, Bytes::len) + 32,
-            _ => changes + 32,
+            _ => changes + self.rows().iter().map(|row| row.len() + 4).sum::<usize>() + 32,
         }
     }
 
@@ -141,6 +148,10 @@ impl Entry {
                 reply: read_reply(&mut bytes)?,
             },
             CHANGES => Self::Changes(read_changes(&mut bytes)?),
+            ROWS => Self::Rows {
+                changes: read_changes(&mut bytes)?,
+                rows: read_list(&mut bytes, CHANGES_MAX, "number of rows", read_bytes)?.into(),
+            },
             found => return Err(DecodeError::Tag { what: "kind", found }),
         };
         if bytes.has_remaining() { Err(DecodeError::Trailing(bytes.len())) } else { Ok(entry) }
@@ -298,7 +309,7 @@ pub(in crate::partitions) fn put_reply(into: &mut BytesMut, reply: &Reply) {
 }
 
 #[inline(always)]
-fn read_reply(from: &mut Bytes) -> Result<Reply, DecodeError> {
+pub(in crate::partitions) fn read_reply(from: &mut Bytes) -> Result<Reply, DecodeError> {
     Ok(match read_u8(from)? {
         OK => Ok(read_bytes(from)?),
         STALE => Err(CallError::Stale { version: Version(read_number(from)?) }),
@@ -329,13 +340,13 @@ fn read_list<T>(
     (0..count).map(|_| read(from)).collect()
 }
 
-fn put_position(into: &mut BytesMut, position: LogPosition) {
+pub(in crate::partitions) fn put_position(into: &mut BytesMut, position: LogPosition) {
     put_number(into, position.epoch.0);
     put_number(into, position.sequence);
 }
 
 #[inline(always)]
-fn read_position(from: &mut Bytes) -> Result<LogPosition, DecodeError> {
+pub(in crate::partitions) fn read_position(from: &mut Bytes) -> Result<LogPosition, DecodeError> {
     Ok(LogPosition { epoch: Epoch(read_number(from)?), sequence: read_number(from)? })
 }
 

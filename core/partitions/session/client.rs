@@ -14,6 +14,9 @@
 //! session. To make this rare, clients leave a session early: a client that received no answer for half of the idle
 //! time opens a new one.
 //!
+//! A partition keeps all replies from the lowest unanswered number on. If a slow request holds back many of them, the client
+//! opens the next session for later requests, and ends the former one with its last request.
+//!
 //! Only the answer to the latest attempt counts. A compare-and-set may have failed on one primary and succeeded on the
 //! next one when it was repeated. A late answer to the earlier attempt would then be wrong.
 
@@ -91,7 +94,10 @@ pub enum AttemptFailure {
 #[derive(Clone, Copy, Debug)]
 struct SentRequest {
     ticket: RequestTicket,
+    session: SessionId,
     number: u64,
+    /// Weight of the answered requests between this one and the next unanswered one.
+    held_back: usize,
     attempt: Attempt,
     /// Time of the latest attempt.
     at: Moment,
@@ -108,6 +114,8 @@ struct OpenSession {
     next_number: u64,
     /// The latest lower bound that was sent to the primary.
     acknowledged: u64,
+    /// Weight of the answered requests after the lowest unanswered one.
+    held_back: usize,
 }
 
 /// State machine of one client's session with one partition.
@@ -118,8 +126,10 @@ pub struct SessionClient {
     opening: Option<Moment>,
     open: Option<OpenSession>,
     waiting: VecDeque<RequestTicket>,
-    /// In the order of their tickets and of their numbers. The first one is the lowest unanswered.
+    /// In the order of their tickets, and in each session in that of their numbers.
     sent: VecDeque<SentRequest>,
+    /// Number of requests at the beginning of `sent` that belong to former sessions.
+    former_len: usize,
 }
 
 impl SessionClient {
@@ -133,6 +143,7 @@ impl SessionClient {
             open: None,
             waiting: VecDeque::new(),
             sent: VecDeque::new(),
+            former_len: 0,
         }
     }
 
@@ -157,12 +168,16 @@ impl SessionClient {
     /// Starts the next attempt, and returns its number and the identity to send, which stays the same. Answers to
     /// earlier attempts are ignored from now on. `None`: the request has ended.
     pub fn retry(&mut self, now: Moment, ticket: RequestTicket) -> Option<(Attempt, NumberedRequest)> {
-        let (at, lowest) = (self.find(ticket)?, self.lowest());
-        let (open, sent) = (self.open.as_mut()?, &mut self.sent[at]);
+        let at = self.find(ticket)?;
+        let session = self.sent[at].session;
+        let lowest = self.sent.iter().find(|sent| sent.session == session)?.number;
+        let sent = &mut self.sent[at];
         sent.maybe_applied |= sent.is_in_flight;
         (sent.at, sent.is_in_flight, sent.attempt) = (now, true, Attempt(sent.attempt.0.saturating_add(1)));
-        open.acknowledged = open.acknowledged.max(lowest);
-        Some((sent.attempt, NumberedRequest { session: open.id, number: sent.number, lowest }))
+        if let Some(open) = self.open.as_mut().filter(|open| open.id == session) {
+            open.acknowledged = open.acknowledged.max(lowest);
+        }
+        Some((sent.attempt, NumberedRequest { session, number: sent.number, lowest }))
     }
 
     /// An attempt ended without a reply. The request waits for another attempt or for [`Self::handle_timeout`].
@@ -189,48 +204,65 @@ impl SessionClient {
         ticket: RequestTicket,
         attempt: Attempt,
     ) -> Option<Vec<Effect>> {
+        self.handle_reply_of_len(now, ticket, attempt, 0)
+    }
+
+    /// As [`Self::handle_reply`], for a reply of `len` bytes.
+    pub fn handle_reply_of_len(
+        &mut self,
+        now: Moment,
+        ticket: RequestTicket,
+        attempt: Attempt,
+        len: usize,
+    ) -> Option<Vec<Effect>> {
         let at = self.find(ticket).filter(|at| self.sent[*at].attempt == attempt)?;
-        let sent = if at == 0 { self.sent.pop_front() } else { self.sent.remove(at) }?;
-        if let Some(open) = &mut self.open {
+        let (sent, end) = self.take_sent(at, len)?;
+        if let Some(open) = self.open.as_mut().filter(|open| open.id == sent.session) {
             open.last_contact = open.last_contact.max(sent.at);
         }
-        Some(if self.waiting.is_empty() { Vec::new() } else { self.send_waiting(now) })
+        let mut effects = if self.waiting.is_empty() { Vec::new() } else { self.send_waiting(now) };
+        effects.extend(end);
+        Some(effects)
+    }
+
+    /// True if a reply to this request has no effects, so that its time doesn't matter.
+    #[inline]
+    pub fn ends_quietly(&self, ticket: RequestTicket) -> bool {
+        self.waiting.is_empty() && (self.former_len == 0 || self.sent[self.former_len - 1].ticket < ticket)
     }
 
     /// The deadline of a request has passed. The caller receives an error.
     pub fn handle_timeout(&mut self, now: Moment, ticket: RequestTicket) -> Vec<Effect> {
-        let maybe_applied = match self.find(ticket).and_then(|at| self.sent.remove(at)) {
-            Some(sent) => sent.maybe_applied || sent.is_in_flight,
+        let (maybe_applied, end) = match self.find(ticket).and_then(|at| self.take_sent(at, 0)) {
+            Some((sent, end)) => (sent.maybe_applied || sent.is_in_flight, end),
             None if self.waiting.contains(&ticket) => {
                 self.waiting.retain(|waiting| *waiting != ticket);
-                false
+                (false, None)
             }
             None => return Vec::new(),
         };
         let mut effects = vec![Effect::Fail { ticket, failure: CallError::Timeout { maybe_applied } }];
         effects.extend(self.send_waiting(now));
+        effects.extend(end);
         effects
     }
 
     /// The primary does not have this session any longer. Requests that were sent in it end with an unknown outcome,
     /// and waiting requests use the next session.
     pub fn handle_expired(&mut self, now: Moment, session: SessionId) -> Vec<Effect> {
-        if self.open.is_none_or(|open| open.id != session) {
-            return Vec::new();
+        let was_open = self.open.take_if(|open| open.id == session).is_some();
+        let mut effects = self.fail_sent(|sent| sent.session == session);
+        if was_open {
+            effects.extend(self.send_waiting(now));
         }
-        self.open = None;
-        let mut effects = self.fail_sent();
-        effects.extend(self.send_waiting(now));
         effects
     }
 
     /// A failover has lost the entry that opened this session, and with it the entries of all its requests. Sent requests
     /// end without an effect, so their callers may repeat them in the next session.
     pub fn handle_lost(&mut self, now: Moment, session: SessionId) -> Vec<Effect> {
-        if self.open.is_some_and(|open| open.id == session) {
-            for sent in &mut self.sent {
-                (sent.maybe_applied, sent.is_in_flight) = (false, false);
-            }
+        for sent in self.sent.iter_mut().filter(|sent| sent.session == session) {
+            (sent.maybe_applied, sent.is_in_flight) = (false, false);
         }
         self.handle_expired(now, session)
     }
@@ -240,12 +272,18 @@ impl SessionClient {
         match self.opening {
             Some(requested_at) if nonce == self.nonce => {
                 self.opening = None;
-                self.open =
-                    Some(OpenSession { id, last_contact: requested_at, next_number: 1, acknowledged: 1 });
+                self.open = Some(OpenSession {
+                    id,
+                    last_contact: requested_at,
+                    next_number: 1,
+                    acknowledged: 1,
+                    held_back: 0,
+                });
                 self.send_waiting(now)
             }
             // The opening was requested twice, and the session is in use.
             _ if self.open.is_some_and(|open| open.id == id) => Vec::new(),
+            _ if self.sent.iter().any(|sent| sent.session == id) => Vec::new(),
             _ => vec![Effect::End { session: id }],
         }
     }
@@ -289,7 +327,7 @@ impl SessionClient {
 
     /// The client stops. Sent requests end with an unknown outcome, and waiting ones without an effect.
     pub fn handle_end(&mut self) -> Vec<Effect> {
-        let mut effects = self.fail_sent();
+        let mut effects = self.fail_sent(|_| true);
         effects.extend(self.fail_waiting(&CallError::NotReady));
         effects.extend(self.open.take().map(|open| Effect::End { session: open.id }));
         self.opening = None;
@@ -309,6 +347,9 @@ impl SessionClient {
     fn send_waiting(&mut self, now: Moment) -> Vec<Effect> {
         let mut effects = Vec::new();
         effects.extend(self.end_if_stale(now));
+        if self.is_held_back() && !self.waiting.is_empty() {
+            (self.open, self.former_len) = (None, self.sent.len());
+        }
         while let Some(ticket) = self.waiting.front().copied() {
             if self.open.is_none() {
                 effects.extend(self.start_opening(now));
@@ -323,20 +364,52 @@ impl SessionClient {
     /// Records a request as sent, if the session is open and its window has room.
     fn assign_number(&mut self, now: Moment, ticket: RequestTicket) -> Option<NumberedRequest> {
         debug_assert!(self.sent.back().is_none_or(|last| last.ticket < ticket), "tickets rise");
-        let (lowest, is_stale) = (self.lowest(), self.is_stale(now));
+        let (lowest, is_left) = (self.lowest(), self.is_stale(now) || self.is_held_back());
         let open =
-            self.open.as_mut().filter(|open| !is_stale && open.next_number - lowest < self.limits.window)?;
+            self.open.as_mut().filter(|open| !is_left && open.next_number - lowest < self.limits.window)?;
         let number = open.next_number;
         (open.next_number, open.acknowledged) = (number + 1, lowest);
         self.sent.push_back(SentRequest {
             ticket,
+            session: open.id,
             number,
+            held_back: 0,
             attempt: Attempt(1),
             at: now,
             is_in_flight: true,
             maybe_applied: false,
         });
         Some(NumberedRequest { session: open.id, number, lowest })
+    }
+
+    /// Removes a sent request whose reply has `len` bytes. The effect ends a former session that has no other request.
+    fn take_sent(&mut self, at: usize, len: usize) -> Option<(SentRequest, Option<Effect>)> {
+        let sent = if at == 0 { self.sent.pop_front() } else { self.sent.remove(at) }?;
+        if at < self.former_len {
+            self.former_len -= 1;
+            let is_used = self.sent.iter().take(self.former_len).any(|other| other.session == sent.session);
+            return Some((sent, (!is_used).then_some(Effect::End { session: sent.session })));
+        }
+        // Half a window of short replies weighs as much as the bytes that may be held back.
+        let weight = len + 2 * self.held_back_max() / self.limits.window.max(1) as usize;
+        match &mut self.open {
+            Some(open) if at == self.former_len => open.held_back -= sent.held_back,
+            Some(open) => {
+                open.held_back += weight;
+                self.sent[at - 1].held_back += weight + sent.held_back;
+            }
+            None => {}
+        }
+        Some((sent, None))
+    }
+
+    const fn held_back_max(&self) -> usize {
+        self.limits.session_bytes_max / 8
+    }
+
+    /// True if slow requests hold back so many replies that the session would soon be full.
+    fn is_held_back(&self) -> bool {
+        self.open.is_some_and(|open| open.held_back > self.held_back_max())
     }
 
     /// Index of a sent request. Usually the oldest one is answered first.
@@ -350,7 +423,7 @@ impl SessionClient {
     /// Lowest number that the client still waits for, or the next number if it waits for none.
     fn lowest(&self) -> u64 {
         let next = self.open.map_or(1, |open| open.next_number);
-        self.sent.front().map_or(next, |lowest| lowest.number)
+        self.sent.get(self.former_len).map_or(next, |lowest| lowest.number)
     }
 
     /// True if the primary may soon end the session. No new requests are sent in it.
@@ -359,7 +432,7 @@ impl SessionClient {
     }
 
     fn end_if_stale(&mut self, now: Moment) -> Option<Effect> {
-        let leave = self.is_stale(now) && self.sent.is_empty() && !self.waiting.is_empty();
+        let leave = self.is_stale(now) && self.sent.len() == self.former_len && !self.waiting.is_empty();
         let left = leave.then(|| self.open.take()).flatten()?;
         Some(Effect::End { session: left.id })
     }
@@ -373,12 +446,15 @@ impl SessionClient {
         Some(Effect::Open { nonce: self.nonce })
     }
 
-    fn fail_sent(&mut self) -> Vec<Effect> {
+    fn fail_sent(&mut self, fails: impl Fn(&SentRequest) -> bool) -> Vec<Effect> {
         let fail = |sent @ SentRequest { ticket, .. }: SentRequest| {
             let maybe_applied = sent.maybe_applied || sent.is_in_flight;
             Effect::Fail { ticket, failure: CallError::Timeout { maybe_applied } }
         };
-        std::mem::take(&mut self.sent).into_iter().map(fail).collect()
+        self.former_len -= self.sent.iter().take(self.former_len).filter(|sent| fails(sent)).count();
+        let effects = self.sent.iter().copied().filter(&fails).map(fail).collect();
+        self.sent.retain(|sent| !fails(sent));
+        effects
     }
 
     fn fail_waiting(&mut self, failure: &CallError) -> Vec<Effect> {

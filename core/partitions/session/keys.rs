@@ -29,8 +29,8 @@ pub const WITH_NOTE: MessageId = MessageId(0x7475_6d65_6e2e_6b6e);
 pub(super) const NOTE: Fingerprint = Fingerprint(0x7475_6d65_6e2e_6e6f);
 
 /// Error text for a new key in a partition that has no room for it.
-pub const KEYS_FULL: &str =
-    "the partition stores as many idempotency keys as it may: 65,536 keys, or 64 MiB of their replies";
+pub const KEYS_FULL: &str = "the partition stores as many idempotency keys as it may: 256 MiB with their replies, or 65,536 keys and 64 MiB before \
+    `tumen cluster upgrade`";
 
 const UNDECIDED: &str = "this idempotency key was used for another request, or for this one with other bytes; a release \
     before 0.1.2 took part in the first call and stored too little to tell; nothing changed now; check whether the first call \
@@ -75,12 +75,16 @@ impl KeyNote {
 
     fn encode(&self) -> BytesMut {
         let mut into = BytesMut::new();
-        into.put_u64_le(self.owner);
-        self.digest.encode(&mut into);
+        self.encode_into(&mut into);
         into
     }
 
-    fn decode(bytes: &mut Bytes) -> Option<Self> {
+    pub(super) fn encode_into(&self, into: &mut BytesMut) {
+        into.put_u64_le(self.owner);
+        self.digest.encode(into);
+    }
+
+    pub(super) fn decode(bytes: &mut Bytes) -> Option<Self> {
         Some(Self { owner: bytes.try_get_u64_le().ok()?, digest: Digest::decode(bytes)? })
     }
 

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+use super::key_rows::{KeyRow, KeyRows};
 use super::keys::{FirstUse, KeyConflict, KeyNote};
 use super::{RecordedResult, RequestVerdict, SessionLimits, Sessions};
 use crate::partitions::entry::{EXPIRED_MAX, Entry, Expiry};
@@ -26,6 +27,7 @@ use crate::partitions::identity::{
     KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
 };
 use crate::partitions::request::Reply;
+use crate::table::Row;
 use crate::time::Moment;
 
 /// Last activity of one session's client, and its requests that left no trace in the log.
@@ -83,6 +85,9 @@ pub struct OpenRequests {
     key_samples: VecDeque<(Moment, LogPosition)>,
 }
 
+/// Maximum length of the replies without a log entry that are kept for one session, in bytes.
+const UNLOGGED_LEN_MAX: usize = 1 << 20;
+
 /// Number of samples during the minimum age of a key.
 const KEY_SAMPLES: u32 = 16;
 
@@ -136,15 +141,9 @@ impl OpenRequests {
             RequestIdentity::Numbered(numbered) => {
                 self.check_numbered(now, sessions, commit_position, numbered)
             }
-            RequestIdentity::Keyed(keyed) => {
-                match self.running.iter().find(|running| is_same_request(running, identity)) {
-                    Some(RequestIdentity::Keyed(running)) if running.fingerprint != keyed.fingerprint => {
-                        RequestVerdict::KeyReused
-                    }
-                    Some(_) => RequestVerdict::Running,
-                    None => sessions.check(&self.limits, commit_position, identity),
-                }
-            }
+            RequestIdentity::Keyed(keyed) => self
+                .running_verdict(keyed)
+                .unwrap_or_else(|| sessions.check(&self.limits, commit_position, identity)),
         };
         if verdict == RequestVerdict::Run {
             self.running.push(*identity);
@@ -152,24 +151,59 @@ impl OpenRequests {
         verdict
     }
 
-    /// As [`Self::check`], for a request whose key has a note. Also returns the identity that the request has from now on.
+    /// As [`Self::check`], for a request with a key, which may be among the `rows`. Also returns the identity that the request
+    /// has from now on.
     ///
     /// # Errors
     /// The request may not use its key.
-    pub fn check_noted(
+    pub fn check_keyed(
         &mut self,
-        now: Moment,
-        sessions: &Sessions,
+        (sessions, rows): (&Sessions, &impl KeyRows),
         commit_position: LogPosition,
         request: Keyed,
-        note: KeyNote,
+        note: Option<KeyNote>,
     ) -> Result<(Keyed, RequestVerdict), KeyConflict> {
-        let keyed = note.identify(request, |key| self.first_use(key).or_else(|| sessions.first_use(key)))?;
-        let verdict = self.check(now, sessions, commit_position, &RequestIdentity::Keyed(keyed));
+        let stored_use =
+            |key| KeyRow::find(rows, key).map(KeyRow::first_use).or_else(|| sessions.first_use(key));
+        let keyed = match &note {
+            Some(note) => note.identify(request, |key| self.first_use(key).or_else(|| stored_use(key)))?,
+            None => request,
+        };
+        let identity = RequestIdentity::Keyed(keyed);
+        let verdict = self.running_verdict(&keyed).unwrap_or_else(|| match KeyRow::find(rows, keyed.key) {
+            Some(row) => row.verdict(&keyed, commit_position),
+            None if sessions.keys.contains_key(&keyed.key) => {
+                sessions.check(&self.limits, commit_position, &identity)
+            }
+            None if rows.has_room() => RequestVerdict::Run,
+            None => RequestVerdict::Overloaded,
+        });
         if verdict == RequestVerdict::Run {
-            self.running_notes.insert(keyed.key, (keyed, note));
+            self.running.push(identity);
+            self.running_notes.extend(note.map(|note| (keyed.key, (keyed, note))));
         }
         Ok((keyed, verdict))
+    }
+
+    /// The decision about a request whose key a running request has.
+    fn running_verdict(&self, keyed: &Keyed) -> Option<RequestVerdict> {
+        let identity = RequestIdentity::Keyed(*keyed);
+        let running = self.running.iter().find(|running| is_same_request(running, &identity))?;
+        Some(if *running == identity { RequestVerdict::Running } else { RequestVerdict::KeyReused })
+    }
+
+    /// Returns the row that records a running request, whose entry gets this position. `reply` is `None` for a step. `None`: a
+    /// step from before the switch of formats has recorded the key in the `sessions`, so it stays there.
+    pub fn key_row(
+        &self,
+        sessions: &Sessions,
+        (time, position): (u64, LogPosition),
+        keyed: &Keyed,
+        reply: Option<&Reply>,
+    ) -> Option<Row> {
+        let note = self.running_notes.get(&keyed.key).map(|(_, note)| note);
+        let row = || KeyRow::encode(time, keyed, note, reply.map(|reply| (position, reply)));
+        (!sessions.keys.contains_key(&keyed.key)).then(row)
     }
 
     /// The running request with this key.
@@ -192,7 +226,7 @@ impl OpenRequests {
         Some(note.entry(keyed.key, LogPosition::new(position.epoch, position.sequence + 1)))
     }
 
-    /// True if there is no room for another key.
+    /// True if the `sessions` have no room for another key.
     pub fn are_keys_full(&self, sessions: &Sessions) -> bool {
         sessions.are_keys_full(&self.limits)
     }
@@ -280,7 +314,7 @@ impl OpenRequests {
         if *number < client.lowest {
             return;
         }
-        let has_room = client.bytes < self.limits.session_bytes_max;
+        let has_room = client.bytes < self.limits.session_bytes_max.min(UNLOGGED_LEN_MAX);
         let unlogged = UnloggedReply { log_end, reply: has_room.then(|| reply.clone()) };
         client.bytes += unlogged.bytes_len();
         client.unlogged.insert(*number, unlogged);

@@ -339,12 +339,11 @@ impl KeyedLog {
         bytes: &[u8],
     ) -> Result<RequestVerdict, keys::KeyConflict> {
         let request = Keyed::new(b"k", MessageId(1), bytes).unwrap();
-        let (keyed, verdict) = self.requests.check_noted(
-            seconds(0),
-            &self.sessions,
+        let (keyed, verdict) = self.requests.check_keyed(
+            (&self.sessions, &NoRows),
             COMMITTED,
             request,
-            note(owner, message),
+            Some(note(owner, message)),
         )?;
         if verdict == RequestVerdict::Run {
             self.append(&self.requests.note_before(&self.sessions, &keyed, at(self.end + 1)).unwrap());
@@ -352,6 +351,18 @@ impl KeyedLog {
             self.requests.handle_logged(&RequestIdentity::Keyed(keyed));
         }
         Ok(verdict)
+    }
+}
+
+struct NoRows;
+
+impl key_rows::KeyRows for NoRows {
+    fn get(&self, _: &[u8]) -> Option<crate::table::Row> {
+        None
+    }
+
+    fn has_room(&self) -> bool {
+        true
     }
 }
 

@@ -134,8 +134,8 @@ impl Page {
         let mut page = Self::default();
         match subject {
             Subject::Worker(kind, partition) => {
-                let Parts { parts, more } = node.read_parts(kind, *partition, after, PAGE_LEN).await?;
-                page.next = parts.last().filter(|_| more).map(|part| part.key.clone());
+                let Parts { parts, next, .. } = node.read_parts(kind, *partition, after, PAGE_LEN).await?;
+                page.next = next;
                 for Part { key, change } in parts {
                     page.push(&PartRecord { key: TextBytes(key), change: TextBytes(change) })?;
                 }

@@ -28,7 +28,7 @@ const ADVICE = {
   primaries_uneven: "Run `tumen rebalance`.",
   copies_uneven: "Run `tumen rebalance`.",
   entities_unreadable: "Deploy a version that reads them, or use `tumen entity show` and `tumen entity delete`.",
-  keys_full: "Wait until older idempotency keys expire, or send fewer calls with a key and smaller replies.",
+  keys_full: "Wait until older idempotency keys expire, or lower `idempotency_retention`. Run `tumen cluster upgrade` if the cluster still has an old data format.",
   restore_unfinished: "Run the same `tumen restore` again to continue, or `tumen restore --abandon`.",
   certificate_expires: "Replace the node's certificate files before they end. The node reloads them by itself.",
   certificate_expired: "Replace the node's certificate files. The node reloads them by itself.",

@@ -37,11 +37,21 @@ pub(crate) struct ReplicatedKindsByGroup {
 pub(crate) struct CommonEncoding {
     /// True if a member runs version 0.1.0. It is false until the first snapshot arrives.
     is_positional: Arc<AtomicBool>,
+    /// True after the cluster's switch of formats.
+    has_tables: Arc<AtomicBool>,
 }
 
 impl CommonEncoding {
     pub(crate) fn get(&self) -> Encoding {
         if self.is_positional.load(Ordering::Relaxed) { Encoding::Positional } else { Encoding::Named }
+    }
+
+    pub(crate) fn has_tables(&self) -> bool {
+        self.has_tables.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_has_tables(&self, has_tables: bool) {
+        self.has_tables.store(has_tables, Ordering::Relaxed);
     }
 
     pub(crate) fn set(&self, encoding: Encoding) {
@@ -108,6 +118,11 @@ impl ReplicatedKinds {
     /// The encoding that every member can read.
     pub(super) fn encoding(&self) -> Encoding {
         self.common_encoding.get()
+    }
+
+    /// True after the cluster's switch of formats.
+    pub(super) fn has_tables(&self) -> bool {
+        self.common_encoding.has_tables()
     }
 
     /// The numbering of the group's data, if this node knows it.

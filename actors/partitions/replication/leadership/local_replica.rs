@@ -20,6 +20,7 @@
 
 mod catching_up;
 mod entry_buffer;
+mod logged_rows;
 mod persistence;
 mod primary;
 
@@ -50,6 +51,7 @@ use self::catching_up::Lag;
 pub(crate) use self::catching_up::NextBatch;
 use self::entry_buffer::EntryBuffer;
 pub(crate) use self::persistence::DiskState;
+pub(crate) use self::primary::LockedPrimary;
 use self::primary::{HeldReply, PrimaryState};
 use super::in_sync_updates::RequestedUpdate;
 use super::kinds::ReplicatedKinds;
@@ -528,7 +530,8 @@ impl LocalReplica {
             let (logic, more) =
                 Primary::new(now, inner.config.clone(), fence, *replica_log, record, wanted, gone);
             let is_closed = inner.disk_state.as_ref().is_some_and(DiskState::is_closed);
-            inner.role = Role::Primary(Box::new(PrimaryState::new(logic, mode, is_closed)));
+            let primary = PrimaryState::new(logic, (mode, is_closed), &inner.config, inner.kinds.clone());
+            inner.role = Role::Primary(Box::new(primary));
             effects.extend(more);
         });
     }

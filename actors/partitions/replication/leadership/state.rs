@@ -1,8 +1,8 @@
-//! The state that results from a replica's log: the workers' states and the executed requests.
+//! The state that results from a replica's log: the [table](crate::table), the workers' states and the executed requests.
 //!
 //! ```text
 //!  log   1 2 3 4 5 6 7 8            every replica applies entries up to the commit index; the primary's workers run ahead,
-//!        ───── state ▲ ▲ end        on their own forks of this state
+//!        ───── state ▲ ▲ end        on their own forks of this state or on the table's overlay
 //!         commit index └ workers
 //! ```
 //!
@@ -10,6 +10,7 @@
 //! both, and a program that has the kind applies them.
 
 mod format;
+mod table_kinds;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,13 +24,16 @@ use tumen_core::partitions::entry::{Change, Entry, KindId, KindIndex};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::session::Sessions;
+use tumen_core::table::{Part, RUNTIME_KIND};
 
 use self::format::KindData;
-use super::kinds::{ReplicatedKind, ReplicatedKinds};
+pub(crate) use self::table_kinds::TableKinds;
+use super::kinds::ReplicatedKinds;
 use crate::codec;
 use crate::partitions::replication::state_parts::StateParts;
 use crate::partitions::state_machine::{Completeness, StateMachine, StoredState};
 use crate::partitions::worker::panic_text;
+use crate::table::Table;
 
 type WriteState = fn(&(dyn StateMachine + 'static), Encoding) -> Result<StoredState, String>;
 
@@ -70,7 +74,9 @@ pub(crate) struct State {
     numbering: Option<Numbering>,
     /// One for each kind of this program.
     state_machines: Vec<Box<dyn StateMachine>>,
-    /// For each of them, whether it has read a state or a change.
+    table: Table,
+    table_kinds: TableKinds,
+    /// For each machine, whether it has read a state or a change.
     has_data: Vec<bool>,
     /// Data of the kinds that this program lacks.
     unregistered: BTreeMap<Kind, KindData>,
@@ -85,14 +91,19 @@ pub(crate) struct State {
 impl State {
     /// Creates the state of a partition before its first entry.
     pub(crate) fn new(kinds: ReplicatedKinds, partition: PartitionId) -> Self {
-        let make = |kind: &ReplicatedKind| {
+        let (table, numbering, mut parts) = (Table::default(), kinds.numbering(), Vec::new());
+        let mut state_machines = Vec::new();
+        for kind in kinds.iter() {
             let mut machine = (kind.factory)();
             machine.attach_to_replica(partition);
-            machine
-        };
-        let state_machines: Vec<_> = kinds.iter().map(make).collect();
+            parts.extend(machine.attach_to_table(&table).map(|part| (&kind.name, part)));
+            state_machines.push(machine);
+        }
+        let table_kinds = numbering.as_ref().map(|numbering| TableKinds::new(numbering, parts.into_iter()));
         Self {
-            numbering: kinds.numbering(),
+            numbering,
+            table,
+            table_kinds: table_kinds.unwrap_or_default(),
             kinds,
             partition,
             has_data: vec![false; state_machines.len()],
@@ -146,6 +157,15 @@ impl State {
         &self.sessions
     }
 
+    /// The committed rows.
+    pub(crate) const fn table(&self) -> &Table {
+        &self.table
+    }
+
+    pub(crate) const fn table_kinds(&self) -> &TableKinds {
+        &self.table_kinds
+    }
+
     /// Applies the next entry. `None`: the entry has no data.
     pub(crate) fn apply(&mut self, position: LogPosition, data: Option<&Bytes>) -> Result<(), StateError> {
         if let Some(data) = data {
@@ -154,6 +174,10 @@ impl State {
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
                 self.apply_changes(changes).map_err(state_error)?;
             }
+            let mut rows = self.table_kinds.changes_in(&entry).peekable();
+            if rows.peek().is_some() {
+                self.table.apply(Some(position), rows).map_err(state_error)?;
+            }
             self.sessions.apply(position, &entry);
         }
         self.applied = position;
@@ -161,7 +185,7 @@ impl State {
         Ok(())
     }
 
-    /// Applies changes of one kind, or keeps them if this program lacks it.
+    /// Applies changes of one kind, or keeps them if this program lacks it. Changes of the table are left to the caller.
     #[inline]
     fn apply_changes(&mut self, changes: &[Change]) -> Result<(), String> {
         let numbering = self.numbering.as_ref().ok_or_else(|| StateError::Unnumbered.to_string())?;
@@ -169,9 +193,11 @@ impl State {
             format!("its writer had more replicated workers than {numbering}, with which the cluster began")
         })?;
         if let Some(index) = self.kinds.index_of(kind) {
-            let completeness = self.state_machines[index].apply_all(changes);
-            let completeness = completeness.map_err(|why| format!("a change of {kind}: {why}"))?;
-            self.is_partial |= completeness == Completeness::Partial;
+            if self.table_kinds.part_of(&changes[0].kind).is_none() {
+                let completeness = self.state_machines[index].apply_all(changes);
+                let completeness = completeness.map_err(|why| format!("a change of {kind}: {why}"))?;
+                self.is_partial |= completeness == Completeness::Partial;
+            }
             self.has_data[index] = true;
             return Ok(());
         }
@@ -246,6 +272,11 @@ impl State {
                 kinds.insert(kind.name.clone(), KindData::of(state));
             }
         }
+        let bytes = Bytes::from(self.table.committed().encode_runtime());
+        if !bytes.is_empty() {
+            let name = Kind::new(RUNTIME_KIND).expect("the name is valid");
+            kinds.insert(name, KindData::of(StoredState { format: None, bytes }));
+        }
         let mut parts = vec![Bytes::copy_from_slice(&(sessions.len() as u64).to_le_bytes()), sessions];
         format::write(&numbering, kinds, &mut parts);
         Ok(StateParts(parts))
@@ -293,6 +324,10 @@ impl State {
 
     /// Reads the data of one kind, or keeps it if this program lacks the kind.
     fn restore_kind(&mut self, kind: &Kind, data: KindData) -> Result<(), String> {
+        if kind.as_str() == RUNTIME_KIND {
+            let (stored, _) = data.into_parts(KindId::Name(kind.clone()));
+            return stored.map_or(Ok(()), |stored| self.table.load(Part::Runtime, &stored.bytes));
+        }
         let Some(index) = self.kinds.index_of(kind) else {
             self.kinds.record_unregistered(kind);
             self.unregistered.insert(kind.clone(), data.detached());
@@ -304,7 +339,11 @@ impl State {
             self.has_data[index] = true;
         }
         for change in changes {
-            self.apply_changes(&[change.ok_or("its changes are truncated")?])?;
+            let change = change.ok_or("its changes are truncated")?;
+            if let Some(part) = self.table_kinds.part_of(&change.kind) {
+                self.table.apply(None, std::iter::once((part, &*change.bytes)))?;
+            }
+            self.apply_changes(&[change])?;
         }
         Ok(())
     }

@@ -1,26 +1,30 @@
 //! A replica that is primary: its workers handle requests and write to its log, and replies wait for the other replicas.
 
 use std::collections::VecDeque;
-use std::sync::PoisonError;
+use std::sync::{MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tumen_core::cluster::restore;
 use tumen_core::cluster::snapshot::Mode;
+use tumen_core::entities::EntityRecord;
 use tumen_core::ids::{ConfigVersion, NodeName, PartitionId};
 use tumen_core::partitions::entry::{Changes, Entry, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
-use tumen_core::partitions::replication::{AppendError, Body, Effect, Phase, Primary, ReplicaLog};
+use tumen_core::partitions::replication::{AppendError, Body, Config, Effect, Phase, Primary, ReplicaLog};
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::session::key_rows::KeyRows;
 use tumen_core::partitions::session::keys::KEYS_FULL;
 use tumen_core::partitions::session::open_requests::OpenRequests;
 use tumen_core::partitions::session::{RequestVerdict, SessionLimits, Sessions};
 use tumen_core::time::Moment;
 
 use super::entry_buffer::EntryBuffer;
+use super::logged_rows::LoggedRows;
 use super::{Inner, LocalReplica, ReplicaActions, Role, position_of};
 use crate::partitions::delivery::{AttemptOutcome, Delivery};
+use crate::partitions::replication::leadership::kinds::ReplicatedKinds;
 use crate::partitions::replication::phases::PhaseProgress;
 use crate::partitions::state_machine::StateMachine;
 
@@ -31,6 +35,9 @@ pub(super) struct PrimaryState {
     mode: Mode,
     /// Executed requests up to the end of the log. Set once the partition is open.
     sessions: Option<Sessions>,
+    /// The table at the end of the log. Set once the partition is open.
+    rows: Option<LoggedRows>,
+    kinds: ReplicatedKinds,
     open_requests: OpenRequests,
     held_replies: HeldReplies,
     entry_buffer: EntryBuffer,
@@ -93,6 +100,12 @@ impl LocalReplica {
         if let Some(why) = &inner.state_error {
             return Err(CallError::WorkerFailed(why.to_string()));
         }
+        if let (Some(rows), Some(replicated)) = (&primary.rows, inner.kinds.iter().nth(kind.0.into())) {
+            let mut machine = (replicated.factory)();
+            if machine.attach_to_table(rows.table()).is_some() {
+                return Ok(machine);
+            }
+        }
         let state = inner.state.lock().unwrap_or_else(PoisonError::into_inner);
         let mut machine = state.fork(kind).map_err(|why| CallError::WorkerFailed(why.to_string()))?;
         let (replica_log, applied) = (primary.logic.own_replica(), state.applied().sequence);
@@ -111,115 +124,9 @@ impl LocalReplica {
         Ok(machine)
     }
 
-    /// Decides whether to run the handler of a request. A request whose key has a note may get another identity.
-    pub(crate) fn begin_request(
-        &self,
-        now: Moment,
-        fence: &Fence,
-        delivery: Option<&mut Delivery>,
-    ) -> Result<(), AttemptOutcome> {
-        let mut inner = self.lock();
-        // A note needs an entry of its own.
-        let has_note = delivery.as_ref().is_some_and(|delivery| delivery.key_note.is_some());
-        let room = inner.config.pending_entries_max.saturating_sub(u64::from(has_note));
-        let primary = inner.serving_mut(fence).map_err(|why| AttemptOutcome::Reply(Err(why)))?;
-        if primary.logic.own_replica().last().sequence - primary.logic.quorum_index() >= room {
-            return Err(AttemptOutcome::Reply(Err(CallError::Overloaded)));
-        }
-        let (Some(Delivery { identity: Some(identity), key_note, .. }), Some(sessions)) =
-            (delivery, &primary.sessions)
-        else {
-            return Ok(());
-        };
-        let commit_index = position_of(primary.logic.own_replica(), primary.logic.commit_index());
-        let verdict = match (&mut *identity, key_note.take()) {
-            (RequestIdentity::Keyed(keyed), Some(note)) => {
-                let checked = primary.open_requests.check_noted(now, sessions, commit_index, *keyed, *note);
-                let verdict;
-                (*keyed, verdict) = checked.map_err(|conflict| AttemptOutcome::Final(conflict.into()))?;
-                if verdict == RequestVerdict::Overloaded {
-                    return Err(AttemptOutcome::Final(CallError::Rejected(KEYS_FULL.into())));
-                }
-                verdict
-            }
-            (identity, _) => primary.open_requests.check(now, sessions, commit_index, identity),
-        };
-        match (AttemptOutcome::from_verdict(verdict), identity) {
-            (None, _) => Ok(()),
-            (Some(AttemptOutcome::SessionExpired), RequestIdentity::Numbered(request))
-                if primary.logic.has_replaced(request.session.0) =>
-            {
-                Err(AttemptOutcome::SessionLost)
-            }
-            (Some(outcome), _) => Err(outcome),
-        }
-    }
-
-    /// The handler of this request will never return.
-    pub(crate) fn abandon_request(&self, fence: &Fence, identity: &RequestIdentity) {
-        match &mut self.lock().role {
-            Role::Primary(primary) if primary.logic.fence() == fence => {
-                primary.open_requests.handle_abandoned(identity);
-            }
-            Role::Primary(_) | Role::Secondary(_) | Role::Changing => {}
-        }
-    }
-
-    /// The handler returned: logs its changes together with the reply, which leaves once they are committed. If nothing
-    /// could be logged, this returns the delivery and the reason; the worker's state is then ahead of the log.
-    ///
-    /// The entries and replies leave only with [`Self::flush`] or the next other event of this replica.
-    pub(crate) fn finish_request(
-        &self,
-        now: Moment,
-        (fence, kind): (&Fence, KindIndex),
-        delivery: Delivery,
-        (has_logged_steps, changes): (bool, Changes),
-        mut reply: Reply,
-    ) -> Result<(), Box<(Delivery, CallError)>> {
-        let mut inner = self.lock();
-        let changed = !changes.is_empty();
-        inner.now = now;
-        let replies_immediately = inner.replies_immediately(kind);
-        let primary = match inner.serving_mut(fence) {
-            Ok(primary) => primary,
-            Err(why) => return Err(Box::new((delivery, why))),
-        };
-        let identity = delivery.identity;
-        let is_logged = match (&identity, &primary.sessions) {
-            _ if delivery.is_refused && !changed && !has_logged_steps => false,
-            (Some(identity), Some(sessions)) => primary.open_requests.is_logged(sessions, identity, changed),
-            _ => changed,
-        };
-        if is_logged {
-            let entry = match identity {
-                // The entry borrows the reply, because the first clone of `Bytes` allocates.
-                Some(identity) => Entry::Completed {
-                    identity,
-                    changes,
-                    reply: std::mem::replace(&mut reply, Ok(Bytes::new())),
-                },
-                None => Entry::Changes(changes),
-            };
-            match primary.append(fence, &entry) {
-                Ok(position) => primary.track_phases(now, position),
-                Err(why) => return Err(Box::new((delivery, why))),
-            }
-            if let Entry::Completed { identity, reply: logged, .. } = entry {
-                primary.open_requests.handle_logged(&identity);
-                reply = logged;
-            }
-        } else if let Some(identity) = &identity {
-            primary.open_requests.handle_unchanged(primary.logic.own_replica().last(), identity, &reply);
-        }
-        let depends_on = primary.logic.own_replica().last();
-        let held_reply = HeldReply { depends_on, delivery, reply, changed: is_logged || has_logged_steps };
-        if replies_immediately {
-            primary.immediate_replies.push(held_reply);
-        } else {
-            primary.held_replies.push(held_reply);
-        }
-        Ok(())
+    /// Locks the replica for some requests.
+    pub(crate) fn lock_primary(&self) -> LockedPrimary<'_> {
+        LockedPrimary(self.lock())
     }
 
     /// Returns the end of the log if replies that depend on it need not wait for other replicas.
@@ -230,7 +137,7 @@ impl LocalReplica {
         (end.sequence <= logic.commit_index() || inner.replies_immediately(kind)).then_some(end)
     }
 
-    /// Holds replies that changed nothing until the present end of the log is committed. See [`Self::finish_request`].
+    /// Holds replies that changed nothing until the present end of the log is committed. See [`LockedPrimary::finish_request`].
     pub(crate) fn finish_reads(&self, (fence, kind): (&Fence, KindIndex), reads: Vec<(Delivery, Reply)>) {
         let mut inner = self.lock();
         let replies_immediately = inner.replies_immediately(kind);
@@ -275,7 +182,7 @@ impl LocalReplica {
     ) -> Result<LogPosition, CallError> {
         self.with(out, |inner, effects, _| {
             let primary = inner.serving_mut(fence)?;
-            let position = primary.append(fence, entry)?;
+            let position = primary.append(now, fence, entry)?;
             effects.extend(primary.logic.handle_appended(now));
             Ok(position)
         })
@@ -319,7 +226,7 @@ impl LocalReplica {
             let (position, changed) = match primary.open_requests.check_open(now, sessions, nonce) {
                 OpenDecision::Overloaded => return delivery.reply(Err(CallError::Overloaded)),
                 OpenDecision::Exists(id) => (id.0, false),
-                OpenDecision::Open => match primary.append(fence, &Entry::OpenSession { nonce }) {
+                OpenDecision::Open => match primary.append(now, fence, &Entry::OpenSession { nonce }) {
                     Ok(position) => (position, true),
                     Err(why) => return delivery.reply(Err(why)),
                 },
@@ -353,7 +260,7 @@ impl LocalReplica {
             if let Ok(primary) = inner.serving_mut(fence)
                 && let Some(sessions) = &primary.sessions
                 && let Some(expiry) = primary.open_requests.handle_end(sessions, session)
-                && primary.append(fence, &Entry::Expire(expiry)).is_ok()
+                && primary.append(now, fence, &Entry::Expire(expiry)).is_ok()
             {
                 effects.extend(primary.logic.handle_appended(now));
             }
@@ -382,7 +289,7 @@ impl LocalReplica {
                 let known = primary.sessions.as_ref().ok_or(CallError::NotReady)?.session_with_nonce(nonce);
                 let mark = match known {
                     Some(SessionId(position)) => position,
-                    None => primary.append(fence, &Entry::OpenSession { nonce })?,
+                    None => primary.append(now, fence, &Entry::OpenSession { nonce })?,
                 };
                 effects.extend(primary.logic.handle_appended(now));
                 sequence = sequence.max(mark.sequence);
@@ -394,7 +301,7 @@ impl LocalReplica {
     /// Returns whether this replica is primary and has no room for another idempotency key.
     pub(crate) fn are_keys_full(&self) -> bool {
         let Role::Primary(primary) = &self.lock().role else { return false };
-        primary.sessions.as_ref().is_some_and(|sessions| primary.open_requests.are_keys_full(sessions))
+        primary.rows.as_ref().is_some_and(|rows| !rows.keys(primary.room_in_sessions()).has_room())
     }
 
     /// Removes expired sessions and idempotency keys.
@@ -405,12 +312,144 @@ impl LocalReplica {
             let Some(sessions) = primary.sessions.as_ref().filter(|_| primary.logic.may_serve(&fence)) else {
                 return;
             };
-            if let Some(expiry) = primary.open_requests.due_expiry(now, sessions)
-                && primary.append(&fence, &Entry::Expire(expiry)).is_ok()
-            {
+            let mut entries =
+                Vec::from_iter(primary.open_requests.due_expiry(now, sessions).map(Entry::Expire));
+            if let Some(rows) = &mut primary.rows {
+                rows.clock.handle_time(now);
+                entries.extend(rows.take_expiry(inner.config.key_retention));
+            }
+            if entries.iter().take_while(|entry| primary.append(now, &fence, entry).is_ok()).count() > 0 {
                 effects.extend(primary.logic.handle_appended(now));
             }
         });
+    }
+}
+
+/// A replica that is locked for the requests of one batch. No handler may run meanwhile.
+pub(crate) struct LockedPrimary<'a>(MutexGuard<'a, Inner>);
+
+impl LockedPrimary<'_> {
+    /// Decides whether to run the handler of a request. A request whose key has a note may get another identity.
+    pub(crate) fn begin_request(
+        &mut self,
+        now: Moment,
+        fence: &Fence,
+        delivery: Option<&mut Delivery>,
+    ) -> Result<(), AttemptOutcome> {
+        let inner = &mut *self.0;
+        // A note may need an entry of its own.
+        let has_note = delivery.as_ref().is_some_and(|delivery| delivery.key_note.is_some());
+        let room = inner.config.pending_entries_max.saturating_sub(u64::from(has_note));
+        let primary = inner.serving_mut(fence).map_err(|why| AttemptOutcome::Reply(Err(why)))?;
+        if primary.logic.own_replica().last().sequence - primary.logic.quorum_index() >= room {
+            return Err(AttemptOutcome::Reply(Err(CallError::Overloaded)));
+        }
+        let (Some(Delivery { identity: Some(identity), key_note, .. }), Some(sessions), Some(rows)) =
+            (delivery, &primary.sessions, &primary.rows)
+        else {
+            return Ok(());
+        };
+        let commit_index = position_of(primary.logic.own_replica(), primary.logic.commit_index());
+        let verdict = match &mut *identity {
+            RequestIdentity::Keyed(keyed) => {
+                let (keys, note) = (rows.keys(primary.room_in_sessions()), key_note.take().map(|note| *note));
+                let checked =
+                    primary.open_requests.check_keyed((sessions, &keys), commit_index, *keyed, note);
+                let verdict;
+                (*keyed, verdict) = checked.map_err(|conflict| AttemptOutcome::Final(conflict.into()))?;
+                if verdict == RequestVerdict::Overloaded && has_note {
+                    return Err(AttemptOutcome::Final(CallError::Rejected(KEYS_FULL.into())));
+                }
+                verdict
+            }
+            numbered => primary.open_requests.check(now, sessions, commit_index, numbered),
+        };
+        match (AttemptOutcome::from_verdict(verdict), identity) {
+            (None, _) => Ok(()),
+            (Some(AttemptOutcome::SessionExpired), RequestIdentity::Numbered(request))
+                if primary.logic.has_replaced(request.session.0) =>
+            {
+                Err(AttemptOutcome::SessionLost)
+            }
+            (Some(outcome), _) => Err(outcome),
+        }
+    }
+
+    /// The handler returned: logs its changes together with the reply, which leaves once they are committed. If nothing
+    /// could be logged, this returns the delivery and the reason; the worker's state is then ahead of the log.
+    ///
+    /// The entries and replies leave only with [`LocalReplica::flush`] or the next other event of this replica.
+    pub(crate) fn finish_request(
+        &mut self,
+        now: Moment,
+        (fence, kind): (&Fence, KindIndex),
+        delivery: Delivery,
+        (has_logged_steps, changes, record): (bool, Changes, Option<&EntityRecord>),
+        mut reply: Reply,
+    ) -> Result<(), Box<(Delivery, CallError)>> {
+        let inner = &mut *self.0;
+        let changed = !changes.is_empty();
+        inner.now = now;
+        let replies_immediately = inner.replies_immediately(kind);
+        let primary = match inner.serving_mut(fence) {
+            Ok(primary) => primary,
+            Err(why) => return Err(Box::new((delivery, why))),
+        };
+        let identity = delivery.identity;
+        let is_logged = match (&identity, &primary.sessions) {
+            _ if delivery.is_refused && !changed && !has_logged_steps => false,
+            (Some(identity), Some(sessions)) => primary.open_requests.is_logged(sessions, identity, changed),
+            _ => changed,
+        };
+        if is_logged {
+            let entry = match identity {
+                // The entry borrows the reply, because the first clone of `Bytes` allocates.
+                Some(identity) => Entry::Completed {
+                    identity,
+                    changes,
+                    reply: std::mem::replace(&mut reply, Ok(Bytes::new())),
+                },
+                None => Entry::Changes(changes),
+            };
+            match primary.append_sharing(now, fence, &entry, record) {
+                Ok(position) => primary.track_phases(now, position),
+                Err(why) => return Err(Box::new((delivery, why))),
+            }
+            if let Entry::Completed { identity, reply: logged, .. } = entry {
+                primary.open_requests.handle_logged(&identity);
+                reply = logged;
+            }
+        } else if let Some(identity) = &identity {
+            primary.open_requests.handle_unchanged(primary.logic.own_replica().last(), identity, &reply);
+        }
+        let depends_on = primary.logic.own_replica().last();
+        let held_reply = HeldReply { depends_on, delivery, reply, changed: is_logged || has_logged_steps };
+        if replies_immediately {
+            primary.immediate_replies.push(held_reply);
+        } else {
+            primary.held_replies.push(held_reply);
+        }
+        Ok(())
+    }
+
+    /// Logs changes that belong to no request. They leave with [`LocalReplica::flush`].
+    pub(crate) fn append_changes(
+        &mut self,
+        now: Moment,
+        fence: &Fence,
+        (changes, record): (Changes, Option<&EntityRecord>),
+    ) -> Result<(), CallError> {
+        self.0.serving_mut(fence)?.append_sharing(now, fence, &Entry::Changes(changes), record).map(drop)
+    }
+
+    /// The handler of this request will never return.
+    pub(crate) fn abandon_request(&mut self, fence: &Fence, identity: &RequestIdentity) {
+        match &mut self.0.role {
+            Role::Primary(primary) if primary.logic.fence() == fence => {
+                primary.open_requests.handle_abandoned(identity);
+            }
+            Role::Primary(_) | Role::Secondary(_) | Role::Changing => {}
+        }
     }
 }
 
@@ -441,18 +480,15 @@ impl Inner {
         self.apply_committed();
         let Role::Primary(primary) = &mut self.role else { return };
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut sessions, applied) = (state.sessions().clone(), state.applied().sequence);
-        drop(state);
         let replica_log = primary.logic.own_replica();
-        for sequence in applied + 1..=replica_log.last().sequence {
-            let Some(at) = replica_log.entry(sequence) else { continue };
-            if let Body::Data(data) = &at.body
-                && let Ok(entry) = Entry::decode(data.clone())
-            {
-                sessions.apply(LogPosition::new(at.epoch, sequence), &entry);
-            }
-        }
-        primary.sessions = Some(sessions);
+        let unapplied = (state.applied().sequence + 1..=replica_log.last().sequence).filter_map(|sequence| {
+            let at = replica_log.entry(sequence)?;
+            let Body::Data(data) = &at.body else { return None };
+            Some((LogPosition::new(at.epoch, sequence), Entry::decode(data.clone()).ok()?))
+        });
+        let (mut sessions, unapplied) = (state.sessions().clone(), unapplied.collect::<Vec<_>>());
+        unapplied.iter().for_each(|(position, entry)| sessions.apply(*position, entry));
+        (primary.sessions, primary.rows) = (Some(sessions), Some(LoggedRows::begin(&state, &unapplied)));
         primary.phase_progress = Some(PhaseProgress::at(primary.logic.quorum_index()));
     }
 
@@ -479,12 +515,20 @@ impl Inner {
 }
 
 impl PrimaryState {
-    pub(super) fn new(logic: Primary<Bytes>, mode: Mode, is_closed: bool) -> Self {
+    pub(super) fn new(
+        logic: Primary<Bytes>,
+        (mode, is_closed): (Mode, bool),
+        config: &Config,
+        kinds: ReplicatedKinds,
+    ) -> Self {
+        let limits = SessionLimits { key_age: config.key_retention, ..SessionLimits::default() };
         Self {
             logic,
             mode,
             sessions: None,
-            open_requests: OpenRequests::new(SessionLimits::default()),
+            rows: None,
+            kinds,
+            open_requests: OpenRequests::new(limits),
             held_replies: HeldReplies::default(),
             entry_buffer: EntryBuffer::default(),
             is_closed,
@@ -538,20 +582,60 @@ impl PrimaryState {
         }
     }
 
+    /// Before the switch of formats: whether the sessions have room for another idempotency key.
+    fn room_in_sessions(&self) -> Option<bool> {
+        let sessions = self.sessions.as_ref().filter(|_| !self.kinds.has_tables())?;
+        Some(!self.open_requests.are_keys_full(sessions))
+    }
+
     /// Appends an entry and records the request in it as executed.
-    fn append(&mut self, fence: &Fence, entry: &Entry) -> Result<LogPosition, CallError> {
+    fn append(&mut self, now: Moment, fence: &Fence, entry: &Entry) -> Result<LogPosition, CallError> {
+        self.append_sharing(now, fence, entry, None)
+    }
+
+    /// As [`Self::append`]. The table shares the bytes of `record` if they are a change of the entry.
+    fn append_sharing(
+        &mut self,
+        now: Moment,
+        fence: &Fence,
+        entry: &Entry,
+        record: Option<&EntityRecord>,
+    ) -> Result<LogPosition, CallError> {
         if self.is_closed {
             // The disk would not accept the entry.
             return Err(CallError::NotReady);
         }
-        if let (Some(RequestIdentity::Keyed(keyed)), Some(sessions)) = (entry.identity(), &self.sessions) {
+        if let (Some(RequestIdentity::Keyed(keyed)), Some(sessions), Some(rows)) =
+            (entry.identity(), &self.sessions, &mut self.rows)
+        {
             let next = LogPosition::new(fence.epoch, self.logic.own_replica().last().sequence + 1);
+            rows.clock.handle_time(now);
+            if self.kinds.has_tables()
+                && let Some((changes, reply)) = entry.changes_and_reply()
+                && let Some(row) =
+                    self.open_requests.key_row(sessions, (rows.clock.time(), next), keyed, reply)
+            {
+                let entry = Entry::Rows { changes: changes.clone(), rows: [Bytes::from_owner(row)].into() };
+                return self.append_sharing(now, fence, &entry, record);
+            }
             if let Some(note) = self.open_requests.note_before(sessions, keyed, next) {
-                self.append(fence, &note)?;
+                self.append_as_it_is(fence, &note, None)?;
             }
         }
+        self.append_as_it_is(fence, entry, record)
+    }
+
+    #[inline]
+    fn append_as_it_is(
+        &mut self,
+        fence: &Fence,
+        entry: &Entry,
+        record: Option<&EntityRecord>,
+    ) -> Result<LogPosition, CallError> {
         let data = match entry {
-            Entry::Completed { .. } => self.entry_buffer.write(entry.len_hint(), |into| entry.encode(into)),
+            Entry::Completed { .. } | Entry::Rows { .. } => {
+                self.entry_buffer.write(entry.len_hint(), |into| entry.encode(into))
+            }
             _ => entry.to_bytes(),
         };
         let position = self.logic.append(fence, data).map_err(|why| match why {
@@ -559,8 +643,9 @@ impl PrimaryState {
             AppendError::NotServing(_) => CallError::NotReady,
             AppendError::Overloaded(_) => CallError::Overloaded,
         })?;
-        if let Some(sessions) = &mut self.sessions {
+        if let (Some(sessions), Some(rows)) = (&mut self.sessions, &self.rows) {
             sessions.apply(position, entry);
+            rows.handle_logged(position, entry, record);
         }
         Ok(position)
     }

@@ -1,0 +1,152 @@
+//! The active entities of a partition. A message looks its entity up once, and then knows its place.
+
+use std::collections::VecDeque;
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use slab::Slab;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tumen_core::entities::EntityRecord;
+
+use crate::entities::kind::{EntityKind, LiveEntity};
+use crate::entities::timers::TimerCheckpoint;
+use crate::partitions::delivery::Delivery;
+
+/// The place of an entity while it is active. Another one may get it afterwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place(usize);
+
+#[derive(Default)]
+pub(super) struct Activations {
+    all: Slab<Activation>,
+    by_id: foldhash::HashMap<Arc<str>, Place>,
+}
+
+/// An active entity.
+pub(super) struct Activation {
+    pub(super) id: Arc<str>,
+    pub(super) kind: Arc<EntityKind>,
+    /// Its record at the end of the log.
+    pub(super) stored: Option<EntityRecord>,
+    /// `None` while a handler has the object, and before it is loaded.
+    pub(super) entity: Option<Box<dyn LiveEntity>>,
+    /// The cause of the handler that is about to begin, runs, or is not logged yet.
+    pub(super) running: Option<Cause>,
+    /// Waiting calls with their numbers, in order.
+    pub(super) queue: VecDeque<(u64, Delivery)>,
+    /// Time of the last message.
+    pub(super) used_at: Instant,
+    /// True if the last handler was not that of a message.
+    pub(super) has_run_timer: bool,
+    /// Time at which the host looks at it again.
+    pub(super) check_at: Option<Instant>,
+    pub(super) timers: TimerCheckpoint,
+    /// Set if the node stops. The node waits until all entities have dropped this channel after their deactivation.
+    pub(super) stop: Option<Arc<oneshot::Sender<()>>>,
+}
+
+pub(super) enum Cause {
+    Call(Box<Delivery>),
+    /// A call whose handler has ended.
+    Logging,
+    Reminder,
+    Timer,
+    Deactivation,
+}
+
+impl Activations {
+    pub(super) fn insert(
+        &mut self,
+        id: &str,
+        kind: Arc<EntityKind>,
+        stored: Option<EntityRecord>,
+        now: Instant,
+    ) -> Place {
+        kind.counters.active.fetch_add(1, Ordering::Relaxed);
+        let id: Arc<str> = id.into();
+        let place = Place(self.all.insert(Activation {
+            id: Arc::clone(&id),
+            kind,
+            stored,
+            entity: None,
+            running: None,
+            queue: VecDeque::new(),
+            used_at: now,
+            has_run_timer: false,
+            check_at: None,
+            timers: TimerCheckpoint::default(),
+            stop: None,
+        }));
+        self.by_id.insert(id, place);
+        place
+    }
+
+    pub(super) fn remove(&mut self, place: Place) {
+        self.by_id.remove(&self.all.remove(place.0).id);
+        if self.by_id.capacity() > 8 * self.by_id.len().max(16) {
+            self.by_id.shrink_to(2 * self.by_id.len());
+            self.all.shrink_to_fit();
+        }
+    }
+
+    #[inline]
+    pub(super) fn find(&self, id: &str) -> Option<Place> {
+        self.by_id.get(id).copied()
+    }
+
+    pub(super) fn get(&self, id: &str) -> Option<&Activation> {
+        Some(&self[self.find(id)?])
+    }
+
+    /// The entity at a place that may have become free.
+    pub(super) fn at(&self, place: Place) -> Option<&Activation> {
+        self.all.get(place.0)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn places(&self) -> Vec<Place> {
+        self.all.iter().map(|(place, _)| Place(place)).collect()
+    }
+}
+
+impl Index<Place> for Activations {
+    type Output = Activation;
+
+    fn index(&self, place: Place) -> &Activation {
+        &self.all[place.0]
+    }
+}
+
+impl IndexMut<Place> for Activations {
+    fn index_mut(&mut self, place: Place) -> &mut Activation {
+        &mut self.all[place.0]
+    }
+}
+
+impl Activation {
+    pub(super) fn next_timer(&self) -> Option<Instant> {
+        let next = self.entity.as_ref().map_or_else(|| self.timers.next_due(), |entity| entity.next_timer());
+        next.filter(|_| self.stop.is_none())
+    }
+
+    /// Time until the entity is deactivated, unless it has timers.
+    pub(super) fn idle_in(&self, now: Instant) -> Duration {
+        if self.stop.is_some() {
+            Duration::ZERO
+        } else {
+            self.kind.idle_after.saturating_sub(now - self.used_at)
+        }
+    }
+}
+
+impl Drop for Activation {
+    fn drop(&mut self) {
+        self.kind.counters.active.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,244 @@
+//! Begins and logs handlers in batches, so that the replica is locked once before them and once after them.
+//!
+//! ```text
+//!  `admitted` ─ lock: is it a repetition? ─▶ handlers ─▶ `ended` ─ lock: log changes and replies ─▶ what each entity does next
+//!                                               └─ waits ─▶ `running` ─▶ `ended`
+//! ```
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+
+use bytes::Buf;
+use futures_util::FutureExt;
+use tumen_core::call_chain::CallChain;
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::requests::Envelope;
+use tumen_core::partitions::entry::Changes;
+use tumen_core::partitions::request::{CallError, Reply};
+
+use super::activations::{Cause, Place};
+use super::{EntityHost, RUNNING_MAX};
+use crate::entities::handler::{HandlerResult, HandlerRun, Instance, Update};
+use crate::entities::kind::{EntityScope, LiveEntity, Trigger};
+use crate::entities::store::malformed;
+use crate::partitions::delivery::Delivery;
+
+/// A handler that has ended and is not logged yet.
+pub(super) struct Ended {
+    place: Place,
+    /// The call, and its reply.
+    request: Option<(Delivery, Reply)>,
+    changes: Changes,
+    record: Option<EntityRecord>,
+    entity: Option<Box<dyn LiveEntity>>,
+    has_failed: bool,
+    /// The reason if its changes, or those of a reminder that failed, are not in the log.
+    refusal: Option<CallError>,
+    /// False if the entity's next timer has to wait for the alarm. A timer that always sets the next one would never end.
+    allows_timers: bool,
+}
+
+impl EntityHost {
+    /// Adds a call for a free entity to the batch, or answers it.
+    pub(super) fn admit_call(&mut self, place: Place, mut delivery: Delivery) {
+        let has_room = self.running.len() + self.admitted.len() < RUNNING_MAX;
+        if let Err(refusal) = self.admit(&delivery).and(has_room.then_some(()).ok_or(CallError::Overloaded)) {
+            return delivery.reply(Err(refusal));
+        }
+        let mut body = delivery.take_body();
+        let Some((message, start)) =
+            Envelope::decode(&body).map(|it| (it.message, body.len() - it.body.len()))
+        else {
+            return delivery.reply(Err(malformed()));
+        };
+        body.advance(start);
+        self.active[place].running = Some(Cause::Call(Box::new(delivery)));
+        self.admitted.push((place, Trigger::Message(message, body)));
+    }
+
+    /// Runs and logs handlers until all that are left wait.
+    pub(super) fn run_batch(&mut self) {
+        while !self.admitted.is_empty() || !self.ended.is_empty() {
+            self.room = self.records.room();
+            self.begin_admitted();
+            self.log_ended();
+        }
+    }
+
+    fn begin_admitted(&mut self) {
+        if self.admitted.is_empty() {
+            return;
+        }
+        let (mut admitted, mut log) =
+            (std::mem::take(&mut self.admitted), self.services.log.lock(self.now.1));
+        for (place, _) in &admitted {
+            let running = &mut self.active[*place].running;
+            if let Some(Cause::Call(delivery)) = running
+                && let Err(outcome) = log.begin(delivery)
+                && let Some(Cause::Call(delivery)) = running.take()
+            {
+                delivery.send_outcome(outcome);
+            }
+        }
+        drop(log);
+        for (place, trigger) in admitted.drain(..) {
+            match self.active[place].running.take() {
+                Some(cause) => self.begin(place, cause, trigger),
+                None => self.advance(place, true),
+            }
+        }
+        if self.admitted.is_empty() {
+            self.admitted = admitted;
+        }
+    }
+
+    /// Begins a handler of a free entity.
+    pub(super) fn begin(&mut self, place: Place, cause: Cause, trigger: Trigger) {
+        let activation = &mut self.active[place];
+        let (kind, stored) = (Arc::clone(&activation.kind), activation.stored.clone());
+        let (id, clock) = (Arc::clone(&activation.id), self.services.lease_guard.clock());
+        activation.timers.begin(activation.entity.as_deref(), matches!(cause, Cause::Timer));
+        let mut instance = match activation.entity.take() {
+            Some(entity) => Instance::Live(entity),
+            None => Instance::NotLoaded(EntityScope {
+                id: Arc::clone(&id),
+                fence: self.services.slot.fence(),
+                clock,
+                log: self.services.log.clone(),
+                table: self.records.table().clone(),
+                reminders: stored.as_ref().map(EntityRecord::reminders).unwrap_or_default(),
+                is_deleted: false,
+                former_timers: activation.timers.timers(),
+                has_handler_begun: false,
+            }),
+        };
+        let mut callers = CallChain::EMPTY;
+        match &cause {
+            Cause::Call(delivery) => {
+                kind.counters.calls.fetch_add(1, Ordering::Relaxed);
+                (callers, activation.used_at) = (delivery.callers.clone(), self.now.0);
+            }
+            Cause::Reminder => {
+                kind.counters.reminders.fetch_add(1, Ordering::Relaxed);
+                instance.scope().reminders.handle_fired(clock.unix());
+            }
+            Cause::Logging | Cause::Timer | Cause::Deactivation => {}
+        }
+        let is_call = matches!(cause, Cause::Call(_));
+        (activation.has_run_timer, activation.running) = (!is_call, Some(cause));
+        let mut handler = HandlerRun { kind, instance, stored, trigger }.run(place, id, callers).boxed();
+        match handler.poll_unpin(&mut self.alarm.context()) {
+            Poll::Ready((_, result)) => self.handle_ended(place, result, is_call),
+            Poll::Pending => self.running.push(handler),
+        }
+    }
+
+    /// Prepares the log entry of a handler.
+    pub(super) fn handle_ended(&mut self, place: Place, result: HandlerResult, allows_timers: bool) {
+        let (HandlerResult { mut reply, update, entity, mut is_refused }, activation) =
+            (result, &mut self.active[place]);
+        let has_failed = reply.is_err();
+        if has_failed {
+            activation.kind.counters.failures.fetch_add(1, Ordering::Relaxed);
+            if entity.is_none() {
+                self.records.check_readable(activation.stored.as_ref());
+            }
+        }
+        let (mut changes, mut record, mut refusal) = (Changes::default(), None, None);
+        if let Some(Update { record: next, items }) = update {
+            let mut entry = self.records.begin_entry(&mut self.room);
+            let added = entry.replace(activation.stored.as_ref(), &next);
+            match added
+                .and_then(|()| items.into_iter().try_for_each(|(change, growth)| entry.push(change, growth)))
+            {
+                Ok(()) => (changes, record) = (entry.finish(), Some(next)),
+                Err(why) => (reply, is_refused, refusal) = (Err(why.clone()), true, Some(why)),
+            }
+        }
+        let mut request = None;
+        match (activation.running.take_if(|cause| matches!(cause, Cause::Call(_))), reply) {
+            (Some(Cause::Call(mut delivery)), reply) => {
+                delivery.is_refused = is_refused;
+                (request, activation.running) = (Some((*delivery, reply)), Some(Cause::Logging));
+            }
+            (_, Err(why)) if matches!(activation.running, Some(Cause::Reminder)) => refusal = Some(why),
+            (_, Err(why)) => {
+                tracing::warn!(entity = ?activation.id, error = %why, "timer or hook of an entity failed")
+            }
+            (_, Ok(_)) => {}
+        }
+        self.ended.push(Ended {
+            place,
+            request,
+            changes,
+            record,
+            entity,
+            has_failed,
+            refusal,
+            allows_timers,
+        });
+    }
+
+    fn log_ended(&mut self) {
+        if self.ended.is_empty() {
+            return;
+        }
+        let (mut all, mut log) = (std::mem::take(&mut self.ended), self.services.log.lock(self.now.1));
+        for ended in &mut all {
+            let logged =
+                log.finish(ended.request.take(), std::mem::take(&mut ended.changes), ended.record.as_ref());
+            ended.refusal = ended.refusal.take().or(logged.err());
+        }
+        drop(log);
+        for ended in all.drain(..) {
+            let (place, allows_timers) = (ended.place, ended.allows_timers);
+            self.handle_logged(ended);
+            self.advance(place, allows_timers);
+        }
+        if self.ended.is_empty() {
+            self.ended = all;
+        }
+    }
+
+    /// Frees the entity. Its object stays only if it equals the stored entity.
+    fn handle_logged(&mut self, Ended { place, record, entity, has_failed, refusal, .. }: Ended) {
+        let activation = &mut self.active[place];
+        let cause = activation.running.take();
+        if matches!(cause, Some(Cause::Deactivation)) {
+            activation.stop = None;
+        }
+        match refusal {
+            None if has_failed => activation.entity = activation.timers.roll_back(entity),
+            None => {
+                activation.timers.commit();
+                activation.entity = entity;
+                if let Some(record) = record {
+                    self.records.handle_logged(activation.stored.as_ref(), &record);
+                    activation.stored = Some(record).filter(|record| !record.is_deletion());
+                }
+            }
+            Some(why) if matches!(cause, Some(Cause::Reminder)) => {
+                let stored = activation.stored.clone();
+                stored.iter().for_each(|stored| self.postpone_reminder(stored, &why));
+            }
+            Some(why) => {
+                activation.entity = activation.timers.roll_back(None);
+                tracing::debug!(entity = ?activation.id, error = %why, "change of an entity not logged, rolled back");
+            }
+        }
+    }
+}
+
+impl Drop for EntityHost {
+    fn drop(&mut self) {
+        // The next worker of this epoch runs these requests again.
+        let mut log = self.services.log.lock(self.now.1);
+        for place in self.active.places() {
+            if let Some(Cause::Call(delivery)) = &self.active[place].running {
+                log.abandon(delivery);
+            }
+        }
+        self.ended.iter().flat_map(|ended| &ended.request).for_each(|(delivery, _)| log.abandon(delivery));
+    }
+}

@@ -1,0 +1,31 @@
+//! The kinds whose state is a part of the replica's table.
+
+use tumen_core::cluster::kinds::Numbering;
+use tumen_core::ids::Kind;
+use tumen_core::partitions::entry::{Entry, KindId};
+use tumen_core::table::Part;
+
+/// Those kinds of this program, under the ids that log entries have for them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TableKinds(Vec<(KindId, Part)>);
+
+impl TableKinds {
+    pub(super) fn new<'a>(numbering: &Numbering, kinds: impl Iterator<Item = (&'a Kind, Part)>) -> Self {
+        let ids =
+            |(kind, part): (&Kind, Part)| [(numbering.id_of(kind), part), (KindId::Name(kind.clone()), part)];
+        Self(kinds.flat_map(ids).collect())
+    }
+
+    /// The changes of an entry that belong to the table.
+    #[inline]
+    pub(crate) fn changes_in<'a>(&'a self, entry: &'a Entry) -> impl Iterator<Item = (Part, &'a [u8])> {
+        let changes =
+            entry.changes().iter().filter_map(|change| Some((self.part_of(&change.kind)?, &*change.bytes)));
+        changes.chain(entry.rows().iter().map(|row| (Part::Runtime, &**row)))
+    }
+
+    #[inline]
+    pub(super) fn part_of(&self, kind: &KindId) -> Option<Part> {
+        self.0.iter().find(|(id, _)| id == kind).map(|(_, part)| *part)
+    }
+}

@@ -1,0 +1,108 @@
+//! Rows of one type. Lookups use a hash table, which touches less memory than a tree.
+
+use std::borrow::Borrow;
+use std::collections::BTreeSet;
+use std::hash::Hash;
+use std::ops::Bound;
+use std::sync::OnceLock;
+
+use indexmap::IndexSet;
+use tumen_core::entities::EntityRecord;
+use tumen_core::table::Row;
+
+/// A row: it borrows as its key, and `as_ref` returns all its bytes.
+pub(super) trait AnyRow: Borrow<[u8]> + AsRef<[u8]> + Clone + Hash + Ord {
+    fn is_deletion(&self) -> bool;
+
+    fn key(&self) -> &[u8] {
+        self.borrow()
+    }
+
+    /// Its length in a state snapshot, in bytes.
+    fn stored_len(&self) -> usize {
+        4 + self.as_ref().len()
+    }
+
+    /// True if both are the same write, and not only of the same key.
+    fn is(&self, other: &Self) -> bool {
+        std::ptr::eq(self.as_ref(), other.as_ref())
+    }
+}
+
+impl AnyRow for Row {
+    fn is_deletion(&self) -> bool {
+        Self::is_deletion(self)
+    }
+}
+
+impl AnyRow for EntityRecord {
+    fn is_deletion(&self) -> bool {
+        Self::is_deletion(self)
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Space<R> {
+    /// A deletion moves the last row into its place, so a cursor that counts down misses none.
+    rows: IndexSet<R, foldhash::fast::RandomState>,
+    /// The same rows from the first scan on. A tree costs each change about twenty memory accesses.
+    sorted: OnceLock<BTreeSet<R>>,
+    stored_len: usize,
+}
+
+impl<R> Default for Space<R> {
+    fn default() -> Self {
+        Self { rows: IndexSet::default(), sorted: OnceLock::new(), stored_len: 0 }
+    }
+}
+
+impl<R: AnyRow> Space<R> {
+    /// Stores or deletes a row, and returns the former one.
+    pub(super) fn apply(&mut self, row: R) -> Option<R> {
+        let former = if row.is_deletion() {
+            self.sorted.get_mut().map(|sorted| sorted.remove(row.key()));
+            let former = self.rows.swap_take(row.key());
+            if self.rows.capacity() > 8 * self.rows.len().max(16) {
+                self.rows.shrink_to(2 * self.rows.len());
+            }
+            former
+        } else {
+            self.sorted.get_mut().map(|sorted| sorted.replace(row.clone()));
+            self.stored_len += row.stored_len();
+            self.rows.replace(row)
+        };
+        self.stored_len -= former.as_ref().map_or(0, R::stored_len);
+        former
+    }
+
+    #[inline]
+    pub(super) fn get(&self, key: &[u8]) -> Option<&R> {
+        self.rows.get(key)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// The row at this place, in no particular order.
+    pub(super) fn at(&self, index: usize) -> Option<&R> {
+        self.rows.get_index(index)
+    }
+
+    pub(super) const fn stored_len(&self) -> usize {
+        self.stored_len
+    }
+
+    /// The rows from this key on, in order.
+    pub(super) fn from<'a>(&'a self, start: Bound<&[u8]>) -> impl Iterator<Item = &'a R> + use<'a, R> {
+        let sorted = self.sorted.get_or_init(|| self.rows.iter().cloned().collect());
+        sorted.range::<[u8], _>((start, Bound::Unbounded))
+    }
+
+    /// All rows in order, without keeping a tree.
+    pub(super) fn to_sorted(&self) -> Vec<&R> {
+        let mut rows: Vec<_> = self.rows.iter().collect();
+        rows.sort_unstable();
+        rows
+    }
+}

@@ -1,0 +1,169 @@
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::Unbounded;
+use std::time::Duration;
+
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use tumen_core::entities::Reminders;
+use tumen_core::entities::export::ExportPart;
+use tumen_core::entities::requests::Envelope;
+use tumen_core::table::values::ValueRow;
+use tumen_core::table::{CollectionId, Row, collections};
+use tumen_core::{Epoch, UnixMillis};
+
+use super::*;
+
+/// Everything that a table shows, as plain maps.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Model {
+    /// With the time of their reminder.
+    entities: BTreeMap<String, u64>,
+    items: BTreeMap<(u8, Vec<u8>), Vec<u8>>,
+    values: BTreeMap<Vec<u8>, u64>,
+    version: u64,
+}
+
+fn record(id: &str, due: u64) -> EntityRecord {
+    let mut reminders = Reminders::default();
+    reminders.set(UnixMillis(0), "r", Duration::from_millis(due), true).unwrap();
+    EntityRecord::owning(id, 7, b"state", &reminders, &[CollectionId([1; 16])])
+}
+
+/// Makes a random change of the model, and returns it as a log entry has it.
+fn change(model: &mut Model, random: &mut SmallRng) -> (Part, Vec<u8>) {
+    let (key, number) = (vec![b'a' + random.random_range(0..6)], random.random_range(1..100));
+    let (id, collection) = (format!("k{}/{}", key[0] % 2, key[0]), random.random_range(0..2));
+    let items = |item: Row| {
+        let mut change = Vec::new();
+        collections::put_items(&mut change, CollectionId([collection; 16]), [&item]);
+        (Part::Entities, change)
+    };
+    match random.random_range(0..12) {
+        0..2 => {
+            model.entities.insert(id.clone(), number);
+            (Part::Entities, record(&id, number).as_bytes().into())
+        }
+        2 => {
+            model.entities.remove(&id);
+            (Part::Entities, EntityRecord::deletion(&id).as_bytes().into())
+        }
+        3..7 => {
+            model.items.insert((collection, key.clone()), vec![number as u8]);
+            items(Row::put(&key, &[&[number as u8]]))
+        }
+        7 => {
+            model.items.remove(&(collection, key.clone()));
+            items(Row::deletion(&key))
+        }
+        8 => {
+            model.items.retain(|(owner, _), _| *owner != collection);
+            (Part::Entities, collections::clear([CollectionId([collection; 16])]).unwrap())
+        }
+        9 => {
+            model.values.remove(&key);
+            (Part::Values, [&[1, 0, 0, 0][..], &1_u64.to_le_bytes(), &key].concat())
+        }
+        format => {
+            model.version += 1;
+            model.values.insert(key.clone(), model.version);
+            let former = [&[0; 4][..], &1_u64.to_le_bytes(), &key, &[0; 16]].concat();
+            let row = ValueRow { version: model.version, ..ValueRow::default() }.to_row(&key);
+            (Part::Values, if format == 10 { former } else { row.as_bytes().into() })
+        }
+    }
+}
+
+fn shown(table: &Table) -> Model {
+    let reader = table.read();
+    let mut model = Model { version: reader.version(), ..Model::default() };
+    model.entities.extend(reader.reminders().map(|(due, record)| (record.id().to_owned(), due.0)));
+    assert!(reader.reminders().is_sorted() && reader.reminders().count() == model.entities.len());
+    assert!(reader.entities("", "").map(EntityRecord::id).eq(model.entities.keys()));
+    assert!(model.entities.keys().all(|id| reader.entity(id).is_some()));
+    for (kind, count) in reader.entity_counts() {
+        assert_eq!(reader.entities(kind, "").count() as u64, count);
+    }
+    for collection in 0..2 {
+        let items = |is_descending| {
+            reader.items(CollectionId([collection; 16]), (Unbounded, Unbounded), is_descending)
+        };
+        assert!(
+            items(false).is_sorted() && items(true).collect::<Vec<_>>().into_iter().rev().eq(items(false))
+        );
+        model.items.extend(items(false).map(|item| ((collection, item.key().into()), item.value().into())));
+    }
+    model
+        .values
+        .extend(reader.values(Unbounded).map(|row| (row.key().into(), ValueRow::of(row).unwrap().version)));
+    model
+}
+
+#[test]
+fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and_lost() {
+    let (primary, replica, mut random) = (Table::default(), Table::default(), SmallRng::seed_from_u64(1));
+    let (mut writer, mut committed, mut logged) =
+        (primary.begin_overlay(), Model::default(), Model::default());
+    let mut entries = VecDeque::new();
+    for sequence in 1..10_000 {
+        match random.random_range(0..100) {
+            0 => {
+                let former = writer.table().clone();
+                drop(writer);
+                assert!(former.read().is_fenced());
+                (writer, logged) = (primary.begin_overlay(), committed.clone());
+                entries.clear();
+            }
+            1..50 => {
+                let changes: Vec<_> =
+                    (0..random.random_range(1..4)).map(|_| change(&mut logged, &mut random)).collect();
+                let position = LogPosition::new(Epoch(1), sequence);
+                writer.log(position, changes.iter().map(|(part, bytes)| (*part, &**bytes)), None);
+                entries.push_back((position, changes, logged.clone()));
+            }
+            _ => {
+                let Some((position, changes, model)) = entries.pop_front() else { continue };
+                for table in [&primary, &replica] {
+                    table
+                        .apply(Some(position), changes.iter().map(|(part, bytes)| (*part, &**bytes)))
+                        .unwrap();
+                }
+                committed = model;
+            }
+        }
+        assert_eq!((shown(writer.table()), shown(&primary)), (logged.clone(), committed.clone()));
+        let (snapshot, restored) = (replica.committed().encode_entities(), Table::default());
+        assert_eq!(snapshot, primary.committed().encode_entities());
+        assert_eq!(snapshot.len(), replica.read().stored_len(Part::Entities));
+        restored.load(Part::Entities, &snapshot).unwrap();
+        assert_eq!(
+            Model { values: committed.values.clone(), version: committed.version, ..shown(&restored) },
+            committed
+        );
+    }
+}
+
+#[test]
+fn damaged_bytes_are_refused_or_usable() {
+    let (table, mut random, mut model) = (Table::default(), SmallRng::seed_from_u64(1), Model::default());
+    let changes: Vec<_> = (0..40).map(|_| change(&mut model, &mut random)).collect();
+    table.apply(None, changes.iter().map(|(part, bytes)| (*part, &**bytes))).unwrap();
+    let (snapshot, mut refused) = (table.committed().encode_entities(), 0);
+    for _ in 0..20_000 {
+        let (mut bytes, (part, mut change)) = (snapshot.clone(), changes[random.random_range(0..40)].clone());
+        let (at, in_change) = (random.random_range(0..bytes.len()), random.random_range(0..change.len()));
+        (bytes[at], change[in_change]) = random.random();
+        assert!(Envelope::decode(&bytes[at..]).is_none_or(|envelope| !envelope.key.is_empty()));
+        assert!(ExportPart::decode(&bytes[at..]).is_none_or(|part| !part.id().is_empty()));
+        let read = Table::default();
+        match read
+            .load(Part::Entities, &bytes)
+            .and_then(|()| read.apply(None, [(part, &*change)].into_iter()))
+        {
+            Ok(()) => {
+                assert!(read.read().entities("", "").all(|one| one.collections().all(|id| one.owns(id))))
+            }
+            Err(_) => refused += 1,
+        }
+    }
+    assert!(refused > 5000, "{refused}");
+}

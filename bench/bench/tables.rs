@@ -1,0 +1,165 @@
+//! `bench tables`: what grows with the data, on three nodes with disks in the mode `sync`. It measures a list at two lengths,
+//! a million idempotency keys in one partition, and a failover at two numbers of entities.
+
+pub(super) mod nodes;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{fmt, fs};
+
+use serde::Serialize;
+
+use self::nodes::{DIRECTORY, Order, PARTITIONS};
+use super::measuring::{median, print_step, resident_mb, round_to_hundredths};
+use super::processes::{BenchProcess, ProcessError};
+use super::protocol::{BenchCommand, Contestant, Role};
+
+const MILLION: u64 = 1_000_000;
+/// Number of appends that are measured. They make the long list write its state at least once.
+const APPENDS: u64 = 500_000;
+/// Number of failovers whose median counts, at most.
+const FAILOVERS: usize = 3;
+
+/// Results. Times of the processor and written bytes are the sums of the three nodes.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct Figures {
+    /// Cost of one append with a read of the last 50 items, for lists that begin with 100 items and with a million.
+    appends: [Cost; 2],
+    /// Calls per second while one partition records a million idempotency keys. A retry of the first got its reply.
+    keyed_calls_per_s: f64,
+    /// Memory of the largest node afterwards, in MB.
+    keys_resident_mb: f64,
+    /// Longest wait of a call after a node was killed, in milliseconds, with 100,000 entities and with a million.
+    failover_ms: [f64; 2],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+struct Cost {
+    cpu_us: f64,
+    disk_bytes: f64,
+}
+
+/// A node that calls and leads, and three that have the data.
+struct Cluster {
+    caller: BenchProcess,
+    nodes: Vec<BenchProcess>,
+    directory: PathBuf,
+}
+
+/// Runs the benchmark, with `threads` worker threads per process.
+///
+/// # Errors
+/// A child process cannot be started, or it fails.
+pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessError> {
+    let appends = |len: u64| {
+        print_step(&format!("appending to lists of {len} items"));
+        let (mut cluster, rooms) = (Cluster::start(1, threads)?, APPENDS.div_ceil(len));
+        cluster.execute(Order::Fill { rooms, len })?;
+        let before = cluster.cost();
+        cluster.execute(Order::Append { count: APPENDS, each: len })?;
+        let (after, each) = (cluster.cost(), |total: f64| round_to_hundredths(total / APPENDS as f64));
+        Ok(Cost {
+            cpu_us: each(after.cpu_us - before.cpu_us),
+            disk_bytes: each(after.disk_bytes - before.disk_bytes),
+        })
+    };
+    let appends = [appends(100)?, appends(MILLION)?];
+
+    print_step("a million calls with idempotency keys");
+    let mut cluster = Cluster::start(1, threads)?;
+    let keyed_calls_per_s = (MILLION as f64 / cluster.execute(Order::Keyed { count: MILLION })?).round();
+    let keys_resident_mb = cluster.nodes.iter().filter_map(|node| resident_mb(node.id())).fold(0.0, f64::max);
+    drop(cluster);
+
+    let mut pauses = [Vec::new(), Vec::new()];
+    for _ in 0..rounds.min(FAILOVERS) {
+        for (count, pauses) in [MILLION / 10, MILLION].into_iter().zip(&mut pauses) {
+            print_step(&format!("a failover with {count} entities"));
+            let mut cluster = Cluster::start(64, threads)?;
+            cluster.execute(Order::Create { count })?;
+            // The nodes finish writing their states.
+            std::thread::sleep(Duration::from_secs(2));
+            cluster.caller.send(&BenchCommand::Tables(Order::LongestWait { millis: 2500 }))?;
+            std::thread::sleep(Duration::from_millis(500));
+            cluster.nodes[0].kill();
+            pauses.push(1e3 * cluster.caller.read_result::<f64>()?);
+        }
+    }
+    let failover_ms = pauses.map(|pauses| round_to_hundredths(median(pauses.into_iter())));
+    Ok(Figures { appends, keyed_calls_per_s, keys_resident_mb, failover_ms })
+}
+
+impl Cluster {
+    fn start(partitions: u32, threads: usize) -> Result<Self, ProcessError> {
+        let directory = std::env::temp_dir().join(format!("tumen-bench-tables-{}", std::process::id()));
+        let start = |role, to, name: &str| {
+            let variables = [
+                (DIRECTORY, directory.join(name).into()),
+                (PARTITIONS, OsString::from(partitions.to_string())),
+            ];
+            let mut process = BenchProcess::start_with(Contestant::Tables, role, threads, to, &variables)?;
+            process.read_result::<String>().map(|address| (process, address))
+        };
+        let (caller, address) = start(Role::Caller, None, "caller")?;
+        let mut cluster = Self { caller, nodes: Vec::new(), directory: directory.clone() };
+        for name in ["node-1", "node-2", "node-3"] {
+            cluster.nodes.push(start(Role::Echo, Some(&address), name)?.0);
+        }
+        cluster.execute(Order::Settle)?;
+        Ok(cluster)
+    }
+
+    /// Returns the order's duration in seconds.
+    fn execute(&mut self, order: Order) -> Result<f64, ProcessError> {
+        self.caller.execute(&BenchCommand::Tables(order))
+    }
+
+    /// What the nodes have spent since their start. Zero where the system doesn't report it.
+    fn cost(&self) -> Cost {
+        let sum = |file: &str, number: fn(&str) -> Option<f64>| -> f64 {
+            let read = |node: &BenchProcess| {
+                number(&fs::read_to_string(format!("/proc/{}/{file}", node.id())).ok()?)
+            };
+            self.nodes.iter().filter_map(read).sum()
+        };
+        let ticks = sum("stat", |stat| {
+            stat.rsplit_once(')')?
+                .1
+                .split_whitespace()
+                .skip(11)
+                .take(2)
+                .map(|it| it.parse::<f64>().ok())
+                .sum()
+        });
+        let disk_bytes =
+            sum("io", |io| io.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse().ok());
+        Cost { cpu_us: 1e6 * ticks / rustix::param::clock_ticks_per_second() as f64, disk_bytes }
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.nodes.iter_mut().chain([&mut self.caller]).for_each(BenchProcess::kill);
+        // The system removes temporary files sooner or later.
+        drop(fs::remove_dir_all(&self.directory));
+    }
+}
+
+impl fmt::Display for Figures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (len, Cost { cpu_us, disk_bytes }) in [100, MILLION].iter().zip(self.appends) {
+            writeln!(
+                f,
+                "append and read of 50 at {len} items: {cpu_us:.0} µs of CPU, {disk_bytes:.0} bytes on the disks"
+            )?;
+        }
+        let (rate, memory, [few, many]) =
+            (self.keyed_calls_per_s / 1e3, self.keys_resident_mb, self.failover_ms);
+        writeln!(
+            f,
+            "a million idempotency keys in one partition: {rate:.0} k/s, {memory:.0} MB; the first is still answered"
+        )?;
+        write!(f, "failover: {few:.0} ms with 100000 entities, {many:.0} ms with a million")
+    }
+}

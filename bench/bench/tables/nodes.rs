@@ -1,0 +1,185 @@
+//! The nodes of `bench tables`. The calling node serves nothing.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
+use tokio::sync::mpsc;
+use tumen::collections::List;
+use tumen::health::Status;
+use tumen::prelude::*;
+use tumen::{CallOptions, IdempotencyKey};
+
+use crate::bench::load::for_each_number;
+use crate::bench::protocol::{BenchCommand, reject_commands, write_result};
+
+/// Variable with a node's data directory, whose last part is the node's name.
+pub(super) const DIRECTORY: &str = "BENCH_DIRECTORY";
+/// Variable with the number of partitions.
+pub(super) const PARTITIONS: &str = "BENCH_PARTITIONS";
+
+/// An order to the calling node. The result is a time in seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::bench) enum Order {
+    /// Wait until the cluster is healthy.
+    Settle,
+    /// Give each of `rooms` lists `len` items.
+    Fill { rooms: u64, len: u64 },
+    /// Append an item and read the last 50, `count` times. The next list follows after `each` items.
+    Append { count: u64, each: u64 },
+    /// Make `count` calls with idempotency keys, and repeat the first.
+    Keyed { count: u64 },
+    /// Create `count` entities.
+    Create { count: u64 },
+    /// Call entities in all partitions for `millis`, and return the longest wait.
+    LongestWait { millis: u64 },
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Room {
+    calls: u64,
+    lines: List<Line>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Line {
+    from: u64,
+    text: String,
+}
+
+/// Appends this many lines. The reply is the number of calls so far.
+#[derive(Serialize, Deserialize)]
+struct Say(u64);
+
+#[derive(Serialize, Deserialize)]
+struct Latest;
+
+impl Message for Say {
+    type Reply = u64;
+}
+
+impl Message for Latest {
+    type Reply = Vec<Line>;
+}
+
+impl Entity for Room {
+    const KIND: &'static str = "room";
+}
+
+impl EntityHandler<Say> for Room {
+    async fn handle(&mut self, Say(count): Say, _: &mut EntityContext<Self>) -> Result<u64> {
+        (0..count).try_for_each(|from| self.lines.push(&Line { from, text: "x".repeat(64) }))?;
+        self.calls += 1;
+        Ok(self.calls)
+    }
+}
+
+impl EntityAsyncQuery<Latest> for Room {
+    async fn answer(&self, _: Latest) -> Result<Vec<Line>> {
+        self.lines.range(self.lines.len().saturating_sub(50)..).await
+    }
+}
+
+/// Runs the calling node, or with its address one that has data.
+pub(in crate::bench) async fn run_commands(
+    to: Option<String>,
+    mut commands: mpsc::UnboundedReceiver<BenchCommand>,
+) -> Result<(), String> {
+    let directory = PathBuf::from(std::env::var_os(DIRECTORY).ok_or("no data directory")?);
+    let partitions =
+        std::env::var(PARTITIONS).ok().and_then(|it| it.parse().ok()).ok_or("no number of partitions")?;
+    let builder =
+        Node::builder("bench", directory.file_name().unwrap_or_default().to_string_lossy().as_ref());
+    let builder = match &to {
+        Some(to) => builder.join([to]),
+        None => builder.weight(0),
+    };
+    let builder = builder
+        .listen("127.0.0.1:0")
+        .data_dir(directory)
+        .partitions(partitions)
+        .mode(Mode::Sync)
+        .min_nodes(4);
+    let builder = builder.entity::<Room>(|e| e.handles::<Say>().queries::<Latest>());
+    let node = builder.start().await.map_err(|why| why.to_string())?;
+    if to.is_some() {
+        return reject_commands(node.address(), commands).await;
+    }
+    write_result(&Ok(node.address()))?;
+    while let Some(command) = commands.recv().await {
+        match command {
+            BenchCommand::Tables(order) => write_result(&execute(&node, order).await)?,
+            other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
+        }
+    }
+    Ok(())
+}
+
+async fn execute(node: &Node, order: Order) -> Result<f64, String> {
+    match order {
+        Order::Settle => {
+            let begun = Instant::now();
+            while !node.is_ready() || node.health().status != Status::Healthy {
+                check(begun.elapsed() < Duration::from_secs(60), "the cluster does not become healthy")?;
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            Ok(begun.elapsed().as_secs_f64())
+        }
+        Order::Fill { rooms, len } => {
+            let fill = move |node, number| async move { say(&node, number % rooms, 100).await.map(drop) };
+            for_each_number(node, 0..rooms * len / 100, 16, fill).await
+        }
+        Order::Append { count, each } => {
+            let append = move |node: Node, number: u64| async move {
+                say(&node, number / each, 1).await?;
+                let lines = room(&node, number / each).query(Latest).await.map_err(|why| why.to_string())?;
+                check(lines.len() == 50, "lines are missing")
+            };
+            for_each_number(node, 0..count, 32, append).await
+        }
+        Order::Keyed { count } => {
+            let first = say_once(node, 0).await?;
+            let keyed = |node, number| async move { say_once(&node, number).await.map(drop) };
+            let seconds = for_each_number(node, 1..count, 256, keyed).await?;
+            check(say_once(node, 0).await? == first, "a retry ran again").map(|()| seconds)
+        }
+        Order::Create { count } => {
+            for_each_number(node, 0..count, 1024, |node, number| async move {
+                say(&node, number, 0).await.map(drop)
+            })
+            .await
+        }
+        Order::LongestWait { millis } => {
+            let end = Instant::now() + Duration::from_millis(millis);
+            let waits = (0..256).map(|number| async move {
+                let mut longest = Duration::ZERO;
+                while let Some(begun) = Some(Instant::now()).filter(|now| *now < end) {
+                    say(node, number, 0).await?;
+                    longest = longest.max(begun.elapsed());
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                Ok::<_, String>(longest)
+            });
+            Ok(try_join_all(waits).await?.into_iter().max().unwrap_or_default().as_secs_f64())
+        }
+    }
+}
+
+fn room(node: &Node, number: u64) -> EntityRef<Room> {
+    node.entity(number.to_string())
+}
+
+async fn say(node: &Node, number: u64, lines: u64) -> Result<u64, String> {
+    room(node, number).call(Say(lines)).await.map_err(|why| why.to_string())
+}
+
+/// Calls one of a thousand entities, with this number as the idempotency key.
+async fn say_once(node: &Node, number: u64) -> Result<u64, String> {
+    let key = IdempotencyKey::new(&number.to_string()).map_err(|why| why.to_string())?;
+    let options = CallOptions { idempotency_key: Some(key), ..node.call_options() };
+    room(node, number % 1000).call_with(Say(0), options).await.map_err(|why| why.to_string())
+}
+
+fn check(holds: bool, otherwise: &str) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+}

@@ -1,0 +1,96 @@
+//! Entities with the items of their collections, as a backup has them.
+//!
+//! ```text
+//!  record with the mark of this copy · items · items · .. · next record
+//!
+//!  items:  `i` · mark (u64) · length of the id (u32) · id of the entity · change that puts them
+//! ```
+//!
+//! A restore sends parts in any order, and some of them twice. So a record deletes the former items only if the stored record
+//! has another mark, and items are accepted only while it has theirs.
+
+use bytes::{Buf, Bytes};
+use serde::{Deserialize, Serialize};
+
+use super::record::{EntityRecord, split_id};
+use crate::table::{CollectionId, Row, collections, put_sized, take_sized};
+
+const ITEMS: u8 = b'i';
+
+/// Requests entities with their items, in the order of their ids.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Export {
+    /// The only entity to read. `None`: all.
+    pub only: Option<String>,
+    /// End of the page before.
+    pub after: Cursor,
+    /// Approximate maximum length of the page, in bytes.
+    pub len_max: u32,
+}
+
+/// A place among the parts of a partition's entities. The default is their beginning.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Cursor {
+    /// Id of the last entity that was read.
+    pub id: String,
+    /// The mark of its copy and the number of items that were read, if some are left.
+    pub within: Option<(u64, u64)>,
+}
+
+/// The reply to an [`Export`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ExportPage {
+    /// Encoded [`ExportPart`]s.
+    pub parts: Vec<Bytes>,
+    /// `None`: this is the last page.
+    pub next: Option<Cursor>,
+}
+
+/// A record, or some of its items.
+#[derive(Clone, Debug)]
+pub enum ExportPart<'a> {
+    /// The record of an entity.
+    Record(EntityRecord),
+    /// Items of one collection.
+    Items {
+        /// Id of the entity.
+        id: &'a str,
+        /// [`EntityRecord::mark`] of the record to which they belong.
+        mark: u64,
+        /// The change that puts them. See [`collections::decode_items`].
+        change: &'a [u8],
+    },
+}
+
+impl<'a> ExportPart<'a> {
+    /// Encodes items of this record.
+    pub fn of_items(
+        record: &EntityRecord,
+        collection: CollectionId,
+        items: impl Iterator<Item = &'a Row>,
+    ) -> Bytes {
+        let mut bytes = vec![ITEMS];
+        bytes.extend(record.mark().to_le_bytes());
+        put_sized(&mut bytes, record.id().as_bytes());
+        collections::put_items(&mut bytes, collection, items);
+        bytes.into()
+    }
+
+    /// Reads a part, but not the items themselves. `None`: it is damaged, or has a later format.
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let Some(mut change) = bytes.strip_prefix(&[ITEMS]) else {
+            return EntityRecord::decode(bytes).map(Self::Record);
+        };
+        let mark = change.try_get_u64_le().ok().filter(|mark| *mark != 0)?;
+        let id = std::str::from_utf8(take_sized(&mut change)?).ok()?;
+        split_id(id).map(|_| Self::Items { id, mark, change })
+    }
+
+    /// Id of the entity.
+    pub fn id(&self) -> &str {
+        match self {
+            Self::Record(record) => record.id(),
+            Self::Items { id, .. } => id,
+        }
+    }
+}

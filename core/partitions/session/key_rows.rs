@@ -1,0 +1,159 @@
+//! Idempotency keys as rows of the replica's table. A key's row is in one log entry with the changes of its request.
+//!
+//! ```text
+//!  `y` · digest of the key    time (u64) · fingerprint (u64) · 0, or 1 and the note · nothing, or position and reply
+//!  `m` · "time"               time (u64)
+//! ```
+//!
+//! The time is that of [`KeyClock`], so neither a wall clock nor a failover makes a key expire early.
+
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use super::keys::{FirstUse, KeyNote};
+use super::{RecordedResult, RequestVerdict};
+use crate::partitions::entry::encoding::{put_position, put_reply, read_position, read_reply};
+use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition};
+use crate::partitions::request::Reply;
+use crate::table::Row;
+use crate::time::Moment;
+
+const KEY: u8 = b'y';
+/// Key of the row with the newest time of the [`KeyClock`].
+pub const CLOCK: &[u8] = b"mtime";
+/// Longest time between two rows of the clock while there are keys. A failover prolongs their life by at most this time.
+const CLOCK_EVERY_MAX: Duration = Duration::from_secs(60);
+
+/// The rows at the end of the log.
+pub trait KeyRows {
+    /// The row with this key.
+    fn get(&self, key: &[u8]) -> Option<Row>;
+
+    /// Returns whether a new key may be stored.
+    fn has_room(&self) -> bool;
+}
+
+/// The record of one key.
+pub(super) struct KeyRow {
+    fingerprint: Fingerprint,
+    note: Option<KeyNote>,
+    result: RecordedResult,
+}
+
+impl KeyRow {
+    /// Returns the row of a request. `reply` is `None` for a step, and otherwise has the position of the row's entry.
+    pub(super) fn encode(
+        time: u64,
+        keyed: &Keyed,
+        note: Option<&KeyNote>,
+        reply: Option<(LogPosition, &Reply)>,
+    ) -> Row {
+        let mut value = BytesMut::with_capacity(128);
+        value.put_u64_le(time);
+        value.put_u64_le(keyed.fingerprint.0);
+        value.put_u8(note.is_some().into());
+        note.iter().for_each(|note| note.encode_into(&mut value));
+        if let Some((at, reply)) = reply {
+            put_position(&mut value, at);
+            put_reply(&mut value, reply);
+        }
+        Row::put(&row_key(keyed.key), &[&value])
+    }
+
+    /// Finds the record of a key. A row that can't be read leaves its request in doubt.
+    pub(super) fn find(rows: &impl KeyRows, key: KeyDigest) -> Option<Self> {
+        let row = rows.get(&row_key(key))?;
+        let in_doubt = Self { fingerprint: Fingerprint(0), note: None, result: RecordedResult::InDoubt };
+        Some(Self::decode(Bytes::copy_from_slice(row.value())).unwrap_or(in_doubt))
+    }
+
+    fn decode(mut value: Bytes) -> Option<Self> {
+        let (_time, fingerprint) = (value.try_get_u64_le().ok()?, Fingerprint(value.try_get_u64_le().ok()?));
+        let note = if value.try_get_u8().ok()? == 0 { None } else { Some(KeyNote::decode(&mut value)?) };
+        let result = if value.is_empty() {
+            RecordedResult::InDoubt
+        } else {
+            let at = read_position(&mut value).ok()?;
+            RecordedResult::Replied { at, reply: read_reply(&mut value).ok()?.into() }
+        };
+        Some(Self { fingerprint, note, result })
+    }
+
+    pub(super) fn first_use(self) -> FirstUse {
+        match self.note {
+            Some(note) => FirstUse::Noted(self.fingerprint, note),
+            None => FirstUse::WithoutNote(self.fingerprint),
+        }
+    }
+
+    pub(super) fn verdict(&self, keyed: &Keyed, commit_position: LogPosition) -> RequestVerdict {
+        if self.fingerprint == keyed.fingerprint {
+            self.result.verdict(commit_position)
+        } else {
+            RequestVerdict::KeyReused
+        }
+    }
+}
+
+fn row_key(key: KeyDigest) -> [u8; 17] {
+    let mut bytes = [KEY; 17];
+    bytes[1..].copy_from_slice(&key.0.to_be_bytes());
+    bytes
+}
+
+/// The time at which the row of an idempotency key was written. `None`: it is another row.
+pub fn time_of_key(row: &Row) -> Option<u64> {
+    (row.key().first() == Some(&KEY)).then(|| time_in(row)).flatten()
+}
+
+/// The time in the row of a key or of the clock.
+pub fn time_in(row: &Row) -> Option<u64> {
+    row.value().try_get_u64_le().ok()
+}
+
+/// The time for which the primaries of a partition have served, in milliseconds. Each continues from the newest time in the
+/// table, so the clock may be slow and is never fast.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyClock {
+    /// A moment of this primary, and the time at that moment.
+    start: Option<(Moment, u64)>,
+    time: u64,
+    /// The newest time in the log.
+    logged: u64,
+}
+
+impl KeyClock {
+    /// Continues from the newest time in the log.
+    pub const fn after(logged: u64) -> Self {
+        Self { start: None, time: logged, logged }
+    }
+
+    /// The primary's clock shows `now`.
+    pub fn handle_time(&mut self, now: Moment) {
+        let (start, base) = *self.start.get_or_insert((now, self.time));
+        self.time = self.time.max(base.saturating_add(millis(now.since(start))));
+    }
+
+    /// The present time.
+    pub const fn time(&self) -> u64 {
+        self.time
+    }
+
+    /// Keys that were written before this time have expired.
+    pub fn expired_before(&self, retention: Duration) -> u64 {
+        self.time.saturating_sub(millis(retention))
+    }
+
+    /// Returns the row that tells the next primary the time, if one is due.
+    pub fn take_due_row(&mut self, retention: Duration) -> Option<Row> {
+        (self.time - self.logged >= millis(CLOCK_EVERY_MAX.min(retention / 16))).then(|| {
+            self.logged = self.time;
+            Row::put(CLOCK, &[&self.time.to_le_bytes()])
+        })
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,60 @@
+//! Lists, queues and ordered maps inside an entity. Their items are stored one by one, so a change costs the same however
+//! many there are.
+//!
+//! ```
+//! use tumen::collections::{List, Map};
+//! use tumen::prelude::*;
+//!
+//! #[derive(Default, Serialize, Deserialize)]
+//! struct Room { topic: String, lines: List<String>, members: Map<String, u32> }
+//! # impl Entity for Room { const KIND: &'static str = "room"; }
+//!
+//! #[derive(Serialize, Deserialize)]
+//! struct Say { name: String, text: String }
+//! impl Message for Say { type Reply = (); }
+//!
+//! impl EntityHandler<Say> for Room {
+//!     async fn handle(&mut self, Say { name, text }: Say, _: &mut EntityContext<Self>) -> Result<()> {
+//!         let said = self.members.get(&name).await?.unwrap_or(0);
+//!         self.members.insert(&name, &(said + 1)).await?;
+//!         self.lines.push(&text)
+//!     }
+//! }
+//!
+//! #[derive(Serialize, Deserialize)]
+//! struct Latest;
+//! impl Message for Latest { type Reply = Vec<String>; }
+//!
+//! impl EntityAsyncQuery<Latest> for Room {
+//!     async fn answer(&self, _: Latest) -> Result<Vec<String>> {
+//!         self.lines.range(self.lines.len().saturating_sub(50)..).await
+//!     }
+//! }
+//! ```
+//!
+//! A collection belongs to its handler's transaction: the handler reads its own writes, and an error rolls them back. It may
+//! be anywhere in the state, and is deleted when the state no longer has it. It can't move into a message, a reply, an item
+//! or another entity. Outside of an entity, as in a unit test, it keeps its items in memory.
+//!
+//! A [`List`] or a [`Queue`] reads a stored `Vec` or `VecDeque`, and a [`Map`] a stored `BTreeMap` or `HashMap`. The next
+//! handler that succeeds stores the items one by one.
+
+pub(crate) mod binding;
+mod items;
+mod key;
+mod list;
+mod map;
+mod queue;
+mod sequence;
+
+pub use key::{AsKey, Key};
+pub use list::List;
+pub use map::Map;
+pub use queue::Queue;
+
+/// Maximum length of an encoded item, in bytes.
+pub const ITEM_LEN_MAX: usize = 2 << 20;
+/// Maximum length of an encoded key of a [`Map`], in bytes.
+pub const KEY_LEN_MAX: usize = 1024;
+/// Maximum length of the items that one read returns, in bytes.
+pub const READ_LEN_MAX: usize = 16 << 20;

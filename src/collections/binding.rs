@@ -1,0 +1,98 @@
+//! Connects the collections in a state with the table while that state is decoded or encoded.
+//!
+//! A stored state has only a handle for each collection. serde passes no context, so the runtime sets one for the thread.
+//! Without it a handle can be neither read nor written, which keeps it out of messages, replies and items.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use tumen_actors::entities::EncodedState;
+use tumen_actors::table::Table;
+use tumen_core::entities::EntityRecord;
+use tumen_core::table::{CollectionId, Row};
+
+/// The items of one entity's collections, apart from any table.
+pub(crate) type CopiedItems = BTreeMap<CollectionId, BTreeSet<Row>>;
+
+/// Meaning of a handle on this thread.
+#[derive(Default)]
+pub(super) enum Binding {
+    /// It has none.
+    #[default]
+    None,
+    /// The state is only checked or compared. Its collections can't be read.
+    Unread,
+    /// The state of this record is loaded, and its collections read the table.
+    Table(Table, EntityRecord),
+    /// The state is loaded, and its collections take their items from here.
+    Copied(CopiedItems),
+    /// The state is encoded after a handler.
+    Saving(Saving),
+}
+
+/// Receives the collections of a state, and their changes.
+pub(super) struct Saving {
+    pub(super) table: Table,
+    pub(super) saved: EncodedState,
+}
+
+thread_local! {
+    static BINDING: RefCell<Binding> = const { RefCell::new(Binding::None) };
+}
+
+/// Restores the former binding, even after a panic.
+struct Restore(Binding);
+
+impl Drop for Restore {
+    fn drop(&mut self) {
+        BINDING.set(std::mem::take(&mut self.0));
+    }
+}
+
+/// Runs `work` with this binding, and returns that too.
+#[inline]
+pub(super) fn with<T>(binding: Binding, work: impl FnOnce() -> T) -> (T, Binding) {
+    let _former = Restore(BINDING.replace(binding));
+    (work(), BINDING.take())
+}
+
+/// Uses the present binding. `work` must not run the application's code.
+pub(super) fn current<T>(work: impl FnOnce(&mut Binding) -> T) -> T {
+    BINDING.with_borrow_mut(work)
+}
+
+/// Decodes or encodes states whose collections are never read.
+#[inline]
+pub(crate) fn unread<T>(work: impl FnOnce() -> T) -> T {
+    with(Binding::Unread, work).0
+}
+
+/// Decodes the state of a record, whose collections then read this table.
+#[inline]
+pub(crate) fn reading<T>(table: &Table, record: &EntityRecord, work: impl FnOnce() -> T) -> T {
+    let binding = if record.has_collections() {
+        Binding::Table(table.clone(), record.clone())
+    } else {
+        Binding::Unread
+    };
+    with(binding, work).0
+}
+
+/// Decodes a state whose collections then have these items in memory.
+pub(crate) fn copying<T>(items: CopiedItems, work: impl FnOnce() -> T) -> T {
+    with(Binding::Copied(items), work).0
+}
+
+/// Encodes a state. Its collections give up their changes, and read them from this table afterwards. So the state must be
+/// dropped unless the result is logged.
+#[inline]
+pub(crate) fn saving<E>(
+    table: &Table,
+    encode: impl FnOnce() -> Result<Vec<u8>, E>,
+) -> Result<EncodedState, E> {
+    let saving = Saving { table: table.clone(), saved: EncodedState::default() };
+    match with(Binding::Saving(saving), encode) {
+        (bytes, Binding::Saving(Saving { saved, .. })) => Ok(EncodedState { bytes: bytes?, ..saved }),
+        _ => unreachable!("a nested binding restores the former one"),
+    }
+}

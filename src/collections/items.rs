@@ -1,0 +1,231 @@
+//! The items of one collection as bytes: those in the table, and the changes of the running handler.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::Bound;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tumen_actors::clock::random_u64;
+use tumen_actors::table::{Bounds, Table};
+use tumen_core::encoding::{self, rewrite};
+use tumen_core::partitions::entry::CHANGES_LEN_MAX;
+use tumen_core::partitions::request::CallError;
+use tumen_core::table::{CollectionId, Row, collections, merge};
+
+use super::binding::{self, Binding, Saving};
+use super::{ITEM_LEN_MAX, READ_LEN_MAX};
+use crate::error::{Error, Result};
+use crate::worker::stored::decode_state;
+
+const NOT_MOVABLE: &str =
+    "a collection with stored items stays in its entity's state; read the items that you need";
+
+#[derive(Default)]
+pub(super) struct Items {
+    /// Index of the first item of a list or a queue.
+    pub(super) head: u64,
+    pub(super) len: u64,
+    /// Encoding the state takes the changes, and serde has only a shared reference.
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// `None` until it has been stored with an item. All items are among the changes then.
+    id: Option<CollectionId>,
+    table: Option<Table>,
+    changes: BTreeSet<Row>,
+    /// Length of the changes in a log entry, in bytes.
+    changes_len: usize,
+}
+
+/// What a state has in place of a collection.
+pub(super) enum Encoded {
+    Handle(String),
+    /// The collection is not stored, so it is written as its items.
+    Items(Vec<Row>),
+}
+
+impl Items {
+    /// Reads a handle such as `tumen.list:ID:HEAD:LEN`.
+    pub(super) fn from_handle(shape: &str, handle: &str) -> Result<Self, String> {
+        let parse = || {
+            let mut parts = handle.strip_prefix("tumen.")?.strip_prefix(shape)?.strip_prefix(':')?.split(':');
+            let id = CollectionId::parse(parts.next()?)?;
+            let (head, len): (u64, u64) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+            head.checked_add(len).map(|_| (id, head, len))
+        };
+        let (id, head, len) =
+            parse().ok_or_else(|| format!("expected a {shape}, found a text or another collection"))?;
+        let inner = binding::current(|binding| match binding {
+            Binding::Unread => Ok(Inner { id: Some(id), ..Inner::default() }),
+            Binding::Table(table, record) if record.owns(id) => {
+                Ok(Inner { id: Some(id), table: Some(table.clone()), ..Inner::default() })
+            }
+            Binding::Copied(copied) => {
+                Ok(Inner { changes: copied.remove(&id).unwrap_or_default(), ..Inner::default() })
+            }
+            Binding::None | Binding::Table(..) | Binding::Saving(_) => Err(NOT_MOVABLE),
+        })?;
+        Ok(Self { head, len, inner: Mutex::new(inner) })
+    }
+
+    pub(super) fn encode(&self, shape: &str) -> Result<Encoded, &'static str> {
+        let mut inner = self.lock();
+        binding::current(|binding| match binding {
+            Binding::Saving(saving) => {
+                inner.save(saving);
+                Ok(())
+            }
+            Binding::None if inner.id.is_some() => Err(NOT_MOVABLE),
+            _ => Ok(()),
+        })?;
+        Ok(match inner.id {
+            Some(id) => Encoded::Handle(format!("tumen.{shape}:{id}:{}:{}", self.head, self.len)),
+            None => Encoded::Items(inner.changes.iter().cloned().collect()),
+        })
+    }
+
+    /// Puts or deletes an item.
+    pub(super) fn write(&mut self, row: Row) -> Result<()> {
+        self.check_room(change_len(&row))?;
+        self.write_unchecked(row);
+        Ok(())
+    }
+
+    /// As [`Self::write`], for data that is in memory anyway.
+    pub(super) fn write_unchecked(&mut self, row: Row) {
+        let inner = self.inner.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let former = if row.is_deletion() && inner.id.is_none() {
+            inner.changes.take(&row)
+        } else {
+            inner.changes_len += change_len(&row);
+            inner.changes.replace(row)
+        };
+        inner.changes_len = inner.changes_len.saturating_sub(former.as_ref().map_or(0, change_len));
+    }
+
+    /// Checks that the handler may write this many further bytes.
+    pub(super) fn check_room(&self, len: usize) -> Result<()> {
+        if self.lock().changes_len.saturating_add(len) > CHANGES_LEN_MAX {
+            return Err(Error::rejected(
+                "a handler may write at most 8 MiB of items; write them in several calls",
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Row>> {
+        Ok(self.read((Bound::Included(key), Bound::Included(key)), false, 1)?.pop())
+    }
+
+    /// The first or the last `limit` items in a range of keys.
+    pub(super) fn read(&self, bounds: Bounds<'_>, is_descending: bool, limit: usize) -> Result<Vec<Row>> {
+        match bounds {
+            (Bound::Included(start), Bound::Included(end)) if start <= end => {}
+            (
+                Bound::Included(start) | Bound::Excluded(start),
+                Bound::Included(end) | Bound::Excluded(end),
+            ) if start >= end => {
+                return Ok(Vec::new());
+            }
+            _ => {}
+        }
+        let inner = self.lock();
+        let reader = match (inner.id, &inner.table) {
+            (None, _) => None,
+            (Some(id), Some(table)) => Some((id, table.read())),
+            (Some(_), None) => return Err(Error::rejected(NOT_MOVABLE)),
+        };
+        if reader.as_ref().is_some_and(|(_, reader)| reader.is_fenced()) {
+            return Err(CallError::Fenced { changed: false }.into());
+        }
+        let stored = reader.iter().flat_map(|(id, reader)| reader.items(*id, bounds, is_descending));
+        let mut changes = inner.changes.range::<[u8], _>(bounds);
+        let changes = std::iter::from_fn(|| if is_descending { changes.next_back() } else { changes.next() });
+        let (mut rows, mut len) = (Vec::new(), 0);
+        for row in merge(stored, changes, is_descending).filter(|row| !row.is_deletion()).take(limit) {
+            len += row.as_bytes().len();
+            if len > READ_LEN_MAX {
+                let count = rows.len();
+                return Err(Error::rejected(format!(
+                    "one read of a collection returns at most {READ_LEN_MAX} bytes, which are {count} of these items; read fewer"
+                )));
+            }
+            rows.push(row.clone());
+        }
+        Ok(rows)
+    }
+
+    pub(super) fn describe(&self, name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{name}({} items)", self.len)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Inner {
+    fn save(&mut self, Saving { table, saved }: &mut Saving) {
+        if self.id.is_none() && self.changes.is_empty() {
+            return;
+        }
+        let id = *self.id.get_or_insert_with(|| {
+            let id = CollectionId((u128::from(random_u64()) << 64 | u128::from(random_u64())).to_be_bytes());
+            self.table = Some(table.clone());
+            saved.created.push(id);
+            id
+        });
+        saved.collections.push(id);
+        let changes = std::mem::take(&mut self.changes);
+        if !changes.is_empty() {
+            let mut change = Vec::with_capacity(std::mem::take(&mut self.changes_len) + 32);
+            collections::put_items(&mut change, id, &changes);
+            saved
+                .items
+                .push((change.into(), changes.iter().filter(|row| !row.is_deletion()).map(change_len).sum()));
+        }
+    }
+}
+
+fn change_len(row: &Row) -> usize {
+    4 + row.as_bytes().len()
+}
+
+/// Encodes an item. It keeps the data of `former` that its type doesn't know.
+pub(super) fn encode_item<T: Serialize + DeserializeOwned>(
+    key: &[u8],
+    item: &T,
+    former: Option<&Row>,
+) -> Result<Row> {
+    let encode = || {
+        let mut bytes = encoding::encode(item).map_err(|why| format!("an item cannot be encoded: {why}"))?;
+        encoding::decode::<T>(&bytes).map_err(|why| format!("an item would not read back: {why}"))?;
+        let lacks_data =
+            |former: &&[u8]| decode_state::<T>(former).is_ok_and(|(_, reading)| reading.may_lack_data());
+        if let Some(former) = former.map(Row::value).filter(lacks_data) {
+            let resolved = encoding::resolve_duplicates(former, rewrite::<T>);
+            bytes = encoding::keep_unknown(resolved.as_deref().unwrap_or(former), bytes, rewrite::<T>)
+                .map_err(|why| {
+                    format!("{why}; deploy the version that wrote this item, or remove it first")
+                })?;
+        }
+        match bytes.len() {
+            ..=ITEM_LEN_MAX => Ok(Row::put(key, &[&bytes])),
+            len => Err(format!("an item has at most {ITEM_LEN_MAX} bytes, not {len}")),
+        }
+    };
+    binding::with(Binding::None, encode).0.map_err(Error::rejected)
+}
+
+pub(super) fn decode_item<T: Serialize + DeserializeOwned>(row: &Row) -> Result<T> {
+    let (decoded, _) = binding::with(Binding::None, || decode_state(row.value()));
+    decoded.map(|(item, _)| item).map_err(|why| {
+        Error::rejected(format!(
+            "an item cannot be read: {why}; it stays stored; deploy a version that reads it, or remove it"
+        ))
+    })
+}

@@ -1,0 +1,124 @@
+//! Reads entities with the items of their collections, for exports and backups.
+
+use bytes::Bytes;
+use tumen_core::PartitionId;
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::export::{Cursor, Export, ExportPage, ExportPart};
+use tumen_core::entities::requests::{EXPORT, Page, SCAN, Scan};
+use tumen_core::entities::{EntityRecord, WORKER_KIND};
+use tumen_core::table::collections;
+
+use super::entity_records::{UNREADABLE, read_record};
+use super::handle::Node;
+use crate::collections::binding::CopiedItems;
+use crate::error::{Error, Result};
+use crate::worker::backup::{Part, Parts};
+use crate::worker::{decode, encode};
+
+/// An entity as it was at one moment.
+pub(crate) struct EntityCopy {
+    pub(crate) record: EntityRecord,
+    pub(crate) items: CopiedItems,
+}
+
+impl Node {
+    /// Adds the items to a record that was just read. `None`: the entity has been deleted since.
+    ///
+    /// # Errors
+    /// As a query, or the items have more than `len_max` bytes.
+    pub(crate) async fn copy_entity(
+        &self,
+        record: EntityRecord,
+        len_max: usize,
+    ) -> Result<Option<EntityCopy>> {
+        if !record.has_collections() {
+            return Ok(Some(EntityCopy { record, items: CopiedItems::new() }));
+        }
+        let partition = self.partition_of(record.kind_and_key().1.as_bytes())?;
+        let (mut next, mut found, mut items, mut len) =
+            (Some(Cursor::default()), None, CopiedItems::new(), 0);
+        while let Some(after) = next {
+            let page = self
+                .export_page(
+                    partition,
+                    &Export { only: Some(record.id().to_owned()), after, len_max: u32::MAX },
+                )
+                .await?;
+            for part in &page.parts {
+                match read_part(part)? {
+                    ExportPart::Record(record) => found = Some(record),
+                    ExportPart::Items { change, .. } => {
+                        len += change.len();
+                        let read = collections::decode_items(change, |id, item| {
+                            items.entry(id).or_default().extend([item])
+                        });
+                        read.ok_or_else(|| Error::rejected(UNREADABLE))?;
+                    }
+                }
+            }
+            if len > len_max {
+                return Err(Error::rejected(format!(
+                    "the collections of {:?} have more than {len_max} bytes; read them with a query, or export the entity",
+                    record.id()
+                )));
+            }
+            next = page.next;
+        }
+        Ok(found.map(|record| EntityCopy { record, items }))
+    }
+
+    /// Reads the next parts for a backup. Each has the id of its entity as the key. `after` is empty or [`Parts::next`].
+    pub(super) async fn read_entity_parts(
+        &self,
+        partition: PartitionId,
+        after: &[u8],
+        len_max: u32,
+    ) -> Result<Parts> {
+        let after: Cursor = match after {
+            [] => Cursor::default(),
+            bytes => decode(bytes, Encoding::Positional).map_err(Error::rejected)?,
+        };
+        let page = match self.page_without_collections(partition, &after, len_max).await? {
+            Some(page) => page,
+            None => self.export_page(partition, &Export { only: None, after, len_max }).await?,
+        };
+        let part = |change: Bytes| Ok(Part { key: read_part(&change)?.id().to_owned().into(), change });
+        let next =
+            page.next.map(|next| encode(&next, Encoding::Positional)).transpose().map_err(Error::rejected)?;
+        Ok(Parts {
+            parts: page.parts.into_iter().map(part).collect::<Result<_>>()?,
+            more: next.is_some(),
+            next,
+        })
+    }
+
+    /// Reads a page in the way that older primaries know. `None`: the cluster has switched its format.
+    async fn page_without_collections(
+        &self,
+        partition: PartitionId,
+        after: &Cursor,
+        len_max: u32,
+    ) -> Result<Option<ExportPage>> {
+        if after.within.is_some() || self.snapshot().is_some_and(|snapshot| snapshot.has_tables()) {
+            return Ok(None);
+        }
+        let scan = Scan { prefix: String::new(), after: after.id.clone(), len_max, with_records: true };
+        let body = encode(&scan, Encoding::Positional).map_err(Error::rejected)?;
+        let (reply, _) = self.call_until_served(WORKER_KIND, partition, SCAN, body).await?;
+        let Page { items, more } = decode(&reply, Encoding::Positional).map_err(Error::rejected)?;
+        let records: Vec<_> = items.iter().map(|item| read_record(item)).collect::<Result<_>>()?;
+        let next =
+            records.last().filter(|_| more).map(|last| Cursor { id: last.id().to_owned(), within: None });
+        Ok((!records.iter().any(EntityRecord::has_collections)).then_some(ExportPage { parts: items, next }))
+    }
+
+    async fn export_page(&self, partition: PartitionId, export: &Export) -> Result<ExportPage> {
+        let body = encode(export, Encoding::Positional).map_err(Error::rejected)?;
+        let (reply, _) = self.call_until_served(WORKER_KIND, partition, EXPORT, body).await?;
+        decode(&reply, Encoding::Positional).map_err(Error::rejected)
+    }
+}
+
+pub(super) fn read_part(bytes: &[u8]) -> Result<ExportPart<'_>> {
+    ExportPart::decode(bytes).ok_or_else(|| Error::rejected(UNREADABLE))
+}
