@@ -218,7 +218,7 @@ impl Transport {
     /// Registers the handler of `channel`, and replaces an earlier one.
     pub fn on_control(&self, channel: Channel, handler: Handler) {
         self.on_relay(|relay| {
-            relay.register(|all| all.control[channel as usize] = Some(Arc::clone(&handler)))
+            relay.register(|all| all.control[channel as usize] = Some(Arc::clone(&handler)));
         });
         self.backend.on_control(channel, handler);
     }
@@ -236,7 +236,7 @@ impl Transport {
     /// Registers the server of `service`, and replaces an earlier one.
     pub fn serve(&self, service: Service, server: Arc<dyn Serve>) {
         self.on_relay(|relay| {
-            relay.register(|all| all.requests[service as usize] = Some(Arc::clone(&server)))
+            relay.register(|all| all.requests[service as usize] = Some(Arc::clone(&server)));
         });
         self.backend.serve(service, server);
     }

@@ -54,7 +54,7 @@ impl Overlay {
                 self.reminders.insert(record);
             }
             Write::Item(id, item) => {
-                drop(self.collections.entry(*id).or_default().items.replace(item.clone()))
+                drop(self.collections.entry(*id).or_default().items.replace(item.clone()));
             }
             Write::Clear(id) => {
                 let logged = self.collections.entry(*id).or_default();

@@ -160,7 +160,7 @@ fn damaged_bytes_are_refused_or_usable() {
             .and_then(|()| read.apply(None, [(part, &*change)].into_iter()))
         {
             Ok(()) => {
-                assert!(read.read().entities("", "").all(|one| one.collections().all(|id| one.owns(id))))
+                assert!(read.read().entities("", "").all(|one| one.collections().all(|id| one.owns(id))));
             }
             Err(_) => refused += 1,
         }

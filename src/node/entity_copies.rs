@@ -50,7 +50,7 @@ impl Node {
                     ExportPart::Items { change, .. } => {
                         len += change.len();
                         let read = collections::decode_items(change, |id, item| {
-                            items.entry(id).or_default().extend([item])
+                            items.entry(id).or_default().extend([item]);
                         });
                         read.ok_or_else(|| Error::rejected(UNREADABLE))?;
                     }

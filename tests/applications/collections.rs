@@ -202,7 +202,7 @@ async fn run_client(cluster: &TestCluster, nodes: usize, name: &str, is_done: &C
             .copied()
             .unwrap_or(End::Commit);
         calls += 1;
-        let idempotency_key = Some(IdempotencyKey::new(&calls.to_string()).unwrap());
+        let idempotency_key = Some(IdempotencyKey::new(calls.to_string()).unwrap());
         let reply = loop {
             let node = cluster.node(cluster.random(nodes));
             let options = CallOptions { idempotency_key, ..node.call_options() };

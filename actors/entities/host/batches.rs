@@ -164,7 +164,7 @@ impl EntityHost {
             }
             (_, Err(why)) if matches!(activation.running, Some(Cause::Reminder)) => refusal = Some(why),
             (_, Err(why)) => {
-                tracing::warn!(entity = ?activation.id, error = %why, "timer or hook of an entity failed")
+                tracing::warn!(entity = ?activation.id, error = %why, "timer or hook of an entity failed");
             }
             (_, Ok(_)) => {}
         }

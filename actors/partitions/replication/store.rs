@@ -165,7 +165,7 @@ impl Disk {
     pub(super) fn queue_deletion(&self, partition: PartitionId) {
         self.journal.add_deletion(partition);
         self.with_queue(|queue| {
-            queue.deleted.push((partition, self.last_state_number.load(Ordering::SeqCst)))
+            queue.deleted.push((partition, self.last_state_number.load(Ordering::SeqCst)));
         });
         self.wake.notify_one();
     }

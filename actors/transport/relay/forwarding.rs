@@ -202,7 +202,7 @@ impl Relay {
             for request in batch.drain(..) {
                 match Envelope::read(&request.body) {
                     Some((envelope, body)) if envelope.is_for_relay => {
-                        relay.forward(envelope, &body, request)
+                        relay.forward(envelope, &body, request);
                     }
                     Some((envelope, body)) => relay.serve(&envelope, IncomingRequest { body, ..request }),
                     None => request.reply.fail(ServeError::NotServed),

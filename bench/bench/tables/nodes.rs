@@ -119,7 +119,7 @@ async fn execute(node: &Node, order: Order) -> Result<f64, String> {
     match order {
         Order::Settle => {
             let begun = Instant::now();
-            while !node.is_ready() || node.health().status != Status::Healthy {
+            while node.not_ready().is_some() || node.health().status != Status::Healthy {
                 check(begun.elapsed() < Duration::from_secs(60), "the cluster does not become healthy")?;
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -175,7 +175,7 @@ async fn say(node: &Node, number: u64, lines: u64) -> Result<u64, String> {
 
 /// Calls one of a thousand entities, with this number as the idempotency key.
 async fn say_once(node: &Node, number: u64) -> Result<u64, String> {
-    let key = IdempotencyKey::new(&number.to_string()).map_err(|why| why.to_string())?;
+    let key = IdempotencyKey::new(number.to_string()).map_err(|why| why.to_string())?;
     let options = CallOptions { idempotency_key: Some(key), ..node.call_options() };
     room(node, number % 1000).call_with(Say(0), options).await.map_err(|why| why.to_string())
 }

@@ -166,7 +166,7 @@ impl JournalWriter {
         let mut bytes = std::mem::take(&mut self.buffer.bytes);
         match &self.segments {
             Some(segments) => {
-                write_checksums(&mut bytes, self.count, |number, it| segments.checksum(number, it))
+                write_checksums(&mut bytes, self.count, |number, it| segments.checksum(number, it));
             }
             None => write_checksums(&mut bytes, self.count, run_files::checksum),
         }

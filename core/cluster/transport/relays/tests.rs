@@ -78,7 +78,7 @@ impl World {
     /// Returns what happened since the last call.
     fn pass(&mut self, millis: u64) -> Vec<String> {
         for _ in 0..millis / 50 {
-            self.now = self.now + Duration::from_millis(50);
+            self.now += Duration::from_millis(50);
             for node in
                 self.nodes.keys().filter(|it| !it.as_str().starts_with("old")).cloned().collect::<Vec<_>>()
             {
