@@ -86,8 +86,7 @@ fn two_that_cannot_reach_each_other_both_serve_through_the_third() {
     let own = cluster.key_of(cut[0]);
     cluster.put(cut[0], &own, "own");
     wait_until("the link is relayed", PATIENCE, || {
-        let health =
-            cluster.http.get(&cluster.node(leader).http, "/health/cluster").unwrap().text();
+        let health = cluster.http.get(&cluster.node(leader).http, "/health/cluster").unwrap().text();
         check(health.contains("link_cut"), || health.clone())
     });
     cluster.put(cut[1], &own, "relayed");

@@ -7,8 +7,9 @@ use super::ms;
 use super::world::{World, name};
 
 /// Returns a cluster of four nodes whose last founder is an older one.
-fn mixed(seed: u64, config: &Config) -> World {
-    let mut world = World::replicated(seed, 8, 3, Config { min_nodes: 4, ..config });
+fn mixed(seed: u64, mut config: Config) -> World {
+    config.min_nodes = 4;
+    let mut world = World::replicated(seed, 8, 3, config);
     for n in 1..=3 {
         world.start(n);
     }
