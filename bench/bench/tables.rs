@@ -5,7 +5,7 @@ pub(super) mod nodes;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, fs};
 
 use serde::Serialize;
@@ -19,7 +19,7 @@ const MILLION: u64 = 1_000_000;
 /// Number of appends that are measured. They make the long list write its state at least once.
 const APPENDS: u64 = 500_000;
 /// Number of failovers whose median counts, at most.
-const FAILOVERS: usize = 3;
+const FAILOVERS: usize = 7;
 
 /// Results. Times of the processor and written bytes are the sums of the three nodes.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -30,7 +30,10 @@ pub(crate) struct Figures {
     keyed_calls_per_s: f64,
     /// Memory of the largest node afterwards, in MB.
     keys_resident_mb: f64,
-    /// Longest wait of a call after a node was killed, in milliseconds, with 100,000 entities and with a million.
+    /// Time that the system needs to end a killed node, in milliseconds, with 100,000 entities and with a million. It frees
+    /// the memory before it closes the sockets, so no other node can notice the crash earlier.
+    exit_ms: [f64; 2],
+    /// Time from then until all partitions have answered a write.
     failover_ms: [f64; 2],
 }
 
@@ -80,14 +83,16 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
             cluster.execute(Order::Create { count })?;
             // The nodes finish writing their states.
             std::thread::sleep(Duration::from_secs(2));
-            cluster.caller.send(&BenchCommand::Tables(Order::LongestWait { millis: 2500 }))?;
-            std::thread::sleep(Duration::from_millis(500));
+            let begun = Instant::now();
             cluster.nodes[0].kill();
-            pauses.push(1e3 * cluster.caller.read_result::<f64>()?);
+            pauses.push([begun.elapsed().as_secs_f64(), cluster.execute(Order::CallAll)?]);
         }
     }
-    let failover_ms = pauses.map(|pauses| round_to_hundredths(median(pauses.into_iter())));
-    Ok(Figures { appends, keyed_calls_per_s, keys_resident_mb, failover_ms })
+    let millis = |nth: usize| {
+        pauses.each_ref().map(|all| round_to_hundredths(median(all.iter().map(|it| 1e3 * it[nth]))))
+    };
+    let (exit_ms, failover_ms) = (millis(0), millis(1));
+    Ok(Figures { appends, keyed_calls_per_s, keys_resident_mb, exit_ms, failover_ms })
 }
 
 impl Cluster {
@@ -160,6 +165,11 @@ impl fmt::Display for Figures {
             f,
             "a million idempotency keys in one partition: {rate:.0} k/s, {memory:.0} MB; the first is still answered"
         )?;
-        write!(f, "failover: {few:.0} ms with 100000 entities, {many:.0} ms with a million")
+        let [small, large] = self.exit_ms;
+        writeln!(
+            f,
+            "a killed node has ended after {small:.1} ms with 100000 entities, {large:.1} ms with a million"
+        )?;
+        write!(f, "failover from then on: {few:.1} ms with 100000 entities, {many:.1} ms with a million")
     }
 }

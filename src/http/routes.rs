@@ -276,8 +276,9 @@ async fn partition(
 ) -> Result<Response, ErrorResponse> {
     let Path(id) = id.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
     let known = app.node.cluster_view().ok_or_else(no_snapshot)?;
-    let partition = Partition::named(known.view(), &id)?;
-    let (id, replicated) = (partition.id, known.view().snapshot().users().spec.replicated);
+    let partition = Partition::or_directory(known.view(), &id)?;
+    let id = partition.id;
+    let replicated = known.view().snapshot().group(id.group).is_some_and(|group| group.spec.replicated);
     let report = if replicated { app.node.report(id).await } else { None };
     let mut partition_shape = responses::partition(partition, known.lost());
     if let Some(report) = &report {
@@ -296,7 +297,7 @@ async fn accept_loss(
 ) -> Result<Json<shapes::LossAccepted>, ErrorResponse> {
     let Path(id) = id.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
     let known = app.node.cluster_view().ok_or_else(no_snapshot)?;
-    let partition = Partition::named(known.view(), &id)?;
+    let partition = Partition::or_directory(known.view(), &id)?;
     let accepted = app.node.accept_loss(partition.id).await?;
     Ok(Json(responses::loss_accepted(partition.name, &accepted)))
 }

@@ -105,6 +105,13 @@ impl Partition {
         })
     }
 
+    /// As [`Self::named`], and finds the directories of names too, such as `names-3`.
+    pub(crate) fn or_directory(view: LocalView<'_>, name: &str) -> Result<Self> {
+        Self::named(view, name).or_else(|unknown| {
+            Self::of_names(view).into_iter().find(|directory| directory.name == name).ok_or(unknown)
+        })
+    }
+
     /// Finds the partition of a key.
     pub(crate) fn for_key<'a>(view: impl Into<LocalView<'a>>, key: &[u8]) -> Result<Self> {
         check_key(key)?;

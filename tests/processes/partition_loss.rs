@@ -37,7 +37,10 @@ fn copies(cluster: &Cluster, asked: usize, id: &str) -> Vec<usize> {
 }
 
 fn lost(cluster: &Cluster, asked: usize) -> Vec<String> {
-    let shown = cluster.get(asked, "/partitions?lost=true");
+    ids_in(&cluster.get(asked, "/partitions?lost=true"))
+}
+
+fn ids_in(shown: &Json) -> Vec<String> {
     let ids = shown["partitions"].as_array().unwrap().iter();
     ids.map(|partition| partition["id"].as_str().unwrap().to_owned()).collect()
 }
@@ -199,7 +202,8 @@ fn a_lost_partition_continues_only_after_the_loss_is_accepted() {
     // The returning nodes have no state and copy the replicas. The test now accepts the loss of all other lost partitions.
     gone.iter().for_each(|number| cluster.launch(*number));
     wait_until("nothing is lost any more", PATIENCE, || {
-        for other in lost(&cluster, asked) {
+        let directories = ids_in(&cluster.get(asked, "/partitions?lost=true&group=names"));
+        for other in lost(&cluster, asked).into_iter().chain(directories) {
             let path = format!("/partitions/{other}/accept-loss");
             let answer = cluster.http.post(&cluster.node(asked).http, &path, &json!({}))?;
             eprintln!("{other}: {} {}", answer.status, answer.text());

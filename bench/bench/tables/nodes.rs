@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 use tumen::collections::List;
 use tumen::health::Status;
@@ -31,8 +30,8 @@ pub(in crate::bench) enum Order {
     Keyed { count: u64 },
     /// Create `count` entities.
     Create { count: u64 },
-    /// Call entities in all partitions for `millis`, and return the longest wait.
-    LongestWait { millis: u64 },
+    /// Call entities in all partitions at once.
+    CallAll,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -149,18 +148,14 @@ async fn execute(node: &Node, order: Order) -> Result<f64, String> {
             })
             .await
         }
-        Order::LongestWait { millis } => {
-            let end = Instant::now() + Duration::from_millis(millis);
-            let waits = (0..256).map(|number| async move {
-                let mut longest = Duration::ZERO;
-                while let Some(begun) = Some(Instant::now()).filter(|now| *now < end) {
-                    say(node, number, 0).await?;
-                    longest = longest.max(begun.elapsed());
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-                Ok::<_, String>(longest)
-            });
-            Ok(try_join_all(waits).await?.into_iter().max().unwrap_or_default().as_secs_f64())
+        Order::CallAll => {
+            for_each_number(
+                node,
+                0..256,
+                256,
+                |node, number| async move { say(&node, number, 0).await.map(drop) },
+            )
+            .await
         }
     }
 }

@@ -339,8 +339,9 @@ impl KeyedLog {
         bytes: &[u8],
     ) -> Result<RequestVerdict, keys::KeyConflict> {
         let request = Keyed::new(b"k", MessageId(1), bytes).unwrap();
+        let rows = NoRows { has_room: !self.requests.are_keys_full(&self.sessions) };
         let (keyed, verdict) = self.requests.check_keyed(
-            (&self.sessions, &NoRows),
+            (&self.sessions, &rows),
             COMMITTED,
             request,
             Some(note(owner, message)),
@@ -354,7 +355,10 @@ impl KeyedLog {
     }
 }
 
-struct NoRows;
+/// The table before the switch of formats.
+struct NoRows {
+    has_room: bool,
+}
 
 impl key_rows::KeyRows for NoRows {
     fn get(&self, _: &[u8]) -> Option<crate::table::Row> {
@@ -362,7 +366,7 @@ impl key_rows::KeyRows for NoRows {
     }
 
     fn has_room(&self) -> bool {
-        true
+        self.has_room
     }
 }
 

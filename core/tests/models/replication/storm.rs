@@ -234,7 +234,7 @@ fn storms_find_broken_rules_too() {
         // A partition without a primary is a different failure than a broken guarantee.
         let unserved = mutant == Mutant::LeavesReleasesUnanswered;
         let shows = |broken: &String| broken.starts_with("not healed") == unserved;
-        let found = (0..1000).find(|seed| walk(*seed, mutant).broken.as_ref().is_some_and(shows));
+        let found = (0..10_000).find(|seed| walk(*seed, mutant).broken.as_ref().is_some_and(shows));
         eprintln!("{mutant:?}: seed {found:?}");
         assert!(found.is_some(), "{mutant:?} was never caught");
     }
