@@ -220,6 +220,7 @@ impl Router {
             options,
             position: None,
             key_details: None,
+            began_without_old_nodes: self.is_without_old_nodes(),
         })
     }
 
@@ -243,6 +244,7 @@ impl Router {
             options,
             position: Some(position),
             key_details: None,
+            began_without_old_nodes: self.is_without_old_nodes(),
         })
     }
 
@@ -264,6 +266,7 @@ impl Router {
             options,
             position: None,
             key_details: None,
+            began_without_old_nodes: self.is_without_old_nodes(),
         })
     }
 
@@ -286,6 +289,7 @@ impl Router {
             options,
             position: Some(position),
             key_details: None,
+            began_without_old_nodes: self.is_without_old_nodes(),
         })
     }
 
@@ -448,6 +452,11 @@ impl Router {
                 }
                 Err(error) => return (table.version(), Err(CallError::NoPartition(error.to_string()))),
             };
+        if call.began_without_old_nodes && !table.reads_key_notes(primary) && call.is_from_application() {
+            // The cluster goes back to an older version, which would reject the message and store that under its
+            // idempotency key. The caller's next try encodes the message anew.
+            return (table.version(), Err(CallError::Overloaded));
+        }
         let header = Header { fence, message: call.message, identity };
         let callers =
             if fence.partition.group == GroupId::Users { call_chain::current() } else { CallChain::EMPTY };
@@ -468,6 +477,10 @@ impl Router {
             self.send_remote(&primary.node, Header { message: CHAINED, ..header }, &body, deadline)
         };
         (table.version(), Ok(pending))
+    }
+
+    fn is_without_old_nodes(&self) -> bool {
+        self.shared.routing_table.load().all_know_movable_ids()
     }
 
     /// Rejects a call to a worker that waits for it. The entity worker checks the calls to its entities itself.
@@ -632,6 +645,8 @@ struct Call<'a> {
     /// Receives the position on which the reply depends, if the caller asked for it.
     position: Option<&'a Mutex<LogPosition>>,
     key_details: Option<&'a KeyDetails>,
+    /// True if the message may have an id that nodes before 0.1.2 don't know.
+    began_without_old_nodes: bool,
 }
 
 impl Call<'_> {

@@ -53,6 +53,15 @@ impl Router {
             Target::Partition(_) => &[],
         };
         let details = KeyDetails { note: KeyNote::new(kind.unwrap_or_default(), key, digest), fingerprint };
-        self.execute(Call { target, message: id, body, options, position, key_details: Some(&details) }).await
+        self.execute(Call {
+            target,
+            message: id,
+            body,
+            options,
+            position,
+            key_details: Some(&details),
+            began_without_old_nodes: self.is_without_old_nodes(),
+        })
+        .await
     }
 }
