@@ -58,7 +58,7 @@ pub(super) struct HandlerResult {
     pub(super) is_refused: bool,
 }
 
-/// What a handler has changed.
+/// The changes of one handler.
 pub(super) struct Update {
     pub(super) record: EntityRecord,
     /// See [`EncodedState::items`].

@@ -454,7 +454,7 @@ impl Router {
             };
         if call.began_without_old_nodes && !table.reads_key_notes(primary) && call.is_from_application() {
             // The cluster goes back to an older version, which would reject the message and store that under its
-            // idempotency key. The caller's next try encodes the message anew.
+            // idempotency key. The caller's next try encodes the message again.
             return (table.version(), Err(CallError::Overloaded));
         }
         let header = Header { fence, message: call.message, identity };

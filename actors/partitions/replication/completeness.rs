@@ -1,4 +1,4 @@
-//! Whether the replicas on this node count and have caught up: for its readiness, and for the leader's choice of primaries.
+//! Checks that this node's replicas count and have caught up. Readiness and the leader's choice of primaries use that.
 //!
 //! ```text
 //!  start, or lost and back ─▶ catching up: not ready ─ all its replicas are complete ─▶ ready, also while it gets further ones

@@ -15,7 +15,7 @@ use super::{Inner, LocalReplica, Role};
 /// A replica lags if it has lacked committed entries for this long. Under load it often does for a moment.
 const LAGS_AFTER: Duration = Duration::from_millis(500);
 
-/// What a secondary replica knows about its distance to the primary.
+/// Distance of a secondary replica to the primary, as far as it knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lag {
     /// It has not had all committed entries since it was created, read from disk, or left behind.
@@ -48,7 +48,7 @@ pub(crate) enum NextBatch {
 }
 
 impl LocalReplica {
-    /// Takes the next entries for the replica on this node. Of a backlog it takes about `backlog_len_max` bytes at most.
+    /// Takes the next entries for the replica on this node. It takes at most about `backlog_len_max` bytes of a backlog.
     pub(crate) fn take_batch(
         &self,
         now: Moment,

@@ -6,8 +6,8 @@
 //!  start, synced (stamps):    kind │ checksum │ number of records before this segment, or on disk
 //! ```
 //!
-//! A stamp follows each fsync, and the [`Manifest`] in `copies.redb` follows within a second. By them a reader tells a
-//! tail that a power cut tore from records that the disk lost. Small writes overwrite zeros, so that their fsync changes
+//! A stamp follows each fsync, and the [`Manifest`] in `copies.redb` follows within a second. They let a reader tell a
+//! torn tail, which a power cut leaves, from damage. Small writes overwrite zeros, so that their fsync changes
 //! no metadata.
 
 use std::collections::BTreeMap;
