@@ -82,6 +82,9 @@ settings_table! {
         /// the load balancer in front, or both may close the connection while a request is on its way, which is then lost.
         /// The timeout is 60 s for most load balancers, and 600 s for Google's.
         plain http_idle: Duration = "75s" [in "1s" to "24h"];
+        /// Maximum number of concurrent HTTP connections. WebSockets count, and may use seven eighths of them. At most half of
+        /// the process's limit of open files is used.
+        plain http_connections: u32 = "1024" [in "16" to "1000000"];
         /// Address that other nodes and people receive for the HTTP interface. If missing: determined in the same way as
         /// `advertise`.
         maybe advertise_http: Address;
@@ -223,8 +226,11 @@ settings_table! {
         /// File with the token, as an alternative to `http_token`. It may contain several tokens, one per line; the node
         /// accepts each of them. SIGHUP or `tumen reload` reads the file again.
         maybe http_token_file: PathBuf;
-        /// File with tokens of the role `read`, one per line. They permit every GET request. It requires `http_token` or
-        /// `http_token_file`, whose tokens have the role `operate` and permit everything.
+        /// File with tokens of the role `client`, one per line. They permit the messages, queries and events of entities, and
+        /// no access to states, keys or the cluster.
+        maybe http_client_token_file: PathBuf;
+        /// File with tokens of the role `read`, one per line. They permit every GET request, and queries. It requires
+        /// `http_token` or `http_token_file`, whose tokens have the role `operate` and permit everything.
         maybe http_read_token_file: PathBuf;
         /// File with tokens of the role `write`, one per line. They also permit writing keys and sending messages, but no
         /// changes to the cluster or its configuration.
@@ -326,7 +332,12 @@ impl Config {
         };
         let cookie = read("cookie", self.cookie_file.as_ref().filter(|_| is_used("cookie", "cookie_file")));
         let operate = self.http_token_file.as_ref().filter(|_| is_used("http_token", "http_token_file"));
-        let tokens = [self.http_read_token_file.as_ref(), self.http_write_token_file.as_ref(), operate];
+        let tokens = [
+            self.http_client_token_file.as_ref(),
+            self.http_read_token_file.as_ref(),
+            self.http_write_token_file.as_ref(),
+            operate,
+        ];
         let tokens = tokens.map(|path| read("http_token", path));
         let tls = self.tls_files().and_then(|files| {
             let name = (reading != Reading::Check || self.is_given("name")).then_some(&self.name);
@@ -355,6 +366,7 @@ impl Config {
     /// Prefixes a problem that begins with a path with the line that sets this path.
     fn with_line(&self, problem: Problem) -> Problem {
         let files = [
+            ("http_client_token_file", &self.http_client_token_file),
             ("http_read_token_file", &self.http_read_token_file),
             ("http_write_token_file", &self.http_write_token_file),
             ("tls_ca_file", &self.tls_ca_file),
@@ -439,8 +451,8 @@ pub(crate) enum Reading {
 /// Secrets that a node reads from files. `None` if there is none, or if it comes from another source.
 pub(crate) struct FileSecrets {
     pub(crate) cookie: Option<Secret>,
-    /// Tokens of the roles `read`, `write` and `operate`.
-    pub(crate) tokens: [Option<Secret>; 3],
+    /// Tokens of the roles `client`, `read`, `write` and `operate`.
+    pub(crate) tokens: [Option<Secret>; 4],
     pub(crate) tls: Option<Credentials>,
 }
 

@@ -6,6 +6,9 @@
 //!    limits  the token  └─ events ◀─ the node's numbered events
 //! ```
 //!
+//! [`Builder::routes`](crate::Builder::routes) adds routes of your own to this port, and [`Node::http_routes`] adds tumen's
+//! routes to a server of your own.
+//!
 //! The body of every error response is JSON and says whether anything changed. See [`shapes::ErrorBody`].
 
 mod app;
@@ -33,12 +36,15 @@ mod messages;
 mod meta;
 mod metrics;
 mod name_events;
+mod nesting;
 mod openapi;
+mod own_routes;
 mod process;
 mod recovery;
 mod registry;
 mod responses;
 mod restore;
+mod role;
 mod routes;
 mod seeds;
 mod server;
@@ -61,7 +67,8 @@ use tokio_util::sync::CancellationToken;
 #[doc(hidden)]
 pub use self::{console::files::console_file, guard::is_foreign};
 pub(crate) use health::reason_shape;
-pub(crate) use {routes::routes, server::Server};
+pub use role::Role;
+pub(crate) use {own_routes::OwnRoutes, routes::routes, server::Server};
 
 use crate::node::Node;
 use server::Limits;
@@ -73,6 +80,7 @@ use server::Limits;
 pub(crate) fn serve(node: &Node, listener: TcpListener) -> io::Result<Server> {
     let stopping = CancellationToken::new();
     let routes = routes(node.clone(), stopping.clone());
-    let limits = Limits { idle_within: node.config().http_idle, ..Limits::default() };
+    let (idle_within, connections_max) = (node.config().http_idle, node.config().http_connections as usize);
+    let limits = Limits { idle_within, connections_max, ..Limits::default() };
     Server::start(listener, routes, limits, node.secrets().tls().cloned(), stopping)
 }

@@ -52,6 +52,8 @@ pub(crate) struct JsonRoute {
     /// See [`Message::name`].
     pub(crate) message_name: &'static str,
     pub(crate) is_idempotent: bool,
+    /// True if the message changes nothing.
+    pub(crate) is_query: bool,
     read_message: fn(&[u8], &Schema, Encoding) -> Result<Bytes, String>,
     /// Reads the content of an encoded message, for a call with an idempotency key.
     pub(crate) read_content: fn(Receiver, &[u8], Encoding) -> Result<Box<KeyedContent>>,
@@ -67,6 +69,7 @@ impl JsonRoute {
             name,
             message_name: M::name(),
             is_idempotent: M::IDEMPOTENT,
+            is_query: receiver == Receiver::EntityQuery,
             read_message: convert::<M>,
             read_content: |receiver, bytes, encoding| {
                 let message = decode_message::<M>(bytes, encoding)?;

@@ -93,6 +93,8 @@ pub mod text;
 mod timers;
 pub mod worker;
 
+/// The version of axum that this crate uses. Routers that you pass to [`Builder::routes`] must come from it.
+pub use axum;
 pub use entity::{
     Entities, Entity, EntityAsyncQuery, EntityContext, EntityHandler, EntityHandlers, EntityQuery, EntityRef,
 };
@@ -171,6 +173,8 @@ mod manual {
     struct Workers;
     #[doc = include_str!("../docs/guide/names-and-topics.md")]
     struct NamesAndTopics;
+    #[doc = include_str!("../docs/guide/web.md")]
+    struct Web;
     #[doc = include_str!("../docs/guide/testing.md")]
     struct Testing;
     #[doc = include_str!("../docs/guide/new-versions.md")]

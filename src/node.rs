@@ -75,8 +75,8 @@ pub use names::{ChildCounts, ChildInfo, Registration};
 pub use partition::{Partition, PartitionStats, Replicas};
 pub use replica_reads::{ReplicaRead, WithPosition};
 pub use replicas::{ReplicaComparison, SyncTask};
+pub(crate) use secrets::Secrets;
 pub use secrets::SecretsReloaded;
-pub(crate) use secrets::{Role, Secrets};
 /// Only for the package `tumen-cli`; it may change in every version.
 #[doc(hidden)]
 pub use signals::Signals;

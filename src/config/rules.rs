@@ -320,7 +320,7 @@ impl Validator {
                 );
             }
         }
-        for name in ["http_read_token_file", "http_write_token_file"] {
+        for name in ["http_client_token_file", "http_read_token_file", "http_write_token_file"] {
             if config.is_given(name) && config.http_token.is_none() && !self.invalid.contains(&"http_token") {
                 let (subject, other) = (self.subject(name, None), self.spelling("http_token_file", name));
                 self.add_problem(name, format!("{subject} requires {other} for the role operate"));

@@ -3,13 +3,12 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use axum::extract::Request;
-use axum::http::Method;
+use axum::extract::{ConnectInfo, Request};
 use axum::middleware::Next;
 use axum::response::Response;
 
+use super::role::Role;
 use crate::audit;
-use crate::node::Role;
 
 /// Identity of a client, as far as it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +19,8 @@ pub(super) enum ClientIdentity {
     Local,
     /// A client with one of the node's tokens, counted from 0.
     Token(usize),
+    /// A client to which the application's own server has given a role.
+    Application,
 }
 
 impl fmt::Display for ClientIdentity {
@@ -27,14 +28,11 @@ impl fmt::Display for ClientIdentity {
         match self {
             Self::Anybody => f.write_str("anybody"),
             Self::Local => f.write_str("local"),
+            Self::Application => f.write_str("application"),
             Self::Token(nth) => write!(f, "token {}", nth + 1),
         }
     }
 }
-
-/// Address of the client that sent a request.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ClientAddress(pub(super) SocketAddr);
 
 /// Marks a request that arrived over TLS.
 #[derive(Clone, Copy, Debug)]
@@ -46,12 +44,17 @@ pub(super) struct ErrorCode(pub(super) String);
 
 /// Returns the address of the client, if the request came over a connection.
 pub(super) fn client_ip(request: &Request) -> Option<IpAddr> {
-    request.extensions().get::<ClientAddress>().map(|client| client.0.ip().to_canonical())
+    request.extensions().get::<ConnectInfo<SocketAddr>>().map(|client| client.0.ip().to_canonical())
 }
 
 /// Handles a request, and writes an audit line if the request is an order.
-pub(super) async fn handle_and_audit(identity: ClientIdentity, request: Request, next: Next) -> Response {
-    if !is_admin_request(request.method(), request.uri().path()) {
+pub(super) async fn handle_and_audit(
+    identity: ClientIdentity,
+    required: &[Role],
+    request: Request,
+    next: Next,
+) -> Response {
+    if !is_admin_request(required, request.uri().path()) {
         return next.run(request).await;
     }
     let from = client_ip(&request).map_or_else(|| "unknown".to_owned(), |address| address.to_string());
@@ -73,32 +76,16 @@ pub(super) fn status_text(response: &Response) -> String {
 }
 
 /// Returns whether a request changes how the cluster or the node runs. Requests that transfer data or messages do not count.
-fn is_admin_request(method: &Method, path: &str) -> bool {
-    required_role(method, path) == Role::Operate && !path.starts_with("/backup/")
-}
-
-/// Returns the least role that permits a request.
-pub(super) fn required_role(method: &Method, path: &str) -> Role {
-    match *method {
-        Method::GET | Method::HEAD | Method::OPTIONS => Role::Read,
-        _ if is_data_path(path) => Role::Write,
-        _ => Role::Operate,
-    }
-}
-
-/// Returns whether a path leads to keys, or takes messages.
-pub(super) fn is_data_path(path: &str) -> bool {
-    let mut segments = path.split('/').skip(1);
-    matches!(
-        [(); 4].map(|()| segments.next()),
-        [Some("entities" | "kv" | "topics" | "workers"), ..]
-            | [Some("children" | "singletons"), _, Some("echo"), None]
-    )
+fn is_admin_request(required: &[Role], path: &str) -> bool {
+    required == [Role::Operate] && !path.starts_with("/backup/")
 }
 
 #[cfg(test)]
 mod tests {
+    use axum::http::Method;
+
     use super::*;
+    use crate::http::role::required_roles;
 
     #[test]
     fn data_and_messages_are_no_orders() {
@@ -118,7 +105,8 @@ mod tests {
             (Method::POST, "/topics/a", false),
             (Method::POST, "/backup/kinds/kv", false),
         ] {
-            assert_eq!(is_admin_request(&method, path), order, "{method} {path}");
+            let required = required_roles(&method, &path.parse().unwrap(), &[]);
+            assert_eq!(is_admin_request(required, path), order, "{method} {path}");
         }
     }
 }

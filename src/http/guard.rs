@@ -4,13 +4,14 @@
 //! machine lets them send requests to `http://127.0.0.1`. The node therefore rejects requests from pages of another origin.
 //! It also rejects requests for a host name that an attacker may have pointed to this machine.
 
+mod web_sockets;
 mod wrong_tokens;
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::http::header::{AUTHORIZATION, HOST, HeaderMap, ORIGIN};
 use axum::http::uri::Authority;
 use axum::http::{Method, StatusCode};
@@ -23,8 +24,9 @@ use self::wrong_tokens::{WINDOW, WRONG_MAX, WrongTokens};
 use super::audit_layer::{self, ClientIdentity, Encrypted};
 use super::console::files::console_file;
 use super::error_response::ErrorResponse;
+use super::role::{Role, required_roles};
 use crate::audit;
-use crate::node::{Role, Secrets};
+use crate::node::{Node, Secrets};
 use crate::text::BYTE_ORDER_MARK;
 
 /// Paths for load balancers and orchestrators, which have no token.
@@ -36,48 +38,83 @@ const LOGGED_EVERY: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub(super) struct Guard {
     secrets: Secrets,
-    requires_https: bool,
+    port: Port,
     wrong_tokens: Arc<Mutex<WrongTokens>>,
     log_limit: Arc<LogLimit>,
 }
 
+/// The port at which requests arrive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Port {
+    /// The node's own. It listens only on this machine if the node has no token.
+    Node { requires_https: bool },
+    /// That of the application's server, which may listen on any address.
+    Application,
+}
+
 impl Guard {
-    pub(super) fn new(secrets: Secrets, requires_https: bool) -> Self {
-        let log_limit = Arc::new(LogLimit::new(LOGGED_EVERY));
-        Self { secrets, requires_https, wrong_tokens: Arc::default(), log_limit }
+    /// Creates the guard of a node's own port.
+    pub(super) fn of(node: &Node) -> Self {
+        Self::new(node.secrets().clone(), Port::Node { requires_https: node.config().requires_https() })
     }
 
-    /// Checks the request and returns the client's identity: the token that it presented, if any.
-    fn authorize(&self, request: &Request) -> Result<ClientIdentity, ErrorResponse> {
-        let forbidden = |code, message: &str| Err(ErrorResponse::new(StatusCode::FORBIDDEN, code, message));
+    /// Creates the guard of a node's routes in a server of the application.
+    pub(super) fn in_own_server(node: &Node) -> Self {
+        Self::new(node.secrets().clone(), Port::Application)
+    }
+
+    fn new(secrets: Secrets, port: Port) -> Self {
+        let log_limit = Arc::new(LogLimit::new(LOGGED_EVERY));
+        Self { secrets, port, wrong_tokens: Arc::default(), log_limit }
+    }
+
+    /// Checks that the request has one of the required roles, and returns the client's identity.
+    fn authorize(&self, request: &Request, required: &[Role]) -> Result<ClientIdentity, ErrorResponse> {
         if OPEN_PATHS.contains(&request.uri().path()) {
             return Ok(ClientIdentity::Anybody);
         }
-        if self.lacks_tls(request) {
-            return forbidden("tls_required", "this node requires TLS; use https:// with the same port");
+        self.check_tls(request)?;
+        let (role, identity) = self.identify(request)?;
+        if required.iter().any(|required| role.includes(*required)) {
+            return Ok(identity);
         }
-        if self.secrets.tokens(Role::Operate).is_none() {
-            let why = "a node without an HTTP token accepts only requests for localhost or an IP address, and none from other web pages";
-            return if is_foreign(request.headers()) {
-                forbidden("foreign", why)
-            } else {
-                Ok(ClientIdentity::Local)
-            };
+        let mut names: Vec<&str> = required.iter().map(|role| role.name()).collect();
+        if required == [Role::Client] {
+            names.push(Role::Write.name());
         }
-        let (role, nth) = self.find_token(request)?;
-        let required = audit_layer::required_role(request.method(), request.uri().path());
-        if role < required {
-            let (role, required) = (role.name(), required.name());
-            return forbidden(
-                "wrong_role",
-                &format!("this token has the role {role}; use one with the role {required}"),
-            );
-        }
-        Ok(ClientIdentity::Token(nth))
+        let (role, required) = (role.name(), names.join(" or "));
+        Err(forbidden(
+            "wrong_role",
+            &format!("this token has the role {role}; use one with the role {required}"),
+        ))
     }
 
-    fn lacks_tls(&self, request: &Request) -> bool {
-        self.requires_https && request.extensions().get::<Encrypted>().is_none()
+    fn identify(&self, request: &Request) -> Result<(Role, ClientIdentity), ErrorResponse> {
+        let is_in_own_server = self.port == Port::Application;
+        if is_in_own_server && let Some(role) = request.extensions().get::<Role>() {
+            return Ok((*role, ClientIdentity::Application));
+        }
+        if self.secrets.tokens(Role::Operate).is_some() {
+            return self.find_token(request).map(|(role, nth)| (role, ClientIdentity::Token(nth)));
+        }
+        if is_in_own_server && !audit_layer::client_ip(request).is_some_and(|client| client.is_loopback()) {
+            let why = "a node without an HTTP token answers only clients on its machine; set a token, or let the server pass the \
+                client's address with into_make_service_with_connect_info::<SocketAddr>()";
+            return Err(forbidden("foreign", why));
+        }
+        if is_foreign(request.headers()) {
+            let why = "a node without an HTTP token accepts only requests for localhost or an IP address, and none from other web pages";
+            return Err(forbidden("foreign", why));
+        }
+        Ok((Role::Operate, ClientIdentity::Local))
+    }
+
+    pub(super) fn check_tls(&self, request: &Request) -> Result<(), ErrorResponse> {
+        let requires_https = self.port == Port::Node { requires_https: true };
+        if requires_https && request.extensions().get::<Encrypted>().is_none() {
+            return Err(forbidden("tls_required", "this node requires TLS; use https:// with the same port"));
+        }
+        Ok(())
     }
 
     /// Returns the role and the index of the presented token. The comparison takes constant time, so it does not reveal a
@@ -85,7 +122,10 @@ impl Guard {
     fn find_token(&self, request: &Request) -> Result<(Role, usize), ErrorResponse> {
         let why = "this node requires an HTTP token; send the header Authorization: Bearer TOKEN";
         let unauthorized = || ErrorResponse::new(StatusCode::UNAUTHORIZED, "unauthorized", why);
-        let presented = presented_token(request.headers()).ok_or_else(unauthorized)?;
+        let headers = request.headers();
+        let presented = presented_token(headers)
+            .or_else(|| web_sockets::presented_token(headers))
+            .ok_or_else(unauthorized)?;
         let is_presented =
             |token: &str| bool::from(presented.ct_eq(without_byte_order_mark(token.trim().as_bytes())));
         let find = |role| Some((role, self.secrets.tokens(role)?.accepted().position(is_presented)?));
@@ -96,10 +136,17 @@ impl Guard {
                 format!("{WRONG_MAX} different wrong tokens came from this address; retry in {WINDOW:?}");
             return Err(ErrorResponse::new(StatusCode::TOO_MANY_REQUESTS, "too_many_tries", why));
         }
-        [Role::Operate, Role::Write, Role::Read].into_iter().find_map(find).ok_or_else(|| {
+        [Role::Operate, Role::Write, Role::Read, Role::Client].into_iter().find_map(find).ok_or_else(|| {
             wrong_tokens.record(now, client, presented);
             unauthorized()
         })
+    }
+
+    /// Returns the response to a rejected request, and logs it.
+    pub(super) fn reject(&self, request: &Request, rejection: ErrorResponse) -> Response {
+        let response = rejection.into_response();
+        self.log_rejected(request, &response);
+        response
     }
 
     /// Writes an audit line about a rejected request. If a client sends many, only some of them are logged.
@@ -115,22 +162,49 @@ impl Guard {
     }
 }
 
-/// Middleware for all routes. It serves the files of the dashboard itself.
-pub(super) async fn guard(State(guard): State<Guard>, request: Request, next: Next) -> Response {
+/// Middleware for all of tumen's routes. It serves the files of the dashboard itself.
+pub(super) async fn guard(
+    State((guard, node)): State<(Guard, Node)>,
+    request: Request,
+    next: Next,
+) -> Response {
     if matches!(*request.method(), Method::GET | Method::HEAD)
-        && !guard.lacks_tls(&request)
+        && guard.check_tls(&request).is_ok()
         && let Some(file) = console_file(request.uri().path())
     {
         return file;
     }
-    match guard.authorize(&request) {
-        Ok(client) => audit_layer::handle_and_audit(client, request, next).await,
-        Err(rejection) => {
-            let response = rejection.into_response();
-            guard.log_rejected(&request, &response);
-            response
-        }
+    let required = required_roles(request.method(), request.uri(), &node.json().routes);
+    match guard.authorize(&request, required) {
+        Ok(client) => audit_layer::handle_and_audit(client, required, request, next).await,
+        Err(rejection) => guard.reject(&request, rejection),
     }
+}
+
+/// Middleware for the routes of the application that need a role.
+pub(super) async fn require_role(
+    State(role): State<Role>,
+    Extension(guard): Extension<Guard>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let client = match guard.authorize(&request, &[role]) {
+        Ok(client) => client,
+        Err(rejection) => return guard.reject(&request, rejection),
+    };
+    if !request.method().is_safe() {
+        return audit_layer::handle_and_audit(client, &[role], request, next).await;
+    }
+    let offers_token = web_sockets::presented_token(request.headers()).is_some();
+    let mut response = next.run(request).await;
+    if offers_token {
+        web_sockets::select_protocol(&mut response);
+    }
+    response
+}
+
+fn forbidden(code: &str, message: &str) -> ErrorResponse {
+    ErrorResponse::new(StatusCode::FORBIDDEN, code, message)
 }
 
 fn presented_token(headers: &HeaderMap) -> Option<&[u8]> {
@@ -168,6 +242,8 @@ mod tests {
     use super::*;
     use crate::config::{Secret, Value};
 
+    const PLAIN: Port = Port::Node { requires_https: false };
+
     fn request(path: &str, headers: &[(HeaderName, &str)]) -> Request {
         let request =
             headers.iter().fold(Request::get(path), |request, (name, value)| request.header(name, *value));
@@ -176,26 +252,30 @@ mod tests {
 
     #[test]
     fn a_token_is_wanted_where_there_is_one() {
-        let guard = Guard::new(Secrets::with_token(Some(Secret::parse("swordfish").unwrap())), false);
-        let with = |value: &str| guard.authorize(&request("/cluster", &[(AUTHORIZATION, value)])).is_ok();
+        let guard = Guard::new(Secrets::with_token(Some(Secret::parse("swordfish").unwrap())), PLAIN);
+        let with = |value: &str| {
+            guard.authorize(&request("/cluster", &[(AUTHORIZATION, value)]), &[Role::Read]).is_ok()
+        };
         assert!(with("Bearer swordfish") && with("bearer swordfish") && with("Bearer swordfish "));
         for wrong in
             ["", "swordfish", "Basic swordfish", "Bearer", "Bearer ", "Bearer swordfis", "Bearer swordfishh"]
         {
             assert!(!with(wrong), "{wrong}");
         }
-        assert!(guard.authorize(&request("/cluster", &[])).is_err());
+        assert!(guard.authorize(&request("/cluster", &[]), &[Role::Read]).is_err());
         assert!(
-            guard.authorize(&request("/health", &[])).is_ok()
-                && guard.authorize(&request("/ready", &[])).is_ok()
+            guard.authorize(&request("/health", &[]), &[Role::Read]).is_ok()
+                && guard.authorize(&request("/ready", &[]), &[Role::Read]).is_ok()
         );
-        assert!(guard.authorize(&request("/ready/", &[])).is_err());
+        assert!(guard.authorize(&request("/ready/", &[]), &[Role::Read]).is_err());
     }
 
     #[test]
     fn web_pages_are_kept_out_where_there_is_none() {
-        let guard = Guard::new(Secrets::with_token(None), false);
-        let passes = |pairs: &[(HeaderName, &str)]| guard.authorize(&request("/cluster", pairs)).is_ok();
+        let guard = Guard::new(Secrets::with_token(None), PLAIN);
+        let passes = |pairs: &[(HeaderName, &str)]| {
+            guard.authorize(&request("/cluster", pairs), &[Role::Read]).is_ok()
+        };
         for host in ["127.0.0.1:8080", "localhost:8080", "[::1]:8080", "localhost", "10.0.0.1"] {
             assert!(passes(&[(HOST, host)]), "{host}");
             assert!(passes(&[(HOST, host), (ORIGIN, &format!("http://{host}"))]), "{host}");

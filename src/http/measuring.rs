@@ -12,7 +12,7 @@ use tumen_actors::partitions::call_durations::{CallDurations, Outcome};
 use tumen_actors::trace::{self, Step};
 use tumen_core::trace_context::TraceContext;
 
-use super::audit_layer::is_data_path;
+use super::role::is_data_path;
 
 /// Middleware that counts the time until the head of the response.
 pub(super) async fn time(

@@ -33,7 +33,7 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
             route.name
         ))
     })?;
-    if route.receiver == Receiver::EntityQuery {
+    if route.is_query {
         // Some clients send a key with every POST, and a query needs none.
         options.idempotency_key = None;
     }

@@ -14,6 +14,11 @@ pub(super) async fn show(State(app): State<AppState>) -> Json<Value> {
     Json(describe(&app.node.json().routes))
 }
 
+/// Returns the path of each built-in operation.
+pub(super) fn built_in_paths() -> impl Iterator<Item = &'static str> {
+    OPERATIONS.lines().skip(1).filter_map(|line| line.split(' ').nth(1))
+}
+
 fn describe(routes: &[JsonRoute]) -> Value {
     let mut paths = json!({});
     for line in OPERATIONS.lines().skip(1) {

@@ -7,7 +7,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::Response;
-use axum::routing::{get, post, put};
+use axum::routing::{any, get, post, put};
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -53,14 +53,26 @@ use crate::worker::check_key;
 /// Maximum total size, in KiB, of request bodies that are being read or processed: 64 MiB.
 const BODIES_KIB_MAX: usize = 64 << 10;
 
-/// Creates the router of a node.
+/// Creates the router of a node's port: tumen's routes, then those of the application.
 pub(crate) fn routes(node: Node, stopping: CancellationToken) -> Router {
-    let access_guard = Guard::new(node.secrets().clone(), node.config().requires_https());
+    let access_guard = Guard::of(&node);
+    let own = node.own_routes().router(&node, &access_guard, &stopping);
+    let routes = built_in(node, stopping, access_guard);
+    match own {
+        Some(own) => routes.fallback_service(own),
+        None => routes,
+    }
+}
+
+/// Creates the router with tumen's routes.
+pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Guard) -> Router {
     let durations = Arc::default();
     let listeners = Arc::new(Semaphore::new(LISTENERS_MAX));
     let bodies = Arc::new(Semaphore::new(BODIES_KIB_MAX));
     let kv = || get(kv::get).put(kv::put).delete(kv::delete);
-    Router::new()
+    // The guard serves the files. Their routes only keep these paths from the application.
+    console::files::reserved_paths()
+        .fold(Router::new(), |routes, path| routes.route_service(path, any(unknown_route)))
         .route("/health", get(alive))
         .route("/health/cluster", get(health::cluster))
         .route("/health/nodes", get(health::nodes))
@@ -144,7 +156,7 @@ pub(crate) fn routes(node: Node, stopping: CancellationToken) -> Router {
         .method_not_allowed_fallback(wrong_method)
         .layer(from_fn(content::check))
         .layer(from_fn(measuring::trace))
-        .layer(from_fn_with_state(access_guard, guard))
+        .layer(from_fn_with_state((access_guard, node.clone()), guard))
         .layer(from_fn_with_state(Arc::clone(&durations), measuring::time))
         .with_state(AppState { node, stopping, listeners, bodies, durations, loads: Arc::default() })
 }
@@ -330,7 +342,7 @@ async fn rebalance(State(app): State<AppState>) -> Result<Json<shapes::Rebalance
     }))
 }
 
-async fn unknown_route(uri: Uri) -> ErrorResponse {
+pub(super) async fn unknown_route(uri: Uri) -> ErrorResponse {
     let path: String = uri.path().chars().take(64).collect();
     ErrorResponse::not_found(format!("there is no route {path}"))
 }

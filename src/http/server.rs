@@ -3,19 +3,23 @@
 //! ```text
 //!  accept ─▶ free slot? ─ no ─▶ one request: a probe is answered, any other gets 503
 //!               └ yes ─▶ head in time? ─▶ routes ─▶ response read in time? ─▶ next request
+//!                                          └ upgrade ─▶ the application owns the socket, which keeps its slot
 //!  stop ───▶ no new requests ─▶ requests under way finish ─▶ deadline ─▶ connections are closed
 //! ```
 
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::extract::ConnectInfo;
+use axum::http::header::UPGRADE;
 use axum::http::{Request, StatusCode};
 use axum::response::IntoResponse;
+use futures_util::TryFutureExt;
 use futures_util::future::{Either, ready};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -30,10 +34,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tumen_actors::transport::tls::{TLS_HANDSHAKE, Tls};
 
-use super::audit_layer::{ClientAddress, Encrypted};
+use super::audit_layer::Encrypted;
 use super::error_response::ErrorResponse;
 use super::head_timer::HeadTimer;
-use super::socket::{Socket, Stream};
+use super::socket::{Closer, Socket, Stream};
 use crate::open_files;
 
 /// Delay before the next connection is accepted after an error, for example if the process has too many open files.
@@ -48,6 +52,9 @@ const CONNECTIONS_MIN: usize = 16;
 
 /// Paths that are served above the limit. A probe that fails would restart a healthy node, or take its clients away.
 const PROBES: [&str; 2] = ["/health", "/ready"];
+
+/// Time in which the application can close its upgraded connections itself when the server stops.
+const UPGRADED_STOP_WITHIN: Duration = Duration::from_millis(200);
 
 /// Limits for clients.
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +85,12 @@ impl Limits {
     /// Number of concurrent connections that fit into the limit of open files.
     pub(super) fn connections_allowed(&self) -> usize {
         self.connections_max.min(open_files::http_share().saturating_sub(SURPLUS_MAX).max(CONNECTIONS_MIN))
+    }
+
+    /// Number of connections in use above which no WebSocket opens. The rest is for operators and ordinary requests.
+    fn web_sockets_allowed(&self) -> usize {
+        let allowed = self.connections_allowed();
+        allowed - allowed / 8
     }
 }
 
@@ -172,15 +185,11 @@ impl Acceptor {
             match accepted {
                 Ok((stream, client)) => match self.reserve_slot() {
                     slot @ Some(_) => {
-                        drop(self.tasks.spawn(self.clone().serve(stream, ClientAddress(client), slot)));
+                        drop(self.tasks.spawn(self.clone().serve(stream, client, slot)));
                     }
                     None => {
                         make_room(&mut surplus).await;
-                        surplus.push_back(self.tasks.spawn(self.clone().serve(
-                            stream,
-                            ClientAddress(client),
-                            None,
-                        )));
+                        surplus.push_back(self.tasks.spawn(self.clone().serve(stream, client, None)));
                     }
                 },
                 // Either the client has disconnected already, or the process has too many open files. Both are temporary.
@@ -197,7 +206,7 @@ impl Acceptor {
         Arc::clone(&self.slots).try_acquire_owned().ok().filter(|_| used < self.limits.connections_allowed())
     }
 
-    async fn serve(self, stream: TcpStream, client: ClientAddress, slot: Option<OwnedSemaphorePermit>) {
+    async fn serve(self, stream: TcpStream, client: SocketAddr, slot: Option<OwnedSemaphorePermit>) {
         let abort = self.abort.clone();
         tokio::select! {
             biased;
@@ -223,55 +232,70 @@ impl Acceptor {
         result.inspect_err(|error| tracing::debug!(%error, "TLS handshake of an HTTP client failed")).ok()
     }
 
-    async fn serve_requests(self, stream: TcpStream, client: ClientAddress, has_slot: bool) {
+    async fn serve_requests(self, stream: TcpStream, client: SocketAddr, has_slot: bool) {
         // Responses are small. Nagle's algorithm would only delay them.
         drop(stream.set_nodelay(true));
         let Some(stream) = self.negotiate(stream).await else { return };
         let is_encrypted = matches!(stream, Stream::Right(_));
         let socket = Socket::new(stream, self.limits.stalled_after);
-        let timer = HeadTimer { limits: self.limits, received: socket.received(), slots: self.slots };
-        let io = TokioIo::new(socket);
+        let closer = Closer(socket.shared());
+        let (limits, slots, shared) = (self.limits, self.slots, socket.shared());
+        let timer = HeadTimer { limits, received: socket.received(), slots: Arc::clone(&slots) };
         let routes = TowerToHyperService::new(self.routes);
         let service = service_fn(move |mut request: Request<Incoming>| {
-            if !has_slot && !PROBES.contains(&request.uri().path()) {
+            let is_refused = if has_slot {
+                is_web_socket(&request)
+                    && limits.connections_max - slots.available_permits() > limits.web_sockets_allowed()
+            } else {
+                !PROBES.contains(&request.uri().path())
+            };
+            if is_refused {
                 let message = "too many connections; retry later";
                 let refusal = ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message);
                 return Either::Left(ready(Ok(refusal.into_response())));
             }
-            request.extensions_mut().insert(client);
+            request.extensions_mut().insert(ConnectInfo(client));
             if is_encrypted {
                 request.extensions_mut().insert(Encrypted);
             }
-            Either::Right(routes.call(request))
+            let shared = Arc::clone(&shared);
+            Either::Right(routes.call(request).inspect_ok(move |response| match response.status() {
+                StatusCode::SWITCHING_PROTOCOLS => shared.begin_upgrade(),
+                _ => shared.begin_response(),
+            }))
         });
         let mut connection = http1::Builder::new()
             .keep_alive(has_slot)
             .timer(timer)
             // The timer ignores this value and applies the limits itself.
-            .header_read_timeout(self.limits.head_within)
-            .serve_connection(io, service);
-        let ended = {
-            let mut polled = pin!(std::future::poll_fn(|cx| connection.poll_without_shutdown(cx)));
-            tokio::select! {
-                ended = polled.as_mut() => Some(ended),
-                () = self.stopping.cancelled() => None,
-            }
+            .header_read_timeout(limits.head_within)
+            .serve_connection(TokioIo::new(socket), service)
+            .with_upgrades();
+        let Some(ended) = self.stopping.run_until_cancelled(&mut connection).await else {
+            Pin::new(&mut connection).graceful_shutdown();
+            drop(connection.await);
+            return;
         };
-        match ended {
+        match (connection.into_parts().map(|parts| parts.io.into_inner()), ended) {
+            (_, Err(error)) if !error.is_parse() && !error.is_parse_too_large() => {
+                tracing::debug!(%error, "HTTP connection ended");
+            }
             // The client may still be sending a body that was rejected unread. Closing the connection now would lose the
             // response.
-            Some(Ok(())) => connection.into_parts().io.into_inner().linger().await,
-            Some(Err(error)) if error.is_parse() || error.is_parse_too_large() => {
-                connection.into_parts().io.into_inner().linger().await;
-            }
-            Some(Err(error)) => tracing::debug!(%error, "HTTP connection ended"),
-            None => {
-                let mut connection = pin!(connection);
-                connection.as_mut().graceful_shutdown();
-                drop(connection.await);
+            (Some(socket), _) => socket.linger().await,
+            (None, _) => {
+                self.stopping.run_until_cancelled(closer.0.dropped()).await;
+                drop(tokio::time::timeout(UPGRADED_STOP_WITHIN, closer.0.dropped()).await);
             }
         }
     }
+}
+
+fn is_web_socket(request: &Request<Incoming>) -> bool {
+    request
+        .headers()
+        .get(UPGRADE)
+        .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
 /// Closes the oldest of the connections above the limit, if there are as many as allowed.

@@ -6,17 +6,19 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use rustix::net::{Shutdown, sockopt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::shapes::ErrorBody;
 
@@ -28,8 +30,13 @@ const LINGER_LEN_MAX: usize = 16 << 20;
 /// Maximum time for that.
 const LINGER_WITHIN: Duration = Duration::from_secs(2);
 
+/// Silence on an upgraded connection after which the system checks that its client still exists, and the interval of the checks.
+const PROBED_AFTER: Duration = Duration::from_secs(60);
+const PROBED_EVERY: Duration = Duration::from_secs(10);
+
 pub(super) struct Socket {
-    stream: Stream,
+    shared: Arc<SharedSocket>,
+    _open: DropGuard,
     stalled_after: Duration,
     stall: Option<Pin<Box<Sleep>>>,
     /// Bytes of the response that replaces the library's bare answer, as far as they are not written yet.
@@ -37,9 +44,82 @@ pub(super) struct Socket {
     received: Arc<AtomicU64>,
 }
 
+/// The part of a socket that the server keeps. After an upgrade, a task of the application owns the [`Socket`].
+pub(super) struct SharedSocket {
+    stream: Mutex<Stream>,
+    /// True from a response of the routes until the next flush. Its bytes are no answer of the library, however they look.
+    is_responding: AtomicBool,
+    is_upgraded: AtomicBool,
+    dropped: CancellationToken,
+}
+
+impl SharedSocket {
+    /// Notes that the next bytes are a response of the routes.
+    pub(super) fn begin_response(&self) {
+        self.is_responding.store(true, Ordering::Relaxed);
+    }
+
+    /// Notes that the connection changes to another protocol. It has no idle timeout from now on, so a client that has vanished
+    /// would keep its slot for ever without TCP's probes.
+    pub(super) fn begin_upgrade(&self) {
+        self.is_upgraded.store(true, Ordering::Relaxed);
+        let stream = self.stream();
+        let probing = sockopt::set_socket_keepalive(tcp(&stream), true)
+            .and(sockopt::set_tcp_keepidle(tcp(&stream), PROBED_AFTER))
+            .and(sockopt::set_tcp_keepintvl(tcp(&stream), PROBED_EVERY));
+        if let Err(error) = probing {
+            tracing::debug!(%error, "keepalive of an upgraded HTTP connection not set");
+        }
+    }
+
+    /// Waits until the [`Socket`] is dropped.
+    pub(super) async fn dropped(&self) {
+        self.dropped.cancelled().await;
+    }
+
+    fn stream(&self) -> MutexGuard<'_, Stream> {
+        self.stream.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Ends a connection when it is dropped, whoever owns the [`Socket`]. The owner then reads the end of the stream.
+pub(super) struct Closer(pub(super) Arc<SharedSocket>);
+
+impl Drop for Closer {
+    fn drop(&mut self) {
+        if !self.0.dropped.is_cancelled() {
+            // An error means that the client has closed it already.
+            let _ = rustix::net::shutdown(tcp(&self.0.stream()), Shutdown::Both);
+        }
+    }
+}
+
+fn tcp(stream: &Stream) -> &TcpStream {
+    match stream {
+        Either::Left(plain) => plain,
+        Either::Right(encrypted) => encrypted.get_ref().0,
+    }
+}
+
 impl Socket {
     pub(super) fn new(stream: Stream, stalled_after: Duration) -> Self {
-        Self { stream, stalled_after, stall: None, error_response: Bytes::new(), received: Arc::default() }
+        let dropped = CancellationToken::new();
+        let _open = dropped.clone().drop_guard();
+        let (is_responding, is_upgraded) = Default::default();
+        let shared =
+            Arc::new(SharedSocket { stream: Mutex::new(stream), is_responding, is_upgraded, dropped });
+        Self {
+            shared,
+            _open,
+            stalled_after,
+            stall: None,
+            error_response: Bytes::new(),
+            received: Arc::default(),
+        }
+    }
+
+    pub(super) fn shared(&self) -> Arc<SharedSocket> {
+        Arc::clone(&self.shared)
     }
 
     /// Returns the counter of the bytes that the client has sent.
@@ -51,10 +131,10 @@ impl Socket {
     /// connection.
     pub(super) async fn linger(mut self) {
         let drain = async {
-            drop(tokio::io::AsyncWriteExt::shutdown(&mut self.stream).await);
+            drop(self.shutdown().await);
             let (mut left, mut buffer) = (LINGER_LEN_MAX, vec![0; 16 << 10]);
             while left > 0 {
-                match self.stream.read(&mut buffer).await {
+                match self.read(&mut buffer).await {
                     Ok(0) | Err(_) => return,
                     Ok(len) => left = left.saturating_sub(len),
                 }
@@ -78,12 +158,12 @@ impl Socket {
 
     /// Only TLS has bytes to flush. A plain flush succeeds immediately, which is no sign that the client reads.
     fn check_flush(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<()>>) -> Poll<io::Result<()>> {
-        if matches!(self.stream, Either::Left(_)) { polled } else { self.check_stall(cx, polled) }
+        if matches!(*self.shared.stream(), Either::Left(_)) { polled } else { self.check_stall(cx, polled) }
     }
 
     fn poll_error_response(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.error_response.has_remaining() {
-            let polled = Pin::new(&mut self.stream).poll_write(cx, &self.error_response);
+            let polled = Pin::new(&mut *self.shared.stream()).poll_write(cx, &self.error_response);
             let written = ready!(self.check_stall(cx, polled))?;
             self.error_response.advance(written);
         }
@@ -93,12 +173,12 @@ impl Socket {
 
 impl AsyncRead for Socket {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        let polled = Pin::new(&mut *self.shared.stream()).poll_read(cx, buffer);
         self.received.fetch_add((buffer.filled().len() - before) as u64, Ordering::Relaxed);
         polled
     }
@@ -107,29 +187,32 @@ impl AsyncRead for Socket {
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_error_response(cx))?;
-        if let Some(refusal) = with_error_body(bytes) {
+        let SharedSocket { is_responding, is_upgraded, .. } = &*self.shared;
+        let is_of_routes = is_responding.load(Ordering::Relaxed) || is_upgraded.load(Ordering::Relaxed);
+        if !is_of_routes && let Some(refusal) = with_error_body(bytes) {
             self.error_response = refusal;
             return Poll::Ready(Ok(bytes.len()));
         }
-        let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        let polled = Pin::new(&mut *self.shared.stream()).poll_write(cx, bytes);
         self.check_stall(cx, polled)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_error_response(cx))?;
-        let polled = Pin::new(&mut self.stream).poll_flush(cx);
+        self.shared.is_responding.store(false, Ordering::Relaxed);
+        let polled = Pin::new(&mut *self.shared.stream()).poll_flush(cx);
         self.check_flush(cx, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_error_response(cx))?;
-        let polled = Pin::new(&mut self.stream).poll_shutdown(cx);
+        let polled = Pin::new(&mut *self.shared.stream()).poll_shutdown(cx);
         self.check_flush(cx, polled)
     }
 }
 
 /// Returns the complete response that replaces `bytes` if they are one of the library's own answers: a client error with an
-/// empty body. None of our responses looks like this.
+/// empty body.
 fn with_error_body(bytes: &[u8]) -> Option<Bytes> {
     let head = bytes.strip_prefix(b"HTTP/1.1 4").filter(|_| bytes.ends_with(b"\r\n\r\n"))?;
     let head = std::str::from_utf8(head).ok()?.to_ascii_lowercase();

@@ -9,6 +9,7 @@ use tumen_actors::entities::EntityKind;
 
 use super::handle::{Inner, Node};
 use crate::error::{Error, Result};
+use crate::http::OwnRoutes;
 use crate::json::JsonInterface;
 
 pub(crate) struct Application {
@@ -16,6 +17,7 @@ pub(crate) struct Application {
     node: Option<NodeCell>,
     pub(crate) entities: Vec<Arc<EntityKind>>,
     pub(crate) json: JsonInterface,
+    pub(super) own_routes: OwnRoutes,
     /// Names of the messages that each kind of entity and of child must tell apart.
     pub(crate) message_names: Vec<Vec<&'static str>>,
     /// True if the node sends messages as it does beside members before 0.1.2, for a test.
@@ -39,6 +41,7 @@ impl Application {
             node: None,
             entities: Vec::new(),
             json,
+            own_routes: OwnRoutes::NONE,
             message_names: Vec::new(),
             always_sends_paths: false,
             problems: Vec::new(),

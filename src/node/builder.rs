@@ -28,6 +28,7 @@ use super::singletons::Singleton;
 use crate::config::{Config, Layer, Source, Value};
 use crate::entity::{self, Entity, EntityHandlers};
 use crate::error::{Error, Result};
+use crate::http::Role;
 use crate::kv::Kv;
 use crate::names::echo::Echo;
 use crate::names::{Child, ChildHandlers, ChildSpec, child_kind};
@@ -410,6 +411,39 @@ impl<C> Builder<C> {
             Ok(Singleton { name, spec })
         });
         self.children.singletons.push(singleton);
+        self
+    }
+
+    /// Serves routes of your own on the node's HTTP port, behind its TLS. They need no token. A handler can take [`Node`] as an
+    /// argument, and return [`Error`].
+    ///
+    /// tumen's routes come first, and [`Builder::start`] refuses a route that takes the path of one. `/` is free: the dashboard
+    /// is also at `/dashboard`.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// use tumen::axum::{Router, routing::get};
+    ///
+    /// async fn hello(node: Node) -> String {
+    ///     format!("hello from {}", node.name())
+    /// }
+    ///
+    /// Node::builder("shop", "node-1").http("127.0.0.1:8080").routes(Router::new().route("/", get(hello)));
+    /// ```
+    ///
+    /// # Panics
+    /// As [`axum::Router::merge`] does: an earlier call has added the same route, or both routers have a fallback.
+    pub fn routes(mut self, routes: axum::Router) -> Self {
+        self.application.own_routes.add(None, routes);
+        self
+    }
+
+    /// As [`Self::routes`], for clients with a token that includes `role`. A node without tokens serves them as it serves its own
+    /// routes: to its machine, and not to pages of other sites.
+    ///
+    /// A browser presents the token of a WebSocket as `new WebSocket(url, ["bearer", token])`.
+    pub fn routes_for(mut self, role: Role, routes: axum::Router) -> Self {
+        self.application.own_routes.add(Some(role), routes);
         self
     }
 

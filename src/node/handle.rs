@@ -24,7 +24,7 @@ use super::message_names::MessageNames;
 use super::secrets::{Secrets, SecretsReloaded};
 use crate::config::{Config, Reading};
 use crate::error::{Error, Result};
-use crate::http::Server;
+use crate::http::{OwnRoutes, Server};
 use crate::json::{JsonInterface, ReadArgs};
 
 /// Interval between two checks of readiness while a caller waits for it.
@@ -56,6 +56,7 @@ pub(super) struct Inner {
     pub(super) replicated_kinds: BTreeMap<Kind, bool>,
     pub(super) entity_kinds: EntityKinds,
     pub(super) json: JsonInterface,
+    pub(super) own_routes: OwnRoutes,
     pub(super) message_names: MessageNames,
     pub(super) secrets: Secrets,
     /// The last round trip to each connected node. Only a node with an HTTP port measures them.
@@ -115,6 +116,15 @@ impl Node {
 
     pub(crate) fn json(&self) -> &JsonInterface {
         &self.inner.json
+    }
+
+    pub(crate) fn own_routes(&self) -> &OwnRoutes {
+        &self.inner.own_routes
+    }
+
+    /// Returns the token that is cancelled when the node begins to stop.
+    pub(crate) fn stopping(&self) -> &CancellationToken {
+        &self.inner.stopping
     }
 
     /// Returns the node's events, which are numbered and kept for a while.

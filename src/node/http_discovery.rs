@@ -19,8 +19,9 @@ use tumen_core::cluster::transport::reachability::{DialAttempts, UnreachableAddr
 use ureq::Agent;
 use ureq::http::{Response, StatusCode};
 
-use super::secrets::{Role, Secrets};
+use super::secrets::Secrets;
 use crate::config::{Address, Config, Value};
+use crate::http::Role;
 use crate::http::shapes::{Cluster, ErrorBody};
 use crate::https;
 

@@ -12,31 +12,14 @@ use tumen_actors::transport::tls::Tls;
 use tumen_actors::transport::{Cookie, Cookies};
 
 use crate::config::{Config, ConfigErrors, FileSecrets, Reading, Secret};
+use crate::http::Role;
 
 /// The secrets that a node accepts at present. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Secrets {
     cookies: Cookies,
-    tokens: Arc<[ArcSwapOption<Secret>; 3]>,
+    tokens: Arc<[ArcSwapOption<Secret>; 4]>,
     tls: Option<Tls>,
-}
-
-/// The permissions of an HTTP token. Each role includes those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Role {
-    Read,
-    Write,
-    Operate,
-}
-
-impl Role {
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Operate => "operate",
-        }
-    }
 }
 
 /// Result of [`Node::reload_secrets`](crate::Node::reload_secrets).
@@ -65,7 +48,7 @@ impl Secrets {
 
     #[cfg(test)]
     pub(crate) fn with_token(token: Option<Secret>) -> Self {
-        let tokens = Arc::new([None, None, token].map(ArcSwapOption::from_pointee));
+        let tokens = Arc::new([None, None, None, token].map(ArcSwapOption::from_pointee));
         Self { cookies: Cookie::none().into(), tokens, tls: None }
     }
 

@@ -60,6 +60,7 @@ async fn start_node(
     mut application: Application,
 ) -> Result<Node> {
     application.check()?;
+    application.own_routes.check().await?;
     let (node_cell, entity_kinds) = (application.node(), EntityKinds(application.entities.into()));
     if !entity_kinds.0.is_empty() {
         if config.consistency.is_available() {
@@ -94,6 +95,11 @@ async fn start_node(
         }
     };
     let Ports { addresses, connect, listener, http } = ports;
+    if listener.is_some() && http.is_none() && !application.own_routes.is_empty() {
+        tracing::warn!(
+            "the application's routes are not served, because the node has no HTTP port; set `http`"
+        );
+    }
     let http_seeds = HttpDiscovery::new(&config, addresses.http.as_deref(), &secrets);
     let discover =
         http_discovery::combine(http_seeds.clone().map(HttpDiscovery::into_function), hooks.discover);
@@ -114,6 +120,7 @@ async fn start_node(
         replicated_kinds,
         entity_kinds,
         json: application.json,
+        own_routes: application.own_routes,
         message_names,
         secrets,
         round_trips: Mutex::default(),

@@ -100,7 +100,9 @@ impl<W: Worker> WorkerHandlers<W> {
     where
         W: Query<M>,
     {
-        self.routes.push(JsonRoute::of::<M>(Receiver::Worker, W::KIND, name));
+        let mut route = JsonRoute::of::<M>(Receiver::Worker, W::KIND, name);
+        route.is_query = true;
+        self.routes.push(route);
         self.queries::<M>()
     }
 

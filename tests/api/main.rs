@@ -16,3 +16,4 @@ mod one_node;
 mod pubsub;
 mod topics;
 mod tree;
+mod web_sockets;

@@ -18,6 +18,10 @@ impl HttpClient {
         Self(TowerToHyperService::new(cluster.http_routes(node)))
     }
 
+    pub(crate) fn with(routes: axum::Router) -> Self {
+        Self(TowerToHyperService::new(routes))
+    }
+
     /// Sends a request such as `GET /health`, and returns the status and the body of the response.
     pub(crate) async fn send(&self, request: &str, body: impl Into<Body>) -> (u16, String) {
         let (head, body) = self.open(request, &[], body).await.into_parts();

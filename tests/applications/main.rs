@@ -36,6 +36,7 @@ mod kinds;
 mod kinds_on_disk;
 mod lost_nodes;
 mod message_names;
+mod own_routes;
 mod registry;
 mod releases;
 mod reminder_clocks;

@@ -29,7 +29,7 @@ const LINE_LEN_MAX: u64 = 1 << 20;
 /// Options for the node to contact and for the output.
 #[derive(Clone, Debug, Args)]
 pub(super) struct CommonArgs {
-    /// HTTP address of any node of the cluster.
+    /// HTTP address of any node of the cluster, with the path of its routes if they are part of another server.
     #[arg(long, value_name = "URL", env = "TUMEN_HTTP", default_value = "http://127.0.0.1:8080", value_parser = base_url)]
     http: String,
     /// Print the result as JSON.
@@ -46,18 +46,23 @@ pub(super) struct CommonArgs {
     tls_ca_file: Option<PathBuf>,
 }
 
-/// Parses `http://HOST:PORT` or `https://HOST:PORT`. The prefix `http://` is optional.
+/// Parses `http://HOST:PORT` or `https://HOST:PORT`. The prefix `http://` is optional. A path may follow, if the routes are
+/// part of another server.
 fn base_url(text: &str) -> Result<String, String> {
     let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
     if !["http", "https"].contains(&scheme) {
         return Err("nodes support only http and https".into());
     }
-    let address = Address::parse(rest.trim_end_matches('/')).map_err(|why| format!("the address {why}"))?;
-    Ok(format!("{scheme}://{address}"))
+    let (address, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let address = Address::parse(address).map_err(|why| format!("the address {why}"))?;
+    if path.contains(['?', '#', ' ']) {
+        return Err("only a path may follow the address".into());
+    }
+    Ok(format!("{scheme}://{address}{}", path.trim_end_matches('/')))
 }
 
 fn address_of(url: &str) -> Option<Address> {
-    Address::parse(url.split_once("://")?.1).ok()
+    Address::parse(url.split_once("://")?.1.split('/').next()?).ok()
 }
 
 fn is_loopback(url: &str) -> bool {
@@ -517,7 +522,8 @@ mod tests {
     fn urls_may_be_short() {
         assert_eq!(base_url("127.0.0.1:8101").as_deref(), Ok("http://127.0.0.1:8101"));
         assert_eq!(base_url("http://[::1]:80/").as_deref(), Ok("http://[::1]:80"));
-        assert!(base_url("ftp://a:1").is_err() && base_url("a").is_err() && base_url("a:1/x").is_err());
+        assert_eq!(base_url("a:1/x/y/").as_deref(), Ok("http://a:1/x/y"));
+        assert!(base_url("ftp://a:1").is_err() && base_url("a").is_err() && base_url("a:1/x?y").is_err());
     }
 
     #[test]

@@ -13,8 +13,9 @@ macro_rules! script {
     };
 }
 
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: &[(&str, &str, &str)] = &[
     ("/", "text/html; charset=utf-8", include_str!("index.html")),
+    ("/dashboard", "text/html; charset=utf-8", include_str!("index.html")),
     ("/console/style.css", "text/css; charset=utf-8", include_str!("style.css")),
     script!("api.js"),
     script!("dom.js"),
@@ -28,9 +29,14 @@ const FILES: [(&str, &str, &str); 12] = [
     script!("timeline.js"),
 ];
 
+/// Returns the paths that an application cannot take: all but `/`.
+pub(in crate::http) fn reserved_paths() -> impl Iterator<Item = &'static str> {
+    FILES.iter().map(|(path, ..)| *path).filter(|path| *path != "/")
+}
+
 /// Returns the file of the dashboard at this path.
 pub fn console_file(path: &str) -> Option<Response> {
-    let (_, content_type, text) = FILES.into_iter().find(|(known, ..)| *known == path)?;
+    let (_, content_type, text) = FILES.iter().copied().find(|(known, ..)| *known == path)?;
     let headers = [
         (CONTENT_TYPE, content_type),
         (CACHE_CONTROL, "no-cache"),

@@ -1,0 +1,84 @@
+//! The roles of HTTP tokens, and the roles that each of tumen's routes needs.
+
+use axum::http::{Method, Uri};
+
+use super::messages::segment;
+use crate::json::JsonRoute;
+
+/// The permissions of an HTTP token.
+///
+/// ```text
+///  Client ─┬─▶ Write ─▶ Operate        each role includes those to its left
+///  Read ───┘
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Role {
+    /// Sends messages and queries to entities, and watches their events. It reads no states and no keys.
+    Client,
+    /// Sends every `GET` request, and queries.
+    Read,
+    /// Also writes keys, publishes, and sends all messages.
+    Write,
+    /// Does everything.
+    Operate,
+}
+
+impl Role {
+    /// Returns whether this role permits everything that `other` does.
+    pub fn includes(self, other: Self) -> bool {
+        self == other || self == Self::Operate || (self == Self::Write && other != Self::Operate)
+    }
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Client => "client",
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Operate => "operate",
+        }
+    }
+}
+
+/// Returns the least roles that permit a request to one of tumen's routes. One of them is enough.
+pub(super) fn required_roles(method: &Method, uri: &Uri, routes: &[JsonRoute]) -> &'static [Role] {
+    let is_get = matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS);
+    let is_post = method == Method::POST;
+    match segments(uri.path()) {
+        [Some("entities"), _, _, Some("events"), None] if is_get => &[Role::Client, Role::Read],
+        _ if is_get => &[Role::Read],
+        [Some("entities"), _, _, Some(_), None] if is_post => {
+            if is_query(uri, "entities", routes) {
+                &[Role::Client, Role::Read]
+            } else {
+                &[Role::Client]
+            }
+        }
+        [Some("workers"), _, _, Some(_), None] if is_post && is_query(uri, "workers", routes) => {
+            &[Role::Read]
+        }
+        _ if is_data_path(uri.path()) => &[Role::Write],
+        _ => &[Role::Operate],
+    }
+}
+
+fn is_query(uri: &Uri, root: &str, routes: &[JsonRoute]) -> bool {
+    let (Ok(kind), Ok(name)) = (segment(uri, 1), segment(uri, 3)) else { return false };
+    routes
+        .iter()
+        .any(|route| route.is_query && route.root() == root && route.kind == kind && route.name == name)
+}
+
+/// Returns whether a path leads to keys, or takes messages.
+pub(super) fn is_data_path(path: &str) -> bool {
+    matches!(
+        segments(path),
+        [Some("entities" | "kv" | "topics" | "workers"), ..]
+            | [Some("children" | "singletons"), _, Some("echo"), None, _]
+    )
+}
+
+fn segments(path: &str) -> [Option<&str>; 5] {
+    let mut segments = path.split('/').skip(1);
+    [(); 5].map(|()| segments.next())
+}
