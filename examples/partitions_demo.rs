@@ -51,13 +51,13 @@ async fn show(node: &Node) -> Result<()> {
             list(&replica_nodes)
         );
     }
-    let held = node.partitions_for_node(node.name().as_str())?;
+    let held = node.admin().partitions_for_node(node.name().as_str())?;
     let primaries = held.iter().filter(|partition| partition.primary_node.as_ref() == Some(node.name()));
     println!("{} is primary of {} and replica of the rest of {}", node.name(), primaries.count(), held.len());
 
     let mut plans = node.subscribe::<AssignmentsUpdated>();
     while let Some(AssignmentsUpdated { snapshot, .. }) = plans.next().await {
-        let stats = node.partition_stats();
+        let stats = node.admin().partition_stats();
         let counts: Vec<_> =
             stats.partitions_per_node.iter().map(|(name, count)| format!("{name}: {count}")).collect();
         println!("version {} by {}, primaries {}", snapshot.version, snapshot.leader, counts.join(", "));
@@ -68,7 +68,7 @@ async fn show(node: &Node) -> Result<()> {
 /// Creates the partitions once enough nodes are up. All three nodes request this, but it happens only once.
 async fn create(node: &Node) -> Result<()> {
     loop {
-        match node.create_partitions().await {
+        match node.admin().create_partitions().await {
             Ok(CreateOutcome { version, changed }) => {
                 let by = if changed { "by this node" } else { "already" };
                 println!("the partitions are there, created {by}: version {version}");

@@ -108,11 +108,11 @@ pub use names::{
 #[allow(deprecated, reason = "earlier versions delivered events in this form")]
 pub use node::EventRecord;
 pub use node::{
-    AssignmentsUpdated, Builder, CastReport, ChildCounts, ChildInfo, ClusterEvent, ConfigEvent, ConfigValue,
-    ConfigWriteEvent, CreateOutcome, DeliveryPermit, EventKind, Group, GroupReplies, NameEvent, Node,
-    Partition, PartitionStats, RebalanceOutcome, Registration, ReplicaComparison, ReplicaRead, Replicas,
-    SecretsReloaded, SettingChanged, Subscription, SyncTask, Topic, TopicEvent, TopicSubscription,
-    UpgradeOutcome, WithPosition, WorkerRegistration,
+    Admin, AssignmentsUpdated, Builder, CastReport, ChildCounts, ChildInfo, ClusterConfig, ClusterEvent,
+    ConfigEvent, ConfigValue, ConfigWriteEvent, CreateOutcome, DeliveryPermit, EventKind, Group,
+    GroupReplies, NameEvent, Node, Partition, PartitionStats, RebalanceOutcome, Registration,
+    ReplicaComparison, ReplicaRead, Replicas, SecretsReloaded, SettingChanged, Subscription, SyncTask, Topic,
+    TopicEvent, TopicSubscription, UpgradeOutcome, WithPosition, WorkerRegistration,
 };
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions exported these names here")]
@@ -128,33 +128,46 @@ pub use ractor;
 pub use ractor::ActorCell;
 pub use state::ClusterState;
 pub use tumen_actors::exchange::{GroupInfo, PublishAcks};
-pub use tumen_actors::node::{ConfigFailure, ConfigWriteStep};
-/// Recovery of a cluster from one surviving node. See [`Node::recover_cluster`].
+pub use tumen_actors::node::{ConfigFailure, ConfigWriteStep, NotReady};
+/// Recovery of a cluster from one surviving node. See [`Admin::recover_cluster`].
 pub use tumen_actors::node::{NotRecovered, Recovered, Survey};
 pub use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 pub use tumen_core::assignment;
 pub use tumen_core::cluster::configuration::ExpectedVersion;
-pub use tumen_core::cluster::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
-/// Result of [`Node::drain_progress`].
+pub use tumen_core::cluster::coordinator::{
+    AskError, CrashDetection, CreatePolicy, Preview, RebalancePolicy,
+};
+/// Result of [`Admin::drain_progress`].
 pub use tumen_core::cluster::drains::{Progress as DrainProgress, Stage as DrainStage};
 pub use tumen_core::cluster::format::Format;
 /// Result of [`Node::health`].
 pub use tumen_core::cluster::health;
+pub use tumen_core::cluster::member::Member;
 pub use tumen_core::cluster::requests::AcceptLossOutcome;
-/// Settings that a running cluster can change. See [`Node::set_cluster_setting`].
-pub use tumen_core::cluster::settings::{ClusterSetting, Difference as SettingDifference, DifferenceKind};
+/// Settings that a running cluster can change. See [`Admin::set_cluster_setting`].
+pub use tumen_core::cluster::settings::{
+    ClusterSetting, Difference as SettingDifference, DifferenceKind, InvalidSetting,
+};
 pub use tumen_core::cluster::sides::SplitPolicy;
-pub use tumen_core::cluster::snapshot::{Mode, Snapshot};
+pub use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
 pub use tumen_core::cluster::topics::Overflow;
 pub use tumen_core::exchange::{PublishReport, TopicInfo};
-pub use tumen_core::partitioner::Partitioner;
-pub use tumen_core::partitions::identity::LogPosition;
+pub use tumen_core::ids::NameError;
+pub use tumen_core::partitioner::{KeyError, Partitioner, PartitionerError};
+pub use tumen_core::partitions::fence::Fence;
+pub use tumen_core::partitions::identity::{KeyLenError, LogPosition};
 pub use tumen_core::partitions::invariants::{Report as InvariantReport, Violation};
 pub use tumen_core::partitions::replica_check;
 pub use tumen_core::partitions::replica_set::ReplicaId;
 pub use tumen_core::partitions::request::CallError;
 pub use tumen_core::partitions::request_stats::RequestStats;
-pub use tumen_core::{ConfigVersion, Epoch, NodeBoot, NodeName, PartitionId, Term, Version};
+pub use tumen_core::partitions::routing::RouteError;
+/// Result of [`Admin::moves`].
+pub use tumen_core::partitions::transfers::messages::Shown as Transfer;
+pub use tumen_core::{
+    Boot, ClusterId, ClusterName, ConfigVersion, Epoch, Generation, GroupId, Kind, NodeBoot, NodeName,
+    PartitionId, Term, UnixMillis, Version,
+};
 pub use worker::{
     Backup, Context, Handle, Merge, Message, Query, Replicated, StoredState, Worker, WorkerError,
     WorkerHandlers, WorkerInfo,

@@ -7,6 +7,7 @@
 //!                                                         drop: nothing stops, `stop` does
 //! ```
 
+mod admin;
 mod application;
 mod backup;
 mod builder;
@@ -33,6 +34,7 @@ mod message_names;
 mod meta;
 mod name_events;
 mod names;
+mod old_methods;
 mod partition;
 mod partitions;
 mod recovery;
@@ -53,6 +55,7 @@ mod upgrade;
 mod views;
 mod worker_registry;
 
+pub use admin::Admin;
 pub(crate) use application::{Application, NodeCell, OwnNode};
 pub use builder::{Builder, Settings};
 pub(crate) use calls::EncodedMessage;
@@ -60,7 +63,7 @@ pub use cluster_event::{
     ClusterEvent, EventKind, MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
 };
 pub use cluster_settings::SettingChanged;
-pub use cluster_wide::{ConfigEvent, ConfigValue, ConfigWriteEvent};
+pub use cluster_wide::{ClusterConfig, ConfigEvent, ConfigValue, ConfigWriteEvent};
 pub(crate) use events::NotStored;
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions delivered events in this form")]

@@ -1,8 +1,8 @@
 //! The state of a cluster as one value, which can be imported into another cluster.
 //!
 //! ```text
-//!  Node::state ─▶ members and partitions            Node::export_state ─▶ the same and the data of kv
-//!  Node::import_state ◀─ the data of kv, by ordinary writes: the other cluster may have another number of partitions
+//!  Admin::state ─▶ members and partitions            Admin::export_state ─▶ the same and the data of kv
+//!  Admin::import_state ◀─ the data of kv, by ordinary writes: the other cluster may have another number of partitions
 //! ```
 //!
 //! Members and partitions are for information only. An import does not apply them, because each cluster assigns its
@@ -18,6 +18,7 @@ use tumen_core::{Epoch, GroupId, PartitionId};
 
 use crate::error::{Error, Result};
 use crate::kv::{CompareAndSet, Compared, Get, Kv, Precondition, Put, Scan, Value};
+use crate::node::Admin;
 use crate::node::{Node, Partition};
 use crate::worker::Worker;
 
@@ -181,33 +182,73 @@ impl ClusterState {
     }
 }
 
-impl Node {
+impl Admin<'_> {
     /// Returns the members and partitions that this node knows, without any data. It sends no request to other nodes.
-    pub fn state(&self) -> ClusterState {
-        self.cluster_view().map_or_else(
+    pub fn state(self) -> ClusterState {
+        self.node.cluster_view().map_or_else(
             || ClusterState {
                 format: FORMAT,
-                cluster: self.config().cluster.to_string(),
-                mode: Mode::to_string(&self.config().mode),
+                cluster: self.node.config().cluster.to_string(),
+                mode: Mode::to_string(&self.node.config().mode),
                 ..ClusterState::default()
             },
             |known| ClusterState::of(known.view()),
         )
     }
 
-    /// Returns the same as [`Node::state`] and the data of the worker `kv`. It reads the primaries one after the other and
+    /// Returns the same as [`Admin::state`] and the data of the worker `kv`. It reads the primaries one after the other and
     /// holds all data in memory.
     ///
     /// # Errors
     /// A primary does not answer, no snapshot is known yet, or this node does not host `kv`. Nothing changed.
-    pub async fn export_state(&self) -> Result<ClusterState> {
+    pub async fn export_state(self) -> Result<ClusterState> {
         let mut state = self.state();
         for partition in self.list_partitions() {
-            state.kv.push(self.export_partition(&partition).await?);
+            state.kv.push(self.node.export_partition(&partition).await?);
         }
         Ok(state)
     }
 
+    /// Writes the data of `kv` from another cluster into this one, by ordinary writes. Each key goes to its partition in
+    /// this cluster and gets a new version. Without `overwrite`, the import first checks that none of the keys has a value
+    /// here.
+    ///
+    /// # Errors
+    /// Without `overwrite`, some keys have a value already. If the first check finds them, nothing is written. If another
+    /// client writes a key during the import, that value is kept. A primary does not answer. [`Error::changed`] returns
+    /// whether anything was written. Repeat the import with `overwrite` to write the rest.
+    pub async fn import_state(self, state: &ClusterState, overwrite: bool) -> Result<Imported> {
+        state.check()?;
+        if !overwrite {
+            for partition in &state.kv {
+                self.node.refuse_existing(&partition.entries).await?;
+            }
+        }
+        let mut done = Imported::default();
+        for partition in &state.kv {
+            let (one, failed) = match self.node.import_entries(&partition.entries, overwrite).await {
+                Ok(one) => (one, None),
+                Err((one, why)) => (one, Some(why)),
+            };
+            done.written += one.written;
+            done.overwritten += one.overwritten;
+            done.changed |= one.changed;
+            match failed {
+                Some(why) if done.changed => {
+                    let written = done.written;
+                    return Err(Error::failed(format!(
+                        "{written} keys were written before this error: {why}"
+                    )));
+                }
+                Some(why) => return Err(why),
+                None => {}
+            }
+        }
+        Ok(done)
+    }
+}
+
+impl Node {
     /// Reads the data of `kv` in one partition from its primary.
     pub(crate) async fn export_partition(&self, partition: &Partition) -> Result<KvState> {
         let mut tries = 1;
@@ -250,44 +291,6 @@ impl Node {
         });
         let (Epoch(epoch), sequence, exact) = (page.epoch, page.sequence, !page.value.more);
         Ok(KvState { partition: partition.to_string(), epoch, sequence, exact, entries: entries.collect() })
-    }
-
-    /// Writes the data of `kv` from another cluster into this one, by ordinary writes. Each key goes to its partition in
-    /// this cluster and gets a new version. Without `overwrite`, the import first checks that none of the keys has a value
-    /// here.
-    ///
-    /// # Errors
-    /// Without `overwrite`, some keys have a value already. If the first check finds them, nothing is written. If another
-    /// client writes a key during the import, that value is kept. A primary does not answer. [`Error::changed`] returns
-    /// whether anything was written. Repeat the import with `overwrite` to write the rest.
-    pub async fn import_state(&self, state: &ClusterState, overwrite: bool) -> Result<Imported> {
-        state.check()?;
-        if !overwrite {
-            for partition in &state.kv {
-                self.refuse_existing(&partition.entries).await?;
-            }
-        }
-        let mut done = Imported::default();
-        for partition in &state.kv {
-            let (one, failed) = match self.import_entries(&partition.entries, overwrite).await {
-                Ok(one) => (one, None),
-                Err((one, why)) => (one, Some(why)),
-            };
-            done.written += one.written;
-            done.overwritten += one.overwritten;
-            done.changed |= one.changed;
-            match failed {
-                Some(why) if done.changed => {
-                    let written = done.written;
-                    return Err(Error::failed(format!(
-                        "{written} keys were written before this error: {why}"
-                    )));
-                }
-                Some(why) => return Err(why),
-                None => {}
-            }
-        }
-        Ok(done)
     }
 
     /// Checks that none of the keys has a value.
@@ -359,7 +362,7 @@ impl Node {
 
 /// Finds a partition of the users' group by its name.
 pub(crate) fn user_partition(node: &Node, name: &str) -> Result<Partition> {
-    let partition = node.partition(name)?;
+    let partition = node.admin().partition(name)?;
     debug_assert!(partition.id.group == GroupId::Users, "only users' partitions have names here");
     Ok(partition)
 }

@@ -171,7 +171,7 @@ pub(super) async fn relocate(
 ) -> Result<(StatusCode, Json<shapes::Moving>), ErrorResponse> {
     let name = name_in_path(&uri)?;
     let from = app.node.lookup(name.as_bytes()).map(|found| found.node.node.to_string());
-    app.node.move_child(name.as_bytes()).await?;
+    app.node.admin().move_child(name.as_bytes()).await?;
     Ok((StatusCode::ACCEPTED, Json(shapes::Moving { name: text_of(name.as_bytes()), from })))
 }
 

@@ -81,7 +81,7 @@ pub(super) async fn get(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
-    let found = app.node.config_value(&key(&uri)?).ok_or_else(kv::no_value)?;
+    let found = app.node.cluster_config().value(&key(&uri)?).ok_or_else(kv::no_value)?;
     let etag = kv::entity_tag(found.version().0);
     let cache_headers = [(ETAG, etag.clone()), (CACHE_CONTROL, HeaderValue::from_static("no-cache"))];
     if headers.get_all(IF_NONE_MATCH).iter().any(|known| contains_tag(known, &etag)) {
@@ -202,7 +202,7 @@ fn watch(app: AppState, prefix: String, headers: &HeaderMap) -> Result<Response,
     let cluster = app.node.snapshot().map(|snapshot| snapshot.cluster.to_string()).unwrap_or_default();
     let changes = match last_event_version(headers, &cluster) {
         Some(last_version) => app.node.watch_cluster_wide_after(prefix, last_version),
-        None => app.node.watch_cluster_wide(prefix),
+        None => app.node.cluster_config().watch(prefix),
     };
     let (stopping, cluster) = (app.stopping, Arc::<str>::from(cluster));
     // The slot becomes free when the stream is dropped.
@@ -243,8 +243,8 @@ pub(super) async fn list(State(app): State<AppState>, headers: HeaderMap) -> Res
 }
 
 fn entries(app: &AppState, prefix: &str) -> ExactEntries {
-    let version = app.node.config_version().0;
-    let values: Vec<_> = app.node.config_values(prefix).into_iter().map(entry_shape).collect();
+    let version = app.node.cluster_config().version().0;
+    let values: Vec<_> = app.node.cluster_config().values(prefix).into_iter().map(entry_shape).collect();
     ExactEntries { count: values.len(), values, version }
 }
 

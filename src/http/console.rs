@@ -83,7 +83,7 @@ impl Viewer {
                 json!({ "status": health.status, "reasons": health.reasons, "partitions": health.partitions }),
             ),
             ("format", json!(upgrade::format_of(&node))),
-            ("invariants", json!(node.invariants())),
+            ("invariants", json!(node.admin().invariants())),
         ] {
             self.add_changed(&mut frame, name, &part.to_string());
         }

@@ -38,10 +38,10 @@ pub(super) async fn drain(
         read_json(&app, body, "{\"leave\":false}").await?.unwrap_or_default();
     let name = node_name(&name)?;
     if wait {
-        let version = app.node.drain_node(name, leave).await?.0;
+        let version = app.node.admin().drain_node(name, leave).await?.0;
         return Ok(Json(shapes::Draining { version }).into_response());
     }
-    app.node.begin_drain(&name, leave).await?;
+    app.node.admin().begin_drain(&name, leave).await?;
     Ok(Json(progress_of(&app.node, &name).await?).into_response())
 }
 
@@ -58,8 +58,8 @@ pub(super) async fn undrain(
     name: Result<Path<String>, PathRejection>,
 ) -> Result<Json<shapes::Undrained>, ErrorResponse> {
     let name = node_name(&path_name(name)?)?;
-    let changed = app.node.undrain_node(&name).await?;
-    let version = app.node.current_epoch().0;
+    let changed = app.node.admin().undrain_node(&name).await?;
+    let version = app.node.admin().current_epoch().0;
     Ok(Json(shapes::Undrained { version, node: name.to_string(), changed }))
 }
 
@@ -74,8 +74,8 @@ pub(super) async fn set_weight(
     let missing =
         || ErrorResponse::bad_request(format!("the weight is missing; send a body such as {example}"));
     let weight = body.ok_or_else(missing)?.weight;
-    let changed = app.node.set_weight(&name, weight).await?;
-    let version = app.node.current_epoch().0;
+    let changed = app.node.admin().set_weight(&name, weight).await?;
+    let version = app.node.admin().current_epoch().0;
     Ok(Json(shapes::WeightSet { version, node: name.to_string(), weight, changed }))
 }
 
@@ -99,10 +99,10 @@ async fn read_json<T: DeserializeOwned>(
 }
 
 async fn progress_of(node: &Node, name: &NodeName) -> Result<shapes::DrainProgress, ErrorResponse> {
-    let progress = node.drain_progress(name).await?;
+    let progress = node.admin().drain_progress(name).await?;
     let (mut bytes_done, mut bytes_total) = (0, 0);
     if !progress.is_done()
-        && let Ok((moves, _)) = tokio::time::timeout(TRANSFERS_WITHIN, node.moves()).await
+        && let Ok((moves, _)) = tokio::time::timeout(TRANSFERS_WITHIN, node.admin().moves()).await
     {
         for one in moves.iter().filter(|one| progress.concerns(one.handover.partition)) {
             bytes_done += one.bytes_done;
@@ -110,7 +110,7 @@ async fn progress_of(node: &Node, name: &NodeName) -> Result<shapes::DrainProgre
         }
     }
     Ok(shapes::DrainProgress {
-        version: node.current_epoch().0,
+        version: node.admin().current_epoch().0,
         node: name.to_string(),
         state: progress.stage.name().to_owned(),
         done: progress.is_done(),
@@ -178,7 +178,7 @@ pub(super) fn cluster_and_departed(
         leader: node.leader(),
         term: snapshot.map_or(Term::ZERO, |snapshot| snapshot.term).max(runtime.term()),
         voting: &runtime.voters(),
-        mode: node.replication_mode(),
+        mode: node.admin().replication_mode(),
     };
     (responses::cluster(&input), left)
 }

@@ -18,7 +18,7 @@ use crate::node::PublishScope;
 use crate::text::text_of;
 
 pub(super) async fn topics(State(app): State<AppState>, headers: HeaderMap) -> Response {
-    let topics = app.node.topics().into_iter().map(|topic| shapes::Topic {
+    let topics = app.node.admin().topics().into_iter().map(|topic| shapes::Topic {
         name: topic.topic.as_str().to_owned(),
         local: topic.local,
         remote: topic.remote.iter().map(|(_, count)| u64::from(*count)).sum(),
@@ -82,7 +82,7 @@ fn publish_scope(uri: &Uri) -> Result<PublishScope, ErrorResponse> {
 }
 
 pub(super) async fn groups(State(app): State<AppState>, headers: HeaderMap) -> Response {
-    let groups = app.node.groups().into_iter().map(|group| shapes::Group {
+    let groups = app.node.admin().groups().into_iter().map(|group| shapes::Group {
         name: text_of(group.group.as_bytes()),
         members: group.all,
         local: group.local,

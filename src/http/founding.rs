@@ -16,14 +16,14 @@ pub(super) async fn found_cluster(
     State(app): State<AppState>,
 ) -> Result<Json<shapes::GivenUp>, ErrorResponse> {
     let why = "this node does not wait for members of a former cluster; GET /ready returns what it waits for";
-    respond(app.node.found_without_missing(), "not_waiting", why)
+    respond(app.node.admin().found_without_missing(), "not_waiting", why)
 }
 
 pub(super) async fn rejoin_cluster(
     State(app): State<AppState>,
 ) -> Result<Json<shapes::GivenUp>, ErrorResponse> {
     let why = "this node has detected no other cluster of the same name in the last seconds";
-    respond(app.node.join_other_cluster(), "one_cluster", why)
+    respond(app.node.admin().join_other_cluster(), "one_cluster", why)
 }
 
 fn respond(

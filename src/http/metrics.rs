@@ -186,7 +186,7 @@ fn put_cluster(page: &mut Page, node: &Node) {
     page.gauge(
         "tumen_plan_version",
         "Version of the newest snapshot that this node knows.",
-        node.current_epoch().0,
+        node.admin().current_epoch().0,
     );
     let help = "Format of the cluster's data, or 0 without a snapshot. `tumen cluster upgrade` switches to the newest.";
     page.gauge("tumen_data_format", help, snapshot.map_or(0, |snapshot| snapshot.format().number().into()));
@@ -272,7 +272,7 @@ fn imbalance(stats: &PartitionStats, is_one: impl Fn(&&str) -> bool) -> u64 {
 }
 
 fn put_invariants(page: &mut Page, node: &Node) {
-    let report = node.invariants();
+    let report = node.admin().invariants();
     let help =
         "Detected violations of invariants. A value above 0 means a bug in tumen: see GET /invariants.";
     page.gauge("tumen_invariant_violations", help, report.violations);
@@ -287,7 +287,7 @@ fn put_invariants(page: &mut Page, node: &Node) {
 }
 
 fn put_requests(page: &mut Page, node: &Node) {
-    let stats = node.ledger();
+    let stats = node.admin().ledger();
     let total = stats.total();
     let help = "Requests to partitions on this node, by result.";
     page.family("tumen_requests_total", Kind::Counter, help);

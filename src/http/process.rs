@@ -44,7 +44,7 @@ fn respond(filter: Result<Filter, LogError>) -> Result<Json<shapes::LogLevel>, E
 }
 
 pub(super) async fn reload(State(app): State<AppState>) -> Result<Json<shapes::Reloaded>, ErrorResponse> {
-    let done = app.node.reload_secrets().await?;
+    let done = app.node.admin().reload_secrets().await?;
     let (cookies, http_tokens, changed) = (done.cookies, done.http_tokens, done.changed);
     Ok(Json(shapes::Reloaded { cookies, http_tokens, changed }))
 }

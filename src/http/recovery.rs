@@ -11,7 +11,7 @@ use super::kv;
 use super::shapes;
 
 pub(super) async fn survey(State(app): State<AppState>) -> Result<Json<shapes::Recovery>, ErrorResponse> {
-    let found = app.node.survey_recovery().await?;
+    let found = app.node.admin().survey_recovery().await?;
     let names =
         |nodes: &std::collections::BTreeSet<NodeName>| nodes.iter().map(NodeName::to_string).collect();
     let partition = |one: &tumen_core::cluster::recovery::Remains| shapes::RemainingPartition {
@@ -47,7 +47,7 @@ pub(super) async fn recover(
     let stopped = request.stopped.iter().map(|name| NodeName::new(name));
     let stopped =
         stopped.collect::<Result<_, _>>().map_err(|why| ErrorResponse::bad_request(why.to_string()))?;
-    let done = app.node.recover_cluster(&stopped, request.give_up_newer).await?;
+    let done = app.node.admin().recover_cluster(&stopped, request.give_up_newer).await?;
     Ok(Json(shapes::Recovered {
         generation: done.lineage.recoveries(),
         version: done.version.0,

@@ -49,15 +49,16 @@ async fn workers(app: &AppState, uri: &Uri) -> Result<shapes::Workers, ErrorResp
     }
     let Query(key) =
         Query::<WorkerKey>::try_from_uri(uri).map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
-    let partition = app.node.partition(&key.partition)?;
-    let workers =
-        app.node.registered_workers(partition.id).await?.into_iter().map(|worker| shapes::RegisteredWorker {
+    let partition = app.node.admin().partition(&key.partition)?;
+    let workers = app.node.admin().registered_workers(partition.id).await?.into_iter().map(|worker| {
+        shapes::RegisteredWorker {
             partition: partition.name.clone(),
             epoch: worker.epoch.0,
             id: worker.id.to_string(),
             node: worker.node.node.to_string(),
             boot: format!("{:x}", worker.node.boot.0),
-        });
+        }
+    });
     let workers = workers.filter(|worker| {
         key.epoch.is_none_or(|epoch| epoch == worker.epoch)
             && key.id.as_ref().is_none_or(|id| *id == worker.id)

@@ -217,7 +217,7 @@ async fn plan(
 ) -> Result<Json<shapes::Plan>, ErrorResponse> {
     let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
     let remove = query.remove.as_deref().map(node_name).transpose()?;
-    let preview = app.node.preview(query.add.unwrap_or(0), remove.into_iter().collect()).await?;
+    let preview = app.node.admin().preview(query.add.unwrap_or(0), remove.into_iter().collect()).await?;
     let spec = app.node.snapshot().map(|snapshot| snapshot.users().spec.clone());
     let (partitioner, partitions) = spec.map_or_else(
         || (app.node.config().partitioner.clone(), 0),
@@ -227,11 +227,11 @@ async fn plan(
 }
 
 async fn ledger(State(app): State<AppState>) -> Json<shapes::RequestStats> {
-    Json(app.node.ledger())
+    Json(app.node.admin().ledger())
 }
 
 async fn invariants(State(app): State<AppState>) -> Json<shapes::Invariants> {
-    Json(app.node.invariants())
+    Json(app.node.admin().invariants())
 }
 
 async fn partitions(
@@ -248,7 +248,10 @@ async fn partitions(
         return Ok(tagged_by_content(&headers, &responses::partitions(named, &lost)));
     }
     if query.lost {
-        return Ok(tagged_by_content(&headers, &responses::partitions(app.node.lost_partitions(), &lost)));
+        return Ok(tagged_by_content(
+            &headers,
+            &responses::partitions(app.node.admin().lost_partitions(), &lost),
+        ));
     }
     Ok(tagged_by_view(view, &headers, || {
         responses::partitions(view.map(Partition::all).unwrap_or_default(), &lost)
@@ -310,7 +313,7 @@ async fn accept_loss(
     let Path(id) = id.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
     let known = app.node.cluster_view().ok_or_else(no_snapshot)?;
     let partition = Partition::or_directory(known.view(), &id)?;
-    let accepted = app.node.accept_loss(partition.id).await?;
+    let accepted = app.node.admin().accept_loss(partition.id).await?;
     Ok(Json(responses::loss_accepted(partition.name, &accepted)))
 }
 
@@ -326,14 +329,14 @@ async fn partitions_for_node(
 }
 
 async fn create(State(app): State<AppState>) -> Result<Json<shapes::Created>, ErrorResponse> {
-    let created = app.node.create_partitions().await?;
+    let created = app.node.admin().create_partitions().await?;
     let count =
         app.node.snapshot().map_or(app.node.config().partitions, |snapshot| snapshot.users().spec.partitions);
     Ok(Json(shapes::Created { version: created.version.0, count, changed: created.changed }))
 }
 
 async fn rebalance(State(app): State<AppState>) -> Result<Json<shapes::Rebalanced>, ErrorResponse> {
-    let done = app.node.rebalance_partitions().await?;
+    let done = app.node.admin().rebalance_partitions().await?;
     Ok(Json(shapes::Rebalanced {
         version: done.version.0,
         moved: count(done.certificate.moved),

@@ -39,13 +39,13 @@ pub(super) fn effective_config(node: &Node) -> impl Serialize {
             Fields { config: self.config.effective(), started_with: &self.started_with }.serialize(serializer)
         }
     }
-    let differences = node.setting_differences().into_iter();
+    let differences = node.admin().setting_differences().into_iter();
     let started_with = differences.map(|one| (one.setting, one.started_with)).collect();
     ConfigResponse { config: node.effective_config(), started_with }
 }
 
 pub(super) async fn list(State(app): State<AppState>) -> Json<shapes::ClusterSettings> {
-    let (config, differences) = (app.node.effective_config(), app.node.setting_differences());
+    let (config, differences) = (app.node.effective_config(), app.node.admin().setting_differences());
     let settings = [
         ("mode", config.mode.to_string()),
         ("replication", config.replication.to_string()),
@@ -62,7 +62,7 @@ pub(super) async fn list(State(app): State<AppState>) -> Json<shapes::ClusterSet
             advice: difference.map(ToString::to_string),
         }
     });
-    Json(shapes::ClusterSettings { version: app.node.current_epoch().0, settings: shown.into() })
+    Json(shapes::ClusterSettings { version: app.node.admin().current_epoch().0, settings: shown.into() })
 }
 
 pub(super) async fn put(
@@ -80,7 +80,7 @@ pub(super) async fn put(
     // The value may be a JSON number or a text.
     let value = request.value.as_str().map_or_else(|| request.value.to_string(), str::to_owned);
     let setting = ClusterSetting::parse(&name, &value).map_err(|why| Error::from(AskError::from(why)))?;
-    let done = app.node.set_cluster_setting(setting).await?;
+    let done = app.node.admin().set_cluster_setting(setting).await?;
     let (version, changed) = (done.version.0, done.changed);
     Ok(Json(shapes::ClusterSettingChanged { name, value, version, changed }))
 }

@@ -19,7 +19,7 @@ use crate::worker::Worker;
 const PIECE_LEN_MAX: usize = 12 << 20;
 
 pub(super) async fn state(State(app): State<AppState>) -> Json<ClusterState> {
-    Json(app.node.state())
+    Json(app.node.admin().state())
 }
 
 /// Returns the entries of a partition after `?after=KEY`. `exact` is `true` in the last part.

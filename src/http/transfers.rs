@@ -27,7 +27,7 @@ pub(super) struct MovesWithProgress {
 
 pub(super) async fn list(State(app): State<AppState>) -> Json<MovesWithProgress> {
     let snapshot = app.node.snapshot();
-    let ((moves, missing), catch_ups) = tokio::join!(app.node.moves(), app.node.catch_ups());
+    let ((moves, missing), catch_ups) = tokio::join!(app.node.admin().moves(), app.node.catch_ups());
     let moves: Vec<_> = moves.iter().map(|transfer| transfer_shape(snapshot.as_deref(), transfer)).collect();
     let unreachable = missing.iter().map(ToString::to_string).collect();
     Json(MovesWithProgress {
@@ -38,7 +38,7 @@ pub(super) async fn list(State(app): State<AppState>) -> Json<MovesWithProgress>
 
 pub(super) async fn full_sync(State(app): State<AppState>) -> Result<Json<shapes::FullSync>, ErrorResponse> {
     let snapshot = app.node.snapshot();
-    Ok(Json(comparison_shape(snapshot.as_deref(), app.node.full_sync_everywhere().await?)))
+    Ok(Json(comparison_shape(snapshot.as_deref(), app.node.admin().full_sync_everywhere().await?)))
 }
 
 pub(super) async fn push(
@@ -48,7 +48,7 @@ pub(super) async fn push(
     let Path(id) = id.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
     let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
     let partition = Partition::named(&*snapshot, &id)?;
-    Ok(Json(comparison_shape(Some(&snapshot), app.node.push_partition(partition.id).await?)))
+    Ok(Json(comparison_shape(Some(&snapshot), app.node.admin().push_partition(partition.id).await?)))
 }
 
 /// Returns the name of a partition.

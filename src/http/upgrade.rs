@@ -17,7 +17,7 @@ pub(super) async fn format(State(app): State<AppState>) -> Json<shapes::ClusterF
 pub(super) async fn upgrade(
     State(app): State<AppState>,
 ) -> Result<Json<shapes::ClusterUpgraded>, ErrorResponse> {
-    let UpgradeOutcome { format, version, changed } = app.node.upgrade_cluster().await?;
+    let UpgradeOutcome { format, version, changed } = app.node.admin().upgrade_cluster().await?;
     Ok(Json(shapes::ClusterUpgraded { format: format.number(), version: version.0, changed }))
 }
 

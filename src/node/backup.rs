@@ -77,7 +77,7 @@ impl Node {
 
     /// Returns any part that workers of this kind store, if there is one.
     pub(crate) async fn any_part(&self, kind: &Kind) -> Result<Option<Part>> {
-        for chunk in self.list_partitions().chunks(CONCURRENCY) {
+        for chunk in self.admin().list_partitions().chunks(CONCURRENCY) {
             let first = chunk.iter().map(|partition| self.read_parts(kind, partition.id, Bytes::new(), 0));
             for page in join_all(first).await {
                 if let Some(part) = page?.parts.into_iter().next() {

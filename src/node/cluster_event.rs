@@ -249,7 +249,7 @@ pub enum EventKind {
         took: Duration,
     },
     /// The cluster-wide configuration changed. A starting node also reports each existing key.
-    /// [`Node::get_cluster_wide`](crate::Node::get_cluster_wide) returns the value.
+    /// [`ClusterConfig::get`](crate::ClusterConfig::get) returns the value.
     ConfigUpdated {
         /// The key.
         key: String,
@@ -259,7 +259,7 @@ pub enum EventKind {
         deleted: bool,
     },
     /// Changes of the configuration were left out because they came too fast.
-    /// [`Node::config_values`](crate::Node::config_values) returns the present values.
+    /// [`ClusterConfig::values`](crate::ClusterConfig::values) returns the present values.
     ConfigMissed {
         /// Number of changes that were left out.
         count: u64,
@@ -323,7 +323,7 @@ pub enum EventKind {
         /// Term of the leader.
         term: Term,
     },
-    /// The listener was too slow, and events were left out. [`Node::state`](crate::Node::state) returns the present state.
+    /// The listener was too slow, and events were left out. [`Admin::state`](crate::Admin::state) returns the present state.
     Missed {
         /// Number of events that were left out.
         count: u64,

@@ -15,6 +15,7 @@ use tumen_core::cluster::snapshot::{GroupPlan, Snapshot};
 use tumen_core::partitions::replication::State;
 use tumen_core::{GroupId, PartitionId, Version};
 
+use super::admin::Admin;
 use super::handle::Node;
 use super::leader_requests::unexpected_answer;
 use super::subscription::{AssignmentsUpdated, Subscription};
@@ -33,7 +34,7 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 /// Maximum number of partitions that are checked concurrently.
 const CONCURRENT_REPORTS: usize = 64;
 
-/// Result of [`Node::set_cluster_setting`].
+/// Result of [`Admin::set_cluster_setting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SettingChanged {
     /// Version of the present snapshot, which contains the setting.
@@ -42,7 +43,7 @@ pub struct SettingChanged {
     pub changed: bool,
 }
 
-impl Node {
+impl Admin<'_> {
     /// Changes a setting of the running cluster: the mode, the number of replicas, or the strategy that places them. The
     /// voters commit the change with a snapshot, and it survives restarts. From then on it takes precedence over the values
     /// with which nodes are started.
@@ -56,13 +57,22 @@ impl Node {
     /// Nothing changed: the value is invalid, a member runs an older version that does not support the change, a primary did
     /// not stop serving in time, or the cluster has no leader. [`Error::NoAnswer`]: the change may still be applied.
     /// Repeating the call is safe.
-    pub async fn set_cluster_setting(&self, setting: ClusterSetting) -> Result<SettingChanged> {
+    pub async fn set_cluster_setting(self, setting: ClusterSetting) -> Result<SettingChanged> {
         let what = format!("set cluster setting {setting}");
-        let done = self.change_setting(setting).await;
-        audit::record_program_call(self.name(), &what, &done);
+        let done = self.node.change_setting(setting).await;
+        audit::record_program_call(self.node.name(), &what, &done);
         done
     }
 
+    /// Returns the settings with which this node was started and that have a different value in the cluster. The cluster's
+    /// value applies. The result contains only settings that were configured on this node, and it is empty before the node
+    /// knows a snapshot.
+    pub fn setting_differences(self) -> Vec<Difference> {
+        self.node.snapshot().map(|snapshot| self.node.differences_to(&snapshot)).unwrap_or_default()
+    }
+}
+
+impl Node {
     async fn change_setting(&self, setting: ClusterSetting) -> Result<SettingChanged> {
         setting.validate().map_err(AskError::from)?;
         if let Some(snapshot) = self.snapshot() {
@@ -93,13 +103,6 @@ impl Node {
             }
             other => Err(unexpected_answer(&other)),
         }
-    }
-
-    /// Returns the settings with which this node was started and that have a different value in the cluster. The cluster's
-    /// value applies. The result contains only settings that were configured on this node, and it is empty before the node
-    /// knows a snapshot.
-    pub fn setting_differences(&self) -> Vec<Difference> {
-        self.snapshot().map(|snapshot| self.differences_to(&snapshot)).unwrap_or_default()
     }
 
     fn differences_to(&self, snapshot: &Snapshot) -> Vec<Difference> {
@@ -133,7 +136,7 @@ impl Node {
     /// node works nevertheless. The reason warns operators before they rely on the guarantee.
     pub(super) fn weaker_guarantee(&self) -> Option<NotReady> {
         let weaker = |difference: &Difference| difference.kind == DifferenceKind::Stronger;
-        let difference = self.setting_differences().into_iter().find(weaker)?;
+        let difference = self.admin().setting_differences().into_iter().find(weaker)?;
         Some(NotReady::PromisesLess(difference.to_string()))
     }
 
@@ -155,7 +158,7 @@ impl Node {
     /// `strong` opens once a majority of the replicas has stored all acknowledged writes on disk.
     async fn wait_until_open(&self, version: Version) {
         let deadline = Instant::now() + OPEN_WITHIN;
-        while self.current_epoch() < version && Instant::now() < deadline {
+        while self.admin().current_epoch() < version && Instant::now() < deadline {
             tokio::time::sleep(POLL_EVERY).await;
         }
         let Some(snapshot) = self.snapshot() else { return };

@@ -21,6 +21,12 @@ use crate::error::{Error, Result};
 /// Number of reports that can wait for a slow subscriber.
 const REPORTS_LEN: usize = 1024;
 
+/// The cluster-wide configuration: keys with values that every node reads from its own memory. [`Node::cluster_config`] returns it.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterConfig<'a> {
+    node: &'a Node,
+}
+
 /// A value of the cluster-wide configuration. Clones are cheap.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ConfigValue(Entry);
@@ -91,17 +97,17 @@ fn encode_value(value: &impl Serialize) -> Result<Json, ConfigFailure> {
     Ok(Json::new(&json)?)
 }
 
-impl Node {
+impl ClusterConfig<'_> {
     /// Stores a value under a key of the cluster-wide configuration. The value can have any type that serde supports, and at
     /// most 64 KiB as JSON. After `Ok`, a majority of the voters has stored the value, so it cannot be lost, and this node
-    /// reads it. [`Node::await_cluster_wide`] waits until another node reads it. All changes of all keys have the same order
+    /// reads it. [`ClusterConfig::wait_for`] waits until another node reads it. All changes of all keys have the same order
     /// on every node.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
     /// # async fn switch(node: Node) -> Result<()> {
-    /// let version = node.set_cluster_wide("feature", true).await?;
-    /// assert_eq!(node.get_cluster_wide("feature")?, Some(true));
+    /// let version = node.cluster_config().set("feature", true).await?;
+    /// assert_eq!(node.cluster_config().get("feature")?, Some(true));
     /// println!("everybody has it who has version {version}");
     /// # Ok(())
     /// # }
@@ -110,67 +116,64 @@ impl Node {
     /// # Errors
     /// [`ConfigFailure::Call`] with `NoQuorum`: no majority answers. Nothing changed, and this call will change nothing
     /// later. With `Timeout`: the leader received the write, and the result is not known. It may still be applied. To repeat
-    /// the write safely, read the key and call [`Node::compare_and_set_cluster_wide`] with the present version.
-    pub fn set_cluster_wide<T: Serialize>(
-        &self,
+    /// the write safely, read the key and call [`ClusterConfig::compare_and_set`] with the present version.
+    pub fn set<T: Serialize>(
+        self,
         key: &str,
         value: T,
     ) -> impl Future<Output = Result<ConfigVersion>> + Send + use<T> {
         let written = encode_value(&value);
         drop(value);
-        self.write_value(key, ExpectedVersion::Anything, Some(written))
+        self.node.write_value(key, ExpectedVersion::Anything, Some(written))
     }
 
     /// Stores a value if the present value is the expected one. If several callers try this at the same time, one succeeds.
     ///
     /// # Errors
-    /// As [`Node::set_cluster_wide`]. [`ConfigFailure::Refused`]: the present value is a different one. Contains its
+    /// As [`ClusterConfig::set`]. [`ConfigFailure::Refused`]: the present value is a different one. Contains its
     /// version. Nothing changed.
-    pub fn compare_and_set_cluster_wide<T: Serialize>(
-        &self,
+    pub fn compare_and_set<T: Serialize>(
+        self,
         key: &str,
         expected: ExpectedVersion,
         value: T,
     ) -> impl Future<Output = Result<ConfigVersion>> + Send + use<T> {
         let written = encode_value(&value);
         drop(value);
-        self.write_value(key, expected, Some(written))
+        self.node.write_value(key, expected, Some(written))
     }
 
     /// Deletes a key, if it exists. Returns a version at which the key has no value.
     ///
     /// # Errors
-    /// As [`Node::set_cluster_wide`].
-    pub fn delete_cluster_wide(
-        &self,
-        key: &str,
-    ) -> impl Future<Output = Result<ConfigVersion>> + Send + use<> {
-        self.write_value(key, ExpectedVersion::Anything, None)
+    /// As [`ClusterConfig::set`].
+    pub fn delete(self, key: &str) -> impl Future<Output = Result<ConfigVersion>> + Send + use<> {
+        self.node.write_value(key, ExpectedVersion::Anything, None)
     }
 
     /// Returns the value of a key as this node knows it, or `None` if there is none. This is a local read that never waits.
     ///
     /// # Errors
     /// The value has a different type.
-    pub fn get_cluster_wide<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
-        self.runtime().configuration().with_entry(key, |entry| entry.map(decode_entry).transpose())
+    pub fn get<T: DeserializeOwned>(self, key: &str) -> Result<Option<T>> {
+        self.node.runtime().configuration().with_entry(key, |entry| entry.map(decode_entry).transpose())
     }
 
     /// Returns the stored value of a key with the version of its last change.
-    pub fn config_value(&self, key: &str) -> Option<ConfigValue> {
-        self.runtime().configuration().get(key).map(ConfigValue)
+    pub fn value(self, key: &str) -> Option<ConfigValue> {
+        self.node.runtime().configuration().get(key).map(ConfigValue)
     }
 
     /// Returns all keys with this prefix and their values, ordered by the bytes of the keys.
-    pub fn config_values(&self, prefix: &str) -> Vec<(String, ConfigValue)> {
-        let view = self.runtime().configuration().view();
+    pub fn values(self, prefix: &str) -> Vec<(String, ConfigValue)> {
+        let view = self.node.runtime().configuration().view();
         let all = view.configuration().of_users(prefix);
         all.map(|(key, entry)| (key.as_str().to_owned(), ConfigValue(entry.clone()))).collect()
     }
 
     /// Returns the version of the last change that this node knows. Zero if there was none.
-    pub fn config_version(&self) -> ConfigVersion {
-        self.runtime().configuration().version()
+    pub fn version(self) -> ConfigVersion {
+        self.node.runtime().configuration().version()
     }
 
     /// Waits until this node knows this change. There is no deadline: a node that is cut off waits until it is connected
@@ -178,10 +181,10 @@ impl Node {
     ///
     /// # Errors
     /// The node stops meanwhile.
-    pub async fn await_cluster_wide(&self, version: ConfigVersion) -> Result<()> {
+    pub async fn wait_for(self, version: ConfigVersion) -> Result<()> {
         tokio::select! {
-            () = self.runtime().configuration().reached(version) => Ok(()),
-            ended = self.ended() => ended.and(Err(Error::Stopped)),
+            () = self.node.runtime().configuration().reached(version) => Ok(()),
+            ended = self.node.ended() => ended.and(Err(Error::Stopped)),
         }
     }
 
@@ -193,7 +196,7 @@ impl Node {
     /// # use tumen::prelude::*;
     /// # use tumen::ConfigEvent;
     /// # async fn follow(node: Node) -> Result<()> {
-    /// let mut changes = node.watch_cluster_wide("limits/");
+    /// let mut changes = node.cluster_config().watch("limits/");
     /// while let Some(event) = changes.next().await {
     ///     match event {
     ///         ConfigEvent::Updated { key, value: Some(value), .. } => println!("{key} is {}", value.read::<u32>()?),
@@ -204,8 +207,16 @@ impl Node {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn watch_cluster_wide(&self, prefix: impl Into<String>) -> Subscription<ConfigEvent> {
-        self.subscription_of(self.runtime().configuration().watch(prefix.into()))
+    pub fn watch(self, prefix: impl Into<String>) -> Subscription<ConfigEvent> {
+        self.node.subscription_of(self.node.runtime().configuration().watch(prefix.into()))
+    }
+}
+
+impl Node {
+    /// Returns the configuration that all nodes share, for values such as feature switches. [`Node::config`] has this node's
+    /// settings.
+    pub const fn cluster_config(&self) -> ClusterConfig<'_> {
+        ClusterConfig { node: self }
     }
 
     /// Subscribes after this change, for a client that has received all changes up to it.
@@ -284,7 +295,7 @@ impl News for ConfigEvent {}
 
 impl sealed::Source for ConfigEvent {
     fn subscribe(node: &Node) -> Subscription<Self> {
-        node.watch_cluster_wide("")
+        node.cluster_config().watch("")
     }
 }
 

@@ -22,6 +22,7 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{NodeName, Version};
 
+use super::admin::Admin;
 use super::handle::Node;
 use super::leader_requests::unexpected_answer;
 use crate::audit;
@@ -40,37 +41,37 @@ const COUNT_WITHIN: Duration = Duration::from_secs(1);
 /// Interval between two checks of the newest snapshot.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
-impl Node {
+impl Admin<'_> {
     /// Hands over the primaries of this node, and its replicas that other nodes can hold instead. The node receives no new
-    /// partitions. It keeps running as a member. See [`Node::drain_node`].
+    /// partitions. It keeps running as a member. See [`Admin::drain_node`].
     ///
     /// # Errors
-    /// As [`Node::drain_node`].
-    pub async fn drain(&self) -> Result<Version> {
-        self.drain_node(self.name().clone(), false).await
+    /// As [`Admin::drain_node`].
+    pub async fn drain(self) -> Result<Version> {
+        self.drain_node(self.node.name().clone(), false).await
     }
 
     /// Drains a node: the node hands over its primaries, and each replica that another node can hold instead. With `leave`
     /// it hands over all replicas and then leaves the cluster.
     ///
     /// The method returns when the drain is complete. If moving the replicas takes longer than 10 s, it returns once the
-    /// node has no primaries. The replicas keep moving, and [`Node::drain_progress`] returns the progress. The drain is
-    /// committed and survives a change of the leader. It ends with [`Node::undrain_node`] or when the node's process
+    /// node has no primaries. The replicas keep moving, and [`Admin::drain_progress`] returns the progress. The drain is
+    /// committed and survives a change of the leader. It ends with [`Admin::undrain_node`] or when the node's process
     /// restarts.
     ///
     /// # Errors
     /// No member has this name, or the cluster has no leader: nothing changed. [`Error::NoAnswer`]: other nodes have not
     /// taken over everything within 60 s. They continue.
-    pub async fn drain_node(&self, node: NodeName, leave: bool) -> Result<Version> {
-        if !self.supports_node_orders(&node) {
-            return self.request_departure(node, leave).await;
+    pub async fn drain_node(self, node: NodeName, leave: bool) -> Result<Version> {
+        if !self.node.supports_node_orders(&node) {
+            return self.node.request_departure(node, leave).await;
         }
         self.begin_drain(&node, leave).await?;
         let begun = Instant::now();
         loop {
             let progress = self.drain_progress(&node).await?;
             // A node with the status `Up` has not received the order yet.
-            let serves = progress.primaries > 0 || self.is_up(&node);
+            let serves = progress.primaries > 0 || self.node.is_up(&node);
             if progress.is_done() || (!serves && begun.elapsed() >= REPLICAS_WITHIN) {
                 return Ok(self.current_epoch());
             }
@@ -81,14 +82,14 @@ impl Node {
         }
     }
 
-    /// Begins to drain a node and returns once the drain is committed. [`Node::drain_progress`] returns the progress. A
+    /// Begins to drain a node and returns once the drain is committed. [`Admin::drain_progress`] returns the progress. A
     /// repeated call has no further effect.
     ///
     /// # Errors
     /// No member has this name, or the cluster has no leader: nothing changed.
-    pub async fn begin_drain(&self, node: &NodeName, leave: bool) -> Result<()> {
-        if !self.supports_node_orders(node) {
-            let (this, node) = (self.clone(), node.clone());
+    pub async fn begin_drain(self, node: &NodeName, leave: bool) -> Result<()> {
+        if !self.node.supports_node_orders(node) {
+            let (this, node) = (self.node.clone(), node.clone());
             // A leader with an older version answers only after the drain is complete. It rejects an invalid request
             // immediately.
             let request = tokio::spawn(async move { this.request_departure(node, leave).await });
@@ -98,8 +99,8 @@ impl Node {
                 Err(_) => Ok(()),
             };
         }
-        let done = self.commit_order(|snapshot, all| drains::drain(snapshot, all, node, leave)).await;
-        audit::record_program_call(self.name(), &drain_text(node, leave), &done);
+        let done = self.node.commit_order(|snapshot, all| drains::drain(snapshot, all, node, leave)).await;
+        audit::record_program_call(self.node.name(), &drain_text(node, leave), &done);
         done.map(drop)
     }
 
@@ -109,38 +110,31 @@ impl Node {
     ///
     /// # Errors
     /// No member has this name, or there is no snapshot yet.
-    pub async fn drain_progress(&self, node: &NodeName) -> Result<Progress> {
-        let snapshot = self.counted_snapshot().await?;
+    pub async fn drain_progress(self, node: &NodeName) -> Result<Progress> {
+        let snapshot = self.node.counted_snapshot().await?;
         // After a caller has learned that a node is drained, other answers of this node must show it, too.
-        self.await_snapshot(|known| known.version >= snapshot.version).await;
-        let progress = Progress::of(&snapshot, self.runtime().configuration().view().configuration(), node);
+        self.node.await_snapshot(|known| known.version >= snapshot.version).await;
+        let progress =
+            Progress::of(&snapshot, self.node.runtime().configuration().view().configuration(), node);
         progress.ok_or_else(|| AskError::NoSuchNode(node.clone()).into())
     }
 
-    /// Returns the present snapshot with the replicas that count for quorums. Between two snapshots only voters know them.
-    pub(crate) async fn counted_snapshot(&self) -> Result<Arc<Snapshot>> {
-        let known = self.newest_snapshot()?;
-        match self.request_leader(ClusterRequest::PullSnapshot { known: Version::ZERO }, COUNT_WITHIN).await {
-            Ok(ClusterReply::NewerSnapshot(Some(newer))) if newer.order() >= known.order() => Ok(newer),
-            Ok(_) | Err(_) => Ok(known),
-        }
-    }
-
     /// Cancels the drain of a node. The node receives its share of the partitions again. If rebalancing is manual, this
-    /// happens with the next [`Node::rebalance_partitions`]. Returns whether the node was being drained.
+    /// happens with the next [`Admin::rebalance_partitions`]. Returns whether the node was being drained.
     ///
     /// # Errors
     /// No member has this name, the node has left or is stopping, or the cluster has no leader: nothing changed.
-    pub async fn undrain_node(&self, node: &NodeName) -> Result<bool> {
-        self.check_node_orders_supported()?;
-        let done = self.commit_order(|snapshot, all| drains::undrain(snapshot, all, node)).await;
-        audit::record_program_call(self.name(), &format!("undrain {node}"), &done);
+    pub async fn undrain_node(self, node: &NodeName) -> Result<bool> {
+        self.node.check_node_orders_supported()?;
+        let done = self.node.commit_order(|snapshot, all| drains::undrain(snapshot, all, node)).await;
+        audit::record_program_call(self.node.name(), &format!("undrain {node}"), &done);
         let changed = done?;
         if changed {
-            self.await_snapshot(|snapshot| {
-                snapshot.member(node.as_str()).is_none_or(|m| m.status == Status::Up)
-            })
-            .await;
+            self.node
+                .await_snapshot(|snapshot| {
+                    snapshot.member(node.as_str()).is_none_or(|m| m.status == Status::Up)
+                })
+                .await;
         }
         Ok(changed)
     }
@@ -152,23 +146,34 @@ impl Node {
     /// # Errors
     /// The weight is invalid, no member has this name, the node cannot be reached, or the cluster has no leader: nothing
     /// changed.
-    pub async fn set_weight(&self, node: &NodeName, weight: u32) -> Result<bool> {
-        self.check_node_orders_supported()?;
+    pub async fn set_weight(self, node: &NodeName, weight: u32) -> Result<bool> {
+        self.node.check_node_orders_supported()?;
         let make_order = |snapshot: &Snapshot, all: &Configuration| {
             let member =
                 snapshot.member(node.as_str()).ok_or_else(|| NodeOrderError::NoSuchNode(node.clone()))?;
-            let info = self.live_node_infos().into_iter().find(|info| info.id == *member.id());
+            let info = self.node.live_node_infos().into_iter().find(|info| info.id == *member.id());
             weights::set(all, &info.ok_or_else(|| NodeOrderError::Unreachable(node.clone()))?, weight)
         };
-        let done = self.commit_order(make_order).await;
-        audit::record_program_call(self.name(), &format!("set the weight of {node} to {weight}"), &done);
+        let done = self.node.commit_order(make_order).await;
+        audit::record_program_call(self.node.name(), &format!("set the weight of {node} to {weight}"), &done);
         let changed = done?;
         if changed {
             let has_weight =
                 |snapshot: &Snapshot| snapshot.member(node.as_str()).is_none_or(|m| m.info.weight == weight);
-            self.await_snapshot(has_weight).await;
+            self.node.await_snapshot(has_weight).await;
         }
         Ok(changed)
+    }
+}
+
+impl Node {
+    /// Returns the present snapshot with the replicas that count for quorums. Between two snapshots only voters know them.
+    pub(crate) async fn counted_snapshot(&self) -> Result<Arc<Snapshot>> {
+        let known = self.newest_snapshot()?;
+        match self.request_leader(ClusterRequest::PullSnapshot { known: Version::ZERO }, COUNT_WITHIN).await {
+            Ok(ClusterReply::NewerSnapshot(Some(newer))) if newer.order() >= known.order() => Ok(newer),
+            Ok(_) | Err(_) => Ok(known),
+        }
     }
 
     /// Commits an order that is derived from the present snapshot and configuration. Returns whether anything had to change.

@@ -2,26 +2,29 @@
 
 use tumen_actors::node::RivalCluster;
 
+use super::admin::Admin;
 use super::handle::Node;
 
-impl Node {
+impl Admin<'_> {
     /// Founds a new, empty cluster without the missing members of this node's former cluster. [`Node::not_ready`] names the
     /// members for which the node waits. If the node finds a running cluster, it joins that instead. Returns `false` if the
     /// node was not waiting. Nothing changed then.
     ///
     /// Call this only if those members are lost for good. A member that returns with its data still belongs to the old
     /// cluster, and neither cluster gives way to the other.
-    pub fn found_without_missing(&self) -> bool {
-        self.runtime().found_without_missing()
+    pub fn found_without_missing(self) -> bool {
+        self.node.runtime().found_without_missing()
     }
 
     /// Leaves this node's cluster, sets its data on disk aside, and joins the other cluster with the same name.
     /// `GET /health/cluster` reports such a cluster with the code `two_clusters`. Call this on every node of the cluster
     /// that you want to abandon. Returns `false` if the node knows no other cluster. Nothing changed then.
-    pub fn join_other_cluster(&self) -> bool {
-        self.runtime().join_rival()
+    pub fn join_other_cluster(self) -> bool {
+        self.node.runtime().join_rival()
     }
+}
 
+impl Node {
     /// Returns the other cluster with the same name, if this node has found one and cannot join it without losing data that
     /// may be in use.
     pub(crate) fn rival(&self) -> Option<RivalCluster> {

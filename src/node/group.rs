@@ -13,6 +13,7 @@ use tumen_actors::exchange::GroupInfo;
 use tumen_actors::transport::Deadline;
 use tumen_core::names::Name;
 
+use super::admin::Admin;
 use super::calls::EncodedMessage;
 use super::handle::Node;
 use super::message_names::is_unknown_type;
@@ -79,10 +80,12 @@ impl Node {
     pub fn group<M: Message>(&self, name: impl AsRef<[u8]>) -> Result<Group<M>> {
         Ok(Group { node: self.clone(), name: Name::new(name)?, message_type: PhantomData })
     }
+}
 
+impl Admin<'_> {
     /// Returns the groups with members that this node knows, sorted.
-    pub fn groups(&self) -> Vec<GroupInfo> {
-        self.runtime().exchange().groups()
+    pub fn groups(self) -> Vec<GroupInfo> {
+        self.node.runtime().exchange().groups()
     }
 }
 

@@ -18,6 +18,7 @@ use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::transport::reachability::{UnreachableAddress, list_addresses};
 use tumen_core::{Kind, NodeBoot, NodeName};
 
+use super::admin::Admin;
 use super::events::EventLog;
 use super::http_discovery::HttpDiscovery;
 use super::message_names::MessageNames;
@@ -280,23 +281,6 @@ impl Node {
         self.runtime().ended().await.map_or(Ok(()), |why| Err(Error::Ended(why)))
     }
 
-    /// Reads the files with cookies, HTTP tokens and certificates again. A file may contain several secrets, one per line. The
-    /// node presents the first and accepts all of them. This allows you to replace a secret on one node after the other
-    /// while the old one is still valid. Existing sessions between nodes stay open, even if their cookie is no longer valid.
-    ///
-    /// # Errors
-    /// [`Error::Secrets`]: a file is invalid. The node keeps all of its present secrets.
-    pub async fn reload_secrets(&self) -> Result<SecretsReloaded> {
-        let node = self.clone();
-        let reading = tokio::task::spawn_blocking(move || node.config().read_secrets(Reading::Reload));
-        let read = reading.await.map_err(|why| Error::Secrets(why.to_string()))?;
-        let (secrets, warnings) = read.map_err(|why| {
-            Error::Secrets(why.problems().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
-        })?;
-        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        Ok(self.secrets().replace(secrets))
-    }
-
     /// Sends a request to the cluster's leader.
     pub(crate) async fn request_leader(
         &self,
@@ -304,6 +288,25 @@ impl Node {
         within: Duration,
     ) -> Result<ClusterReply> {
         Ok(self.runtime().request_leader(request, within).await?)
+    }
+}
+
+impl Admin<'_> {
+    /// Reads the files with cookies, HTTP tokens and certificates again. A file may contain several secrets, one per line. The
+    /// node presents the first and accepts all of them. This allows you to replace a secret on one node after the other
+    /// while the old one is still valid. Existing sessions between nodes stay open, even if their cookie is no longer valid.
+    ///
+    /// # Errors
+    /// [`Error::Secrets`]: a file is invalid. The node keeps all of its present secrets.
+    pub async fn reload_secrets(self) -> Result<SecretsReloaded> {
+        let node = self.node.clone();
+        let reading = tokio::task::spawn_blocking(move || node.config().read_secrets(Reading::Reload));
+        let read = reading.await.map_err(|why| Error::Secrets(why.to_string()))?;
+        let (secrets, warnings) = read.map_err(|why| {
+            Error::Secrets(why.problems().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+        })?;
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        Ok(self.node.secrets().replace(secrets))
     }
 }
 

@@ -84,7 +84,7 @@ impl Node {
             "waiting": runtime.worker_table().waiting().0,
             "cpu_seconds": process::cpu_seconds(),
             "resident_bytes": process::resident_bytes(),
-            "violations": self.invariants().violations,
+            "violations": self.admin().invariants().violations,
             "receiving": receiving.collect::<Vec<_>>(),
         })
     }

@@ -10,6 +10,7 @@ use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::keys::KEYS_FULL;
 use tumen_core::{GroupId, PartitionId};
 
+use super::admin::Admin;
 use super::handle::Node;
 use super::leader_requests::unexpected_answer;
 use super::partition::Partition;
@@ -23,11 +24,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum time for a primary to report the state of its partition.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);
 
-impl Node {
+impl Admin<'_> {
     /// Returns the lost partitions that this node knows, by index. Too few of their replicas are left to know the last
-    /// writes. Such a partition is not served until a replica returns or [`Node::accept_loss`] is called.
-    pub fn lost_partitions(&self) -> Vec<Partition> {
-        let Some(known) = self.cluster_view() else { return Vec::new() };
+    /// writes. Such a partition is not served until a replica returns or [`Admin::accept_loss`] is called.
+    pub fn lost_partitions(self) -> Vec<Partition> {
+        let Some(known) = self.node.cluster_view() else { return Vec::new() };
         let users = known.lost().keys().filter(|partition| partition.group == GroupId::Users);
         users.filter_map(|partition| Partition::of(known.view(), partition.index)).collect()
     }
@@ -46,11 +47,11 @@ impl Node {
     /// # Errors
     /// The partition is neither lost nor stalled, or a reachable replica has not yet reported its data: nothing is given up.
     /// The cluster has no leader, or the partition has no primary that answers. [`Error::NoAnswer`]: the loss may still be accepted.
-    pub async fn accept_loss(&self, partition: PartitionId) -> Result<AcceptLossOutcome> {
+    pub async fn accept_loss(self, partition: PartitionId) -> Result<AcceptLossOutcome> {
         let deadline = Instant::now() + ACCEPT_WITHIN;
         loop {
             let within = deadline.saturating_duration_since(Instant::now());
-            match self.request_leader(ClusterRequest::AcceptLoss { partition }, within).await {
+            match self.node.request_leader(ClusterRequest::AcceptLoss { partition }, within).await {
                 Ok(ClusterReply::LossAccepted(accepted)) => return Ok(accepted),
                 Ok(other) => return Err(unexpected_answer(&other)),
                 // Another snapshot was committed meanwhile, and nothing was given up. The partition may still be lost.
@@ -61,7 +62,9 @@ impl Node {
             }
         }
     }
+}
 
+impl Node {
     /// Returns the state of a partition as reported by its primary. `None` if there is no primary, the partition is not
     /// replicated, or the primary did not answer in time.
     pub(crate) async fn report(&self, partition: PartitionId) -> Option<Report> {

@@ -17,6 +17,7 @@ use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Spec};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
 use tumen_core::{Kind, NodeBoot};
 
+use super::admin::Admin;
 use super::calls::{EncodedMessage, with_idempotence};
 use super::handle::Node;
 use crate::audit;
@@ -214,21 +215,6 @@ impl Node {
         Ok(self.names().terminate(&name, self.config().call_deadline).await?)
     }
 
-    /// Moves a child to another node, if another one can run it. The child can hand data over ([`Child::on_handover`]), and
-    /// calls to it wait meanwhile. The method returns when the move is decided, before it is complete.
-    ///
-    /// # Errors
-    /// There is no child with this name, or the directory of the name does not answer.
-    pub async fn move_child(&self, name: impl AsRef<[u8]>) -> Result<()> {
-        let name = Name::new(name)?;
-        self.names().relocate(&name, self.config().call_deadline).await?;
-        // This node knows at least the version of the directory that answered.
-        match self.child(&name) {
-            Some(_) => Ok(()),
-            None => Err(Error::NotFound(format!("there is no child {name}"))),
-        }
-    }
-
     /// Returns at most `limit` children whose names have this prefix, ordered by name. This is a local read.
     pub fn which_children(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Vec<ChildInfo> {
         self.children_where(prefix.as_ref(), limit, |_| true)
@@ -379,6 +365,23 @@ impl Node {
         let EncodedMessage { id, body, .. } = EncodedMessage::new(self, &message)?;
         drop(message);
         self.names().cast(name, id, body, with_idempotence::<M>(self.call_options())).map_err(call_error)
+    }
+}
+
+impl Admin<'_> {
+    /// Moves a child to another node, if another one can run it. The child can hand data over ([`Child::on_handover`]), and
+    /// calls to it wait meanwhile. The method returns when the move is decided, before it is complete.
+    ///
+    /// # Errors
+    /// There is no child with this name, or the directory of the name does not answer.
+    pub async fn move_child(self, name: impl AsRef<[u8]>) -> Result<()> {
+        let name = Name::new(name)?;
+        self.node.names().relocate(&name, self.node.config().call_deadline).await?;
+        // This node knows at least the version of the directory that answered.
+        match self.node.child(&name) {
+            Some(_) => Ok(()),
+            None => Err(Error::NotFound(format!("there is no child {name}"))),
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use tumen_core::partitions::request_stats::RequestStats;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{NodeName, PartitionId, Version};
 
+use super::admin::Admin;
 use super::cluster_view::ClusterView;
 use super::handle::Node;
 use super::partition::{Partition, PartitionStats, Replicas};
@@ -26,12 +27,6 @@ impl Node {
         self.cluster_view().ok_or(Error::Route(RouteError::NoPlan))
     }
 
-    /// Returns the version of the newest snapshot that this node knows. Zero before the first one. Do not confuse it with
-    /// [`Partition::epoch`], which counts the primaries of one partition.
-    pub fn current_epoch(&self) -> Version {
-        self.runtime().snapshots().version()
-    }
-
     /// Returns the partition of a key.
     ///
     /// # Errors
@@ -39,51 +34,6 @@ impl Node {
     pub fn partition_for_key(&self, key: impl AsRef<[u8]>) -> Result<Partition> {
         check_key(key.as_ref())?;
         Partition::for_key(self.require_cluster_view()?.view(), key.as_ref())
-    }
-
-    /// Returns the partition with this name, such as `partition-0`.
-    ///
-    /// # Errors
-    /// There is no such partition, or no snapshot yet.
-    pub fn partition(&self, name: &str) -> Result<Partition> {
-        Partition::named(self.require_cluster_view()?.view(), name)
-    }
-
-    /// Returns the partitions of which a node holds a replica, including its primaries, by index.
-    ///
-    /// # Errors
-    /// No member has this name, or there is no snapshot yet.
-    pub fn partitions_for_node(&self, node: &str) -> Result<Vec<Partition>> {
-        Partition::on(self.require_cluster_view()?.view(), node)
-            .ok_or_else(|| Error::NotFound(format!("no member is named {node:?}")))
-    }
-
-    /// Returns all partitions, by index. Empty before the first snapshot.
-    pub fn list_partitions(&self) -> Vec<Partition> {
-        self.cluster_view().map(|known| Partition::all(known.view())).unwrap_or_default()
-    }
-
-    /// Returns the distribution of the partitions. All numbers are zero before the first snapshot.
-    pub fn partition_stats(&self) -> PartitionStats {
-        self.cluster_view().map(|known| PartitionStats::of(known.view())).unwrap_or_default()
-    }
-
-    /// Returns the nodes that hold the partition with this index. Before the first snapshot, the result is provisional and
-    /// contains only this node.
-    ///
-    /// # Errors
-    /// There is no such partition.
-    pub fn get_replicas(&self, index: u32) -> Result<Replicas> {
-        let partitions = self.config().partitions;
-        let missing = || Error::NotFound(format!("there is no partition {}", PartitionId::user(index)));
-        let Some(known) = self.cluster_view() else {
-            let primary_node = Some(self.name().clone());
-            let alone = Replicas { primary_node, replica_nodes: Vec::new(), provisional: true };
-            return if index < partitions { Ok(alone) } else { Err(missing()) };
-        };
-        let Partition { primary_node, replica_nodes, .. } =
-            Partition::of(known.view(), index).ok_or_else(missing)?;
-        Ok(Replicas { primary_node, replica_nodes, provisional: false })
     }
 
     /// Returns the nodes that this node considers alive, sorted. They always include this node.
@@ -95,21 +45,74 @@ impl Node {
     pub(crate) fn live_node_infos(&self) -> Vec<NodeInfo> {
         self.runtime().members().view().alive().map(|node| (*node.info).clone()).collect()
     }
+}
+
+impl Admin<'_> {
+    /// Returns the version of the newest snapshot that this node knows. Zero before the first one. Do not confuse it with
+    /// [`Partition::epoch`], which counts the primaries of one partition.
+    pub fn current_epoch(self) -> Version {
+        self.node.runtime().snapshots().version()
+    }
+
+    /// Returns the partition with this name, such as `partition-0`.
+    ///
+    /// # Errors
+    /// There is no such partition, or no snapshot yet.
+    pub fn partition(self, name: &str) -> Result<Partition> {
+        Partition::named(self.node.require_cluster_view()?.view(), name)
+    }
+
+    /// Returns the partitions of which a node holds a replica, including its primaries, by index.
+    ///
+    /// # Errors
+    /// No member has this name, or there is no snapshot yet.
+    pub fn partitions_for_node(self, node: &str) -> Result<Vec<Partition>> {
+        Partition::on(self.node.require_cluster_view()?.view(), node)
+            .ok_or_else(|| Error::NotFound(format!("no member is named {node:?}")))
+    }
+
+    /// Returns all partitions, by index. Empty before the first snapshot.
+    pub fn list_partitions(self) -> Vec<Partition> {
+        self.node.cluster_view().map(|known| Partition::all(known.view())).unwrap_or_default()
+    }
+
+    /// Returns the distribution of the partitions. All numbers are zero before the first snapshot.
+    pub fn partition_stats(self) -> PartitionStats {
+        self.node.cluster_view().map(|known| PartitionStats::of(known.view())).unwrap_or_default()
+    }
+
+    /// Returns the nodes that hold the partition with this index. Before the first snapshot, the result is provisional and
+    /// contains only this node.
+    ///
+    /// # Errors
+    /// There is no such partition.
+    pub fn get_replicas(self, index: u32) -> Result<Replicas> {
+        let partitions = self.node.config().partitions;
+        let missing = || Error::NotFound(format!("there is no partition {}", PartitionId::user(index)));
+        let Some(known) = self.node.cluster_view() else {
+            let primary_node = Some(self.node.name().clone());
+            let alone = Replicas { primary_node, replica_nodes: Vec::new(), provisional: true };
+            return if index < partitions { Ok(alone) } else { Err(missing()) };
+        };
+        let Partition { primary_node, replica_nodes, .. } =
+            Partition::of(known.view(), index).ok_or_else(missing)?;
+        Ok(Replicas { primary_node, replica_nodes, provisional: false })
+    }
 
     /// Returns the results of all requests that partitions on this node have received since it started. Each request that a
     /// worker accepted has one result. [`RequestStats::merge`] adds the numbers of other nodes.
-    pub fn ledger(&self) -> RequestStats {
-        self.runtime().request_stats()
+    pub fn ledger(self) -> RequestStats {
+        self.node.runtime().request_stats()
     }
 
     /// Returns the invariants that this node has checked since it started. A violation is a bug in tumen. Please report it
     /// with the [`seen`](InvariantReport::seen) details.
-    pub fn invariants(&self) -> InvariantReport {
-        self.runtime().invariants()
+    pub fn invariants(self) -> InvariantReport {
+        self.node.runtime().invariants()
     }
 
     /// Returns the durability mode of the cluster, which defines what the acknowledgement of a write guarantees.
-    pub fn replication_mode(&self) -> Mode {
-        self.snapshot().map_or(self.config().mode, |snapshot| snapshot.users().spec.mode)
+    pub fn replication_mode(self) -> Mode {
+        self.node.snapshot().map_or(self.node.config().mode, |snapshot| snapshot.users().spec.mode)
     }
 }

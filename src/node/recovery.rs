@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use tumen_actors::node::{Recovered, Survey};
 use tumen_core::NodeName;
 
-use super::handle::Node;
+use super::admin::Admin;
 use crate::error::Result;
 
-impl Node {
+impl Admin<'_> {
     /// Returns the data that this node has, and the data that would be given up if the cluster were recovered from this node
     /// alone. Use it if the cluster has lost the majority of its voters for good. The method changes nothing.
     ///
     /// # Errors
     /// A majority works, or this node knows too little. See [`NotRecovered`](crate::NotRecovered).
-    pub async fn survey_recovery(&self) -> Result<Survey> {
-        Ok(self.runtime().survey().await?)
+    pub async fn survey_recovery(self) -> Result<Survey> {
+        Ok(self.node.runtime().survey().await?)
     }
 
     /// Recovers the cluster from this node alone, after the majority of its voters is lost for good. The cluster keeps its
@@ -28,7 +28,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`NotRecovered`](crate::NotRecovered).
-    pub async fn recover_cluster(&self, stopped: &BTreeSet<NodeName>, gives_up: bool) -> Result<Recovered> {
-        Ok(self.runtime().recover(stopped, gives_up).await?)
+    pub async fn recover_cluster(self, stopped: &BTreeSet<NodeName>, gives_up: bool) -> Result<Recovered> {
+        Ok(self.node.runtime().recover(stopped, gives_up).await?)
     }
 }

@@ -10,6 +10,7 @@ use tumen_core::partitions::transfers::messages::Shown;
 use tumen_core::partitions::transfers::progress::CatchUp;
 use tumen_core::{NodeName, PartitionId};
 
+use super::admin::Admin;
 use super::handle::Node;
 use crate::error::{Error, Result};
 
@@ -46,7 +47,7 @@ impl Future for SyncTask {
     }
 }
 
-impl Node {
+impl Admin<'_> {
     /// Brings every replica of each partition that this node leads up to date, and compares them. The method returns
     /// immediately. Await its result to get the report.
     ///
@@ -60,8 +61,8 @@ impl Node {
     /// # Errors
     /// Awaiting the result returns [`CallError::Overloaded`] if too many other comparisons are waiting, or
     /// [`Error::Stopped`].
-    pub fn full_sync(&self) -> SyncTask {
-        let replication = self.runtime().replication().clone();
+    pub fn full_sync(self) -> SyncTask {
+        let replication = self.node.runtime().replication().clone();
         SyncTask(tokio::spawn(async move { replication.full_sync(None).await }))
     }
 
@@ -69,20 +70,20 @@ impl Node {
     ///
     /// # Errors
     /// There is no snapshot yet.
-    pub async fn full_sync_everywhere(&self) -> Result<ReplicaComparison> {
-        self.compare(self.members()?, None).await
+    pub async fn full_sync_everywhere(self) -> Result<ReplicaComparison> {
+        self.node.compare(self.node.members()?, None).await
     }
 
     /// Brings every replica of one partition up to date and compares them. Any node can lead the partition.
     ///
     /// # Errors
     /// The partition does not exist, there is no snapshot yet, or the partition has no primary that answers.
-    pub async fn push_partition(&self, partition: PartitionId) -> Result<ReplicaComparison> {
+    pub async fn push_partition(self, partition: PartitionId) -> Result<ReplicaComparison> {
         let missing = || Error::NotFound(format!("there is no partition {partition}"));
-        let snapshot = self.snapshot().ok_or_else(missing)?;
+        let snapshot = self.node.snapshot().ok_or_else(missing)?;
         let assignment = snapshot.assignment(partition).ok_or_else(missing)?;
         let primary = snapshot.primary(assignment).map(|member| member.name().clone());
-        let found = self.compare(primary.into_iter().collect(), Some(partition)).await?;
+        let found = self.node.compare(primary.into_iter().collect(), Some(partition)).await?;
         match found.report.partitions.is_empty() {
             true => Err(Error::Call(CallError::NotReady)),
             false => Ok(found),
@@ -91,11 +92,13 @@ impl Node {
 
     /// Returns the transfers of state snapshots and of missed log entries in the cluster, including waiting ones, and the
     /// members that did not answer.
-    pub async fn moves(&self) -> (Vec<Shown>, Vec<NodeName>) {
-        let members = self.members().unwrap_or_else(|_| vec![self.name().clone()]);
-        self.runtime().replication().transfers_of(&members).await
+    pub async fn moves(self) -> (Vec<Shown>, Vec<NodeName>) {
+        let members = self.node.members().unwrap_or_else(|_| vec![self.node.name().clone()]);
+        self.node.runtime().replication().transfers_of(&members).await
     }
+}
 
+impl Node {
     /// Returns the progress of the nodes that receive replicas.
     pub(crate) async fn catch_ups(&self) -> Vec<CatchUp> {
         let Some(snapshot) = self.snapshot() else { return Vec::new() };

@@ -55,7 +55,7 @@ impl Node {
             self.confirm(partition, Confirm { version, epoch: Epoch::ZERO, sequence: 0 }).await.map(drop)
         };
         let partitions: Vec<Result<PartitionId>> =
-            self.list_partitions().iter().map(|partition| Ok(partition.id)).collect();
+            self.admin().list_partitions().iter().map(|partition| Ok(partition.id)).collect();
         stream::iter(partitions).try_for_each_concurrent(CONCURRENCY, confirm).await
     }
 

@@ -22,7 +22,7 @@ pub(crate) struct Secrets {
     tls: Option<Tls>,
 }
 
-/// Result of [`Node::reload_secrets`](crate::Node::reload_secrets).
+/// Result of [`Admin::reload_secrets`](crate::Admin::reload_secrets).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SecretsReloaded {

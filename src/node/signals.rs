@@ -62,7 +62,8 @@ fn signal_error(why: io::Error) -> Error {
 
 impl Node {
     /// Waits for Ctrl-C or SIGTERM and then stops the node in good order. A second signal meanwhile ends the process
-    /// immediately. After SIGHUP the node reads its files with secrets again ([`Node::reload_secrets`]); SIGHUP never ends
+    /// immediately. After SIGHUP the node reads its files with secrets again
+    /// ([`Admin::reload_secrets`](crate::Admin::reload_secrets)); SIGHUP never ends
     /// the process.
     ///
     /// # Errors
@@ -99,7 +100,7 @@ impl Node {
     }
 
     async fn handle_hangup(&self) {
-        let done = self.reload_secrets().await;
+        let done = self.admin().reload_secrets().await;
         if let Err(why) = &done {
             tracing::error!(%why, "secrets not reloaded after SIGHUP");
         }

@@ -27,6 +27,7 @@ use tumen_core::cluster::topics::{self, MESSAGE_LEN_MAX, Overflow, PublishError,
 use tumen_core::encoding::Encoding;
 use tumen_core::exchange::{PublishReport, TopicInfo};
 
+use super::admin::Admin;
 use super::handle::Node;
 use crate::error::{Error, Result};
 
@@ -117,11 +118,6 @@ impl Node {
         Ok(Topic { node: self.clone(), name: parse_name(name)?, value_type: PhantomData })
     }
 
-    /// Returns the topics that this node knows to have a subscriber or a retained value, sorted.
-    pub fn topics(&self) -> Vec<TopicInfo> {
-        self.runtime().exchange().topics()
-    }
-
     /// Publishes JSON. Each [`Topic`] decodes it as a value of its type.
     pub(crate) async fn publish_json(
         &self,
@@ -139,6 +135,13 @@ impl Node {
 
     pub(super) fn exchange(&self) -> Result<&Exchange> {
         if self.inner.stopping.is_cancelled() { Err(Error::Stopped) } else { Ok(self.runtime().exchange()) }
+    }
+}
+
+impl Admin<'_> {
+    /// Returns the topics that this node knows to have a subscriber or a retained value, sorted.
+    pub fn topics(self) -> Vec<TopicInfo> {
+        self.node.runtime().exchange().topics()
     }
 }
 

@@ -8,6 +8,7 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::format::Format;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 
+use super::admin::Admin;
 use super::handle::Node;
 use super::leader_requests::unexpected_answer;
 use crate::audit;
@@ -16,7 +17,7 @@ use crate::error::Result;
 /// Maximum time in which the leader must have the switch applied by every member.
 const UPGRADE_WITHIN: Duration = Duration::from_secs(25);
 
-/// Result of [`Node::upgrade_cluster`].
+/// Result of [`Admin::upgrade_cluster`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UpgradeOutcome {
@@ -28,10 +29,10 @@ pub struct UpgradeOutcome {
     pub changed: bool,
 }
 
-impl Node {
+impl Admin<'_> {
     /// Returns the format in which the cluster stores its data. `None`: this node knows no snapshot yet.
-    pub fn data_format(&self) -> Option<Format> {
-        self.snapshot().map(|snapshot| snapshot.format())
+    pub fn data_format(self) -> Option<Format> {
+        self.node.snapshot().map(|snapshot| snapshot.format())
     }
 
     /// Switches the cluster to the newest format of its data, as `tumen cluster upgrade` does. Requests go on meanwhile.
@@ -40,12 +41,14 @@ impl Node {
     /// # Errors
     /// Nothing changed: the error names the nodes that run an older version, even if they are stopped, or the cluster has no
     /// leader. [`Error::NoAnswer`](crate::Error::NoAnswer): the switch may still happen. Repeating the call is safe.
-    pub async fn upgrade_cluster(&self) -> Result<UpgradeOutcome> {
-        let done = self.request_upgrade().await;
-        audit::record_program_call(self.name(), "upgrade the cluster's data format", &done);
+    pub async fn upgrade_cluster(self) -> Result<UpgradeOutcome> {
+        let done = self.node.request_upgrade().await;
+        audit::record_program_call(self.node.name(), "upgrade the cluster's data format", &done);
         done
     }
+}
 
+impl Node {
     async fn request_upgrade(&self) -> Result<UpgradeOutcome> {
         // A leader with an older version cannot read the request.
         let older = self.snapshot().ok_or(AskError::NoPlan)?.members_without(Feature::Tables);

@@ -45,7 +45,7 @@ impl Node {
             connected,
             disconnected,
             not_ready: self.not_ready_text(),
-            violations: self.invariants().violations,
+            violations: self.admin().invariants().violations,
             reasons: self.health().reasons.iter().map(|it| reason_shape(snapshot.as_deref(), it)).collect(),
         }
     }

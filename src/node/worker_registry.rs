@@ -6,13 +6,13 @@ use tumen_actors::partitions::router::RunningWorkers;
 use tumen_core::partitions::request::CallError;
 use tumen_core::{Epoch, Kind, NodeBoot, PartitionId};
 
-use super::handle::Node;
+use super::admin::Admin;
 use crate::error::Result;
 
 /// Time for which a lookup waits for a primary whose workers run.
 const LOOKUP_WITHIN: Duration = Duration::from_secs(1);
 
-/// A running worker and its node. [`Node::call_partition`] reaches it.
+/// A running worker and its node. [`Node::call_partition`](crate::Node::call_partition) reaches it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WorkerRegistration {
@@ -26,7 +26,7 @@ pub struct WorkerRegistration {
     pub node: NodeBoot,
 }
 
-impl Node {
+impl Admin<'_> {
     /// Returns the worker `<partition, epoch, id>`, or `None` if it doesn't run. After a failover or a move the former epoch
     /// has no workers.
     ///
@@ -34,15 +34,15 @@ impl Node {
     /// # use tumen::prelude::*;
     /// # async fn find(node: &Node) -> Result<()> {
     /// let partition = node.partition_for_key("user:1001")?;
-    /// let worker = node.lookup_worker(partition.id, partition.epoch, "carts").await?;
+    /// let worker = node.admin().lookup_worker(partition.id, partition.epoch, "carts").await?;
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// As [`Node::registered_workers`].
+    /// As [`Admin::registered_workers`].
     pub async fn lookup_worker(
-        &self,
+        self,
         partition: PartitionId,
         epoch: Epoch,
         id: &str,
@@ -55,9 +55,9 @@ impl Node {
     ///
     /// # Errors
     /// The partition doesn't exist, or its primary doesn't answer or runs an older version of tumen. Nothing changed.
-    pub async fn registered_workers(&self, partition: PartitionId) -> Result<Vec<WorkerRegistration>> {
-        self.check_partition(partition)?;
-        match self.runtime().router().running_workers(partition, LOOKUP_WITHIN).await {
+    pub async fn registered_workers(self, partition: PartitionId) -> Result<Vec<WorkerRegistration>> {
+        self.node.check_partition(partition)?;
+        match self.node.runtime().router().running_workers(partition, LOOKUP_WITHIN).await {
             Ok(RunningWorkers { node, epoch, kinds }) => Ok(kinds
                 .into_iter()
                 .map(|id| WorkerRegistration { partition, epoch, id, node: node.clone() })

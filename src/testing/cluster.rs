@@ -259,10 +259,10 @@ impl TestCluster {
     /// Switches the cluster to the newest data format, and waits until all serving nodes use it.
     ///
     /// # Panics
-    /// [`Node::upgrade_cluster`] fails.
+    /// [`Admin::upgrade_cluster`](crate::Admin::upgrade_cluster) fails.
     pub async fn upgrade(&self) {
         self.note(format_args!("upgrade"));
-        let outcome = self.any_node().upgrade_cluster().await;
+        let outcome = self.any_node().admin().upgrade_cluster().await;
         outcome.unwrap_or_else(|why| panic!("the TestCluster was not upgraded: {why}"));
     }
 
@@ -406,7 +406,7 @@ impl TestCluster {
     pub fn assert_invariants(&self) {
         let state = self.lock();
         for node in state.members.iter().map(|member| &member.node).chain(&state.former) {
-            let report = node.invariants();
+            let report = node.admin().invariants();
             assert_eq!(report.violations, 0, "{} has seen violations: {:#?}", node.id(), report.seen);
         }
     }
@@ -423,7 +423,7 @@ impl TestCluster {
         }
         for node in &nodes {
             let (complete, all) = node.runtime().replication().count_complete(&snapshot);
-            if node.current_epoch() != snapshot.version || complete < all {
+            if node.admin().current_epoch() != snapshot.version || complete < all {
                 return Err(format!("{} has another snapshot, or incomplete replicas", node.name()));
             }
         }

@@ -96,7 +96,7 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
 
     /// Encodes the state for a new replica. Default: the serde encoding.
     ///
-    /// All replicas should encode equal states in the same way, because [`Node::full_sync`](crate::Node::full_sync) compares
+    /// All replicas should encode equal states in the same way, because [`Admin::full_sync`](crate::Admin::full_sync) compares
     /// the hashes of these bytes. A `BTreeMap` meets this requirement, a `HashMap` does not.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ macro_rules! messages {
     )*};
 }
 
+mod admin;
 mod clients;
 mod cluster_size;
 mod collections;

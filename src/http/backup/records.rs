@@ -142,7 +142,7 @@ impl Page {
             }
             // The whole configuration has at most 4 MiB.
             Subject::Config => {
-                for (key, value) in node.config_values("") {
+                for (key, value) in node.cluster_config().values("") {
                     page.push(&ValueRecord {
                         key: text(key.as_bytes()),
                         value: text(value.json().as_bytes()),

@@ -135,7 +135,7 @@ async fn restore_config(
             .map_err(|_| Error::rejected("keys and values of the configuration must be UTF-8 text"))
     };
     let (key, value) = (text(&record.key.0)?, text(&record.value.0)?);
-    let present = match node.config_value(&key) {
+    let present = match node.cluster_config().value(&key) {
         None => PresentValue::Nothing,
         Some(found) if found.json() == value => PresentValue::Same,
         Some(_) => PresentValue::Other,

@@ -18,7 +18,7 @@ impl EventLog {
         let mut transfers = node.runtime().replication().transfer_events();
         let mut health_checks = node.runtime().health().subscribe();
         let mut connectivity = node.runtime().connectivity();
-        let mut config_changes = node.watch_cluster_wide("");
+        let mut config_changes = node.cluster_config().watch("");
         tokio::spawn(stopping.run_until_cancelled_owned(async move {
             if let Some(snapshot) = node.snapshot() {
                 writer.handle_snapshot(snapshot);
