@@ -41,6 +41,7 @@ mod context;
 mod entity_ref;
 mod handlers;
 mod listing;
+pub(crate) mod methods;
 mod state;
 mod traits;
 
@@ -49,5 +50,6 @@ pub use entity_ref::EntityRef;
 pub use handlers::EntityHandlers;
 pub(crate) use handlers::register;
 pub use listing::Entities;
+pub use methods::EntityMethods;
 pub use traits::{Entity, EntityAsyncQuery, EntityHandler, EntityQuery};
 pub use tumen_core::entities::{KEY_LEN_MAX, REMINDERS_MAX, STATE_LEN_MAX};

@@ -1,5 +1,7 @@
 //! The error type of this crate. Each error says what happened, whether anything changed, and what to do next.
 
+mod typed;
+
 use std::fmt::{self, Display};
 use std::io;
 
@@ -19,6 +21,7 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::{KEY_LEN_MAX, RouteError};
 use tumen_core::partitions::session::keys::KEYS_FULL;
 
+pub use self::typed::TypedError;
 use crate::config::ConfigErrors;
 
 /// Result with [`Error`] as its default error.
@@ -30,7 +33,10 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     /// A call got no reply.
     #[error(transparent)]
-    Call(#[from] CallError),
+    Call(CallError),
+    /// The handler rejected the message with an error of the application's own type. Nothing changed.
+    #[error("{0}")]
+    Typed(Box<TypedError>),
     /// The key is empty or too long. Nothing was sent.
     #[error("the key has {len} bytes, but a key must have 1 to {KEY_LEN_MAX}; nothing was changed")]
     Key {
@@ -267,6 +273,7 @@ impl Error {
             Self::Call(failure)
             | Self::Name(NameFailure::Call(failure))
             | Self::ClusterConfig(ConfigFailure::Call(failure)) => failure.code(),
+            Self::Typed(_) => "rejected",
             Self::ClusterConfig(ConfigFailure::Invalid(
                 Invalid::KeyLen(_) | Invalid::KeyCharacter(_) | Invalid::Reserved(_),
             )) => "bad_key",
@@ -338,8 +345,10 @@ impl Error {
     /// send the outer message again, although the handler has carried out a part of it.
     pub(crate) fn into_call_error(self) -> CallError {
         match self {
-            Self::Call(failure @ (CallError::Rejected(_) | CallError::WorkerFailed(_))) => failure,
-            other if other.changed() == Some(false) => CallError::Rejected(other.to_string()),
+            Self::Typed(typed) => CallError::Rejected(typed.encode()),
+            Self::Call(CallError::Rejected(why)) => CallError::Rejected(typed::escape(why)),
+            Self::Call(failure @ CallError::WorkerFailed(_)) => failure,
+            other if other.changed() == Some(false) => CallError::Rejected(typed::escape(other.to_string())),
             other => CallError::WorkerFailed(other.to_string()),
         }
     }

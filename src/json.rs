@@ -16,6 +16,7 @@ use tumen_core::encoding::Encoding;
 
 use self::schema::Schema;
 pub(crate) use self::text::{compact, embedded};
+use crate::entity::methods::errors::ErrorSchema;
 use crate::error::{Error, Result};
 use crate::node::KeyedContent;
 use crate::node::entity_copies::EntityCopy;
@@ -59,6 +60,17 @@ pub(crate) struct JsonRoute {
     pub(crate) read_content: fn(Receiver, &[u8], Encoding) -> Result<Box<KeyedContent>>,
     pub(crate) write_reply: fn(&[u8], Encoding) -> Result<Vec<u8>, String>,
     schemas: LazyLock<[Schema; 2]>,
+    pub(crate) docs: RouteDocs,
+}
+
+/// The description of a route whose message is a method.
+#[derive(Default)]
+pub(crate) struct RouteDocs {
+    /// The method's doc comment.
+    pub(crate) text: &'static str,
+    /// Names and doc comments of the parameters that have one.
+    pub(crate) parameters: &'static [(&'static str, &'static str)],
+    pub(crate) error: ErrorSchema,
 }
 
 impl JsonRoute {
@@ -83,6 +95,7 @@ impl JsonRoute {
                 serde_json::to_vec(&reply).map_err(|why| why.to_string())
             },
             schemas: LazyLock::new(|| [schema::of::<M>(), schema::of::<M::Reply>()]),
+            docs: RouteDocs::default(),
         }
     }
 
@@ -119,6 +132,11 @@ impl JsonInterface {
         }
         Ok(())
     }
+}
+
+/// Returns the JSON Schema of a type.
+pub(crate) fn schema_of<T: DeserializeOwned>() -> Value {
+    schema::of::<T>().json
 }
 
 /// See [`ReadArgs`].

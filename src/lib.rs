@@ -66,6 +66,8 @@
 //! - A *fence* is a number that is larger for each later primary of a partition, and for each later instance of a child.
 //!   External systems can use it to reject writes of an older one.
 
+#[doc(hidden)]
+pub mod __private;
 mod audit;
 pub mod collections;
 pub mod config;
@@ -168,6 +170,10 @@ pub use tumen_core::{
     Boot, ClusterId, ClusterName, ConfigVersion, Epoch, Generation, GroupId, Kind, NodeBoot, NodeName,
     PartitionId, Term, UnixMillis, Version,
 };
+#[doc = include_str!("entity/macro.md")]
+pub use tumen_macros::entity;
+#[doc = include_str!("error/macro.md")]
+pub use tumen_macros::typed_error;
 pub use worker::{
     Backup, Context, Handle, Merge, Message, Query, Replicated, StoredState, Worker, WorkerError,
     WorkerHandlers, WorkerInfo,

@@ -40,6 +40,7 @@ mod partitions;
 mod recovery;
 mod replica_reads;
 mod replicas;
+mod resources;
 mod restores;
 mod round_trips;
 mod secrets;

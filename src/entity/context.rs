@@ -1,6 +1,7 @@
 //! The context of an entity: its key and node, its reminders and timers, and its deletion.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -23,7 +24,7 @@ use crate::worker::{Message, decode_message, encode_reply};
 pub(super) type RunHandler<E> =
     for<'a> fn(&'a mut E, &'a mut EntityContext<E>, Bytes) -> BoxFuture<'a, Reply>;
 
-/// Context of an active entity. See the [module](crate::entity) for an example.
+/// Context of an active entity. See the [module](mod@crate::entity) for an example.
 pub struct EntityContext<E> {
     pub(super) scope: EntityScope,
     pub(super) node: OwnNode,
@@ -44,6 +45,14 @@ impl<E: Entity> EntityContext<E> {
     /// Returns the node on which the entity runs, for calls, topics and configuration.
     pub const fn node_handle(&self) -> &Node {
         self.node.get()
+    }
+
+    /// Returns the node's resource of this type, such as a pool. See [`Builder::provide`](crate::Builder::provide).
+    ///
+    /// # Errors
+    /// The node has none.
+    pub fn get<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
+        self.node_handle().resource()
     }
 
     /// Returns a reference to another entity.

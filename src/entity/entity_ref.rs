@@ -19,9 +19,9 @@ use crate::node::{
 use crate::worker::{Message, encode_named_after};
 
 /// A reference to the entity of the kind `E` with one key, on whichever node it runs. To pass it in a message, send its key.
-/// See the [module](crate::entity) for an example.
+/// See the [module](mod@crate::entity) for an example.
 pub struct EntityRef<E> {
-    node: Node,
+    pub(super) node: Node,
     /// UTF-8. A short key is inline, which saves each call a cache miss.
     key: SmallVec<[u8; 24]>,
     entity: PhantomData<fn() -> E>,
@@ -78,6 +78,15 @@ impl<E: Entity> EntityRef<E> {
         E: EntityAsyncQuery<M>,
     {
         self.send(QUERY, message, self.node.call_options())
+    }
+
+    /// Reads at the primary with another deadline. A query needs no idempotency key.
+    pub(super) fn query_with<M: Message>(
+        &self,
+        message: M,
+        options: CallOptions,
+    ) -> impl Future<Output = Result<M::Reply>> + Send {
+        self.send(QUERY, message, CallOptions { idempotency_key: None, ..options })
     }
 
     /// Reads from a replica that is at most `max_age` old. See [`Node::read_replica`].

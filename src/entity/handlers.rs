@@ -20,10 +20,12 @@ use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, run_handler};
+use super::methods::errors::MethodError;
+use super::methods::message::Method;
 use super::state::{self, Surplus};
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
-use crate::json::{JsonRoute, Receiver};
+use crate::json::{JsonRoute, Receiver, RouteDocs};
 use crate::node::entity_copies::EntityCopy;
 use crate::node::{Application, NodeCell};
 use crate::timers::Timers;
@@ -87,6 +89,23 @@ impl<E: Entity> EntityHandlers<E> {
         self.routes.push(JsonRoute::of::<M>(Receiver::EntityQuery, E::KIND, name));
         self.queries::<M>()
     }
+
+    /// Gives the last route the doc comments of its method and parameters. Only for the macro.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe<P>(
+        mut self,
+        text: &'static str,
+        parameters: &'static [(&'static str, &'static str)],
+    ) -> Self
+    where
+        E: Method<P>,
+    {
+        if let Some(route) = self.routes.last_mut() {
+            route.docs = RouteDocs { text, parameters, error: E::Error::SCHEMA };
+        }
+        self
+    }
 }
 
 impl<E> fmt::Debug for EntityHandlers<E> {
@@ -113,7 +132,7 @@ pub(crate) fn register<E: Entity>(
         queries: MessageTable::empty(),
         routes: Vec::new(),
     };
-    let EntityHandlers { handlers, queries, routes } = messages(empty);
+    let EntityHandlers { handlers, queries, routes } = messages(E::register_methods(empty));
     let same_name = |SameName { name, first, second }| {
         format!(
             "{kind} handles {first} and {second}, which have the same name {name:?}: give one of them another Message::name"

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::context::EntityContext;
+use super::handlers::EntityHandlers;
 use crate::error::{Error, Result};
 use crate::worker::{Message, StoredState};
 
@@ -15,7 +16,12 @@ use crate::worker::{Message, StoredState};
 /// reminders. If it returns an error, panics or takes too long, both stay as they were, and so do the timers. A field with
 /// `#[serde(skip)]` lasts as long as the entity is active.
 ///
-/// See the [module](crate::entity) for an example.
+/// See the [module](mod@crate::entity) for an example.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not an entity",
+    label = "not an entity",
+    note = "put #[tumen::entity(\"kind\")] on its `impl` block, or write `impl Entity for {Self}`"
+)]
 pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     /// Name of the kind, unique among entities, such as `cart`: 1 to 128 letters, digits and `._-@:`. Stored entities are
     /// found by this name.
@@ -34,6 +40,12 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     /// Whether each changed state is decoded once before it is stored. A handler then fails, and changes nothing, if it leaves
     /// a state that can be written but not read. Default: `true`. Switch it off only to save that time.
     const CHECKS_READ_BACK: bool = true;
+
+    /// Registers the messages that are methods. Only for the macro.
+    #[doc(hidden)]
+    fn register_methods(handlers: EntityHandlers<Self>) -> EntityHandlers<Self> {
+        handlers
+    }
 
     /// Creates the state of an entity that isn't stored. Default: [`Default::default`].
     fn create(key: &str) -> Self {
@@ -85,6 +97,12 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
 
 /// Handler of an entity for messages of one type. An entity runs one handler at a time, so `&mut self` needs no lock. Other
 /// entities continue while it waits.
+#[diagnostic::on_unimplemented(
+    message = "the entity `{Self}` has no handler for this message",
+    label = "no handler",
+    note = "write `impl EntityHandler<{M}> for {Self}`",
+    note = "a query is registered with `queries` and sent with `query`"
+)]
 pub trait EntityHandler<M: Message>: Entity {
     /// Handles the message. The reply leaves when the changed state has the guarantee of the cluster's mode.
     ///
@@ -102,6 +120,12 @@ pub trait EntityHandler<M: Message>: Entity {
 
 /// A message that only reads the stored state. It doesn't activate or create the entity, and doesn't wait for a running
 /// handler. Replicas can answer it too. To read collections, implement [`EntityAsyncQuery`] instead.
+#[diagnostic::on_unimplemented(
+    message = "the entity `{Self}` has no query for this message",
+    label = "no query",
+    note = "write `impl EntityQuery<{M}> for {Self}`",
+    note = "a message with a handler is registered with `handles` and sent with `call`"
+)]
 pub trait EntityQuery<M: Message>: Entity {
     /// Answers the message or rejects it.
     ///
@@ -112,6 +136,12 @@ pub trait EntityQuery<M: Message>: Entity {
 
 /// An [`EntityQuery`] that reads [collections](crate::collections). It is registered and sent in the same way, and sees the
 /// entity at one moment.
+#[diagnostic::on_unimplemented(
+    message = "the entity `{Self}` has no query for this message",
+    label = "no query",
+    note = "write `impl EntityQuery<{M}> for {Self}`, or `EntityAsyncQuery` to read collections",
+    note = "a message with a handler is registered with `handles` and sent with `call`"
+)]
 pub trait EntityAsyncQuery<M: Message>: Entity {
     /// Answers the message or rejects it. The query fails if it waits for anything but its entity's collections.
     ///

@@ -4,6 +4,8 @@ use axum::http::StatusCode;
 use axum::http::header::{ACCEPT_ENCODING, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
+use serde::Serialize;
+use serde_json::value::RawValue;
 use tumen_actors::names::NameFailure;
 use tumen_actors::node::{ConfigFailure, NotRecovered};
 use tumen_core::cluster::configuration::{Invalid, Refused as NotWritten};
@@ -14,19 +16,34 @@ use tumen_core::partitions::routing::RouteError;
 
 use super::audit_layer::ErrorCode;
 use super::shapes::{self, ErrorBody};
-use crate::error::Error;
+use crate::error::{Error, TypedError};
 
 /// An error response.
 #[derive(Clone, Debug)]
 pub(super) struct ErrorResponse {
     status: StatusCode,
     body: ErrorBody,
+    typed: Option<Box<TypedError>>,
+}
+
+/// The body for an error of the application's own type.
+#[derive(Serialize)]
+struct TypedBody<'a> {
+    error: TypedFields<'a>,
+}
+
+#[derive(Serialize)]
+struct TypedFields<'a> {
+    #[serde(flatten)]
+    common: shapes::Error,
+    r#type: &'a str,
+    value: &'a RawValue,
 }
 
 impl ErrorResponse {
     /// Creates the response to a request that changed nothing.
     pub(super) fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Self {
-        Self { status, body: ErrorBody::unchanged(code, message) }
+        Self { status, body: ErrorBody::unchanged(code, message), typed: None }
     }
 
     /// Changes the response to say that another part of the request has changed something.
@@ -53,14 +70,23 @@ impl From<Error> for ErrorResponse {
             message: error.to_string(),
             changed: error.changed(),
         };
-        Self { status: status_of(&error), body: ErrorBody { error: error_json } }
+        let status = status_of(&error);
+        let typed = if let Error::Typed(typed) = error { Some(typed) } else { None };
+        Self { status, body: ErrorBody { error: error_json }, typed }
     }
 }
 
 impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         let code = Extension(ErrorCode(self.body.error.code.clone()));
-        let mut response = (self.status, code, Json(self.body)).into_response();
+        let mut response = match &self.typed {
+            None => (self.status, code, Json(self.body)).into_response(),
+            Some(typed) => {
+                let error =
+                    TypedFields { common: self.body.error, r#type: typed.name(), value: typed.raw_value() };
+                (self.status, code, Json(TypedBody { error })).into_response()
+            }
+        };
         let headers = response.headers_mut();
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
@@ -94,6 +120,9 @@ fn status_of(error: &Error) -> StatusCode {
             CallError::Rejected(_) => StatusCode::UNPROCESSABLE_ENTITY,
             CallError::WorkerFailed(_) => StatusCode::INTERNAL_SERVER_ERROR,
         },
+        Error::Typed(typed) => {
+            StatusCode::from_u16(typed.status()).unwrap_or(StatusCode::UNPROCESSABLE_ENTITY)
+        }
         Error::ClusterConfig(ConfigFailure::Invalid(Invalid::ValueLen(_))) => StatusCode::PAYLOAD_TOO_LARGE,
         Error::ClusterConfig(ConfigFailure::Refused(NotWritten::Full)) => StatusCode::INSUFFICIENT_STORAGE,
         Error::ClusterConfig(ConfigFailure::Refused(_)) => StatusCode::PRECONDITION_FAILED,

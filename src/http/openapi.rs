@@ -5,10 +5,11 @@ use axum::extract::State;
 use serde_json::{Map, Value, json};
 
 use super::app::AppState;
-use crate::json::{JsonRoute, Receiver};
+use crate::json::{JsonRoute, Receiver, RouteDocs};
 
 /// The built-in routes. A parameter with a capital is a header, and one that ends with `!` is required.
 const OPERATIONS: &str = include_str!("openapi/operations.txt");
+const ERROR_FIELDS: &str = "code:string message:string changed";
 
 pub(super) async fn show(State(app): State<AppState>) -> Json<Value> {
     Json(describe(&app.node.json().routes))
@@ -33,9 +34,9 @@ fn describe(routes: &[JsonRoute]) -> Value {
         let parameters = if route.receiver == Receiver::EntityQuery { "" } else { "Idempotency-Key" };
         let summary = format!("Send {} to {}", route.name, route.kind);
         paths[route.path()]["post"] = operation(&route.path(), parameters, bodies.map(Some), &summary);
+        add_docs(&mut paths[route.path()]["post"], &route.docs);
     }
-    let error =
-        json!({ "type": "object", "properties": { "error": object("code:string message:string changed") } });
+    let error = json!({ "type": "object", "properties": { "error": object(ERROR_FIELDS) } });
     json!({
         "openapi": "3.1.0",
         "info": { "title": "tumen", "version": env!("CARGO_PKG_VERSION") },
@@ -71,6 +72,30 @@ fn operation(path: &str, parameters: &str, [request, response]: [Option<Value>; 
         operation["responses"]["2XX"]["content"] = content;
     }
     operation
+}
+
+/// Adds the doc comments of a method and its typed error. The first paragraph of the comment is the summary.
+fn add_docs(operation: &mut Value, RouteDocs { text, parameters, error }: &RouteDocs) {
+    if let Some(summary) = text.split("\n\n").next().filter(|summary| !summary.is_empty()) {
+        operation["summary"] = summary.replace('\n', " ").into();
+        operation["description"] = (*text).into();
+    }
+    for (name, text) in *parameters {
+        let place = format!("/requestBody/content/application~1json/schema/properties/{name}");
+        if let Some(property) = operation.pointer_mut(&place) {
+            property["description"] = (*text).into();
+        }
+    }
+    if let Some((name, schema)) = error {
+        let mut fields = object(ERROR_FIELDS);
+        fields["properties"]["type"] = json!({ "type": "string" });
+        fields["properties"]["value"] =
+            json!({ "anyOf": [schema(), { "description": "A value of another type" }] });
+        operation["responses"]["default"] = json!({
+            "description": format!("The request failed. If `type` is `{name}`, `value` is the method's own error."),
+            "content": { "application/json": { "schema": { "type": "object", "properties": { "error": fields } } } },
+        });
+    }
 }
 
 fn content(body: &str) -> Option<Value> {

@@ -42,6 +42,11 @@ use crate::worker::Message;
 ///     }
 /// }
 /// ```
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a child",
+    label = "not a child",
+    note = "write `impl Child for {Self}` with its `KIND`, `Args` and `start`"
+)]
 pub trait Child: Sized + Send + 'static {
     /// Name of the kind, unique in the cluster, such as `billing`: 1 to 128 letters, digits and `._-@:`. Call
     /// [`Builder::child`](crate::Builder::child) on each node that should run children of this kind.
@@ -83,6 +88,11 @@ pub trait Child: Sized + Send + 'static {
 /// Handler of a child for messages of one type. A child handles one message at a time, so `&mut self` needs no lock.
 ///
 /// See [`Child`] for an example.
+#[diagnostic::on_unimplemented(
+    message = "the child `{Self}` has no handler for this message",
+    label = "no handler",
+    note = "write `impl Receive<{M}> for {Self}`"
+)]
 pub trait Receive<M: Message>: Child {
     /// Handles the message or rejects it.
     ///

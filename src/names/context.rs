@@ -1,6 +1,7 @@
 //! The context of a child. A child uses it to read its name, its node and its fencing token, and to end itself.
 
 use std::fmt::{self, Display};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -75,6 +76,14 @@ impl<C> ChildContext<C> {
     /// Returns the node on which the child runs, for calls, topics and configuration.
     pub const fn node_handle(&self) -> &Node {
         self.node.get()
+    }
+
+    /// Returns the node's resource of this type, such as a pool. See [`Builder::provide`](crate::Builder::provide).
+    ///
+    /// # Errors
+    /// The node has none.
+    pub fn get<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
+        self.node_handle().resource()
     }
 
     timer_methods!(C: Receive, run_handler);

@@ -8,6 +8,7 @@ use tokio::sync::SetOnce;
 use tumen_actors::entities::EntityKind;
 
 use super::handle::{Inner, Node};
+use super::resources::Providers;
 use crate::error::{Error, Result};
 use crate::http::OwnRoutes;
 use crate::json::JsonInterface;
@@ -22,6 +23,7 @@ pub(crate) struct Application {
     pub(crate) message_names: Vec<Vec<&'static str>>,
     /// True if the node sends messages as it does beside members before 0.1.2, for a test.
     pub(super) always_sends_paths: bool,
+    pub(super) providers: Providers,
     /// Mistakes in the registrations, which the start reports.
     pub(crate) problems: Vec<String>,
 }
@@ -44,6 +46,7 @@ impl Application {
             own_routes: OwnRoutes::NONE,
             message_names: Vec::new(),
             always_sends_paths: false,
+            providers: Providers::new(),
             problems: Vec::new(),
         }
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ractor::ActorCell;
 use tumen_actors::names::conflicts::Resolver;
 use tumen_actors::partitions::WorkerInfo;
+use tumen_core::NodeName;
 use tumen_core::assignment::Strategy;
 use tumen_core::cluster::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
 use tumen_core::cluster::sides::SplitPolicy;
@@ -26,7 +27,7 @@ use super::handle::Node;
 use super::settings::{ChildRegistrations, RuntimeHooks};
 use super::singletons::Singleton;
 use crate::config::{Config, Layer, Source, Value};
-use crate::entity::{self, Entity, EntityHandlers};
+use crate::entity::{self, Entity, EntityHandlers, EntityMethods};
 use crate::error::{Error, Result};
 use crate::http::Role;
 use crate::kv::Kv;
@@ -279,8 +280,36 @@ impl Builder<Config> {
 }
 
 impl<C> Builder<C> {
-    /// Registers a kind of entity and its messages. All nodes need the same registration. See [`entity`] for
-    /// an example.
+    /// Registers a kind of entity with all its methods and routes. All nodes need the same registration. See
+    /// [`entity`](mod@entity) for an example.
+    pub fn register<E: EntityMethods>(self) -> Self {
+        self.entity::<E>(|handlers| handlers)
+    }
+
+    /// Gives the node a resource, such as a pool or a client. Its entities, workers and children receive it from
+    /// `cx.get::<T>()`, and other code from [`Node::resource`]. A node has one value of each type: a later one replaces an
+    /// earlier one, so a test can replace the application's.
+    ///
+    /// ```
+    /// struct Prices { url: String }
+    /// let builder = tumen::Node::builder("shop", "node-1").provide(Prices { url: "http://prices".into() });
+    /// ```
+    pub fn provide<T: Send + Sync + 'static>(self, resource: T) -> Self {
+        self.provide_with(|_| resource)
+    }
+
+    /// As [`Self::provide`], with a function that receives the node's name at the start. It gives each node of a test its own
+    /// resource.
+    pub fn provide_with<T: Send + Sync + 'static>(
+        mut self,
+        create: impl FnOnce(&NodeName) -> T + Send + 'static,
+    ) -> Self {
+        self.application.providers.add(create);
+        self
+    }
+
+    /// Registers a kind of entity with hand-written messages: `.entity::<Cart>(|e| e.handles::<Add>())`. If it has methods too,
+    /// they are registered as by [`Self::register`].
     pub fn entity<E: Entity>(
         mut self,
         messages: impl FnOnce(EntityHandlers<E>) -> EntityHandlers<E>,

@@ -22,6 +22,7 @@ use super::admin::Admin;
 use super::events::EventLog;
 use super::http_discovery::HttpDiscovery;
 use super::message_names::MessageNames;
+use super::resources::Resources;
 use super::secrets::{Secrets, SecretsReloaded};
 use crate::config::{Config, Reading};
 use crate::error::{Error, Result};
@@ -59,6 +60,7 @@ pub(super) struct Inner {
     pub(super) json: JsonInterface,
     pub(super) own_routes: OwnRoutes,
     pub(super) message_names: MessageNames,
+    pub(super) resources: Resources,
     pub(super) secrets: Secrets,
     /// The last round trip to each connected node. Only a node with an HTTP port measures them.
     pub(super) round_trips: Mutex<BTreeMap<NodeName, Duration>>,

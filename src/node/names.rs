@@ -389,7 +389,7 @@ impl Admin<'_> {
 fn call_error(failure: NameFailure) -> Error {
     match failure {
         NameFailure::Call(CallError::NoPartition(why)) => Error::NotFound(why),
-        NameFailure::Call(failure) => Error::Call(failure),
+        NameFailure::Call(failure) => failure.into(),
         other => Error::Name(other),
     }
 }

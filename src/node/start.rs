@@ -88,6 +88,7 @@ async fn start_node(
         .map_err(ChildError::from)?;
     let placements = placements(children.placements)?;
     let secrets = Secrets::new(&config)?;
+    let resources = application.providers.create(&config.name);
     let Surroundings { ports, adapt } = match hooks.surroundings.take() {
         Some(create) => create(),
         None => {
@@ -122,6 +123,7 @@ async fn start_node(
         json: application.json,
         own_routes: application.own_routes,
         message_names,
+        resources,
         secrets,
         round_trips: Mutex::default(),
         is_shutting_down: AtomicBool::new(false),

@@ -1,6 +1,7 @@
 //! The context of a worker. A worker uses it to read its partition, its node and its fencing token, and to commit changes.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -92,6 +93,14 @@ impl<W> Context<W> {
     /// Returns the node on which the worker runs, for calls, topics and configuration.
     pub const fn node_handle(&self) -> &Node {
         self.node.get()
+    }
+
+    /// Returns the node's resource of this type, such as a pool. See [`Builder::provide`](crate::Builder::provide).
+    ///
+    /// # Errors
+    /// The node has none.
+    pub fn get<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
+        self.node_handle().resource()
     }
 
     timer_methods!(W: Handle, run_handler);

@@ -10,6 +10,11 @@ use crate::error::Result;
 ///
 /// [`Handle`] defines the messages that it handles. The state of a worker is lost when it ends, and a partition that moves
 /// starts with a new worker. Implement [`Replicated`](super::Replicated), too, if the state must survive.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a worker",
+    label = "not a worker",
+    note = "write `impl Worker for {Self}` with its `KIND`"
+)]
 pub trait Worker: Sized + Send + 'static {
     /// Name of the kind, unique in the cluster, such as `carts`: 1 to 128 letters, digits and `._-@:`.
     const KIND: &'static str;
@@ -53,6 +58,11 @@ pub trait Worker: Sized + Send + 'static {
 ///     }
 /// }
 /// ```
+#[diagnostic::on_unimplemented(
+    message = "the worker `{Self}` has no handler for this message",
+    label = "no handler",
+    note = "write `impl Handle<{M}> for {Self}`"
+)]
 pub trait Handle<M: Message>: Worker {
     /// Handles the message or rejects it.
     ///

@@ -36,6 +36,11 @@ thread_local! {
 ///     type Reply = u32;
 /// }
 /// ```
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a message",
+    label = "not a message",
+    note = "derive Serialize and Deserialize, and write `impl Message for {Self} {{ type Reply = ..; }}`"
+)]
 pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     /// Type of the reply if the worker does not reject the message.
     type Reply: Serialize + DeserializeOwned + Send + 'static;

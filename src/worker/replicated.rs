@@ -56,6 +56,11 @@ use crate::error::{Error, Result};
 ///     }
 /// }
 /// ```
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a replicated worker",
+    label = "its state is not replicated",
+    note = "write `impl Replicated for {Self}` with its `Change` and `apply`"
+)]
 pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// Type of the changes. They are encoded like messages.
     type Change: Serialize + DeserializeOwned + Send + 'static;
@@ -191,6 +196,11 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
 
 /// A message that only reads. The primary answers it. Any other replica can answer it, too, if the caller accepts slightly
 /// older data.
+#[diagnostic::on_unimplemented(
+    message = "the worker `{Self}` has no query for this message",
+    label = "no query",
+    note = "write `impl Query<{M}> for {Self}`"
+)]
 pub trait Query<M: Message>: Replicated {
     /// Answers the message or rejects it.
     ///

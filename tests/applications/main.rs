@@ -37,6 +37,7 @@ mod kinds;
 mod kinds_on_disk;
 mod lost_nodes;
 mod message_names;
+mod methods;
 mod own_routes;
 mod registry;
 mod releases;

@@ -1,0 +1,19 @@
+//! The attribute macros of tumen. The crate `tumen` exports and documents them, and has the traits that their output implements.
+
+mod entity;
+mod tokens;
+mod typed_error;
+
+use proc_macro::TokenStream;
+
+#[proc_macro_attribute]
+#[allow(missing_docs, reason = "`tumen` documents it, where the examples compile")]
+pub fn entity(kind: TokenStream, block: TokenStream) -> TokenStream {
+    entity::expand(kind.into(), block.into()).into()
+}
+
+#[proc_macro_attribute]
+#[allow(missing_docs, reason = "`tumen` documents it, where the examples compile")]
+pub fn typed_error(name: TokenStream, item: TokenStream) -> TokenStream {
+    typed_error::expand(name.into(), item.into()).into()
+}

@@ -1,0 +1,112 @@
+//! Typed calls of entities whose messages are methods. The crate `tumen-macros` writes the methods, and this module has the
+//! ways in which they reach the entity.
+
+pub(crate) mod errors;
+pub(crate) mod message;
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
+
+use super::entity_ref::EntityRef;
+use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
+use crate::error::Result;
+use crate::node::ReplicaRead;
+use crate::worker::Message;
+
+/// An entity whose messages are methods. Only [`#[tumen::entity]`](macro@crate::entity) implements this trait.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is no entity with methods",
+    note = "put #[tumen::entity(\"kind\")] on its `impl` block",
+    note = "register an entity with hand-written handlers as `.entity::<{Self}>(|e| e.handles::<..>())`"
+)]
+pub trait EntityMethods: Entity {
+    /// Has the typed calls of an [`EntityRef`].
+    type Calls: ?Sized;
+    /// Has the entity's methods, which reach it by way of `V`.
+    type Methods<V>;
+
+    #[doc(hidden)]
+    fn calls(entity: &EntityRef<Self>) -> &Self::Calls;
+
+    #[doc(hidden)]
+    fn methods<V>(via: V) -> Self::Methods<V>;
+}
+
+impl<E: EntityMethods> Deref for EntityRef<E> {
+    type Target = E::Calls;
+
+    #[inline]
+    fn deref(&self) -> &E::Calls {
+        E::calls(self)
+    }
+}
+
+impl<E: EntityMethods> EntityRef<E> {
+    /// Calls a method with another deadline, or with an idempotency key: `account.with_options(options).deposit(5)`.
+    pub fn with_options(&self, options: CallOptions) -> E::Methods<WithOptions<'_, E>> {
+        E::methods(WithOptions { entity: self, options })
+    }
+
+    /// Calls a method with an idempotency key: `account.with_idempotency_key(key).deposit(5)`. A repetition receives the first
+    /// reply or error. Each entity has its own keys, and queries ignore them.
+    pub fn with_idempotency_key(&self, key: IdempotencyKey) -> E::Methods<WithOptions<'_, E>> {
+        self.with_options(CallOptions { idempotency_key: Some(key), ..self.node.call_options() })
+    }
+
+    /// Calls a query on a replica that is at most `max_age` old: `account.replica(max_age).balance()`. The reply is a
+    /// [`ReplicaRead`].
+    pub fn replica(&self, max_age: Duration) -> E::Methods<Replica<'_, E>> {
+        E::methods(Replica { entity: self, max_age })
+    }
+}
+
+/// See [`EntityRef::with_options`].
+pub struct WithOptions<'a, E> {
+    entity: &'a EntityRef<E>,
+    options: CallOptions,
+}
+
+impl<'a, E: Entity> WithOptions<'a, E> {
+    /// Calls a handler.
+    pub fn call<M: Message>(
+        &self,
+        message: M,
+    ) -> impl Future<Output = Result<M::Reply>> + Send + use<'a, E, M>
+    where
+        E: EntityHandler<M>,
+    {
+        self.entity.call_with(message, self.options)
+    }
+
+    /// Calls a query.
+    pub fn query<M: Message>(
+        &self,
+        message: M,
+    ) -> impl Future<Output = Result<M::Reply>> + Send + use<'a, E, M>
+    where
+        E: EntityAsyncQuery<M>,
+    {
+        self.entity.query_with(message, self.options)
+    }
+}
+
+/// See [`EntityRef::replica`].
+pub struct Replica<'a, E> {
+    entity: &'a EntityRef<E>,
+    max_age: Duration,
+}
+
+impl<'a, E: Entity> Replica<'a, E> {
+    /// Calls a query.
+    pub fn query<M: Message>(
+        &self,
+        message: M,
+    ) -> impl Future<Output = Result<ReplicaRead<M::Reply>>> + Send + use<'a, E, M>
+    where
+        E: EntityAsyncQuery<M>,
+    {
+        self.entity.query_replica(message, self.max_age)
+    }
+}

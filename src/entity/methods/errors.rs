@@ -1,0 +1,120 @@
+//! The errors of methods, and their conversions: by `?` in a method, to the runtime, and back at the caller.
+
+use std::fmt::Display;
+use std::marker::PhantomData;
+
+use futures_util::TryFutureExt;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::message::Returns;
+use crate::error::{Error, Result};
+use crate::json::schema_of;
+
+/// The error of a method: [`Error`], or an enum with [`typed_error`](crate::typed_error).
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` cannot be the error of an entity's method",
+    label = "callers cannot receive this error",
+    note = "return `tumen::Result<T>`, in which `?` works on any error, or an enum with #[tumen::typed_error]"
+)]
+pub trait MethodError: From<Error> + Send + 'static {
+    /// For `/openapi.json`.
+    const SCHEMA: ErrorSchema;
+
+    /// Converts the error for the runtime.
+    fn into_error(self) -> Error;
+}
+
+impl MethodError for Error {
+    const SCHEMA: ErrorSchema = None;
+
+    fn into_error(self) -> Self {
+        self
+    }
+}
+
+/// The name of a typed error, and a function that returns the schema of its values.
+pub type ErrorSchema = Option<(&'static str, fn() -> Value)>;
+
+/// Returns [`MethodError::SCHEMA`] for an enum.
+pub const fn error_schema<E: DeserializeOwned>(name: &'static str) -> ErrorSchema {
+    Some((name, schema_of::<E>))
+}
+
+/// Returns the value of a typed error with this name.
+pub fn typed_value<E: DeserializeOwned>(error: &Error, name: &str) -> Option<E> {
+    match error {
+        Error::Typed(typed) if typed.name() == name => typed.value(),
+        _ => None,
+    }
+}
+
+/// Gives a call the error of its method.
+#[inline]
+pub fn typed<T, E: MethodError, F: Future<Output = Result<T>>>(
+    call: F,
+) -> impl Future<Output = Result<T, E>> {
+    call.err_into()
+}
+
+/// The value before a `?`.
+#[diagnostic::on_unimplemented(
+    message = "`?` needs a `Result` in a method that returns one, but this is `{Self}`",
+    note = "turn an `Option` into a `Result` with `.ok_or(..)`, and wait for a future with `.await`"
+)]
+pub trait QuestionMark<T, E> {
+    /// Returns it.
+    fn into_result(self) -> Result<T, E>;
+}
+
+impl<T, E> QuestionMark<T, E> for Result<T, E> {
+    #[inline]
+    fn into_result(self) -> Self {
+        self
+    }
+}
+
+/// The conversion of an error by `?`. `(&&&conversion).convert(error)` finds the first of the three traits below that applies,
+/// because each is implemented for one reference less.
+pub struct Conversion<F, T>(PhantomData<fn(F) -> T>);
+
+/// Returns the conversion of an error in a method that returns `R`.
+pub const fn conversion<F, R: Returns<true>>(_: &F) -> Conversion<F, R::Error> {
+    Conversion(PhantomData)
+}
+
+/// See [`Conversion`].
+pub trait ConvertDirectly<F, T> {
+    /// Converts as `?` does everywhere.
+    fn convert(&self, error: F) -> T;
+}
+
+impl<F, T: From<F>> ConvertDirectly<F, T> for &&Conversion<F, T> {
+    fn convert(&self, error: F) -> T {
+        error.into()
+    }
+}
+
+/// See [`Conversion`].
+pub trait ConvertThroughError<F, T> {
+    /// Keeps the meaning of an error that tumen knows, such as the typed error of another entity.
+    fn convert(&self, error: F) -> T;
+}
+
+impl<F: Into<Error>, T: From<Error>> ConvertThroughError<F, T> for &Conversion<F, T> {
+    fn convert(&self, error: F) -> T {
+        error.into().into()
+    }
+}
+
+/// See [`Conversion`].
+pub trait ConvertToText<F, T> {
+    /// Converts any other error, such as that of a database. It may pass, so it is a failure and no rejection.
+    fn convert(&self, error: F) -> T;
+}
+
+impl<F: Display, T: From<Error>> ConvertToText<F, T> for Conversion<F, T> {
+    fn convert(&self, error: F) -> T {
+        Error::failed(format_args!("{error:#}")).into()
+    }
+}

@@ -1,0 +1,89 @@
+//! The message of a method, and the reply that follows from its return type.
+
+use std::marker::PhantomData;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::errors::MethodError;
+use crate::entity::Entity;
+use crate::error::Error;
+use crate::worker::Message;
+
+/// The method of an entity whose parameters are the struct `P`.
+pub trait Method<P>: Entity {
+    /// The value that it returns.
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
+    /// The error that its callers receive.
+    type Error: MethodError;
+    /// See [`Message::name`].
+    const NAME: &'static str;
+}
+
+/// A call of a method. It is encoded as its parameters are.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+#[must_use = "a message does nothing until it is sent"]
+pub struct MethodMessage<E, P>(pub P, #[serde(skip)] PhantomData<fn() -> E>);
+
+impl<E, P> MethodMessage<E, P> {
+    /// Creates the message.
+    pub const fn new(parameters: P) -> Self {
+        Self(parameters, PhantomData)
+    }
+}
+
+impl<E: Method<P>, P: Serialize + DeserializeOwned + Send + 'static> Message for MethodMessage<E, P> {
+    type Reply = E::Reply;
+
+    fn name() -> &'static str {
+        E::NAME
+    }
+}
+
+/// The return type of a method. `IS_RESULT` comes from [`ReturnType`].
+pub trait Returns<const IS_RESULT: bool> {
+    /// The type itself, or the value of a `Result`.
+    type Reply;
+    /// [`Error`], or the error of a `Result`.
+    type Error;
+
+    /// Converts the returned value.
+    fn into_result(self) -> Result<Self::Reply, Self::Error>;
+}
+
+impl<T> Returns<false> for T {
+    type Reply = T;
+    type Error = Error;
+
+    #[inline]
+    fn into_result(self) -> Result<T, Error> {
+        Ok(self)
+    }
+}
+
+impl<T, E> Returns<true> for Result<T, E> {
+    type Reply = T;
+    type Error = E;
+
+    #[inline]
+    fn into_result(self) -> Self {
+        self
+    }
+}
+
+/// `ReturnType::<T>::IS_RESULT` is the inherent constant for a `Result`, and that of [`IsNoResult`] for any other type.
+pub struct ReturnType<T>(PhantomData<T>);
+
+impl<T, E> ReturnType<Result<T, E>> {
+    /// See the type.
+    pub const IS_RESULT: bool = true;
+}
+
+/// See [`ReturnType`].
+pub trait IsNoResult {
+    /// See [`ReturnType`].
+    const IS_RESULT: bool = false;
+}
+
+impl<T> IsNoResult for ReturnType<T> {}

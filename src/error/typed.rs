@@ -1,0 +1,106 @@
+//! Errors of the application's own types. They travel, and are stored, as the text of a rejection, so nodes of every version
+//! can pass them on.
+//!
+//! ```text
+//!  BankError ─▶ Error::Typed ─▶ CallError::Rejected("typed error {..}") ─▶ Error::Typed ─▶ BankError, or JSON with a status
+//! ```
+
+use std::fmt::{self, Display};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use tumen_core::partitions::request::CallError;
+
+use super::Error;
+
+/// Begins the text of a typed rejection, which continues with JSON.
+const MARKER: &str = "typed error ";
+/// Maximum length of that JSON in bytes.
+const LEN_MAX: usize = 64 << 10;
+const STATUS_OF_REJECTIONS: u16 = 422;
+
+/// A handler's rejection with a value of the application's own type. See [`typed_error`](crate::typed_error).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TypedError {
+    message: String,
+    #[serde(rename = "type")]
+    name: String,
+    status: u16,
+    value: Box<RawValue>,
+}
+
+impl TypedError {
+    /// Returns the name of the error's type, such as `BankError`.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the status for HTTP clients, from 400 to 599.
+    pub const fn status(&self) -> u16 {
+        if matches!(self.status, 400..=599) { self.status } else { STATUS_OF_REJECTIONS }
+    }
+
+    /// Returns the error's value as JSON.
+    pub fn json(&self) -> &str {
+        self.value.get()
+    }
+
+    /// Reads the error's value. `None`: it doesn't fit the type, for example because it is a variant of a newer version.
+    pub fn value<T: DeserializeOwned>(&self) -> Option<T> {
+        serde_json::from_str(self.json()).ok()
+    }
+
+    pub(crate) fn raw_value(&self) -> &RawValue {
+        &self.value
+    }
+
+    /// Reads the text of a rejection.
+    pub(crate) fn decode(text: &str) -> Option<Self> {
+        serde_json::from_str(text.strip_prefix(MARKER)?).ok()
+    }
+
+    /// Returns the text of its rejection.
+    pub(super) fn encode(&self) -> String {
+        serde_json::to_string(self)
+            .map_or_else(|_| escape(self.message.clone()), |json| format!("{MARKER}{json}"))
+    }
+}
+
+impl Display for TypedError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+/// Keeps the text of a plain rejection, which may repeat a client's input, from passing for a typed one.
+pub(super) fn escape(text: String) -> String {
+    if text.starts_with(MARKER) { format!(" {text}") } else { text }
+}
+
+impl Error {
+    /// Creates a rejection that carries a value to the caller. `name` identifies its type, and `status` (400 to 599) is for HTTP
+    /// clients. [`typed_error`](crate::typed_error) writes this call for an enum.
+    ///
+    /// The value travels as JSON of at most 64 KiB. Of a value without such a form, the caller receives only the text.
+    pub fn typed(name: &str, status: u16, value: &(impl Serialize + Display)) -> Self {
+        let message = value.to_string();
+        let why = match serde_json::value::to_raw_value(value) {
+            Ok(value) if value.get().len() <= LEN_MAX => {
+                return Self::Typed(Box::new(TypedError { message, name: name.to_owned(), status, value }));
+            }
+            Ok(_) => format!("its JSON has more than {LEN_MAX} bytes"),
+            Err(why) => why.to_string(),
+        };
+        tracing::warn!(name, error = why, "typed error cannot be encoded, the caller receives its text");
+        Self::rejected(message)
+    }
+}
+
+impl From<CallError> for Error {
+    #[cold]
+    fn from(failure: CallError) -> Self {
+        let typed = if let CallError::Rejected(text) = &failure { TypedError::decode(text) } else { None };
+        typed.map_or(Self::Call(failure), |typed| Self::Typed(Box::new(typed)))
+    }
+}
