@@ -159,7 +159,7 @@ enum Bench {
     Assign,
     /// Calls between two processes, compared with a bare RPC and plain ractor_cluster; control lane and memory.
     Calls,
-    /// Queries and writes of entities, compared with `calls`; activations, and memory per idle entity.
+    /// Queries and writes of entities, compared with `calls` and with methods; activations, and memory per idle entity.
     Entities,
     /// Cost of a list at two lengths, a million idempotency keys, and a failover at two numbers of entities.
     Tables,

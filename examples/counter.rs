@@ -1,4 +1,4 @@
-//! A custom worker: named counters, each with a single writer in the whole cluster.
+//! An entity that all nodes call: a counter with a single writer in the whole cluster.
 //!
 //! ```sh
 //! cargo run --example counter -- node-1 127.0.0.1:7101
@@ -6,34 +6,20 @@
 //! ```
 #![expect(clippy::print_stdout, reason = "an example speaks to whoever runs it")]
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tumen::prelude::*;
 
-/// The counters of one partition.
-#[derive(Default)]
-struct Counters(BTreeMap<String, u64>);
-
-#[derive(Serialize, Deserialize)]
-struct Add {
-    counter: String,
-    n: u64,
+#[derive(Default, Serialize, Deserialize)]
+struct Counter {
+    total: u64,
 }
 
-impl Message for Add {
-    type Reply = u64;
-}
-
-impl Worker for Counters {
-    const KIND: &'static str = "counters";
-}
-
-impl Handle<Add> for Counters {
-    async fn handle(&mut self, add: Add, _: &mut Context<Self>) -> Result<u64> {
-        let total = self.0.entry(add.counter).or_default();
-        *total = total.checked_add(add.n).ok_or_else(|| Error::rejected("the counter is full"))?;
-        Ok(*total)
+#[tumen::entity("counter")]
+impl Counter {
+    fn add(&mut self, n: u64) -> Result<u64> {
+        self.total = self.total.checked_add(n).ok_or_else(|| Error::rejected("the counter is full"))?;
+        Ok(self.total)
     }
 }
 
@@ -42,12 +28,8 @@ async fn main() -> Result<()> {
     let mut args = std::env::args().skip(1);
     let name = args.next().unwrap_or_else(|| "node-1".into());
     let listen = args.next().unwrap_or_else(|| "127.0.0.1:7101".into());
-    let node = Node::builder("counters", name)
-        .listen(listen)
-        .join(args)
-        .worker::<Counters>(|w| w.handles::<Add>())
-        .start()
-        .await?;
+    let node =
+        Node::builder("counters", name).listen(listen).join(args).register::<Counter>().start().await?;
     node.ready().await?;
 
     let counting = async {
@@ -55,7 +37,7 @@ async fn main() -> Result<()> {
         loop {
             ticks.tick().await;
             // The call finds the node that serves the key. All nodes increment the same counter.
-            match node.call("visits", Add { counter: "visits".into(), n: 1 }).await {
+            match node.entity::<Counter>("visits").add(1).await {
                 Ok(total) => println!("{} counted {total}", node.name()),
                 Err(error) => println!("{} did not count: {error}", node.name()),
             }

@@ -28,7 +28,6 @@ struct Due {
     job: String,
 }
 
-/// Claims a run. The reply is false if the job has run at this time, or under a later scheduler.
 #[derive(Serialize, Deserialize)]
 struct Run {
     second: u64,
@@ -38,10 +37,6 @@ struct Run {
 
 impl Message for Due {
     type Reply = ();
-}
-
-impl Message for Run {
-    type Reply = bool;
 }
 
 impl Child for Scheduler {
@@ -62,7 +57,7 @@ impl Receive<Due> for Scheduler {
         let node = cx.node_handle();
         let second = node.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let run = Run { second, fence: cx.fence().0, node: node.name().to_string() };
-        if node.entity::<Job>(&job).call(run).await? {
+        if node.entity::<Job>(&job).claim(run).await? {
             // The work belongs here.
             tracing::info!(job, "job runs");
         }
@@ -70,21 +65,19 @@ impl Receive<Due> for Scheduler {
     }
 }
 
-impl Entity for Job {
-    const KIND: &'static str = "job";
-}
-
-impl EntityHandler<Run> for Job {
-    async fn handle(&mut self, run: Run, _: &mut EntityContext<Self>) -> Result<bool> {
+#[tumen::entity("job")]
+impl Job {
+    /// Returns false if the job has run at this time, or under a later scheduler.
+    fn claim(&mut self, run: Run) -> bool {
         // A scheduler that froze in its handler continues after it was replaced.
         if self.runs.back().is_some_and(|last| run.second <= last.second || run.fence < last.fence) {
-            return Ok(false);
+            return false;
         }
         if self.runs.len() == RUNS_KEPT {
             self.runs.pop_front();
         }
         self.runs.push_back(run);
-        Ok(true)
+        true
     }
 }
 
@@ -94,7 +87,7 @@ async fn main() -> Result<()> {
     let node = Node::builder("jobs", "node-1")
         .mode(Mode::Sync)
         .env()
-        .entity::<Job>(|e| e.handles::<Run>())
+        .register::<Job>()
         .child::<Scheduler>(|c| c)
         .singleton::<Scheduler>("scheduler", ());
     node.start().await?.run_until_signal().await

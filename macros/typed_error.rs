@@ -76,6 +76,12 @@ fn expand_enum(name: Option<LitStr>, mut item: ItemEnum, mistakes: &mut Mistakes
 
         impl ::std::error::Error for #ident {}
 
+        impl ::tumen::axum::response::IntoResponse for #ident {
+            fn into_response(self) -> ::tumen::axum::response::Response {
+                ::tumen::axum::response::IntoResponse::into_response(::tumen::Error::from(self))
+            }
+        }
+
         impl ::tumen::__private::MethodError for #ident {
             const SCHEMA: ::tumen::__private::ErrorSchema = ::tumen::__private::error_schema::<Self>(#name);
 

@@ -7,26 +7,16 @@
 //!
 //! #[derive(Default, Serialize, Deserialize)]
 //! struct Room { topic: String, lines: List<String>, members: Map<String, u32> }
-//! # impl Entity for Room { const KIND: &'static str = "room"; }
 //!
-//! #[derive(Serialize, Deserialize)]
-//! struct Say { name: String, text: String }
-//! impl Message for Say { type Reply = (); }
-//!
-//! impl EntityHandler<Say> for Room {
-//!     async fn handle(&mut self, Say { name, text }: Say, _: &mut EntityContext<Self>) -> Result<()> {
+//! #[tumen::entity("room")]
+//! impl Room {
+//!     async fn say(&mut self, name: String, text: String) -> Result<()> {
 //!         let said = self.members.get(&name).await?.unwrap_or(0);
 //!         self.members.insert(&name, &(said + 1)).await?;
 //!         self.lines.push(&text)
 //!     }
-//! }
 //!
-//! #[derive(Serialize, Deserialize)]
-//! struct Latest;
-//! impl Message for Latest { type Reply = Vec<String>; }
-//!
-//! impl EntityAsyncQuery<Latest> for Room {
-//!     async fn answer(&self, _: Latest) -> Result<Vec<String>> {
+//!     async fn latest(&self) -> Result<Vec<String>> {
 //!         self.lines.range(self.lines.len().saturating_sub(50)..).await
 //!     }
 //! }

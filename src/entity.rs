@@ -8,34 +8,27 @@
 //! #[derive(Default, Serialize, Deserialize)]
 //! struct Cart { items: BTreeMap<String, u32> }
 //!
-//! impl Entity for Cart {
-//!     const KIND: &'static str = "cart";
-//!
-//!     async fn on_reminder(&mut self, _name: &str, cx: &mut EntityContext<Self>) -> Result<()> {
-//!         cx.delete();
-//!         Ok(())
-//!     }
-//! }
-//!
-//! #[derive(Serialize, Deserialize)]
-//! struct Add { item: String }
-//! impl Message for Add { type Reply = u32; }
-//!
-//! impl EntityHandler<Add> for Cart {
-//!     async fn handle(&mut self, add: Add, cx: &mut EntityContext<Self>) -> Result<u32> {
+//! #[tumen::entity("cart")]
+//! impl Cart {
+//!     fn add(&mut self, cx: &mut EntityContext<Self>, item: String) -> Result<u32> {
 //!         cx.remind("abandoned", Duration::from_secs(900))?;
-//!         let count = self.items.entry(add.item).or_default();
+//!         let count = self.items.entry(item).or_default();
 //!         *count += 1;
 //!         Ok(*count) // state, reminder and reply are replicated together
 //!     }
+//!
+//!     fn on_reminder(&mut self, cx: &mut EntityContext<Self>) { cx.delete() }
 //! }
 //!
 //! # async fn shop() -> Result<()> {
-//! let node = Node::builder("shop", "node-1").entity::<Cart>(|e| e.handles::<Add>()).start().await?;
-//! let count = node.entity::<Cart>("user:1001").call(Add { item: "tea".into() }).await?;
+//! let node = Node::builder("shop", "node-1").register::<Cart>().start().await?;
+//! let count = node.entity::<Cart>("user:1001").add("tea".into()).await?;
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! [`#[tumen::entity]`](macro@crate::entity) describes methods, hooks and calls. It implements [`Entity`], [`EntityHandler`] and
+//! [`EntityQuery`]. You can write those by hand too, and register them with [`Builder::entity`](crate::Builder::entity).
 
 mod context;
 mod entity_ref;

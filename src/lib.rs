@@ -3,56 +3,51 @@
 //! ```no_run
 //! use tumen::prelude::*;
 //!
-//! #[derive(Serialize, Deserialize)]
-//! struct Add { n: u32 }
-//! impl Message for Add { type Reply = u32; }
-//!
 //! #[derive(Default, Serialize, Deserialize)]
 //! struct Counter { total: u32 }
 //!
-//! impl Entity for Counter {
-//!     const KIND: &'static str = "counter";
-//! }
-//!
-//! impl EntityHandler<Add> for Counter {
-//!     async fn handle(&mut self, add: Add, _: &mut EntityContext<Self>) -> Result<u32> {
-//!         self.total = self.total.checked_add(add.n).ok_or_else(|| Error::rejected("the counter is full"))?;
+//! #[tumen::entity("counter")]
+//! impl Counter {
+//!     fn add(&mut self, n: u32) -> Result<u32> {
+//!         self.total = self.total.checked_add(n).ok_or_else(|| Error::rejected("the counter is full"))?;
 //!         Ok(self.total)
 //!     }
 //! }
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<()> {
-//!     let node = Node::builder("shop", "node-1")
-//!         .listen("127.0.0.1:7100")
-//!         .partitions(64)
-//!         .entity::<Counter>(|e| e.handles::<Add>())
-//!         .start()
-//!         .await?;
+//!     let node = Node::builder("shop", "node-1").listen("127.0.0.1:7100").register::<Counter>().start().await?;
 //!     node.ready().await?;
 //!
-//!     // Every node of the cluster finds the one entity with this key, and the calls come to it one by one.
-//!     let total = node.entity::<Counter>("user:1001").call(Add { n: 2 }).await?;
-//!     assert_eq!(total, 2);
+//!     // Every node of the cluster finds the one entity with this key, which handles its calls one by one.
+//!     assert_eq!(node.entity::<Counter>("user:1001").add(2).await?, 2);
 //!
 //!     node.stop().await;
 //!     Ok(())
 //! }
 //! ```
 //!
-//! ```text
-//! node     a running node: calls, partitions, names, events
-//! entity   one durable actor for each key, with reminders
-//! worker   messages, workers and handlers that you write
-//! names    children that you write and call by name
-//! kv       a built-in worker that stores bytes by key
-//! config   all settings of a node, from five sources
-//! error    the one error type, and what to do next
-//! http     the HTTP interface of a node
-//! logs     log lines, with levels that can change at run time
-//! state    the state of a cluster, exported and imported
-//! testing  whole clusters in one test, with the feature `testing`
-//! ```
+//! # Three kinds of actor
+//!
+//! | you need | write | register and reach it with |
+//! |---|---|---|
+//! | stored state for each user, order or room, as above | an **entity**: [`#[tumen::entity]`](macro@entity) | [`Builder::register`], [`Node::entity`] |
+//! | one state, cache or connection for all keys of a partition | a **[worker](mod@worker)**: [`Worker`], and [`Replicated`] to store its state | [`Builder::worker`] or [`Builder::replicated`], [`Node::call`] |
+//! | a process that always runs on one node, such as a scheduler | a **[singleton or child](mod@names)**: [`Child`] | [`Builder::child`] and [`Builder::singleton`], [`Node::singleton`] |
+//!
+//! # Next steps
+//!
+//! | to | see |
+//! |---|---|
+//! | keep long lists, queues and maps in an entity | [`collections`] |
+//! | set reminders and call other entities | [`EntityContext`] |
+//! | return errors of your own | [`typed_error`], [`Error`] |
+//! | use pools and clients in handlers | [`Builder::provide`] |
+//! | serve your own routes | [`Builder::routes`], [`http`] |
+//! | publish to all nodes | [`Topic`] |
+//! | join nodes and store their data | [`Builder`], [`config`], [`logs`] |
+//! | test a whole cluster without processes | the module `testing`, with the feature of that name |
+//! | operate a cluster | [`Node::admin`], [`state`] |
 //!
 //! # Terms
 //!

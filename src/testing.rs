@@ -5,20 +5,15 @@
 //! use tumen::testing::TestCluster;
 //! # #[derive(Default, Serialize, Deserialize)]
 //! # struct Counter(u64);
-//! # impl Entity for Counter { const KIND: &'static str = "counter"; }
-//! # #[derive(Serialize, Deserialize)]
-//! # struct Add(u64);
-//! # impl Message for Add { type Reply = u64; }
-//! # impl EntityHandler<Add> for Counter {
-//! #     async fn handle(&mut self, Add(n): Add, _: &mut EntityContext<Self>) -> Result<u64> { self.0 += n; Ok(self.0) }
-//! # }
+//! # #[tumen::entity("counter")]
+//! # impl Counter { fn add(&mut self, n: u64) -> u64 { self.0 += n; self.0 } }
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<()> {
 //!
-//! let cluster = TestCluster::new(3).seed(7).start(|node| node.entity::<Counter>(|e| e.handles::<Add>())).await;
-//! cluster.node(0).entity::<Counter>("ann").call(Add(2)).await?;
+//! let cluster = TestCluster::new(3).seed(7).start(|node| node.register::<Counter>()).await;
+//! cluster.node(0).entity::<Counter>("ann").add(2).await?;
 //! cluster.crash(cluster.primary_of("ann")).await;
-//! assert_eq!(cluster.any_node().entity::<Counter>("ann").call(Add(1)).await?, 3);
+//! assert_eq!(cluster.any_node().entity::<Counter>("ann").add(1).await?, 3);
 //! cluster.assert_invariants();
 //! # Ok(())
 //! # }

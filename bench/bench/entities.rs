@@ -1,5 +1,5 @@
-//! `bench entities`: messages to 100,000 entities in another process, in turns with the calls of `bench calls`; activations;
-//! and the memory of a million idle entities.
+//! `bench entities`: messages to 100,000 entities in another process, in turns with the calls of `bench calls` and with
+//! the same messages as methods; activations; and the memory of a million idle entities.
 
 pub(super) mod nodes;
 
@@ -30,6 +30,10 @@ pub(crate) struct Figures {
     writes_per_s: f64,
     /// Their ratio to the worker's calls.
     writes_ratio: f64,
+    /// Ratio of the same queries through `#[tumen::entity]` to the hand-written ones.
+    method_queries_ratio: f64,
+    /// The same for the calls that change their entity.
+    method_writes_ratio: f64,
     /// New entities per second.
     creations_per_s: f64,
     /// Idle entities per second that are loaded, changed and deactivated again.
@@ -61,15 +65,29 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
     print_step(&format!("1024 at once: {rounds} rounds"));
     let mut workers = ProcessPair::start(Contestant::Tumen, threads)?;
     let mut entities = ProcessPair::start(Contestant::Entities, threads)?;
-    entities.caller.execute::<f64>(&BenchCommand::EachEntity { operation: Operation::Write, count: KEYS })?;
-    let [mut calls, mut queries, mut writes]: [Vec<LoadResult>; 3] = Default::default();
-    for _ in 0..rounds {
+    for operation in [Operation::Write, Operation::MethodWrite] {
+        entities.caller.execute::<f64>(&BenchCommand::EachEntity { operation, count: KEYS })?;
+    }
+    let [mut calls, mut queries, mut writes, mut method_queries, mut method_writes]: [Vec<LoadResult>; 5] =
+        Default::default();
+    for round in 0..rounds {
         calls.push(workers.caller.execute(&BenchCommand::Load {
             outstanding: 1024,
             millis: TURN_MS,
             timed: false,
         })?);
-        for (operation, runs) in [(Operation::Query, &mut queries), (Operation::Write, &mut writes)] {
+        let mut turns = [
+            (Operation::Query, &mut queries),
+            (Operation::MethodQuery, &mut method_queries),
+            (Operation::Write, &mut writes),
+            (Operation::MethodWrite, &mut method_writes),
+        ];
+        // A turn inherits the caches of the one before it, so the order alternates.
+        if round % 2 == 1 {
+            turns.swap(0, 1);
+            turns.swap(2, 3);
+        }
+        for (operation, runs) in turns {
             runs.push(entities.caller.execute(&BenchCommand::LoadEntities { operation, millis: TURN_MS })?);
         }
     }
@@ -81,6 +99,8 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
         queries_ratio: ratio(&queries, &calls, LoadResult::rate),
         writes_per_s: rate(&writes),
         writes_ratio: ratio(&writes, &calls, LoadResult::rate),
+        method_queries_ratio: ratio(&method_queries, &queries, LoadResult::rate),
+        method_writes_ratio: ratio(&method_writes, &writes, LoadResult::rate),
         creations_per_s,
         activations_per_s,
         idle_entities: IDLE_ENTITIES,
@@ -99,6 +119,11 @@ impl std::fmt::Display for Figures {
             self.queries_per_s / 1e3
         )?;
         writeln!(f, "calls that change them: {:.0} k/s, {writes_ratio} of that", self.writes_per_s / 1e3)?;
+        writeln!(
+            f,
+            "the same as methods: queries {} and changes {} of the hand-written ones",
+            self.method_queries_ratio, self.method_writes_ratio
+        )?;
         writeln!(f, "new entities: {:.0} k/s", self.creations_per_s / 1e3)?;
         writeln!(f, "activations of idle ones: {:.0} k/s", self.activations_per_s / 1e3)?;
         let bytes =

@@ -42,6 +42,10 @@ pub(super) enum Operation {
     Write,
     /// Changes an entity that is deactivated after each message.
     Wake,
+    /// As `Query`, through `#[tumen::entity]`.
+    MethodQuery,
+    /// As `Write`, through `#[tumen::entity]`.
+    MethodWrite,
 }
 
 /// Role of a child process.

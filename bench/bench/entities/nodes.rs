@@ -57,19 +57,41 @@ impl<const IDLE_S: u64> EntityQuery<Numbers> for Account<IDLE_S> {
     }
 }
 
+/// [`Busy`] with methods. Its state is the same, and its kind has the same length.
+#[derive(Default, Serialize, Deserialize)]
+struct Twin(Busy);
+
+#[tumen::entity("twin")]
+impl Twin {
+    const IDLE_AFTER: Duration = Busy::IDLE_AFTER;
+
+    fn write(&mut self, numbers: Numbers) -> Numbers {
+        self.0.total += 1;
+        self.read(numbers)
+    }
+
+    fn read(&self, mut numbers: Numbers) -> Numbers {
+        numbers.0[0] = self.0.total;
+        numbers
+    }
+}
+
 #[derive(Clone)]
 struct Client {
     node: Node,
     busy: Arc<[EntityRef<Busy>]>,
+    twins: Arc<[EntityRef<Twin>]>,
     operation: Operation,
 }
 
 impl Caller for Client {
     async fn call(&self, number: u64) -> Result<(), String> {
-        let (busy, message) = (&self.busy[(number % KEYS) as usize], Numbers([number; 8]));
+        let (at, message) = ((number % KEYS) as usize, Numbers([number; 8]));
         let reply = match self.operation {
-            Operation::Query => busy.query(message).await,
-            Operation::Write => busy.call(message).await,
+            Operation::Query => self.busy[at].query(message).await,
+            Operation::Write => self.busy[at].call(message).await,
+            Operation::MethodQuery => self.twins[at].read(message).await,
+            Operation::MethodWrite => self.twins[at].write(message).await,
             Operation::Wake => self.node.entity::<Idle>(key(number)).call(message).await,
         };
         match reply.map_err(|why| why.to_string())? {
@@ -93,14 +115,20 @@ pub(in crate::bench) async fn run_commands(
         None => Node::builder("bench", "caller").weight(0),
     };
     let builder = builder.listen("127.0.0.1:0").partitions(64).replication(1).min_nodes(2);
-    let builder = builder.entity::<Busy>(|e| e.handles::<Numbers>().queries::<Numbers>());
+    let builder = builder.entity::<Busy>(|e| e.handles::<Numbers>().queries::<Numbers>()).register::<Twin>();
     let node =
         builder.entity::<Idle>(|e| e.handles::<Numbers>()).start().await.map_err(|why| why.to_string())?;
     if to.is_some() {
         return reject_commands(node.address(), commands).await;
     }
     let busy: Arc<[_]> = (0..KEYS).map(|number| node.entity(key(number))).collect();
-    let client = |operation| Client { node: node.clone(), busy: Arc::clone(&busy), operation };
+    let twins: Arc<[_]> = (0..KEYS).map(|number| node.entity(key(number))).collect();
+    let client = |operation| Client {
+        node: node.clone(),
+        busy: Arc::clone(&busy),
+        twins: Arc::clone(&twins),
+        operation,
+    };
     write_result(&Ok(node.address()))?;
     while let Some(command) = commands.recv().await {
         match command {

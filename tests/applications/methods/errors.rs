@@ -3,6 +3,7 @@
 use std::num::ParseFloatError;
 
 use serde_json::{Value, json};
+use tumen::axum::response::IntoResponse;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen::{Builder, IdempotencyKey};
@@ -217,6 +218,8 @@ async fn an_http_client_receives_the_value_and_its_status() {
         ask("POST /entities/account/a/refuse", json!({ "text": "x", "is_typed": true })).await;
     assert_eq!((status, &body["error"]["value"]), (422, &json!({ "BadRate": "x" })));
     assert_eq!(ask("POST /entities/account/a/deposit", json!({ "amount": "x", "rate": "1" })).await.0, 500);
+
+    assert_eq!(BankError::Insufficient { balance: 0 }.into_response().status(), 409, "in a route of its own");
 
     let (_, api) = ask("GET /openapi.json", Value::Null).await;
     let described =
