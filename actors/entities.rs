@@ -16,8 +16,10 @@
 //! | `exports` | entities with their collections, page by page |
 //! | `store` | the committed records on every replica, and reads |
 //! | `unreadable` | which stored entities this program can't read |
+//! | `busy_keys` | which entities get the most messages |
 //! | `deadlock` | cycles between handlers that different callers started |
 
+mod busy_keys;
 mod deadlock;
 mod exports;
 mod handler;
@@ -29,6 +31,7 @@ mod timers;
 mod unreadable;
 mod worker;
 
+pub use busy_keys::BusyKeys;
 pub use kind::{
     EncodedState, EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, LiveEntity, Trigger,
 };

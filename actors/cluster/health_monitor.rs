@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use tracing::field::display;
 use tumen_core::Moment;
 use tumen_core::cluster::health::{Assessment, Change, Config, Monitor, Reason, Seen, Status, Told};
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::{Epoch, NodeBoot, PartitionId};
+use tumen_core::ids::{Epoch, Generation, NodeBoot, PartitionId};
 
 use crate::clock::Clock;
 use crate::task;
@@ -76,11 +77,13 @@ struct Shared {
     certificate: Mutex<Option<Reason>>,
     /// The members' stalled disks.
     disks: Mutex<Vec<Reason>>,
+    /// True for a development node that has seen no other member.
+    is_meant_to_be_alone: AtomicBool,
 }
 
 impl Health {
     /// Creates the health of a node before its first check.
-    pub fn new(me: NodeBoot, config: Config, clock: Clock) -> Self {
+    pub fn new(me: NodeBoot, config: Config, clock: Clock, is_for_development: bool) -> Self {
         let (monitor, last) = (Mutex::new(Monitor::new(config)), watch::Sender::default());
         let (check_requested, certificate) = (Notify::new(), Mutex::default());
         let disks = Mutex::default();
@@ -94,6 +97,7 @@ impl Health {
                 check_requested,
                 certificate,
                 disks,
+                is_meant_to_be_alone: AtomicBool::new(is_for_development),
             }),
         }
     }
@@ -143,12 +147,13 @@ impl Health {
         let mut reported = inputs.reported.clone();
         reported.extend(self.shared.certificate.lock().unwrap_or_else(PoisonError::into_inner).clone());
         reported.extend_from_slice(&self.shared.disks.lock().unwrap_or_else(PoisonError::into_inner));
+        let lone = inputs.snapshot.as_deref().and_then(|snapshot| self.with_one_replica(snapshot));
         let mut monitor = self.shared.monitor.lock().unwrap_or_else(PoisonError::into_inner);
         let (assessment, changes) = monitor.look_with(
             &Seen {
                 now,
                 me: &self.shared.me,
-                plan: inputs.snapshot.as_deref(),
+                plan: lone.as_ref().or(inputs.snapshot.as_deref()),
                 led: inputs.has_leader,
                 leased: inputs.has_lease,
                 reached: &inputs.reachable,
@@ -160,6 +165,18 @@ impl Health {
         );
         self.shared.last.send_replace(Some((now, assessment)));
         (changes, monitor.next_look())
+    }
+
+    /// Returns the snapshot that a lone development node is measured against. Its user has asked for no replicas, so none is
+    /// missing. That ends for good with a second member, or with a recovery, which follows the loss of members.
+    fn with_one_replica(&self, snapshot: &Snapshot) -> Option<Snapshot> {
+        let is_alone = snapshot.members.len() == 1 && snapshot.generation == Generation::ZERO;
+        let was_alone = self.shared.is_meant_to_be_alone.fetch_and(is_alone, Ordering::Relaxed);
+        (was_alone && is_alone).then(|| {
+            let mut lone = snapshot.clone();
+            lone.groups.iter_mut().for_each(|group| group.spec.replication = 1);
+            lone
+        })
     }
 }
 

@@ -129,6 +129,7 @@ impl EntityHost {
     pub(super) fn handle_batch(&mut self, batch: Vec<Delivery>) {
         self.read_clocks();
         self.services.waiting.fetch_sub(batch.len(), Ordering::Relaxed);
+        super::busy_keys::sample(self.records.kinds(), &batch, self.now.0);
         let mut counters = BatchCounters::accept(Arc::clone(self.services.slot.counters()), batch.len());
         if batch.iter().all(|delivery| delivery.message == QUERY && self.admit(delivery).is_ok()) {
             return self.handle_queries(batch, counters);

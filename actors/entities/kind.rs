@@ -13,6 +13,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::table::CollectionId;
 
+use super::busy_keys::BusyKeys;
 use super::timers::EntityTimers;
 use crate::clock::Clock;
 use crate::partitions::state_machine::DurableLog;
@@ -51,6 +52,8 @@ pub struct EntityCounters {
     pub reminders: AtomicU64,
     /// Number of handlers whose changes were rolled back so far.
     pub failures: AtomicU64,
+    /// The keys that get the most messages.
+    pub busy_keys: BusyKeys,
 }
 
 /// All kinds of entity that a node hosts. Cheap to clone.

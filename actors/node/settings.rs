@@ -102,6 +102,8 @@ pub struct Settings {
     pub clock: Clock,
     /// Settings of the health checks.
     pub health: health::Config,
+    /// True if health expects one replica, until the node has seen another member.
+    pub is_for_development: bool,
     /// Creates the transport.
     pub connect: TransportFactory,
 }

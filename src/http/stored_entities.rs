@@ -11,6 +11,7 @@ use super::app::AppState;
 use super::entities::query;
 use super::error_response::ErrorResponse;
 use super::messages::{json_response, segment};
+use crate::collections::READ_LEN_MAX;
 use crate::json::untyped;
 
 #[derive(Default, Deserialize)]
@@ -24,9 +25,14 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
     let ((kind, key), reminders) = (record.kind_and_key(), record.reminders());
     let reminders: Vec<_> =
         reminders.iter().map(|it| json!({ "name": it.name, "due_unix_ms": it.due.0 })).collect();
+    let partition = app.node.partition_for_key(key).ok();
     let mut shown = json!({
         "kind": kind,
         "key": key,
+        "partition": partition.as_ref().map(|partition| &partition.name),
+        "node": partition.as_ref().map(|partition| &partition.primary_node),
+        "state_bytes": record.state().len(),
+        "item_bytes": item_bytes(&app, &record).await,
         "state_version": record.version(),
         "unreadable": app.node.check_readable(&record).err(),
         "reminders": reminders,
@@ -49,6 +55,12 @@ pub(super) async fn delete(State(app): State<AppState>, uri: Uri) -> Result<Stat
     let (kind, key) = record.kind_and_key();
     app.node.delete_entity(kind, key).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Returns the size of an entity's collections, unless they are too large to read at once.
+async fn item_bytes(app: &AppState, record: &EntityRecord) -> Option<usize> {
+    let copy = app.node.copy_entity(record.clone(), READ_LEN_MAX).await.ok()??;
+    Some(copy.items.values().flatten().map(|item| item.as_bytes().len()).sum())
 }
 
 async fn find(app: &AppState, uri: &Uri) -> Result<EntityRecord, ErrorResponse> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use tumen_actors::partitions::call_durations::Outcome;
 use tumen_actors::partitions::histogram::BUCKETS;
 use tumen_actors::transport::{IncomingRequest, Service};
@@ -17,6 +18,9 @@ use crate::telemetry::process;
 
 /// Maximum wait for another node's load.
 const LOAD_WITHIN: Duration = Duration::from_millis(400);
+
+/// Number of keys in a node's load.
+const BUSY_KEYS_MAX: usize = 10;
 
 /// Body of a request that measures the round trip. The reply is empty.
 pub(super) const ASK_NOTHING: &[u8] = b"ping";
@@ -86,6 +90,20 @@ impl Node {
             "resident_bytes": process::resident_bytes(),
             "violations": self.admin().invariants().violations,
             "receiving": receiving.collect::<Vec<_>>(),
+            "busy_keys": self.busy_keys(),
         })
+    }
+
+    /// The entities of this node that get the most messages, the busiest first.
+    fn busy_keys(&self) -> Vec<Value> {
+        let (now, mut busy) = (Instant::now(), Vec::new());
+        for kind in self.entity_kinds().0.iter() {
+            busy.extend(
+                kind.counters.busy_keys.rates(now).into_iter().map(|(key, rate)| (rate, kind.name, key)),
+            );
+        }
+        busy.sort_by(|one, other| other.0.total_cmp(&one.0));
+        busy.truncate(BUSY_KEYS_MAX);
+        busy.iter().map(|(rate, kind, key)| json!({ "kind": kind, "key": key, "per_second": rate })).collect()
     }
 }

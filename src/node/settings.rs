@@ -124,6 +124,7 @@ pub(super) fn settings(
 ) -> Settings {
     let knows_others = !config.join.is_empty() || discover.is_some();
     let founds = !knows_others || config.bootstrap_expect.is_some();
+    let is_for_development = !knows_others && config.cookie.is_none() && !config.is_given("replication");
     Settings {
         name: config.name.clone(),
         cluster: config.cluster.clone(),
@@ -166,6 +167,7 @@ pub(super) fn settings(
         child_kinds: children,
         placements,
         health: config.health(),
+        is_for_development,
         clock: Clock::system(),
         connect,
     }

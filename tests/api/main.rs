@@ -6,10 +6,12 @@
 
 mod cluster;
 mod config;
+mod entity_commands;
 mod events;
 mod gone;
 mod handover;
 mod life;
+mod lone_node;
 mod names;
 mod old_names;
 mod one_node;

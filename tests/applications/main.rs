@@ -15,6 +15,7 @@ macro_rules! messages {
 }
 
 mod admin;
+mod busy_keys;
 mod clients;
 mod cluster_size;
 mod collections;

@@ -103,14 +103,22 @@ test("a node's own page asks for the token, searches, and survives a freeze", as
   await shows(page, "found", /^2 results/);
   await page.fill("#prefix", "<img ");
   await shows(page, "found", /^1 result/);
-  await page.getByRole("button", { name: markup }).click();
+  await page.locator("#results").getByRole("button", { name: markup }).click();
   await shows(page, "entity", /"supplied": 7/);
+  await shows(page, "entity-facts", /Node\s+node-1\s+Partition\s+partition-\d+\s+Size\s+[1-9]\d* bytes\s+Waiting messages.*Reminders\s+none/s);
+  await eventually(async () => {
+    await send("POST", `entities/stock/${encodeURIComponent(markup)}/supply`, '{"count": 1}');
+    assert.ok((await page.innerText("#busy tbody tr")).startsWith(markup));
+  });
+  await shows(page, "busy", /stock\s+node-1\s+\d/);
+  await shows(page, "status", /healthy/);
+  await checkViews(page, "entity");
   assert.equal(await page.locator("img").count(), 0);
 
   node.kill("SIGSTOP");
   await shows(page, "connection", /the node is silent/);
   node.kill("SIGCONT");
-  await shows(page, "status", /healthy|degraded/);
+  await shows(page, "status", /healthy/);
   assert.deepEqual(page.faults, []);
 });
 
@@ -151,6 +159,8 @@ test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => 
   t.after(() => server.close().closeAllConnections());
   const page = await open(t, `http://${address}/`);
   await shows(page, "rate", /99,000 in all/);
+  await shows(page, "rate-chart", /^100,000\s+50,000\s+0\s+\d+ s ago\s+\d+ s ago\s+now$/);
+  await shows(page, "latency-chart", /^2 ms\s+1 ms\s+0\s/);
   await shows(page, "latency", /0.5 ms p50\s+0.9 ms p90\s+1.8 ms p99/);
   assert.match(await page.innerText("#nodes tbody tr"), /^node-42\s+lost/);
   await shows(page, "reasons", /format is still 2.\s+run tumen cluster upgrade/);

@@ -259,6 +259,25 @@ impl Client {
         self.parse_response(response, true)
     }
 
+    /// Sends a message of the application, and returns the body of the response.
+    pub(super) fn post_message(
+        &self,
+        path: &str,
+        json: &[u8],
+        idempotency_key: Option<&str>,
+    ) -> Result<String, CliError> {
+        let mut request = self.agent.post(self.url(path)).header("content-type", "application/json");
+        if let Some(token) = &self.token {
+            request = request.header("authorization", token);
+        }
+        if let Some(key) = idempotency_key {
+            request = request.header("idempotency-key", key);
+        }
+        let response = request.config().timeout_global(Some(self.timeout)).build().send(json);
+        let response = response.map_err(|why| self.connection_error(&why, true))?;
+        self.text(&mut self.check_status(response, true)?, true)
+    }
+
     /// Sends a DELETE request and ignores the body of the response.
     pub(super) fn delete(&self, path: &str) -> Result<(), CliError> {
         let mut request = self.agent.delete(self.url(path)).header("accept", "application/json");

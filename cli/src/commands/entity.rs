@@ -1,17 +1,27 @@
-//! `tumen entity`: finds, shows and deletes stored entities without the application's types.
+//! `tumen entity`: lists, reads, calls and deletes entities without the application's types.
 
 use std::io::{self, BufRead, BufReader};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::client::{CliError, Client, CommonArgs, encoded};
-use super::output::{print_line, show};
+use super::output::{print_error, print_line, show, table};
+
+/// Number of keys in one request.
+const PAGE_LEN: u64 = 10_000;
 
 /// Subcommands of `tumen entity`.
 #[derive(Debug, Subcommand)]
 pub(super) enum EntityCommand {
+    /// List the keys of a kind in order, or count the entities of all kinds.
+    List(ListArgs),
+    /// Print the state of an entity as JSON, with its collections.
+    Get(EntityArgs),
+    /// Send a message or a query to an entity, and print the reply as JSON.
+    Call(CallArgs),
     /// List the entities of a kind that the contacted node can't read or export, each with the reason.
     Unreadable {
         /// Kind of entity, such as cart.
@@ -19,9 +29,9 @@ pub(super) enum EntityCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Show an entity as it is stored, as JSON: all fields of its state, its STATE_VERSION and its reminders.
+    /// Show an entity as it is stored, as JSON: all fields of its state, its STATE_VERSION, node, size and reminders.
     Show(EntityArgs),
-    /// Delete an entity that the contacted node can't read, with its reminders. No handler or hook runs.
+    /// Delete an entity with its reminders. One that the contacted node can read needs --force. No handler or hook runs.
     ///
     /// This can't be undone. Save the output of `tumen entity show` first. Another version of the application may be able to
     /// read the entity.
@@ -45,6 +55,65 @@ pub(super) struct EntityArgs {
     common: CommonArgs,
 }
 
+/// Arguments of `tumen entity list`.
+#[derive(Debug, Args)]
+pub(super) struct ListArgs {
+    /// Kind of entity, such as cart.
+    kind: Option<String>,
+    /// Only keys that begin with this text.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Only keys after this one.
+    #[arg(long, value_name = "KEY", requires = "kind")]
+    after: Option<String>,
+    /// Maximum number of keys.
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
+    limit: u64,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// Arguments of `tumen entity call`.
+#[derive(Debug, Args)]
+pub(super) struct CallArgs {
+    #[command(flatten)]
+    entity: EntityArgs,
+    /// Name of the message over HTTP, such as add. GET /openapi.json lists them.
+    message: String,
+    /// The message as JSON, such as '{"count": 2}'. A message without fields needs none.
+    #[arg(value_name = "JSON", allow_negative_numbers = true)]
+    body: Option<String>,
+    /// Read the message from this file.
+    #[arg(long, value_name = "PATH", conflicts_with = "body")]
+    file: Option<PathBuf>,
+    /// A text of your choice. If you repeat the command with the same one, the message takes effect once.
+    #[arg(long, value_name = "TEXT", value_parser = header_value)]
+    idempotency_key: Option<String>,
+}
+
+fn header_value(text: &str) -> Result<String, &'static str> {
+    if text.contains(char::is_control) { Err("it contains a control character") } else { Ok(text.to_owned()) }
+}
+
+/// Response of `GET /entities`.
+#[derive(Deserialize)]
+struct Kinds {
+    kinds: Vec<KindCount>,
+}
+
+#[derive(Deserialize)]
+struct KindCount {
+    kind: String,
+    count: u64,
+}
+
+/// Response of `GET /entities/{kind}`.
+#[derive(Deserialize)]
+struct Keys {
+    keys: Vec<String>,
+    more: bool,
+}
+
 /// A line of an export.
 #[derive(Deserialize)]
 struct ExportLine {
@@ -55,20 +124,30 @@ struct ExportLine {
     error: Option<tumen::http::shapes::Error>,
 }
 
+impl EntityArgs {
+    fn path(&self) -> String {
+        format!("/entities/{}/{}", encoded(&self.kind), encoded(&self.key))
+    }
+}
+
 impl EntityCommand {
     /// Options for the node to contact.
     pub(super) const fn common(&self) -> &CommonArgs {
         match self {
-            Self::Unreadable { common, .. } => common,
-            Self::Show(entity) | Self::Delete { entity, .. } => &entity.common,
+            Self::Unreadable { common, .. } | Self::List(ListArgs { common, .. }) => common,
+            Self::Get(entity)
+            | Self::Call(CallArgs { entity, .. })
+            | Self::Show(entity)
+            | Self::Delete { entity, .. } => &entity.common,
         }
     }
 
     pub(super) fn run(&self, client: &Client) -> Result<(), CliError> {
-        let path = |entity: &EntityArgs| {
-            format!("/state/entities/{}/{}", encoded(&entity.kind), encoded(&entity.key))
-        };
+        let path = |entity: &EntityArgs| format!("/state{}", entity.path());
         match self {
+            Self::List(args) => list(client, args),
+            Self::Get(entity) => show(&client.get::<IgnoredAny>(&entity.path())?, true, |_| String::new()),
+            Self::Call(args) => call(client, args),
             Self::Unreadable { kind, common } => list_unreadable(client, kind, common.json),
             // A state may be nested more deeply than a JSON value can be parsed.
             Self::Show(entity) => show(&client.get::<IgnoredAny>(&path(entity))?, true, |_| String::new()),
@@ -84,6 +163,47 @@ impl EntityCommand {
             }
         }
     }
+}
+
+fn list(client: &Client, args: &ListArgs) -> Result<(), CliError> {
+    let prefix = encoded(&args.prefix);
+    let Some(kind) = &args.kind else {
+        return show(&client.get::<Kinds>(&format!("/entities?prefix={prefix}"))?, args.common.json, |all| {
+            table(["KIND", "ENTITIES"], all.kinds.iter().map(|one| [one.kind.clone(), one.count.to_string()]))
+        });
+    };
+    let (mut keys, mut more) = (Vec::new(), true);
+    while more && (keys.len() as u64) < args.limit {
+        let after = encoded(keys.last().or(args.after.as_ref()).map_or("", String::as_str));
+        let limit = PAGE_LEN.min(args.limit - keys.len() as u64);
+        let path = format!("/entities/{}?prefix={prefix}&after={after}&limit={limit}", encoded(kind));
+        let page = client.get::<Keys>(&path)?.value;
+        more = page.more && !page.keys.is_empty();
+        keys.extend(page.keys);
+    }
+    if args.common.json {
+        return Ok(print_line(serde_json::json!({ "keys": keys, "more": more }))?);
+    }
+    for key in &keys {
+        // A key comes from the application's users, and must not control the terminal.
+        print_line(if key.contains(char::is_control) { format!("{key:?}") } else { key.clone() })?;
+    }
+    if more {
+        print_error(&"there are more keys; raise --limit, or continue with --after and the last key");
+    }
+    Ok(())
+}
+
+fn call(client: &Client, args: &CallArgs) -> Result<(), CliError> {
+    let body = match &args.file {
+        Some(path) => {
+            std::fs::read(path).map_err(|why| CliError::File { path: path.clone(), why: why.to_string() })?
+        }
+        None => args.body.clone().unwrap_or_default().into_bytes(),
+    };
+    let path = format!("{}/{}", args.entity.path(), encoded(&args.message));
+    let reply = client.post_message(&path, &body, args.idempotency_key.as_deref())?;
+    Ok(print_line(reply)?)
 }
 
 fn list_unreadable(client: &Client, kind: &str, json: bool) -> Result<(), CliError> {

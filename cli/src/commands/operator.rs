@@ -126,7 +126,7 @@ pub(super) enum OperatorCommand {
         #[command(subcommand)]
         command: configuration::ConfigCommand,
     },
-    /// Find, show or delete stored entities, also those that the application can't read.
+    /// List, read, call or delete entities, also those that the application can't read.
     Entity {
         #[command(subcommand)]
         command: entity::EntityCommand,

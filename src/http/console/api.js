@@ -26,6 +26,9 @@ export async function text(path, method = "GET") {
 
 export const json = async (path, method) => JSON.parse(await text(path, method));
 
+/** A reviver for `JSON.parse`. JavaScript would round whole numbers above 2^53. */
+export const exactly = (_, value, context) => (typeof value === "number" && JSON.rawJSON ? JSON.rawJSON(context.source) : value);
+
 export const stopFollowing = () => following.abort();
 
 /** Follows the stream in place of any earlier one, and reconnects after every failure except a wrong token. */

@@ -52,7 +52,7 @@ export function showHealth({ cluster, health, loads, format }) {
     ...violators(loads).map((name) => reason("critical", `${name} has seen a violated invariant`, report)),
     ...sorted.map(({ status, message, code }) => reason(status, message, ADVICE[code] ?? "Run `tumen doctor`.")),
   ];
-  const idle = format.advice ? "" : "There is nothing to do.";
+  const idle = cluster.nodes.length === 1 ? "This is the only node, so no other has a replica of its data." : format.advice ? "" : "There is nothing to do.";
   if (reasons.length === 0) reasons.push(reason("healthy", "Everything is served.", idle));
   if (format.advice) reasons.push(reason("", `The data format is still ${format.format}.`, format.advice));
   show("reasons", ...reasons);

@@ -2,6 +2,7 @@
 
 import { follow, stopFollowing } from "./api.js";
 import { byId, show } from "./dom.js";
+import { showBusyKeys } from "./entity.js";
 import { showHealth, showInvariants } from "./health.js";
 import { showLoad } from "./load.js";
 import { showMap } from "./map.js";
@@ -26,6 +27,7 @@ function onFrame(frame, isFirst) {
   showInvariants(state);
   showMap(state);
   showNodes(state);
+  showBusyKeys(state);
   showTimeline(frame.events, frame.now, isFirst);
   refreshSearch(source.kinds, isFirst || frame.events.length > 0);
 }

@@ -1,7 +1,8 @@
 // Entities, names, children and configuration, searched by prefix through the node's ordinary routes.
 
-import { text } from "./api.js";
+import { exactly, text } from "./api.js";
 import { byId, counted, element, show, showTable } from "./dom.js";
+import { entityButton } from "./entity.js";
 
 const ROWS_MAX = 100;
 const CELL_LEN_MAX = 300;
@@ -10,8 +11,6 @@ const REFRESH_MS = 5000;
 
 const limited = (route) => (prefix) => `${route}?limit=${ROWS_MAX}&prefix=${prefix}`;
 const shortened = (value) => (value.length > CELL_LEN_MAX ? `${value.slice(0, CELL_LEN_MAX)}…` : value);
-// JavaScript would round whole numbers above 2^53.
-const exactly = (_, value, context) => (typeof value === "number" && JSON.rawJSON ? JSON.rawJSON(context.source) : value);
 const plain = (value) => shortened(typeof value === "string" ? value : JSON.stringify(value));
 
 const children = (route) => ({
@@ -24,7 +23,7 @@ const entities = (kind) => ({
   kind,
   path: limited(`entities/${encodeURIComponent(kind)}`),
   headings: ["Key"],
-  rows: (body) => body.keys.map((key) => [element("button", { value: key }, key)]),
+  rows: (body) => body.keys.map((key) => [entityButton(kind, key)]),
 });
 
 const BUILT_IN = {
@@ -70,7 +69,6 @@ async function search() {
   }
   if (own !== searches) return;
   show("found", note);
-  show("entity");
   showTable("results", headings, found.slice(0, ROWS_MAX));
 }
 
@@ -94,10 +92,4 @@ byId("search").addEventListener("input", searchSoon);
 byId("search").addEventListener("submit", (event) => {
   event.preventDefault();
   search();
-});
-byId("results").addEventListener("click", async ({ target }) => {
-  if (!target.matches("button")) return;
-  const path = ["entities", subject().kind, target.value].map(encodeURIComponent).join("/");
-  const state = text(path).then((body) => JSON.stringify(JSON.parse(body, exactly), null, 2));
-  show("entity", `${target.value}: ${await state.catch((error) => error.message)}`);
 });

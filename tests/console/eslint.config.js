@@ -1,0 +1,10 @@
+// The linter's rules for the dashboard and its tests. `.ci/console` runs it in the checkout's root.
+
+import js from "@eslint/js";
+import globals from "globals";
+
+export default [
+  js.configs.recommended,
+  { languageOptions: { globals: globals.browser } },
+  { files: ["tests/console/*.js"], languageOptions: { globals: globals.node } },
+];
