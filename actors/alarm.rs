@@ -10,6 +10,7 @@ use ractor::ActorRef;
 use tokio::time::{Instant, Sleep};
 
 use crate::partitions::lease_guard::LeaseGuard;
+use crate::upkeep;
 
 /// Interval at which an actor with a due timer checks whether its node has a lease again.
 pub(crate) const LEASE_CHECK_EVERY: Duration = Duration::from_millis(50);
@@ -19,7 +20,11 @@ pub(crate) struct Alarm {
     sender: Arc<Sender>,
     waker: Waker,
     sleep: Option<Pin<Box<Sleep>>>,
+    /// A second wait, and its end in the time of the [`upkeep`].
+    upkeep: Option<(Instant, UpkeepSleep)>,
 }
+
+type UpkeepSleep = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 struct Sender {
     is_sent: AtomicBool,
@@ -39,7 +44,7 @@ impl Alarm {
         // An actor that has ended needs no message.
         let send = Box::new(move || drop(actor.cast(message())));
         let sender = Arc::new(Sender { is_sent: AtomicBool::new(false), send });
-        Self { waker: Arc::clone(&sender).into(), sender, sleep: None }
+        Self { waker: Arc::clone(&sender).into(), sender, sleep: None, upkeep: None }
     }
 
     /// The context for futures that wake the actor.
@@ -50,18 +55,32 @@ impl Alarm {
     /// The actor has received the message. It must set the alarm again if it needs another one.
     pub(crate) fn handle_received(&mut self) {
         self.sender.is_sent.swap(false, Ordering::AcqRel);
-        self.sleep = None;
+        (self.sleep, self.upkeep) = (None, None);
     }
 
     /// Sends the message when a timer with this due time may run.
     pub(crate) fn set_for_timer(&mut self, due: Option<Instant>, lease_guard: &LeaseGuard) {
-        self.set(due.map(|due| {
-            if lease_guard.allows_timers_at(lease_guard.now()) {
-                due
-            } else {
-                due.max(Instant::now() + LEASE_CHECK_EVERY)
-            }
-        }));
+        let Some(due) = due else { return };
+        if lease_guard.allows_timers_at(lease_guard.now()) || due > Instant::now() + LEASE_CHECK_EVERY {
+            self.set(Some(due));
+        } else if lease_guard.is_open() {
+            self.set(Some(Instant::now() + LEASE_CHECK_EVERY));
+        } else {
+            self.set_for_upkeep(LEASE_CHECK_EVERY);
+        }
+    }
+
+    /// Sends the message after this time of the [`upkeep`], or earlier.
+    pub(crate) fn set_for_upkeep(&mut self, wait: Duration) {
+        let at = upkeep::now() + wait;
+        if self.upkeep.as_ref().is_some_and(|(planned, _)| *planned <= at) {
+            return;
+        }
+        let mut sleep: UpkeepSleep = Box::pin(upkeep::sleep_until(at));
+        if sleep.as_mut().poll(&mut self.context()).is_ready() {
+            self.waker.wake_by_ref();
+        }
+        self.upkeep = Some((at, sleep));
     }
 
     /// Sends the message at this time or earlier.

@@ -9,8 +9,12 @@ use rand::{RngCore, SeedableRng};
 use tumen_core::ids::{Boot, Life};
 use tumen_core::{Moment, UnixMillis};
 
+use crate::upkeep::Standstills;
+
 /// Wall-clock time at the start of a simulation: 2030-01-01 00:00 UTC.
 const SIMULATION_START: Duration = Duration::from_secs(1_893_456_000);
+/// First moment of tokio's clock. Subtracting a timeout from it never reaches zero.
+const AT_ORIGIN: Duration = Duration::from_secs(3600);
 
 thread_local! {
     static SEEDED: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
@@ -29,8 +33,24 @@ enum Source {
     System,
     /// tokio's clock, which tests can pause and advance. Its origin is the moment at which this `Clock` was created.
     Tokio(tokio::time::Instant),
-    /// As `Tokio`. The wall clock follows it too, and begins at [`SIMULATION_START`] plus an offset in milliseconds.
-    Simulated(tokio::time::Instant, Option<&'static AtomicI64>),
+    /// As `Tokio`. The wall clock follows it too.
+    Simulated(&'static Simulated),
+}
+
+/// A simulated clock. It is never freed, so that a clock stays `Copy`.
+#[derive(Clone, Copy, Debug)]
+struct Simulated {
+    origin: tokio::time::Instant,
+    /// The wall clock begins at [`SIMULATION_START`] plus this offset in milliseconds.
+    offset: Option<&'static AtomicI64>,
+    /// The times that [`Clock::now`] omits, and their length at the origin.
+    standstills: Option<(&'static Standstills, Duration)>,
+}
+
+impl From<Simulated> for Clock {
+    fn from(simulated: Simulated) -> Self {
+        Self { source: Source::Simulated(Box::leak(Box::new(simulated))) }
+    }
 }
 
 impl Clock {
@@ -45,21 +65,31 @@ impl Clock {
     }
 
     /// tokio's clock, also for the wall-clock time. All nodes of a simulation must share one such clock.
+    /// [`Self::now`] stands still with this thread's [upkeep](crate::upkeep), and the wall clock doesn't.
     pub fn simulated() -> Self {
-        Self { source: Source::Simulated(tokio::time::Instant::now(), None) }
+        let standstills = Standstills::of_thread();
+        let standstills = Some((standstills, standstills.total()));
+        Simulated { origin: tokio::time::Instant::now(), offset: None, standstills }.into()
     }
 
-    /// Returns this simulated clock with a wall clock of its own, for one node. Its 8 bytes are never freed, so that a clock
-    /// stays `Copy`.
+    /// Returns this simulated clock with a wall clock of its own, for one node.
     #[must_use]
     pub fn settable(self) -> Self {
-        let Source::Simulated(origin, _) = self.source else { return self };
-        Self { source: Source::Simulated(origin, Some(Box::leak(Box::default()))) }
+        let Source::Simulated(simulated) = self.source else { return self };
+        Simulated { offset: Some(Box::leak(Box::default())), ..*simulated }.into()
+    }
+
+    /// Returns this clock without standstills, for waits that the application notices. The moments of the two clocks must
+    /// not be compared.
+    #[must_use]
+    pub(crate) fn running(self) -> Self {
+        let Source::Simulated(simulated) = self.source else { return self };
+        Simulated { standstills: None, ..*simulated }.into()
     }
 
     /// Sets the wall clock of a [`Self::settable`] clock and its copies. Other clocks don't change.
     pub fn set_unix(&self, time: UnixMillis) {
-        if let Source::Simulated(_, Some(offset)) = self.source {
+        if let Source::Simulated(Simulated { offset: Some(offset), .. }) = self.source {
             offset.fetch_add(time.0.wrapping_sub(self.unix().0).cast_signed(), Ordering::Relaxed);
         }
     }
@@ -73,9 +103,10 @@ impl Clock {
                 let nanos = u64::try_from(time.tv_nsec).unwrap_or_default();
                 Moment::from_nanos(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
             }
-            // Starts at one hour, so that subtracting a timeout from the current time never reaches zero.
-            Source::Tokio(origin) | Source::Simulated(origin, _) => {
-                Moment::ZERO + Duration::from_secs(3600) + origin.elapsed()
+            Source::Tokio(origin) => Moment::ZERO + AT_ORIGIN + origin.elapsed(),
+            Source::Simulated(Simulated { origin, standstills, .. }) => {
+                let omitted = standstills.map(|(all, before)| all.total().saturating_sub(before));
+                Moment::ZERO + AT_ORIGIN + origin.elapsed().saturating_sub(omitted.unwrap_or_default())
             }
         }
     }
@@ -88,7 +119,7 @@ impl Clock {
     /// Wall-clock time, for people to read and for reminders.
     pub fn unix(&self) -> UnixMillis {
         let (since, offset) = match self.source {
-            Source::Simulated(origin, offset) => (
+            Source::Simulated(Simulated { origin, offset, .. }) => (
                 SIMULATION_START + origin.elapsed(),
                 offset.map_or(0, |offset| offset.load(Ordering::Relaxed)),
             ),
@@ -110,6 +141,11 @@ pub fn random_u64() -> u64 {
 /// come from these numbers.
 pub fn seed_thread(seed: Option<u64>) {
     SEEDED.set(seed.map(SmallRng::seed_from_u64));
+}
+
+/// Returns whether this thread runs a simulation that must follow from its seed.
+pub(crate) fn is_seeded() -> bool {
+    SEEDED.with_borrow(Option::is_some)
 }
 
 /// Creates a boot id: wall-clock milliseconds in the upper 42 bits, random bits below. A process that is killed and

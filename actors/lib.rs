@@ -44,3 +44,5 @@ pub mod table;
 mod task;
 pub mod trace;
 pub mod transport;
+pub mod upkeep;
+pub mod watch;

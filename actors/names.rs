@@ -154,6 +154,8 @@ impl Names {
             on_applied,
             each_side_serves,
         } = dependencies;
+        // Deadlines of calls and pauses before restarts follow the application's time.
+        let clock = clock.running();
         let (actors, reclaims) = (LocalActors::default(), Arc::new(PendingReclaims::default()));
         let directories = DirectoryClient {
             me: me.clone(),

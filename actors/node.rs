@@ -58,7 +58,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json, Key, Written};
 use tumen_core::cluster::drains::NodeOrder;
 use tumen_core::cluster::local_view::Connectivity;
@@ -95,6 +95,7 @@ use crate::partitions::merging::MergeCounts;
 use crate::partitions::partition_manager::Progress;
 use crate::partitions::{Kinds, LeaseGuard, ReplicaReads, Replication, Router, WorkerTable};
 use crate::transport::Transport;
+use crate::watch;
 
 /// Time for which [`Runtime::node_down`] keeps a node out of the view. It is longer than the suspicion period after a session's
 /// end, so a node that is really gone does not return.

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tumen_core::supervision::{
     ChildId, Exit, PolicyError, Restart, RestartPolicy, Supervisor, TooManyRestarts, Verdict,
@@ -26,6 +26,7 @@ use tumen_core::supervision::{
 
 use crate::clock::Clock;
 use crate::task;
+use crate::watch;
 
 /// Time that the supervisor gives a killed child to end. Only a child that blocks its thread takes longer, and is
 /// abandoned.

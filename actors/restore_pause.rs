@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tokio::sync::watch;
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::restore::{Restore, Stage};
 use tumen_core::ids::ConfigVersion;
+
+use crate::watch;
 
 /// The unfinished restore in this node's configuration. Cheap to clone; all clones share the same state.
 #[derive(Clone, Debug, Default)]

@@ -21,6 +21,12 @@ pub(crate) fn spawn_on<T: Send + 'static>(
     runtime.spawn(future.boxed())
 }
 
+/// Runs a long computation as [`tokio::task::spawn_blocking`] does. A simulation runs it on its own thread, because the end of
+/// another thread would come at a different point in each run.
+pub(crate) fn spawn_blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    if crate::clock::is_seeded() { spawn(async move { job() }) } else { tokio::task::spawn_blocking(job) }
+}
+
 /// Runs `future` in the present task, but the tasks, timers and sockets that it creates belong to `runtime`.
 pub(crate) async fn in_runtime<T>(runtime: Handle, future: impl Future<Output = T>) -> T {
     let mut future = Box::pin(future);

@@ -15,6 +15,7 @@ mod dials;
 mod driver;
 mod schedule;
 mod state;
+mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -65,6 +66,9 @@ impl SimulatedNetwork {
             link_count: 0,
             cuts: BTreeSet::new(),
             calls: Vec::new(),
+            driver_wakes_at: None,
+            standstill: None,
+            trace_hash: 0,
         };
         let wake = Arc::new(Notify::new());
         let inner = Arc::new(Inner { state: Mutex::new(state), wake: Arc::clone(&wake) });
@@ -161,6 +165,22 @@ impl SimulatedNetwork {
     /// Returns what one boot of a node has sent, without bulk transfers.
     pub fn sent_by(&self, node: &NodeBoot) -> Sent {
         self.inner.lock().nodes.iter().find(|it| it.local == *node).map(|it| it.sent).unwrap_or_default()
+    }
+
+    /// Returns a hash of all messages that have arrived, with their times and their order.
+    pub fn trace_hash(&self) -> u64 {
+        self.inner.lock().trace_hash
+    }
+
+    /// Stops the network's own timers, while the [upkeep](tumen_actors::upkeep) of its nodes stands still. Messages still
+    /// travel.
+    pub fn begin_standstill(&self) {
+        self.inner.lock().standstill.get_or_insert_with(|| (Instant::now(), Vec::new()));
+    }
+
+    /// Continues the timers that [`Self::begin_standstill`] stopped.
+    pub fn end_standstill(&self) {
+        self.inner.change(State::end_standstill);
     }
 
     /// Ends every node. A node whose handlers own its transport exists until then.

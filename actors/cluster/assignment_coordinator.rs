@@ -39,6 +39,7 @@ use crate::clock::Clock;
 use crate::codec;
 use crate::task;
 use crate::transport::{Channel, Probe, Transport};
+use crate::upkeep;
 
 /// Deadline for a dial that is to prove a crash. A refusal arrives immediately.
 const PROBE_WITHIN: Duration = Duration::from_millis(500);
@@ -389,7 +390,7 @@ impl AssignmentCoordinator {
         let wait = self.clock.until(at).max(Duration::from_millis(1));
         let myself = myself.clone();
         let waking = task::spawn(async move {
-            tokio::time::sleep(wait).await;
+            upkeep::sleep(wait).await;
             drop(myself.cast(AssignmentCoordinatorMsg::Tick));
         });
         state.timer = Some((at, waking.abort_handle()));

@@ -15,12 +15,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::{ArcSwap, Guard};
-use tokio::sync::watch;
 use tumen_core::cluster::configuration::{Change, Configuration, Entry, Followed, Key, WatchEvent, Watcher};
 use tumen_core::ids::{ClusterId, ConfigVersion};
 use tumen_core::wire::stable_hash;
 
 use crate::restore_pause::RestorePause;
+use crate::watch;
 
 /// This node's replica of the configuration. Cheap to clone; all clones share the same data.
 #[derive(Clone, Default)]

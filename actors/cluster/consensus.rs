@@ -77,6 +77,7 @@ use types::{LogId, Raft, StoredMembership, Vote};
 use crate::clock;
 use crate::store::Store;
 use crate::task;
+use crate::upkeep;
 
 /// Deadline for openraft to end.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(5);
@@ -330,7 +331,7 @@ impl ConsensusState {
         }
         let myself = self.myself.clone();
         let task = Task::spawn(async move {
-            tokio::time::sleep(clock.until(at)).await;
+            upkeep::sleep(clock.until(at)).await;
             // The actor may have stopped in the meantime.
             let _ = myself.cast(ConsensusMsg::Tick);
         });

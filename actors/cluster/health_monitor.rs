@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tracing::field::display;
 use tumen_core::Moment;
@@ -26,6 +26,8 @@ use tumen_core::ids::{Epoch, Generation, NodeBoot, PartitionId};
 
 use crate::clock::Clock;
 use crate::task;
+use crate::upkeep;
+use crate::watch;
 
 /// Delay after an event, so that related events are evaluated together.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
@@ -289,7 +291,7 @@ impl Actor for HealthMonitor {
             (self.listener)(change);
         }
         let next_check = task::spawn(async move {
-            tokio::time::sleep(again).await;
+            upkeep::sleep(again).await;
             // If the actor has ended, its next instance performs a check at its start.
             drop(myself.cast(HealthMonitorMsg::Check));
         });

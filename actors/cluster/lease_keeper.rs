@@ -20,6 +20,7 @@ use crate::codec;
 use crate::partitions::LeaseGuard;
 use crate::task;
 use crate::transport::{Channel, Transport};
+use crate::upkeep;
 
 /// Receives the requests that this node sends to itself while it leads.
 pub type LocalRequestHandler = Arc<dyn Fn(Request) + Send + Sync>;
@@ -152,7 +153,7 @@ impl LeaseKeeper {
         let wait = self.clock.until(at).max(Duration::from_millis(1));
         let myself = myself.clone();
         let waking = task::spawn(async move {
-            tokio::time::sleep(wait).await;
+            upkeep::sleep(wait).await;
             drop(myself.cast(LeaseKeeperMsg::Wake));
         });
         state.timer = Some(waking.abort_handle());

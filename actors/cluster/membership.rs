@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tumen_core::Moment;
 use tumen_core::cluster::member::NodeInfo;
@@ -34,6 +34,8 @@ use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::task;
 use crate::transport::{Channel, Event, SendError, Transport};
+use crate::upkeep;
+use crate::watch;
 
 /// The most packets that wait in the mailbox. Further ones are dropped, which gossip tolerates.
 const QUEUED_PACKETS_MAX: usize = 4096;
@@ -389,7 +391,7 @@ impl Membership {
         state.wake_count += 1;
         let (myself, wake, wait) = (myself.clone(), state.wake_count, self.clock.until(moment));
         let waking = task::spawn(async move {
-            tokio::time::sleep(wait).await;
+            upkeep::sleep(wait).await;
             // If the actor has ended, it needs no timer.
             drop(myself.cast(MembershipMsg::Wake { wake }));
         });
@@ -439,7 +441,7 @@ impl Membership {
         state.searches_alone = if alone { state.searches_alone.saturating_add(1) } else { 0 };
         let (myself, search) = (myself.clone(), state.searches);
         let looking = task::spawn(async move {
-            tokio::time::sleep(wait).await;
+            upkeep::sleep(wait).await;
             // If the actor has ended, there is no search to start.
             drop(myself.cast(MembershipMsg::Search { search }));
         });

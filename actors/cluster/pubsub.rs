@@ -30,6 +30,7 @@ use crate::clock::Clock;
 use crate::subscription::{self, SubscriberQueue, Unsubscribe};
 use crate::task;
 use crate::transport::{Channel, Event, Session, Transport};
+use crate::upkeep;
 
 /// Event that a subscriber receives.
 pub type TopicEvent = subscription::SubscriptionEvent<Message>;
@@ -293,7 +294,7 @@ impl Actor for PubSub {
                 state.waking.take().inspect(AbortHandle::abort);
                 let wait = self.hub.clock.until(moment);
                 let waking = task::spawn(async move {
-                    tokio::time::sleep(wait).await;
+                    upkeep::sleep(wait).await;
                     // If the actor has ended, its next instance starts its own timer.
                     drop(myself.cast(PubSubMsg::Wake));
                 });

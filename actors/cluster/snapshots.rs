@@ -8,9 +8,11 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Version};
+
+use crate::watch;
 
 /// The most snapshots that wait for a subscriber to each of them.
 const QUEUED_SNAPSHOTS_MAX: usize = 64;

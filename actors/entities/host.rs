@@ -267,7 +267,7 @@ impl EntityHost {
         let reminder = self.free_reminders(&self.records.read()).next().map(|(due, _)| now + until(*due));
         let next = reminder.into_iter().chain(upkeep).chain(self.checks.first().map(|(at, _)| *at)).min();
         let earliest = if self.may_begin_timers() { now } else { now + LEASE_CHECK_EVERY };
-        self.alarm.set(next.map(|next| next.max(earliest)));
+        self.alarm.set_for_timer(next.map(|next| next.max(earliest)), &self.services.lease_guard);
     }
 
     fn read_clocks(&mut self) {

@@ -94,7 +94,7 @@ impl DirectoryAgent {
     }
 
     fn now(&self) -> Moment {
-        self.context.lease_guard.now()
+        self.context.clock.now()
     }
 
     /// Starts with the directory's contents on this node, all of which are committed.
@@ -144,7 +144,12 @@ impl DirectoryAgent {
             let rest = changes.split_off(changes.len().min(CHANGES_MAX));
             self.log(myself, std::mem::replace(&mut changes, rest));
         }
-        state.alarm.set(wake.map(|at| Instant::now() + self.context.clock.until(at)));
+        let Some(wait) = wake.map(|at| self.context.clock.until(at)) else { return };
+        if state.active.as_ref().is_some_and(|(commands, _)| commands.awaits_only_audits(self.now())) {
+            state.alarm.set_for_upkeep(wait);
+        } else {
+            state.alarm.set(Some(Instant::now() + wait));
+        }
     }
 
     /// Sends commands to a node. They may be lost; commands without a report are sent again.

@@ -37,6 +37,7 @@ use super::supervision_link::{
 };
 use crate::actor_port::ActorPort;
 use crate::task;
+use crate::upkeep;
 
 /// Interval at which unanswered messages are repeated.
 const RESEND_EVERY: Duration = Duration::from_millis(500);
@@ -519,7 +520,7 @@ impl Actor for DistributedSupervisor {
 
     async fn pre_start(&self, myself: Myself, (): ()) -> Result<Self::State, ActorProcessingErr> {
         // The timer ends with this actor.
-        drop(myself.send_interval(RESEND_EVERY, || DistributedSupervisorMsg::Tick));
+        upkeep::send_every(myself.clone(), RESEND_EVERY, || DistributedSupervisorMsg::Tick);
         let mut state = DistributedSupervisorState {
             snapshot: None,
             instances: BTreeMap::new(),

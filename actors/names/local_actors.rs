@@ -12,13 +12,14 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use dashmap::DashMap;
 use ractor::{ActorCell, ActorStatus};
-use tokio::sync::{Notify, broadcast, watch};
+use tokio::sync::{Notify, broadcast};
 use tumen_core::UnixMillis;
 use tumen_core::names::{Name, Reason};
 use tumen_core::partitions::request::CallError;
 
 use super::conflicts::NameLost;
 use crate::partitions::delivery::Delivery;
+use crate::watch;
 
 /// Number of ended actors whose reason is kept for later requests.
 const EXIT_REASONS_MAX: usize = 1024;

@@ -21,6 +21,7 @@ use super::peer_requests::{PeerReply, PeerRequest, PeerRequests};
 use super::table::{NameTable, Step};
 use crate::partitions::Router;
 use crate::task;
+use crate::upkeep;
 
 /// Pause after a failed request.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -106,7 +107,7 @@ impl LogFollower {
             let is_current = snapshots.cluster() == Some(cluster) && !snapshots.has_left(cluster);
             match reply.filter(|_| is_current) {
                 Some(reply) => partial = self.handle_reply(directory, partial, reply),
-                None => tokio::time::sleep(RETRY_AFTER).await,
+                None => upkeep::sleep(RETRY_AFTER).await,
             }
         }
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::ids::{Boot, NodeBoot};
 use tumen_core::names::queue::{EnqueueError, NextAction, QueuedMessage, WaitPolicy};
@@ -30,6 +30,7 @@ use crate::partitions::delivery::{self, AttemptOutcome, Delivery};
 use crate::partitions::router::{CallOptions, call_error_of};
 use crate::task;
 use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, Service, Transport};
+use crate::watch;
 
 /// A call that waited receives its answer at most this long after its deadline.
 const REPLY_GRACE: Duration = Duration::from_millis(20);
@@ -345,6 +346,7 @@ impl Messenger {
     async fn resend(&self, name: &Name, items: Vec<NameMessage>) {
         for item in items {
             tokio::select! {
+                biased;
                 () = self.wait_until_reclaimed(name, item.deadline) => {}
                 () = self.wait_until_stopped() => {
                     item.refuse(name, EnqueueError::Closed, Some(CloseReason::NodeStops));
@@ -481,6 +483,7 @@ async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQueue>) {
                 let wake_times = [due, settled, Some(retry_at)].into_iter().flatten().filter(|at| *at > now);
                 let wake_at = wake_times.min().unwrap_or(now + CHECK_EVERY).min(now + CHECK_EVERY);
                 tokio::select! {
+                    biased;
                     () = queue.wait_for_wakeup() => {}
                     _ = wakeups.changed() => {}
                     () = tokio::time::sleep_until(wake_at) => {}

@@ -24,6 +24,7 @@ use crate::cluster::snapshots::Snapshots;
 use crate::codec;
 use crate::task;
 use crate::transport::{Deadline, IncomingRequest, Serve, Service, Transport};
+use crate::upkeep;
 
 /// Maximum time for which a request waits for an answer.
 const HOLD_MAX: Duration = Duration::from_secs(5);
@@ -130,6 +131,7 @@ impl PeerRequests {
                 return Reason::NodeDown;
             }
             let reply = tokio::select! {
+                biased;
                 reply = self.send(&holder.node.node, &request) => reply,
                 () = self.wait_until_removed(&holder.node) => {
                     if !self.each_side_serves {
@@ -189,9 +191,9 @@ impl PeerRequests {
                 PeerReply::ActorEnded(Some(Reason::NodeDown))
             }
             PeerRequest::MonitorActor { actor, .. } => {
-                match tokio::time::timeout(HOLD_MAX, self.actors.wait_for_exit(actor)).await {
-                    Ok(reason) => PeerReply::ActorEnded(reason),
-                    Err(_) => PeerReply::NotYet,
+                match upkeep::timeout(HOLD_MAX, self.actors.wait_for_exit(actor)).await {
+                    Some(reason) => PeerReply::ActorEnded(reason),
+                    None => PeerReply::NotYet,
                 }
             }
         }
@@ -200,7 +202,7 @@ impl PeerRequests {
     async fn reaches_position(&self, directory: PartitionId, at: LogPosition) -> bool {
         let Some(mut positions) = self.table.positions(directory) else { return false };
         let reached = positions.wait_for(|known| *known >= at);
-        matches!(tokio::time::timeout(HOLD_MAX, reached).await, Ok(Ok(_)))
+        matches!(upkeep::timeout(HOLD_MAX, reached).await, Some(Ok(_)))
     }
 
     async fn next_steps(&self, directory: PartitionId, have: LogPosition) -> PeerReply {

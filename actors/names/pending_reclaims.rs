@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::watch;
 use tumen_core::names::Name;
+
+use crate::watch;
 
 /// Number of times that this node left a cluster, and whether it is a member of the next one yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

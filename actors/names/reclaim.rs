@@ -153,6 +153,7 @@ impl Reclaimer {
         let this = self.clone();
         task::spawn_on(&self.runtime, async move {
             tokio::select! {
+                biased;
                 () = this.reclaim(items) => {}
                 () = this.messenger.wait_until_stopped() => {}
             }

@@ -121,6 +121,7 @@ impl Registry {
         let (registry, cell) = (self.clone(), cell.clone());
         task::spawn_on(&self.shared.runtime, async move {
             tokio::select! {
+                biased;
                 _ = cell.wait(None) => {}
                 () = until => {
                     registry.shared.monitored.remove(&cell.get_id());

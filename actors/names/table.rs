@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
 use tumen_core::names::directory::{Change, DirectoryEvent};
@@ -34,6 +34,7 @@ use self::entry::Peer;
 pub(super) use self::watchers::NameWatch;
 use self::watchers::Watchers;
 use super::queue::{CloseReason, NameQueue};
+use crate::watch;
 pub use part::{Mark, Part};
 
 /// Number of events that are kept for a slow listener.

@@ -4,7 +4,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::format::Format;
@@ -51,6 +50,7 @@ use crate::partitions::{
 use crate::store::Store;
 use crate::task;
 use crate::transport::GreetingFactory;
+use crate::watch;
 
 /// Number of entries after which a replica's log is truncated. It is low, because truncation costs nothing while the state
 /// is in memory.
@@ -149,7 +149,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     };
     let members = Members::new(info, &clock, seeds);
     let hub = Hub::new(id.clone(), transport.clone(), clock);
-    let exchange = Exchange::new(exchange::Config::default(), id.clone(), transport.clone(), clock);
+    let exchange = Exchange::new(exchange::Config::default(), id.clone(), transport.clone(), clock.running());
     let ports = Ports::default();
     let invariant_monitor = InvariantMonitor::start(id.clone());
     let worker_table = WorkerTable::new(serving_log, invariant_monitor.clone());

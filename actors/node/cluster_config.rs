@@ -633,6 +633,7 @@ pub(super) async fn follow(config: Arc<ClusterConfig>) {
             }
         };
         tokio::select! {
+            biased;
             event = announcements.recv() => match event {
                 Some(TopicEvent::Message(message)) => missing = missing.max(config.handle_announcement(&message)),
                 // The next announcement, or the retained one, shows what was dropped.

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tokio::sync::watch;
 use tumen_core::cluster::health::{PausedFailback, Reason};
 use tumen_core::cluster::local_view::Connectivity;
 use tumen_core::cluster::snapshot::Snapshot;
@@ -16,6 +15,7 @@ use crate::cluster::consensus::{self, Metrics};
 use crate::cluster::health_monitor::Health;
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::cluster::snapshots::Snapshots;
+use crate::watch;
 
 /// This node's view of its cluster.
 pub(super) struct ClusterView {

@@ -18,6 +18,7 @@ use tumen_core::ids::NodeName;
 use super::parts::NodeParts;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::codec;
+use crate::upkeep;
 
 /// Deadline for a successor to lead.
 const LEADERSHIP_WITHIN: Duration = Duration::from_secs(1);
@@ -32,7 +33,7 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
     let (mut own, mut published, mut avoided) = (None, None, BTreeSet::new());
     let mut next_transfer = parts.clock.now();
     loop {
-        tokio::time::sleep(CHECK_EVERY).await;
+        upkeep::sleep(CHECK_EVERY).await;
         let votes = parts.raft.store();
         let mut writers = parts.runtime.replication.disk_writes();
         writers.push(votes.writes());

@@ -12,6 +12,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Version};
 
 use super::parts::NodeParts;
+use crate::upkeep;
 
 /// Interval between checks whether this node's side has missed the switch.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -87,7 +88,7 @@ pub(super) fn disconnect_if_older(parts: &NodeParts, peer: &Greeting) {
 /// Repeats the switch whenever this node has joined a side that was cut off during it.
 pub(super) async fn repeat_on_other_sides(parts: Arc<NodeParts>) {
     loop {
-        tokio::time::sleep(CHECK_EVERY).await;
+        upkeep::sleep(CHECK_EVERY).await;
         let has_missed = |snapshot: &Snapshot| {
             snapshot.names(&parts.id) && !snapshot.has_tables() && snapshot.all_have(Feature::Tables)
         };

@@ -168,8 +168,13 @@ impl Lifecycle {
 
     /// Kills the actors, so that none of their hooks runs.
     pub(super) fn kill_actors(&self) {
-        if let Some(supervisor) = self.supervisor.get() {
-            supervisor.cell().kill();
+        // ractor would kill the children in a random order, so their callers would fail in another order in each run.
+        let mut actors = Vec::from_iter(self.supervisor.get().map(|supervisor| supervisor.cell().clone()));
+        while let Some(actor) = actors.pop() {
+            actor.kill();
+            let mut children = actor.get_children();
+            children.sort_unstable_by_key(ractor::ActorCell::get_id);
+            actors.extend(children);
         }
     }
 

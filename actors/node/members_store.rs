@@ -141,6 +141,7 @@ pub(super) async fn follow(
             }
         }
         let changed = tokio::select! {
+            biased;
             changed = snapshots.changed() => changed,
             changed = members.changed() => changed,
         };

@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::time::MissedTickBehavior;
 use tumen_core::Moment;
 use tumen_core::cluster::coordinator::UnreadableReplicas;
 use tumen_core::cluster::health::{Reason, Told};
@@ -42,6 +41,7 @@ use crate::entities::EntityKinds;
 use crate::partitions::Replication;
 use crate::restore_pause::RestorePause;
 use crate::transport;
+use crate::upkeep;
 
 /// Interval between checks for lost partitions, and for unreadable replicas.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -196,8 +196,7 @@ impl PartitionReports {
     /// Reports this node's lost partitions, collects the reports of other nodes, and publishes changes as events.
     pub(super) async fn follow_lost(self: Arc<Self>) {
         let (mut own, mut published) = (Vec::new(), BTreeMap::new());
-        let mut ticks = tokio::time::interval(CHECK_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
         loop {
             ticks.tick().await;
             let Some(snapshot) = self.view.snapshots.newest() else {
@@ -258,8 +257,7 @@ impl PartitionReports {
     /// the unreadable entities.
     pub(super) async fn follow_unreadable(self: Arc<Self>, coordinator: ActorPort<AssignmentCoordinatorMsg>) {
         let (mut own, mut reported) = (BTreeMap::new(), UnreadableReplicas::new());
-        let mut ticks = tokio::time::interval(CHECK_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
         loop {
             ticks.tick().await;
             let current = self.replication.unreadable();

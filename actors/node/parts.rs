@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 
@@ -27,6 +27,7 @@ use crate::partitions::partition_manager::{PartitionManagerMsg, Progress};
 use crate::partitions::router::RouterMsg;
 use crate::partitions::{InvariantMonitor, LeaseGuard, ReplicaReads, Replication, Router, WorkerTable};
 use crate::transport::Transport;
+use crate::watch;
 
 /// The services of a node. None of them knows this struct: it is for functions that coordinate several of them.
 pub(super) struct NodeParts {

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::MissedTickBehavior;
 use tumen_core::Moment;
 use tumen_core::cluster::coordinator::RebalancePolicy;
 use tumen_core::cluster::local_view::{Connectivity, LeaseWatch};
@@ -18,6 +17,7 @@ use tumen_core::ids::Version;
 use super::link_reports::LinkReports;
 use super::parts::NodeParts;
 use crate::cluster::consensus;
+use crate::upkeep;
 
 /// Interval between checks of the lease and the sessions. A node's information about an outage is at most this old.
 const CHECK_CONNECTIVITY_EVERY: Duration = Duration::from_millis(100);
@@ -33,8 +33,7 @@ const AT_REST_AFTER: Duration = Duration::from_secs(30);
 pub(super) async fn follow_connectivity(parts: Arc<NodeParts>) {
     let mut lease_watch = LeaseWatch::default();
     let (mut link_reports, mut reported_at) = (LinkReports::new(parts.runtime.lease.config()), Moment::ZERO);
-    let mut ticks = tokio::time::interval(CHECK_CONNECTIVITY_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = upkeep::Ticks::every(CHECK_CONNECTIVITY_EVERY);
     while !parts.lifecycle.is_stopping() {
         ticks.tick().await;
         let snapshot = parts.view.snapshots.newest();
@@ -73,8 +72,7 @@ fn receives_snapshots(parts: &NodeParts, snapshot: &Snapshot) -> bool {
 
 /// Checks those invariants that are not checked at each event, until the node stops.
 pub(super) async fn check_invariants(parts: Arc<NodeParts>, rebalance: RebalancePolicy) {
-    let mut ticks = tokio::time::interval(CHECK_INVARIANTS_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = upkeep::Ticks::every(CHECK_INVARIANTS_EVERY);
     let (mut known, mut since) = (Version::ZERO, Moment::ZERO);
     loop {
         ticks.tick().await;

@@ -14,7 +14,6 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::broadcast::error::TryRecvError;
-use tokio::time::MissedTickBehavior;
 use tumen_core::cluster::control::ControlState;
 use tumen_core::cluster::departures::Departures;
 use tumen_core::cluster::snapshot::Snapshot;
@@ -35,6 +34,7 @@ use crate::cluster::pubsub::Hub;
 use crate::codec;
 use crate::store::Store;
 use crate::transport::{self, Channel, Transport};
+use crate::upkeep;
 
 /// Interval between a leader's checks of the voters.
 const CHECK_VOTERS_EVERY: Duration = Duration::from_millis(100);
@@ -116,6 +116,7 @@ async fn follow_consensus(parts: Arc<NodeParts>, consensus: consensus::Handle) {
             known = Some(latest);
         }
         let changed = tokio::select! {
+            biased;
             changed = state.changed() => changed,
             changed = leadership.changed() => changed,
         };
@@ -196,8 +197,7 @@ async fn keep_voters(parts: Arc<NodeParts>, consensus: consensus::Handle) {
     let mut leadership = consensus.leadership();
     let mut snapshots = parts.view.snapshots.subscribe();
     let (mut store_ids, mut refreshed_at) = (StoreIds::default(), parts.clock.now());
-    let mut ticks = tokio::time::interval(CHECK_VOTERS_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = upkeep::Ticks::every(CHECK_VOTERS_EVERY);
     loop {
         if leadership
             .wait_for(|current| current.first_entry_applied && !current.is_transferring)
@@ -208,6 +208,7 @@ async fn keep_voters(parts: Arc<NodeParts>, consensus: consensus::Handle) {
         }
         // A new snapshot is checked without delay. Until its members vote, the cluster depends on the former voters.
         tokio::select! {
+            biased;
             _ = ticks.tick() => {}
             _ = snapshots.changed() => {}
         }
@@ -252,8 +253,7 @@ async fn keep_voters(parts: Arc<NodeParts>, consensus: consensus::Handle) {
 /// while. A learner that is about to vote receives messages all the time. An error costs little: the node's votes stay in
 /// its store, and a leader's next message starts openraft again.
 async fn retire_when_not_voter(parts: Arc<NodeParts>, consensus: consensus::Handle) {
-    let mut ticks = tokio::time::interval(CHECK_VOTING_RIGHT_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = upkeep::Ticks::every(CHECK_VOTING_RIGHT_EVERY);
     let (mut checks, mut last_message) = (0, consensus.last_leader_message());
     loop {
         ticks.tick().await;

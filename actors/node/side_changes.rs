@@ -16,7 +16,6 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::MissedTickBehavior;
 use tumen_core::Moment;
 use tumen_core::cluster::control::Founding;
 use tumen_core::cluster::greeting::{ClusterSummary, MeetingOutcome};
@@ -31,6 +30,7 @@ use super::parts::NodeParts;
 use super::raft_events;
 use super::sides::FormerSide;
 use crate::clock;
+use crate::upkeep;
 
 /// Number of checks after which this node sends its side to every peer again.
 const ANNOUNCE_AGAIN_CHECKS: u32 = 10;
@@ -171,8 +171,7 @@ async fn found_side(parts: &Arc<NodeParts>) {
 pub(super) async fn follow(parts: Arc<NodeParts>) {
     let (mut side_monitor, mut pending_losses) = (SideMonitor::default(), PendingLosses::default());
     let (mut announced, mut checks) = (None, 0_u32);
-    let mut ticks = tokio::time::interval(Duration::from_millis(CHECK_EVERY_MS));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = upkeep::Ticks::every(Duration::from_millis(CHECK_EVERY_MS));
     loop {
         ticks.tick().await;
         if parts.runtime.lease_guard.is_leaving() {

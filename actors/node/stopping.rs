@@ -191,6 +191,7 @@ async fn hand_over_vote(parts: &NodeParts) {
         // Neither channel reports changed connections, so these are checked again after a while.
         let waited = tokio::time::timeout(CHECK_EVERY, async {
             tokio::select! {
+                biased;
                 changed = metrics.changed() => changed,
                 changed = snapshots.changed() => changed,
             }

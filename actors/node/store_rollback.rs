@@ -35,6 +35,7 @@ use crate::partitions::Replication;
 use crate::store::{self, Batch, Space, Store};
 use crate::task;
 use crate::transport;
+use crate::upkeep;
 
 /// Interval between the announcements of a node's marks, if its stores were written.
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(200);
@@ -119,24 +120,25 @@ impl RollbackDetector {
     pub(super) async fn follow(self: Arc<Self>) {
         let mut announcements = self.hub.subscribe(&topic(), WAITING_MAX);
         let (mut last, mut saved, mut is_new) = (MarksAnnouncement::default(), Instant::now(), false);
-        let mut next = Instant::now();
+        let mut next = upkeep::now();
         loop {
             tokio::select! {
-                event = announcements.recv() => match event {
-                    Some(TopicEvent::Message(message)) => is_new |= self.handle_announcement(&message),
-                    // The next announcement of that node includes the missed ones.
-                    Some(TopicEvent::Missed { .. } | TopicEvent::Overflowed { .. }) => {}
-                    None => return,
-                },
-                () = tokio::time::sleep_until(next) => {
+                biased;
+                () = upkeep::sleep_until(next) => {
                     let members = self.snapshots.newest().map_or(0, |snapshot| snapshot.members.len());
-                    next = Instant::now() + ANNOUNCE_EVERY + ANNOUNCE_LATER_BY * u32::try_from(members).unwrap_or(0);
+                    next = upkeep::now() + ANNOUNCE_EVERY + ANNOUNCE_LATER_BY * u32::try_from(members).unwrap_or(0);
                     self.announce_marks(&mut last);
                     if is_new && saved.elapsed() >= SAVE_EVERY {
                         (saved, is_new) = (Instant::now(), false);
                         self.save_marks().await;
                     }
                 }
+                event = announcements.recv() => match event {
+                    Some(TopicEvent::Message(message)) => is_new |= self.handle_announcement(&message),
+                    // The next announcement of that node includes the missed ones.
+                    Some(TopicEvent::Missed { .. } | TopicEvent::Overflowed { .. }) => {}
+                    None => return,
+                },
             }
         }
     }

@@ -13,7 +13,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tumen_core::cluster::lease::Release;
@@ -33,6 +33,7 @@ use super::worker::{KindsByGroup, WorkerInfo, WorkerKind};
 use super::worker_table::{Mailbox, WorkerSlot, WorkerTable};
 use crate::entities::EntityWorker;
 use crate::task;
+use crate::watch;
 
 /// Time for a worker that must stop to finish its present message. After it the worker is killed.
 const STOP_WITHIN: Duration = Duration::from_secs(2);

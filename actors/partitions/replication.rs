@@ -59,6 +59,7 @@ use super::lease_guard::LeaseGuard;
 use crate::clock::Clock;
 use crate::task;
 use crate::transport::{Service, Transport};
+use crate::upkeep;
 
 /// Interval at which expired client sessions are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(1);
@@ -364,7 +365,7 @@ impl Replication {
                 continue;
             }
             let exported = Arc::clone(&replica);
-            let exporting = tokio::task::spawn_blocking(move || exported.export_states());
+            let exporting = task::spawn_blocking(move || exported.export_states());
             let exported_states = match tokio::time::timeout_at(deadline, exporting).await {
                 Ok(Ok(Ok(exported_states))) => exported_states,
                 Ok(Ok(Err(why))) => {
@@ -405,8 +406,7 @@ impl Replication {
     }
 
     async fn run_timers(&self) {
-        let mut ticks = tokio::time::interval(self.shared.replicas.config().retry_every);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticks = upkeep::Ticks::every(self.shared.replicas.config().retry_every);
         let mut expired = self.now();
         loop {
             ticks.tick().await;

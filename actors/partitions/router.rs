@@ -32,7 +32,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tumen_core::Moment;
 use tumen_core::call_chain::{CHAINED, CallChain, worker_label};
@@ -60,6 +60,8 @@ use super::worker::{DuplicateHandling, KindsByGroup};
 use super::worker_table::{WorkerSlot, WorkerTable};
 use crate::trace::{self, Step};
 use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, Service, Transport};
+use crate::upkeep;
+use crate::watch;
 use crate::{call_chain, codec};
 
 /// Interval at which client sessions are acknowledged and expired.
@@ -853,7 +855,7 @@ impl Actor for RouterActor {
 
     async fn pre_start(&self, myself: ActorRef<Self::Msg>, (): ()) -> Result<(), ActorProcessingErr> {
         // The timer ends with this actor.
-        drop(myself.send_interval(TICK_EVERY, || RouterMsg::Tick));
+        upkeep::send_every(myself, TICK_EVERY, || RouterMsg::Tick);
         Ok(())
     }
 

@@ -6,11 +6,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::watch;
-
 use self::files::Files;
 use super::memory::Memory;
 use crate::clock;
+use crate::watch;
 
 /// A disk in memory. Cheap to clone; all clones are the same disk.
 #[derive(Clone, Debug, Default)]
@@ -52,6 +51,11 @@ impl SimulatedDisk {
         self.is_stalled.send_replace(is_stalled);
     }
 
+    /// Returns whether the disk is stalled.
+    pub fn is_stalled(&self) -> bool {
+        *self.is_stalled.borrow()
+    }
+
     /// Ends the process that uses the disk, and a stall. Of the writes without an fsync, a random part remains, and
     /// nothing after a stall.
     pub fn cut_power(&self) {
@@ -64,8 +68,7 @@ impl SimulatedDisk {
     }
 
     /// Ends the process that uses the disk. Files keep what was written.
-    #[cfg(test)]
-    pub(crate) fn kill(&self) {
+    pub fn kill(&self) {
         self.lock().end_process();
     }
 

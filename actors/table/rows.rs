@@ -85,10 +85,8 @@ impl Rows {
     fn clear(&mut self, id: CollectionId) {
         let Some(collection) = self.collections.remove(&id) else { return };
         self.collections_len -= collection.stored_len;
-        if collection.items.len() > FREED_AT_ONCE
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
-            runtime.spawn_blocking(move || drop(collection));
+        if collection.items.len() > FREED_AT_ONCE && tokio::runtime::Handle::try_current().is_ok() {
+            crate::task::spawn_blocking(move || drop(collection));
         }
     }
 

@@ -23,6 +23,7 @@ use super::{
     Backend, CONTROL_LEN_MAX, Channel, DownReason, Event, GreetingFactory, Handlers, SendError, Session,
     Subscriber,
 };
+use crate::upkeep;
 use crate::{codec, task};
 
 /// Upper bound of the bytes that a relay adds to a message.
@@ -63,7 +64,7 @@ impl Relay {
         let relay = Arc::new(Self {
             backend,
             greet,
-            origin: Instant::now(),
+            origin: upkeep::now(),
             receivers: Arc::downgrade(&receivers),
             state: Mutex::new(state),
             has_links: AtomicBool::new(false),
@@ -233,7 +234,7 @@ impl Relay {
     }
 
     fn now(&self) -> Moment {
-        Moment::ZERO + self.origin.elapsed()
+        Moment::ZERO + (upkeep::now() - self.origin)
     }
 }
 
@@ -253,7 +254,7 @@ async fn tick(relay: Weak<Relay>, wake: Arc<Notify>) {
         let due = lock(&relay.state).logic.wake_at().map(|at| relay.origin + at.since(Moment::ZERO));
         drop(relay);
         match due {
-            Some(due) => drop(tokio::time::timeout_at(due, wake.notified()).await),
+            Some(due) => drop(upkeep::timeout_at(due, wake.notified()).await),
             None => wake.notified().await,
         }
     }

@@ -349,6 +349,11 @@ impl StartCommands {
         effects
     }
 
+    /// Returns whether the next wake-up is only for an audit.
+    pub fn awaits_only_audits(&self, now: Moment) -> bool {
+        self.due.first().is_none_or(|(due, _)| *due == Moment::MAX) && self.paused_until <= now
+    }
+
     /// Removes nodes that are no longer members, which frees their names.
     fn remove_departed_nodes(&mut self, directory: &Directory) -> Vec<Effect> {
         if self.members.is_empty() {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 use tumen_core::ids::{NodeBoot, NodeName};
 
@@ -15,6 +15,7 @@ use tumen_actors::transport::{
     DATA_LEN_MAX, DownReason, Handlers, IncomingRequest, LaneError, ReplyHandler, ReplyTo, Responder,
     SendError, ServeError, Service, Session,
 };
+use tumen_actors::watch;
 
 /// Runs the simulated network until it is dropped.
 pub(super) async fn drive(network: Weak<Inner>, wake: Arc<Notify>) {
@@ -24,12 +25,14 @@ pub(super) async fn drive(network: Weak<Inner>, wake: Arc<Notify>) {
             let mut state = network.lock();
             let now = Instant::now();
             while let Some(entry) = state.schedule.first_entry().filter(|entry| entry.key().0 <= now) {
-                let action = entry.remove();
-                state.handle(action);
+                let ((at, _), action) = entry.remove_entry();
+                state.handle_due(at, action);
             }
             if state.calls.is_empty() {
-                Ok(state.schedule.first_key_value().map(|((at, _), _)| *at))
+                state.driver_wakes_at = state.schedule.first_key_value().map(|((at, _), _)| *at);
+                Ok(state.driver_wakes_at)
             } else {
+                state.driver_wakes_at = Some(now);
                 Err(std::mem::take(&mut state.calls))
             }
         };
@@ -240,7 +243,9 @@ impl BulkTransfer {
                 Chunk::End => (0, true),
             };
             self.transmit(len).await?;
+            self.network.lock().trace_chunk(self.from, self.to, len);
             tokio::select! {
+                biased;
                 sent = chunks.send(chunk) => sent.map_err(|_| LaneError::Unanswered)?,
                 () = wait_closed(&mut self.closed) => return Err(LaneError::Lost { maybe_delivered: true }),
             }
@@ -249,6 +254,7 @@ impl BulkTransfer {
             }
         }
         let reply = tokio::select! {
+            biased;
             reply = reply => reply.map_err(|_| LaneError::Unanswered)?,
             () = wait_closed(&mut self.closed) => return Err(LaneError::Lost { maybe_delivered: true }),
         };
@@ -269,6 +275,7 @@ impl BulkTransfer {
                 }
             };
             tokio::select! {
+                biased;
                 () = tokio::time::sleep_until(until) => if open { return Ok(()) },
                 () = wait_closed(&mut self.closed) => return Err(LaneError::Lost { maybe_delivered: true }),
             }

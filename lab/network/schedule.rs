@@ -14,8 +14,35 @@ use tumen_actors::transport::{
 };
 
 impl State {
-    /// Handles an event.
-    pub(super) fn handle(&mut self, action: ScheduledEvent) {
+    /// Handles an event that was planned for `at`, unless a standstill postpones it.
+    pub(super) fn handle_due(&mut self, at: Instant, action: ScheduledEvent) {
+        let is_postponed = self.standstill.is_some() && self.belongs_to_upkeep(&action);
+        match &mut self.standstill {
+            Some((_, postponed)) if is_postponed => postponed.push((at, action)),
+            _ => self.handle(action),
+        }
+    }
+
+    /// Dials are repeated without end. A directory holds a request until its upkeep continues or it has news.
+    fn belongs_to_upkeep(&self, action: &ScheduledEvent) -> bool {
+        match action {
+            ScheduledEvent::Dials { .. } => true,
+            ScheduledEvent::Expire { link, end, id } => {
+                let request = self.links.get(link).and_then(|link| link.ends[*end].requests.get(id));
+                request.is_some_and(|request| request.service == Service::Directory)
+            }
+            _ => false,
+        }
+    }
+
+    pub(super) fn end_standstill(&mut self) {
+        let Some((since, postponed)) = self.standstill.take() else { return };
+        for (at, action) in postponed {
+            self.schedule_after(at.saturating_duration_since(since), action);
+        }
+    }
+
+    fn handle(&mut self, action: ScheduledEvent) {
         let node = match &action {
             ScheduledEvent::Dials { node, .. }
             | ScheduledEvent::Handshake { node, .. }
@@ -38,6 +65,7 @@ impl State {
             self.nodes[node].missed.push(action);
             return;
         }
+        self.trace_arrival(&action);
         match action {
             ScheduledEvent::Dials { node, at } => self.dial(node, at),
             ScheduledEvent::Handshake { node, dial } => self.handshake(node, dial),
@@ -128,9 +156,10 @@ impl State {
         let id = it.request_count;
         it.request_count += 1;
         it.request_bytes += body.len();
-        it.requests.insert(id, PendingRequest { done, len: body.len(), service });
+        let expiry = (Instant::now() + within, self.scheduled_count);
+        it.requests.insert(id, PendingRequest { done, len: body.len(), service, expiry });
         self.nodes[node].sent.add(body.len());
-        self.schedule_after(within, ScheduledEvent::Expire { link, end, id });
+        self.schedule_at(expiry.0, ScheduledEvent::Expire { link, end, id });
         let destination = Destination { link, to: 1 - end, lane: Lane::Data };
         self.transmit(destination, ScheduledEvent::Request { link, end: 1 - end, service, id, within, body });
         Ok(())
@@ -166,8 +195,9 @@ impl State {
 
     fn complete(&mut self, link: u64, end: usize, id: u64, outcome: Result<Bytes, LaneError>) {
         let Some(it) = self.links.get_mut(&link).map(|link| &mut link.ends[end]) else { return };
-        let Some(PendingRequest { done, len, .. }) = it.requests.remove(&id) else { return };
+        let Some(PendingRequest { done, len, expiry, .. }) = it.requests.remove(&id) else { return };
         it.request_bytes -= len;
+        self.schedule.remove(&expiry);
         self.calls.push(Call::Complete(done, outcome));
     }
 
@@ -199,8 +229,8 @@ impl State {
     }
 
     pub(super) fn can_reach(&self, from: usize, to: usize) -> bool {
-        let (from, to) = (self.nodes[from].local.node.clone(), self.nodes[to].local.node.clone());
-        !self.cuts.contains(&(from, to))
+        let name = |node: usize| self.nodes[node].local.node.clone();
+        self.cuts.is_empty() || !self.cuts.contains(&(name(from), name(to)))
     }
 
     pub(super) fn latency(&mut self) -> Duration {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tumen_core::Moment;
 use tumen_core::cluster::greeting::Greeting;
@@ -20,6 +20,7 @@ use tumen_actors::transport::{
     Channel, Cookie, Counts, Event, GreetingFactory, Handler, Handlers, LaneError, Probe, ReplyHandler,
     Serve, Service, Session, Settings, Subscriber,
 };
+use tumen_actors::watch;
 
 /// Behaviour of a simulated network without cuts.
 #[derive(Clone, Debug)]
@@ -48,10 +49,17 @@ impl Inner {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the state, and wakes the driver.
+    /// Changes the state, and wakes the driver if it has work before the end of its sleep.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let result = change(&mut self.lock());
-        self.wake.notify_one();
+        let mut state = self.lock();
+        let result = change(&mut state);
+        let next = state.schedule.first_key_value().map(|((at, _), _)| *at);
+        let is_earlier = next.is_some_and(|next| state.driver_wakes_at.is_none_or(|planned| next < planned));
+        let has_work = is_earlier || !state.calls.is_empty();
+        drop(state);
+        if has_work {
+            self.wake.notify_one();
+        }
         result
     }
 }
@@ -79,6 +87,11 @@ pub(super) struct State {
     pub(super) cuts: BTreeSet<(NodeName, NodeName)>,
     /// Calls that the driver makes in this order, once it holds no lock.
     pub(super) calls: Vec<Call>,
+    /// Time at which the driver looks at the schedule without being woken.
+    pub(super) driver_wakes_at: Option<Instant>,
+    /// Start of the present standstill, and the events that it postpones with their planned times.
+    pub(super) standstill: Option<(Instant, Vec<(Instant, ScheduledEvent)>)>,
+    pub(super) trace_hash: u64,
 }
 
 impl State {
@@ -243,6 +256,8 @@ pub(super) struct PendingRequest {
     /// Length of its body, in bytes.
     pub(super) len: usize,
     pub(super) service: Service,
+    /// Place of its deadline in the schedule.
+    pub(super) expiry: (Instant, u64),
 }
 
 pub(super) struct End {

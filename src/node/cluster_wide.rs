@@ -183,6 +183,7 @@ impl ClusterConfig<'_> {
     /// The node stops meanwhile.
     pub async fn wait_for(self, version: ConfigVersion) -> Result<()> {
         tokio::select! {
+            biased;
             () = self.node.runtime().configuration().reached(version) => Ok(()),
             ended = self.node.ended() => ended.and(Err(Error::Stopped)),
         }

@@ -20,10 +20,10 @@ mod snapshot_diff;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tumen_actors::clock::Clock;
 use tumen_actors::node::Event as NodeEvent;
+use tumen_actors::watch;
 use tumen_core::cluster::health::{Assessment, Change};
 use tumen_core::cluster::local_view::Connectivity;
 use tumen_core::cluster::snapshot::Snapshot;

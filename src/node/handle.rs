@@ -164,6 +164,7 @@ impl Node {
             }
         };
         tokio::select! {
+            biased;
             ready = ready => ready,
             ended = self.ended() => ended.and(Err(Error::Stopped)),
         }

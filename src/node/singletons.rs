@@ -36,6 +36,7 @@ pub(super) struct Singleton {
 pub(super) async fn keep_running(node: Node, singleton: Singleton) {
     if node.ready().await.is_ok() {
         tokio::select! {
+            biased;
             () = request_start(&node, &singleton) => {}
             _ = node.ended() => {}
         }
@@ -68,7 +69,7 @@ async fn request_start(node: &Node, Singleton { name, spec }: &Singleton) {
                     "singleton keeps the arguments of its first start; terminate it, and this node starts it with the new ones"
                 );
                 while runs_with_other_arguments(node, name, spec) {
-                    tokio::time::sleep(RETRY_DELAY).await;
+                    tumen_actors::upkeep::sleep(RETRY_DELAY).await;
                 }
                 continue;
             }

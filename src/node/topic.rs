@@ -257,6 +257,7 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
                 {}
             };
             tokio::select! {
+                biased;
                 () = forward => {}
                 _ = cell.wait(None) => {}
             }

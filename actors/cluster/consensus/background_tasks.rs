@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use openraft::ServerState;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::Instant;
 use tumen_core::ids::Term;
 
 use super::round_trips::GROWTH_MAX;
@@ -13,6 +12,7 @@ use super::shared::{ConsensusMsg, Shared, electorate};
 use super::status::Ack;
 use super::types::{Raft, Vote};
 use crate::task;
+use crate::upkeep;
 
 /// A task that is aborted when this handle is dropped.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ pub(super) async fn send_heartbeats(shared: Arc<Shared>, raft: Arc<Raft>) {
     let interval = shared.settings.heartbeat * 3 / 2;
     while leadership.wait_for(|leadership| leadership.is_leader).await.is_ok() {
         // The wait comes first, because the first entry of a new leader counts as a heartbeat.
-        tokio::time::sleep(interval).await;
+        upkeep::sleep(interval).await;
         if shared.successor().is_none() {
             // The first poll queues the request, and openraft sends the heartbeats even if nobody waits for their replies.
             // `trigger().heartbeat()` would log each one at the level info, and skip voters with an open request.
@@ -89,12 +89,12 @@ pub(super) async fn confirm_leadership(shared: Arc<Shared>, raft: Arc<Raft>) {
         }
         while confirming.try_join_next().is_some() {}
         confirming.spawn(confirm_once(Arc::clone(&shared), Arc::clone(&raft)).boxed());
-        let next_at = Instant::now() + shared.settings.ack_every;
-        match tokio::time::timeout_at(next_at, confirming.join_next()).await {
-            Ok(Some(Ok(true))) => drop(tokio::time::timeout_at(next_at, shared.ack_wanted.notified()).await),
-            Ok(_) => tokio::time::sleep(shared.settings.heartbeat / 2).await,
+        let next_at = upkeep::now() + shared.settings.ack_every;
+        match upkeep::timeout_at(next_at, confirming.join_next()).await {
+            Some(Some(Ok(true))) => drop(upkeep::timeout_at(next_at, shared.ack_wanted.notified()).await),
+            Some(_) => upkeep::sleep(shared.settings.heartbeat / 2).await,
             // With slow round trips the requests overlap, so that the newest acknowledgement is as young as possible.
-            Err(_) => {}
+            None => {}
         }
     }
 }

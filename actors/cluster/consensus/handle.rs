@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use openraft::error::{ClientWriteError, Fatal, InitializeError, RaftError};
 use ractor::ActorRef;
-use tokio::sync::{broadcast, oneshot, watch};
+use tokio::sync::{broadcast, oneshot};
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::control::{Command, Founding, Outcome};
 use tumen_core::cluster::snapshot::Snapshot;
@@ -23,6 +23,7 @@ use super::types::{Proposal, Raft, VoterNode};
 use crate::clock::Clock;
 use crate::codec;
 use crate::store::Store;
+use crate::watch;
 
 /// Longest command, in bytes. The rest of a message is reserved for its other fields.
 pub const COMMAND_LEN_MAX: usize = MESSAGE_LEN_MAX - (16 << 10);
@@ -207,6 +208,7 @@ impl Handle {
                 }
                 self.shared.ack_wanted.notify_one();
                 let changed = tokio::select! {
+                    biased;
                     changed = acks.changed() => changed,
                     changed = leadership.changed() => changed,
                 };
@@ -326,6 +328,8 @@ impl Handle {
             replication.get(&store_id.0).is_some_and(|last| last.map(|last| last.index) >= wanted)
         });
         let leads = reached.await.map_err(|_| stopped)?.replication.is_some();
+        // openraft wakes this task and the one that publishes its metrics in a random order, which must have no effect.
+        tokio::task::yield_now().await;
         if leads { Ok(()) } else { Err(CommitError::NotLeader { hint: None }) }
     }
 

@@ -24,7 +24,7 @@ use openraft::{
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{OwnedMutexGuard, broadcast, watch};
+use tokio::sync::{OwnedMutexGuard, broadcast};
 use tumen_core::cluster::control::{Command, ControlState, Founding, Outcome};
 use tumen_core::cluster::snapshot::Snapshot as ClusterSnapshot;
 use tumen_core::ids::{Life, NodeName, Term};
@@ -36,6 +36,7 @@ use super::types::{
 };
 use crate::codec;
 use crate::store::{Batch, Space, Store, StoreError};
+use crate::watch;
 
 const VOTE: &[u8] = b"vote";
 const PURGED: &[u8] = b"purged";

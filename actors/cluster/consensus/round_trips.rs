@@ -3,11 +3,14 @@
 //! A longer wait for a reply is safe: Raft relies on no deadline, and a lease counts from the moment before its request.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use tokio::time::Instant;
 use tumen_core::ids::NodeName;
+
+use crate::upkeep;
 
 /// Largest multiple of its configured length that a deadline reaches.
 pub(super) const GROWTH_MAX: u32 = 10;
@@ -73,7 +76,7 @@ pub(crate) struct PatientRuntime;
 impl AsyncRuntime for PatientRuntime {
     type JoinError = tokio::task::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
-    type Sleep = tokio::time::Sleep;
+    type Sleep = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
     type Instant = Instant;
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
@@ -91,11 +94,12 @@ impl AsyncRuntime for PatientRuntime {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        TokioRuntime::sleep(duration)
+        // openraft ends a pause at random if an event arrives at its last moment, and otherwise waits for the rest of zero.
+        if duration.is_zero() { Box::pin(std::future::ready(())) } else { Box::pin(upkeep::sleep(duration)) }
     }
 
     fn sleep_until(deadline: Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline)
+        Box::pin(upkeep::sleep(deadline.saturating_duration_since(Instant::now())))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(

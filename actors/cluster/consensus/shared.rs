@@ -8,7 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use openraft::{CommittedLeaderId, ServerState};
 use ractor::ActorRef;
-use tokio::sync::{Notify, Semaphore, broadcast, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, broadcast, oneshot};
 use tumen_core::cluster::election::Electorate;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Life, NodeName, Term};
@@ -22,6 +22,7 @@ use super::status::{Ack, AppliedState, Leadership, Metrics};
 use super::types::{LogId, Raft, RaftMetrics, StoredMembership, Vote, voters_of};
 use crate::clock::{self, Clock};
 use crate::store::Store;
+use crate::watch;
 
 /// The most requests of other nodes that are served at a time.
 const SERVING_MAX: usize = 64;

@@ -121,6 +121,7 @@ pub(super) async fn complete_interrupted_changes(shared: Arc<Shared>, raft: Arc<
             continue;
         }
         let changed = tokio::select! {
+            biased;
             changed = metrics.changed() => changed,
             changed = leadership.changed() => changed,
         };

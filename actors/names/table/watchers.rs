@@ -2,9 +2,10 @@
 //! doesn't grow with the number of concurrent starts.
 
 use dashmap::DashMap;
-use tokio::sync::watch;
 use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::{FencingToken, Name, Reason};
+
+use crate::watch;
 
 /// The last claim that ended for good while the name was watched, with the reason.
 type LastExit = Option<(FencingToken, Reason)>;

@@ -8,6 +8,7 @@ use tumen_core::ids::PartitionId;
 
 use super::{PartitionReports, REPORTED_MAX, decode_report, topic};
 use crate::codec;
+use crate::upkeep;
 
 const TOPIC: &str = "keys";
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -17,7 +18,7 @@ impl PartitionReports {
     pub(in crate::node) async fn follow_full_keys(self: Arc<Self>) {
         let (mut published, mut known) = (Vec::new(), None);
         loop {
-            tokio::time::sleep(CHECK_EVERY).await;
+            upkeep::sleep(CHECK_EVERY).await;
             let mut own = self.replication.partitions_with_full_keys();
             own.truncate(REPORTED_MAX);
             if own != published && self.publish_full_keys(&own) {

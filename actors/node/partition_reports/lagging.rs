@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 use tumen_core::cluster::coordinator::LaggingReplicas;
 use tumen_core::ids::PartitionId;
 
@@ -13,6 +13,7 @@ use super::{CHECK_EVERY, PartitionReports, REPORTED_MAX, decode_report, topic};
 use crate::actor_port::ActorPort;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::codec;
+use crate::upkeep;
 
 const TOPIC: &str = "lagging";
 /// Interval between checks while replicas lag.
@@ -28,7 +29,7 @@ impl PartitionReports {
         let mut published: Option<(Vec<PartitionId>, Instant)> = None;
         loop {
             let is_complete = published.as_ref().is_some_and(|(lagging, _)| lagging.is_empty());
-            sleep(if is_complete { CHECK_EVERY } else { CHECK_LAGGING_EVERY }).await;
+            upkeep::sleep(if is_complete { CHECK_EVERY } else { CHECK_LAGGING_EVERY }).await;
             let Some(snapshot) = self.view.snapshots.newest() else { continue };
             // The node must notice that it has caught up even if nobody asks for its readiness.
             self.replication.check_caught_up(&snapshot);
@@ -57,7 +58,7 @@ impl PartitionReports {
                 }
             }
             coordinator.cast(AssignmentCoordinatorMsg::Lagging(reports));
-            if matches!(timeout(REPEAT_EVERY, changes.recv()).await, Ok(None)) {
+            if matches!(upkeep::timeout(REPEAT_EVERY, changes.recv()).await, Some(None)) {
                 return;
             }
         }

@@ -27,6 +27,7 @@ use crate::partitions::replication::{RunningRequest, WorkerLog};
 use crate::partitions::state_machine::{ChangeBuffer, DurableLog};
 use crate::partitions::worker::RunningWorker;
 use crate::partitions::worker_table::WorkerSlot;
+use crate::task;
 
 /// Limits of one log entry: its number of changes, and their bytes unless a single change has more. They are below what
 /// an entry can hold, because the entries of other partitions use the same connections.
@@ -146,7 +147,7 @@ async fn compute_changes(
         return Ok(compute_changes_now(&**worker, &state));
     }
     let moved = std::mem::replace(worker, Box::new(AbsentWorker));
-    let computing = tokio::task::spawn_blocking(move || {
+    let computing = task::spawn_blocking(move || {
         let computed = compute_changes_now(&*moved, &state);
         (moved, computed)
     });

@@ -198,7 +198,7 @@ impl Replication {
         loop {
             let (now, hashed) = (self.now(), Arc::clone(&replica));
             // Hashing a large state takes long.
-            let hashing = tokio::task::spawn_blocking(move || {
+            let hashing = task::spawn_blocking(move || {
                 let mut out = ReplicaActions::default();
                 let found = hashed.hash_at(now, at, &mut out);
                 (found, out)

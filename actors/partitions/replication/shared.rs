@@ -238,7 +238,7 @@ impl Replication {
         finish: fn(StateParts) -> T,
     ) -> Result<(LogPosition, T), StateError> {
         let moved_replica = Arc::clone(replica);
-        let serialising = tokio::task::spawn_blocking(move || {
+        let serialising = task::spawn_blocking(move || {
             let mut out = ReplicaActions::default();
             let state = moved_replica.serialise_state(&mut out);
             (state.map(|(position, parts)| (position, finish(parts))), out)

@@ -389,7 +389,7 @@ impl Replication {
         let replica = self.shared.replicas.get_or_create(partition);
         let (now, moved_replica) = (self.now(), Arc::clone(&replica));
         // Decoding a large state takes long.
-        let installing = tokio::task::spawn_blocking(move || {
+        let installing = task::spawn_blocking(move || {
             let mut out = ReplicaActions::default();
             let answer = moved_replica.handle_state_snapshot(now, header, bytes, record, &mut out);
             (answer, out)

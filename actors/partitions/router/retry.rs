@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tumen_core::ids::{PartitionId, Version};
 use tumen_core::partitions::request::CallError;
@@ -10,6 +9,7 @@ use tumen_core::partitions::request::CallError;
 use crate::partitions::lease_guard::LeaseGuard;
 use crate::partitions::worker::DuplicateHandling;
 use crate::transport::Deadline;
+use crate::watch;
 
 /// The first wait before a call is tried again. It doubles up to [`RETRY_WAIT_MAX`]. A newer snapshot ends a wait
 /// early, and the doubling begins again.

@@ -28,6 +28,7 @@ impl EventLog {
             }
             loop {
                 let event = tokio::select! {
+                    biased;
                     event = events.recv() => event,
                     transfer = transfers.recv() => {
                         // If the receiver lagged, later transfers show the present state.

@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tumen_core::cluster::control::InSyncUpdate;
 use tumen_core::cluster::recovery::HeldReplica;
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
@@ -60,6 +60,7 @@ use crate::partitions::replication::phases::{MODES, Phases, ReplicationStats};
 use crate::partitions::replication::store::records::{StateRecord, StoredContents};
 use crate::partitions::replication::transfer::frames::ReplySlot;
 use crate::restore_pause::RestorePause;
+use crate::watch;
 
 /// Effects to carry out after the lock is released.
 #[derive(Default)]

@@ -35,6 +35,7 @@ use crate::partitions::worker::KindsByGroup;
 use crate::store::{
     self, Batch, DataDir, JournalPosition, PreviousExit, REPLICAS_FILE_NAME, Space, Store, StoreError,
 };
+use crate::task;
 
 /// Input of [`Replication::new`](crate::partitions::Replication::new).
 pub struct LoadedReplicas {
@@ -150,9 +151,7 @@ pub(super) async fn open(
         read()?
     } else {
         // The database may panic because of what it finds.
-        tokio::task::spawn_blocking(read)
-            .await
-            .map_err(|panicked| LoadFailure::Damaged(panicked.to_string()))??
+        task::spawn_blocking(read).await.map_err(|panicked| LoadFailure::Damaged(panicked.to_string()))??
     };
     if disk.has_segments() {
         replicas.values().for_each(|replica| disk.queue_write(replica, false));

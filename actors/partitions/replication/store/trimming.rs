@@ -18,6 +18,7 @@ use crate::clock;
 use crate::partitions::replication::leadership::local_replica::LocalReplica;
 use crate::partitions::replication::shared::Replication;
 use crate::store::{Batch, StoreError};
+use crate::upkeep;
 
 /// Interval between two rounds, unless a segment is full earlier.
 const TRIM_EVERY: Duration = Duration::from_secs(1);
@@ -161,7 +162,7 @@ impl Disk {
 impl Replication {
     /// Trims the segments for as long as the node runs. A round is never interrupted.
     pub(in super::super) async fn run_trimming(&self, disk: Arc<Disk>) {
-        let due = || tokio::time::timeout(TRIM_EVERY, disk.trim_wake.notified());
+        let due = || upkeep::timeout(TRIM_EVERY, disk.trim_wake.notified());
         while self.shared.stopping.run_until_cancelled(due()).await.is_some() {
             if let Err(error) = disk.trim(|| self.replicas()).await {
                 return self.handle_disk_failed(&disk, &error);

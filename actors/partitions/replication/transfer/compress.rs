@@ -17,6 +17,7 @@ use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
 use crate::codec::STATE_LEN_MAX;
 use crate::partitions::replication::state_parts::StateParts;
+use crate::task;
 
 /// Shorter states are sent uncompressed.
 const COMPRESS_LEN_MIN: usize = 512;
@@ -83,7 +84,7 @@ pub(super) async fn pack_parts(
         _ => {
             let uncompressed = state.clone();
             // The task is cancelled only if the process ends. The state is then sent uncompressed.
-            tokio::task::spawn_blocking(move || compress(&uncompressed, layout)).await.ok().flatten()
+            task::spawn_blocking(move || compress(&uncompressed, layout)).await.ok().flatten()
         }
     };
     let packed = compressed.map_or((state, None), |bytes| (bytes.into(), Some(len as u64)));
@@ -125,7 +126,7 @@ pub(in crate::partitions) async fn unpack(bytes: Bytes, len: Option<u64>) -> Res
     if len < BLOCKING_LEN_MIN {
         return unpack_now(&bytes, len);
     }
-    let unpacking = tokio::task::spawn_blocking(move || unpack_now(&bytes, len));
+    let unpacking = task::spawn_blocking(move || unpack_now(&bytes, len));
     unpacking.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
 }
 

@@ -27,6 +27,7 @@ use crate::partitions::delivery::{AttemptOutcome, Delivery};
 use crate::partitions::replication::leadership::kinds::ReplicatedKinds;
 use crate::partitions::replication::phases::PhaseProgress;
 use crate::partitions::state_machine::StateMachine;
+use crate::upkeep;
 
 /// The part of a replica that exists while it is primary.
 pub(super) struct PrimaryState {
@@ -315,7 +316,7 @@ impl LocalReplica {
             let mut entries =
                 Vec::from_iter(primary.open_requests.due_expiry(now, sessions).map(Entry::Expire));
             if let Some(rows) = &mut primary.rows {
-                rows.clock.handle_time(now);
+                rows.clock.handle_time(now + upkeep::skipped());
                 entries.extend(rows.take_expiry(inner.config.key_retention));
             }
             if entries.iter().take_while(|entry| primary.append(now, &fence, entry).is_ok()).count() > 0 {
@@ -609,7 +610,7 @@ impl PrimaryState {
             (entry.identity(), &self.sessions, &mut self.rows)
         {
             let next = LogPosition::new(fence.epoch, self.logic.own_replica().last().sequence + 1);
-            rows.clock.handle_time(now);
+            rows.clock.handle_time(now + upkeep::skipped());
             if self.kinds.has_tables()
                 && let Some((changes, reply)) = entry.changes_and_reply()
                 && let Some(row) =
