@@ -18,12 +18,14 @@ pub(crate) struct Simulation {
     pub(crate) seeds: Vec<String>,
     /// Number of nodes that found the cluster together.
     pub(crate) founders: usize,
-    pub(crate) disk: Option<SimulatedDisk>,
+    pub(crate) disk: SimulatedDisk,
+    /// True if the node uses its disk even without a `data_dir`.
+    pub(crate) always_uses_disk: bool,
 }
 
 impl Simulation {
     pub(super) fn into_surroundings(self) -> Surroundings {
-        let Self { network, clock, address, seeds, founders, disk } = self;
+        let Self { network, clock, address, seeds, founders, disk, always_uses_disk } = self;
         let connect: TransportFactory = Box::new(move |greet| {
             Box::pin(async move { Ok(network.node(greet, Cookie::none(), transport::Settings::default())) })
         });
@@ -32,13 +34,14 @@ impl Simulation {
         let addresses = Addresses { cluster: address, listens_on: loopback, http: None };
         let adapt = move |mut settings: Settings| {
             settings.coordinator.loopback = loopback;
+            let simulated_disk = (always_uses_disk || settings.data_dir.is_some()).then_some(disk);
             let (data_dir, state_dir, discover) = (None, None, None);
             let (may_found, is_findable, bootstrap_expect) = (true, false, founders);
             Settings {
                 clock,
                 seeds,
                 data_dir,
-                simulated_disk: disk,
+                simulated_disk,
                 state_dir,
                 discover,
                 may_found,

@@ -1,17 +1,24 @@
-//! A simulated cluster, and the faults that a test causes in it.
+//! A simulated cluster: its start, its nodes, and the record of a run. The modules add the faults.
 
+mod network;
+mod nodes;
+mod random_faults;
+mod time;
+
+use std::cell::Cell;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tumen_actors::clock::{self, Clock};
 use tumen_actors::store::SimulatedDisk;
 use tumen_core::cluster::format::Format;
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
 use tumen_core::wire::stable_hash;
-use tumen_core::{NodeName, UnixMillis};
+use tumen_core::{NodeName, Version};
 use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 
 use crate::node::{Builder, Node, Simulation};
@@ -23,6 +30,11 @@ const SETTLE_WITHIN: Duration = Duration::from_secs(120);
 /// Virtual time for which a settled cluster must keep its snapshot.
 const STABLE_FOR: Duration = Duration::from_millis(250);
 const CHECK_EVERY: Duration = Duration::from_millis(50);
+
+thread_local! {
+    /// Number of clusters on this thread. They share its random numbers.
+    static CLUSTERS: Cell<usize> = const { Cell::new(0) };
+}
 
 /// Registers the application on a node.
 type Setup = Arc<dyn Fn(Builder) -> Builder + Send + Sync>;
@@ -50,6 +62,7 @@ pub struct TestCluster {
     founders: usize,
     has_disks: bool,
     initial_format: Format,
+    standstill_ended: Notify,
     state: Mutex<State>,
 }
 
@@ -60,6 +73,8 @@ struct State {
     former: Vec<Node>,
     /// What the test did, with the time.
     faults: Vec<String>,
+    last_fault_at: Instant,
+    has_cut_links: bool,
     draws: u64,
 }
 
@@ -68,11 +83,12 @@ struct Member {
     is_running: bool,
     /// True if it is frozen or cut off.
     is_isolated: bool,
-    disk: Option<SimulatedDisk>,
+    /// It outlives the boots, also those that don't use it.
+    disk: SimulatedDisk,
 }
 
 impl TestClusterBuilder {
-    /// Sets the seed for [`TestCluster::random`], random faults, elections and ids. Default: a new one for each run. The
+    /// Sets the seed, from which the [whole run](TestCluster::trace_hash) follows. Default: a new one for each run. The
     /// environment variable `TUMEN_TEST_SEED` overrides both.
     pub const fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
@@ -87,6 +103,7 @@ impl TestClusterBuilder {
     }
 
     /// Gives each node a simulated disk, which keeps its data over restarts and can [stall](TestCluster::stall_disk).
+    /// [`Builder::data_dir`] in the setup does the same, whatever its path is. No file is written.
     pub const fn disks(mut self) -> Self {
         self.has_disks = true;
         self
@@ -99,20 +116,23 @@ impl TestClusterBuilder {
     /// The runtime has several threads, unlike that of `#[tokio::test]`. A node doesn't start, or there is none.
     pub async fn start(self, setup: impl Fn(Builder) -> Builder + Send + Sync + 'static) -> TestCluster {
         assert!(self.nodes > 0, "a TestCluster needs at least one node");
-        pause_clock();
+        time::pause_clock().await;
         let given = std::env::var(SEED_VARIABLE).ok();
         let given =
             given.map(|text| text.parse().unwrap_or_else(|_| panic!("{SEED_VARIABLE} must be a number")));
         let seed = given.or(self.seed).unwrap_or_else(clock::random_u64);
         clock::seed_thread(Some(seed));
+        CLUSTERS.set(CLUSTERS.get() + 1);
         let state = State {
             setup: Arc::new(setup),
             members: Vec::new(),
             former: Vec::new(),
             faults: Vec::new(),
+            last_fault_at: Instant::now(),
+            has_cut_links: false,
             draws: 0,
         };
-        // The timers have a resolution of 1 ms. Random latencies would depend on the order of tasks, which no seed controls.
+        // The timers have a resolution of 1 ms.
         let latency = Duration::from_millis(1)..Duration::from_millis(1) + Duration::from_nanos(1);
         let cluster = TestCluster {
             seed,
@@ -125,6 +145,7 @@ impl TestClusterBuilder {
             founders: self.nodes,
             has_disks: self.has_disks,
             initial_format: self.initial_format,
+            standstill_ended: Notify::new(),
             state: Mutex::new(state),
         };
         for _ in 0..self.nodes {
@@ -145,6 +166,15 @@ impl TestCluster {
     /// Returns the seed of this run.
     pub const fn seed(&self) -> u64 {
         self.seed
+    }
+
+    /// Returns a hash of the run so far: of the faults, and of all messages between nodes with their times and their order.
+    ///
+    /// With the same program and seed it is the same, unless the application has chance of its own: `tokio::select!` without
+    /// `biased;`, `tokio::sync::watch`, the order of a `HashMap`, threads, real clocks or random numbers.
+    pub fn trace_hash(&self) -> u64 {
+        let faults = self.lock().faults.join("\n");
+        stable_hash(format!("{faults} {}", self.network.trace_hash()).as_bytes())
     }
 
     /// Returns a number below `bound` that follows from the seed.
@@ -207,48 +237,10 @@ impl TestCluster {
 
     /// Starts a further node and returns its number.
     pub async fn add_node(&self) -> usize {
-        let number = self.lock().members.len();
+        let number = self.count();
         let member = self.boot(number).await;
         self.lock().members.push(member);
         number
-    }
-
-    /// Ends a node as a power cut does. No hook runs, and only what its disk has remains. Tasks that the application
-    /// spawned continue.
-    pub async fn crash(&self, number: usize) {
-        if let Some(node) = self.end("crash", number) {
-            self.network.crash(node.id());
-            self.disk(number).inspect(SimulatedDisk::cut_power);
-            node.kill().await;
-        }
-    }
-
-    /// Stops a node in good order, as SIGTERM does.
-    pub async fn stop(&self, number: usize) {
-        if let Some(node) = self.end("stop", number) {
-            node.stop().await;
-            self.network.crash(node.id());
-        }
-    }
-
-    /// Starts a node again, with the data of its disk if it has one. A node that still runs is stopped first.
-    pub async fn restart(&self, number: usize) {
-        self.stop(number).await;
-        // A later boot needs a later time.
-        sleep(CHECK_EVERY).await;
-        let member = self.boot(number).await;
-        let mut state = self.lock();
-        let former = std::mem::replace(&mut state.members[number], member);
-        state.former.push(former.node);
-    }
-
-    /// Restarts one node after the other, and lets the cluster settle after each.
-    pub async fn rolling_restart(&self) {
-        let count = self.lock().members.len();
-        for number in 0..count {
-            self.restart(number).await;
-            self.settle().await;
-        }
     }
 
     /// Replaces the application for nodes that start from now on. With [`Self::rolling_restart`] this is a rolling deploy.
@@ -266,130 +258,13 @@ impl TestCluster {
         outcome.unwrap_or_else(|why| panic!("the TestCluster was not upgraded: {why}"));
     }
 
-    /// Holds back all messages from and to a node until [`Self::heal`]. To its peers it looks frozen. Its own tasks
-    /// continue.
-    pub fn freeze(&self, number: usize) {
-        self.note(format_args!("freeze {number}"));
-        self.lock().members[number].is_isolated = true;
-        self.network.freeze(self.node(number).name());
-    }
-
-    /// Cuts these nodes off from all others until [`Self::heal`]. Pass the smaller side.
-    pub fn split(&self, numbers: &[usize]) {
-        self.note(format_args!("split {numbers:?}"));
-        let mut state = self.lock();
-        numbers.iter().for_each(|number| state.members[*number].is_isolated = true);
-        let mut sides = [Vec::new(), Vec::new()];
-        for (number, member) in state.members.iter().enumerate() {
-            sides[usize::from(numbers.contains(&number))].push(member.node.name().clone());
-        }
-        self.network.cut(&sides[0], &sides[1]);
-    }
-
-    /// Cuts the link between two nodes until [`Self::heal`]. Both still reach the others, which relay their messages.
-    pub fn cut(&self, one: usize, other: usize) {
-        self.cut_one_way(one, other);
-        self.cut_one_way(other, one);
-    }
-
-    /// As [`Self::cut`], for the messages from one node to the other.
-    pub fn cut_one_way(&self, from: usize, to: usize) {
-        self.note(format_args!("cut from {from} to {to}"));
-        self.network.cut_one_way(&[self.node(from).name().clone()], &[self.node(to).name().clone()]);
-    }
-
-    /// Sets the time that each further message takes from one node to another. Default 1 ms.
-    pub fn set_latency(&self, latency: Duration) {
-        self.note(format_args!("set the latency to {latency:?}"));
-        self.network
-            .set_conditions(NetworkConditions { latency: latency..latency, ..NetworkConditions::default() });
-    }
-
-    /// Sets the wall clock of one node, which [`Node::now`], reminders and cron expressions follow. Timers and leases don't.
-    /// After a restart the node has the cluster's time again.
-    pub fn set_clock(&self, number: usize, time: SystemTime) {
-        let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        self.note(format_args!("set the clock of {number} to {millis} ms"));
-        let clock = self.node(number).runtime().lease_guard().clock();
-        clock.set_unix(UnixMillis(u64::try_from(millis).unwrap_or(u64::MAX)));
-    }
-
-    /// Makes every fsync of a node hang until [`Self::resume_disk`] or [`Self::crash`].
-    ///
-    /// # Panics
-    /// The cluster has no [disks](TestClusterBuilder::disks).
-    pub fn stall_disk(&self, number: usize) {
-        self.note(format_args!("stall the disk of {number}"));
-        self.disk(number).expect("the TestCluster was built with `disks()`").set_stalled(true);
-    }
-
-    /// Ends the stall of a node's disk.
-    pub fn resume_disk(&self, number: usize) {
-        self.note(format_args!("resume the disk of {number}"));
-        self.disk(number).inspect(|disk| disk.set_stalled(false));
-    }
-
-    /// Limits the bytes per second that each node sends, and that it receives. `None`, the default: no limit. Messages wait
-    /// in the order of their arrival, so a large one delays all others of both nodes.
-    pub fn set_bandwidth(&self, bytes_per_second: Option<u64>) {
-        self.note(format_args!("set the bandwidth to {bytes_per_second:?} bytes per second"));
-        self.network.set_bandwidth(bytes_per_second);
-    }
-
-    /// Returns the number of bytes that other nodes have sent to all boots of a node.
-    pub fn received_bytes(&self, number: usize) -> u64 {
-        self.network.received_bytes(self.node(number).name())
-    }
-
-    /// Ends all splits, cuts and freezes.
-    pub fn heal(&self) {
-        self.note(format_args!("heal"));
-        self.network.heal_all();
-        for member in &mut self.lock().members {
-            member.is_isolated = false;
-            self.network.thaw(member.node.name());
-        }
-    }
-
-    /// Crashes, stops, freezes or cuts off one node for up to 4 s, brings it back, and lets the cluster settle. The seed
-    /// chooses fault, node and times. Run it beside the test's clients, in a cluster of at least three nodes.
-    pub async fn random_fault(&self) {
-        let (nth, count) = {
-            let state = self.lock();
-            (state.faults.len() as u64, state.members.len())
-        };
-        let (number, fault) = (self.draw("node", nth, count), self.draw("fault", nth, 4));
-        sleep(Duration::from_millis(self.draw("delay", nth, 500) as u64)).await;
-        match fault {
-            0 => self.crash(number).await,
-            1 => self.stop(number).await,
-            2 => self.freeze(number),
-            _ => self.split(&[number]),
-        }
-        sleep(Duration::from_millis(self.draw("duration", nth, 4000) as u64)).await;
-        if fault < 2 {
-            self.restart(number).await;
-        } else {
-            self.heal();
-        }
-        self.settle().await;
-    }
-
     /// Waits until the reachable nodes are ready, agree on a snapshot without the other nodes, and have complete replicas.
     ///
     /// # Panics
     /// That takes more than 2 minutes of virtual time, for example without a majority. The message says what is missing.
     pub async fn settle(&self) {
-        let begun = Instant::now();
-        let mut stable = (None, begun);
-        loop {
-            let settled = self.check_settled().map(|snapshot| snapshot.version);
-            match settled {
-                Ok(version) if stable.0 == Some(version) && stable.1.elapsed() >= STABLE_FOR => return,
-                Ok(version) if stable.0 == Some(version) => {}
-                _ => stable = (settled.clone().ok(), Instant::now()),
-            }
-            let why = settled.err().unwrap_or_else(|| "its snapshot keeps changing".to_owned());
+        let (begun, mut stability) = (Instant::now(), Stability::new());
+        while let Err(why) = stability.check(self) {
             assert!(
                 begun.elapsed() < SETTLE_WITHIN,
                 "the TestCluster did not settle within {SETTLE_WITHIN:?}: {why}"
@@ -439,9 +314,16 @@ impl TestCluster {
         let address = |number: usize| format!("127.0.0.1:{}", 7000 + number);
         let seeds = (0..count).filter(|other| *other != number).map(address).collect();
         let (network, clock, founders) = (self.network.clone(), self.clock.settable(), self.founders);
-        let disk = self.has_disks.then(|| self.disk(number).unwrap_or_default());
-        let simulation =
-            Simulation { network, clock, address: address(number), seeds, founders, disk: disk.clone() };
+        let disk = self.lock().members.get(number).map(|member| member.disk.clone()).unwrap_or_default();
+        let simulation = Simulation {
+            network,
+            clock,
+            address: address(number),
+            seeds,
+            founders,
+            disk: disk.clone(),
+            always_uses_disk: self.has_disks,
+        };
         let builder = Node::builder("test", format!("node-{number}")).partitions(8).mode(Mode::Sync);
         let builder = builder.replication(founders.min(3) as u32).min_nodes(founders as u32);
         let builder = builder.initial_format(self.initial_format.number());
@@ -450,17 +332,8 @@ impl TestCluster {
         Member { node, is_running: true, is_isolated: false, disk }
     }
 
-    fn disk(&self, number: usize) -> Option<SimulatedDisk> {
-        self.lock().members.get(number)?.disk.clone()
-    }
-
-    /// Marks a node as ended, and returns it if it ran.
-    fn end(&self, how: &str, number: usize) -> Option<Node> {
-        let was_running = std::mem::take(&mut self.lock().members[number].is_running);
-        was_running.then(|| {
-            self.note(format_args!("{how} {number}"));
-            self.node(number)
-        })
+    fn count(&self) -> usize {
+        self.lock().members.len()
     }
 
     fn reachable(&self) -> Vec<Node> {
@@ -474,8 +347,15 @@ impl TestCluster {
         (stable_hash(format!("{} {purpose} {nth}", self.seed).as_bytes()) % bound as u64) as usize
     }
 
+    /// Records a fault or a repair, and lets the nodes react to it.
     fn note(&self, fault: fmt::Arguments<'_>) {
-        self.lock().faults.push(format!("{:9.3} s  {fault}", self.started_at.elapsed().as_secs_f64()));
+        self.record(fault);
+        self.lock().last_fault_at = Instant::now();
+        self.end_standstill();
+    }
+
+    fn record(&self, step: fmt::Arguments<'_>) {
+        self.lock().faults.push(format!("{:9.3} s  {step}", self.started_at.elapsed().as_secs_f64()));
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -483,28 +363,41 @@ impl TestCluster {
     }
 }
 
-/// Pauses tokio's clock, unless the test has done so.
-fn pause_clock() {
-    let has_one_thread = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
-    assert!(
-        has_one_thread,
-        "a TestCluster needs a runtime with one thread: use #[tokio::test] without a flavor"
-    );
-    let before = Instant::now();
-    std::thread::sleep(Duration::from_micros(1));
-    if Instant::now() > before {
-        tokio::time::pause();
+/// Watches whether a cluster is settled and keeps its snapshot.
+struct Stability {
+    version: Option<Version>,
+    since: Instant,
+}
+
+impl Stability {
+    fn new() -> Self {
+        Self { version: None, since: Instant::now() }
+    }
+
+    /// An error says what is missing.
+    fn check(&mut self, cluster: &TestCluster) -> Result<(), String> {
+        let settled = cluster.check_settled().map(|snapshot| snapshot.version);
+        let version = settled.as_ref().ok().copied();
+        if version.is_none() || version != self.version {
+            *self = Self { version, since: Instant::now() };
+        }
+        settled?;
+        if self.since.elapsed() < STABLE_FOR { Err("its snapshot keeps changing".to_owned()) } else { Ok(()) }
     }
 }
 
 impl Drop for TestCluster {
     fn drop(&mut self) {
         self.network.end();
-        clock::seed_thread(None);
+        CLUSTERS.set(CLUSTERS.get().saturating_sub(1));
+        if CLUSTERS.get() == 0 {
+            clock::seed_thread(None);
+        }
+        let trace_hash = self.trace_hash();
         let state = self.lock();
         // A test harness shows this only for a test that failed, whether by a panic or by an error.
         eprintln!(
-            "TestCluster:\n{}\nrepeat this run with {SEED_VARIABLE}={}",
+            "TestCluster:\n{}\ntrace hash {trace_hash:016x}\nrepeat this run with {SEED_VARIABLE}={}",
             state.faults.join("\n"),
             self.seed
         );

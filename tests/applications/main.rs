@@ -48,6 +48,7 @@ mod slow_handlers;
 mod slow_links;
 mod slow_voters;
 mod stop_hooks;
+mod test_kit;
 mod timer_rollback;
 mod timers;
 mod unreadable;

@@ -1,0 +1,73 @@
+//! Faults and limits of the network.
+
+use std::time::Duration;
+
+use tumen_lab::network::NetworkConditions;
+
+use super::TestCluster;
+
+impl TestCluster {
+    /// Holds back all messages from and to a node until [`Self::heal`]. To its peers it looks frozen. Its own tasks
+    /// continue.
+    pub fn freeze(&self, number: usize) {
+        self.note(format_args!("freeze {number}"));
+        self.lock().members[number].is_isolated = true;
+        self.network.freeze(self.node(number).name());
+    }
+
+    /// Cuts these nodes off from all others until [`Self::heal`]. Pass the smaller side.
+    pub fn split(&self, numbers: &[usize]) {
+        self.note(format_args!("split {numbers:?}"));
+        let mut state = self.lock();
+        numbers.iter().for_each(|number| state.members[*number].is_isolated = true);
+        let mut sides = [Vec::new(), Vec::new()];
+        for (number, member) in state.members.iter().enumerate() {
+            sides[usize::from(numbers.contains(&number))].push(member.node.name().clone());
+        }
+        self.network.cut(&sides[0], &sides[1]);
+    }
+
+    /// Cuts the link between two nodes until [`Self::heal`]. Both still reach the others, which relay their messages.
+    pub fn cut(&self, one: usize, other: usize) {
+        self.cut_one_way(one, other);
+        self.cut_one_way(other, one);
+    }
+
+    /// As [`Self::cut`], for the messages from one node to the other.
+    pub fn cut_one_way(&self, from: usize, to: usize) {
+        self.note(format_args!("cut from {from} to {to}"));
+        self.lock().has_cut_links = true;
+        self.network.cut_one_way(&[self.node(from).name().clone()], &[self.node(to).name().clone()]);
+    }
+
+    /// Sets the time that each further message takes from one node to another. Default 1 ms.
+    pub fn set_latency(&self, latency: Duration) {
+        self.note(format_args!("set the latency to {latency:?}"));
+        self.network
+            .set_conditions(NetworkConditions { latency: latency..latency, ..NetworkConditions::default() });
+    }
+
+    /// Limits the bytes per second that each node sends, and that it receives. `None`, the default: no limit. Messages wait
+    /// in the order of their arrival, so a large one delays all others of both nodes.
+    pub fn set_bandwidth(&self, bytes_per_second: Option<u64>) {
+        self.note(format_args!("set the bandwidth to {bytes_per_second:?} bytes per second"));
+        self.network.set_bandwidth(bytes_per_second);
+    }
+
+    /// Returns the number of bytes that other nodes have sent to all boots of a node.
+    pub fn received_bytes(&self, number: usize) -> u64 {
+        self.network.received_bytes(self.node(number).name())
+    }
+
+    /// Ends all splits, cuts and freezes.
+    pub fn heal(&self) {
+        self.note(format_args!("heal"));
+        self.network.heal_all();
+        let mut state = self.lock();
+        state.has_cut_links = false;
+        for member in &mut state.members {
+            member.is_isolated = false;
+            self.network.thaw(member.node.name());
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Ends and restarts of nodes, and faults of their disks.
+
+use tokio::time::sleep;
+use tumen_actors::store::SimulatedDisk;
+
+use super::{CHECK_EVERY, TestCluster};
+use crate::node::Node;
+
+impl TestCluster {
+    /// Ends a node as a power cut does. No hook runs. Its disk keeps what an fsync has covered, and a random part of the
+    /// rest. Tasks that the application spawned continue.
+    pub async fn crash(&self, number: usize) {
+        self.end_at_once("crash", [number], SimulatedDisk::cut_power).await;
+    }
+
+    /// Ends a node as `kill -9` does. No hook runs. Its disk keeps all that the node has written.
+    pub async fn kill(&self, number: usize) {
+        self.end_at_once("kill", [number], end_process).await;
+    }
+
+    /// [Crashes](Self::crash) all nodes at the same instant. Only the mode `strong` keeps every acknowledged write then.
+    pub async fn crash_all(&self) {
+        self.end_at_once("crash", 0..self.count(), SimulatedDisk::cut_power).await;
+    }
+
+    /// [Kills](Self::kill) all nodes at the same instant.
+    pub async fn kill_all(&self) {
+        self.end_at_once("kill", 0..self.count(), end_process).await;
+    }
+
+    /// Stops a node in good order, as SIGTERM does.
+    pub async fn stop(&self, number: usize) {
+        if let Some(node) = self.end("stop", number) {
+            node.stop().await;
+            self.network.crash(node.id());
+        }
+    }
+
+    /// Starts a node again, with the data of its disk if it has one. A node that still runs is stopped first.
+    pub async fn restart(&self, number: usize) {
+        self.stop(number).await;
+        // A later boot needs a later time.
+        sleep(CHECK_EVERY).await;
+        let member = self.boot(number).await;
+        let mut state = self.lock();
+        let former = std::mem::replace(&mut state.members[number], member);
+        state.former.push(former.node);
+    }
+
+    /// Restarts one node after the other, and lets the cluster settle after each.
+    pub async fn rolling_restart(&self) {
+        for number in 0..self.count() {
+            self.restart(number).await;
+            self.settle().await;
+        }
+    }
+
+    /// Starts all nodes that have ended, and lets the cluster settle.
+    pub async fn restart_all(&self) {
+        for number in 0..self.count() {
+            if !self.lock().members[number].is_running {
+                self.restart(number).await;
+            }
+        }
+        self.settle().await;
+    }
+
+    /// Crashes a node if it runs, and gives it an empty disk for its next start.
+    pub async fn lose_disk(&self, number: usize) {
+        self.crash(number).await;
+        self.note(format_args!("lose the disk of {number}"));
+        self.lock().members[number].disk = SimulatedDisk::default();
+    }
+
+    /// Makes every fsync of a node hang until [`Self::resume_disk`], [`Self::crash`] or [`Self::kill`].
+    ///
+    /// # Panics
+    /// The node has no [disk](super::TestClusterBuilder::disks).
+    pub fn stall_disk(&self, number: usize) {
+        self.note(format_args!("stall the disk of {number}"));
+        self.disk(number).expect("the node has a disk: use `disks()` or `data_dir`").set_stalled(true);
+    }
+
+    /// Ends the stall of a node's disk.
+    pub fn resume_disk(&self, number: usize) {
+        self.note(format_args!("resume the disk of {number}"));
+        self.disk(number).inspect(|disk| disk.set_stalled(false));
+    }
+
+    /// Returns the disk of a node, if its newest boot uses it.
+    pub(super) fn disk(&self, number: usize) -> Option<SimulatedDisk> {
+        let member = &self.lock().members[number];
+        (self.has_disks || member.node.config().data_dir.is_some()).then(|| member.disk.clone())
+    }
+
+    /// Ends those of these nodes that run, before any other task continues.
+    async fn end_at_once(
+        &self,
+        how: &str,
+        numbers: impl IntoIterator<Item = usize>,
+        affect_disk: fn(&SimulatedDisk),
+    ) {
+        let mut endings = Vec::new();
+        for number in numbers {
+            let Some(node) = self.end(how, number) else { continue };
+            self.network.crash(node.id());
+            self.disk(number).inspect(affect_disk);
+            endings.push(node.kill());
+        }
+        futures_util::future::join_all(endings).await;
+    }
+
+    /// Marks a node as ended, and returns it if it ran.
+    fn end(&self, how: &str, number: usize) -> Option<Node> {
+        let was_running = std::mem::take(&mut self.lock().members[number].is_running);
+        was_running.then(|| {
+            self.note(format_args!("{how} {number}"));
+            self.node(number)
+        })
+    }
+}
+
+/// The next boot could not start on a stalled disk.
+fn end_process(disk: &SimulatedDisk) {
+    disk.kill();
+    disk.set_stalled(false);
+}

@@ -1,0 +1,121 @@
+//! Virtual time: its start, wall clocks, and long waits without heartbeats.
+//!
+//! ```text
+//!  tokio's clock, wall clocks   ──────────────────────────────────────────────▶
+//!  upkeep, leases               ── until at rest ──┤  standstill  ├── 1.5 s ──▶
+//! ```
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tumen_actors::upkeep::Standstills;
+use tumen_core::UnixMillis;
+
+use super::{CHECK_EVERY, Member, Stability, TestCluster};
+
+/// Time at the end of an advance in which the upkeep runs, so that replicas are up to date and idempotency keys expire.
+const UPKEEP_AT_END: Duration = Duration::from_millis(1500);
+/// Time that the nodes get to react to a fault that lasts.
+const REACT_WITHIN: Duration = Duration::from_secs(10);
+/// Resolution of tokio's timers.
+const TICK: Duration = Duration::from_millis(1);
+
+/// Lets the upkeep continue when it is dropped, also if the test cancels an advance.
+struct Standstill<'a>(&'a TestCluster);
+
+impl TestCluster {
+    /// Waits as `tokio::time::sleep` does, but skips the heartbeats of an idle cluster, so that a day passes quickly.
+    ///
+    /// Reminders, timers, delayed messages, deactivations and the application's own sleeps happen at their times, and a
+    /// periodic one fires for each period. Calls work meanwhile. For leases, elections and failure detection no time passes,
+    /// so nothing fails over.
+    ///
+    /// Heartbeats continue until the cluster has [settled](Self::settle), and for 10 s after a fault that lasts. While they
+    /// stand still, a drain or a change of settings makes no progress, and a lost node comes no closer to its removal.
+    pub async fn advance(&self, duration: Duration) {
+        self.record(format_args!("advance by {duration:?}"));
+        let (end, mut stability) = (Instant::now() + duration, Stability::new());
+        while Instant::now() + UPKEEP_AT_END < end {
+            if stability.check(self).is_ok() && self.has_reacted() {
+                let _standstill = Standstill::begin(self);
+                drop(timeout_at(end - UPKEEP_AT_END, self.standstill_ended.notified()).await);
+                stability = Stability::new();
+            } else {
+                sleep(CHECK_EVERY).await;
+            }
+        }
+        sleep_until(end).await;
+        // Handlers that are due at the last instant begin before the test continues.
+        tokio::task::yield_now().await;
+    }
+
+    /// Sets the wall clock of one node, which [`Node::now`], reminders and cron expressions follow. Timers and leases don't.
+    /// After a restart the node has the cluster's time again.
+    pub fn set_clock(&self, number: usize, time: SystemTime) {
+        let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        self.note(format_args!("set the clock of {number} to {millis} ms"));
+        let clock = self.node(number).runtime().lease_guard().clock();
+        clock.set_unix(UnixMillis(u64::try_from(millis).unwrap_or(u64::MAX)));
+    }
+
+    pub(super) fn end_standstill(&self) {
+        Standstills::of_thread().end();
+        self.network.end_standstill();
+        self.standstill_ended.notify_waiters();
+    }
+
+    /// A cluster looks settled until it has noticed a cut link or a stalled disk.
+    fn has_reacted(&self) -> bool {
+        let state = self.lock();
+        let is_faulty =
+            |member: &Member| !member.is_running || member.is_isolated || member.disk.is_stalled();
+        let has_fault = state.has_cut_links || state.members.iter().any(is_faulty);
+        !has_fault || state.last_fault_at.elapsed() >= REACT_WITHIN
+    }
+}
+
+impl<'a> Standstill<'a> {
+    fn begin(cluster: &'a TestCluster) -> Self {
+        Standstills::of_thread().begin();
+        cluster.network.begin_standstill();
+        Self(cluster)
+    }
+}
+
+impl Drop for Standstill<'_> {
+    fn drop(&mut self) {
+        self.0.end_standstill();
+    }
+}
+
+/// Pauses tokio's clock, unless the test has done so.
+pub(super) async fn pause_clock() {
+    let has_one_thread = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
+    assert!(
+        has_one_thread,
+        "a TestCluster needs a runtime with one thread: use #[tokio::test] without a flavor"
+    );
+    let before = Instant::now();
+    std::thread::sleep(Duration::from_micros(1));
+    if Instant::now() > before {
+        tokio::time::pause();
+    }
+    // Timers round up to the runtime's ticks, so a run depends on the point between two ticks at which the clock stopped.
+    // With `start_paused` that is always a tick itself.
+    let to_tick = time_to_next_tick().await;
+    if to_tick != TICK && to_tick != TICK / 2 {
+        tokio::time::advance(to_tick + TICK / 2).await;
+    }
+}
+
+/// Searches for the longest sleep that ends with the next tick. A paused clock moves by whole ticks.
+async fn time_to_next_tick() -> Duration {
+    let (mut reaches, mut exceeds) = (Duration::ZERO, TICK + Duration::from_nanos(1));
+    while (exceeds - reaches).as_nanos() > 1 {
+        let (tried, begun) = ((reaches + exceeds) / 2, Instant::now());
+        sleep(tried).await;
+        *(if begun.elapsed() <= TICK { &mut reaches } else { &mut exceeds }) = tried;
+    }
+    reaches
+}
