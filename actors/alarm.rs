@@ -1,4 +1,4 @@
-//! Sends an actor a message at a given time, or when a future of its own can continue. It needs no task.
+//! Sends an actor a message at a given time, or when a future of its own can continue.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use ractor::ActorRef;
 use tokio::time::{Instant, Sleep};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::partitions::lease_guard::LeaseGuard;
-use crate::upkeep;
+use crate::{task, upkeep};
 
 /// Interval at which an actor with a due timer checks whether its node has a lease again.
 pub(crate) const LEASE_CHECK_EVERY: Duration = Duration::from_millis(50);
@@ -21,10 +22,8 @@ pub(crate) struct Alarm {
     waker: Waker,
     sleep: Option<Pin<Box<Sleep>>>,
     /// A second wait, and its end in the time of the [`upkeep`].
-    upkeep: Option<(Instant, UpkeepSleep)>,
+    upkeep: Option<(Instant, AbortOnDropHandle<()>)>,
 }
-
-type UpkeepSleep = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 struct Sender {
     is_sent: AtomicBool,
@@ -76,11 +75,13 @@ impl Alarm {
         if self.upkeep.as_ref().is_some_and(|(planned, _)| *planned <= at) {
             return;
         }
-        let mut sleep: UpkeepSleep = Box::pin(upkeep::sleep_until(at));
-        if sleep.as_mut().poll(&mut self.context()).is_ready() {
-            self.waker.wake_by_ref();
-        }
-        self.upkeep = Some((at, sleep));
+        // This sleep wakes its task before it has ended, which must not send the message.
+        let waker = self.waker.clone();
+        let waking = task::spawn(async move {
+            upkeep::sleep_until(at).await;
+            waker.wake();
+        });
+        self.upkeep = Some((at, AbortOnDropHandle::new(waking)));
     }
 
     /// Sends the message at this time or earlier.
