@@ -18,6 +18,8 @@ use super::{CHECK_EVERY, Member, Stability, TestCluster};
 const UPKEEP_AT_END: Duration = Duration::from_millis(1500);
 /// Time that the nodes get to react to a fault that lasts.
 const REACT_WITHIN: Duration = Duration::from_secs(10);
+/// The same, if the cluster doesn't settle: it may lack a majority or a replica for as long as the fault lasts.
+const UNSETTLED_FOR: Duration = Duration::from_secs(30);
 /// Resolution of tokio's timers.
 const TICK: Duration = Duration::from_millis(1);
 
@@ -31,13 +33,13 @@ impl TestCluster {
     /// periodic one fires for each period. Calls work meanwhile. For leases, elections and failure detection no time passes,
     /// so nothing fails over.
     ///
-    /// Heartbeats continue until the cluster has [settled](Self::settle), and for 10 s after a fault that lasts. While they
-    /// stand still, a drain or a change of settings makes no progress, and a lost node comes no closer to its removal.
+    /// Heartbeats continue until the cluster has [settled](Self::settle), or for 10 to 30 s after a fault that lasts. While
+    /// they stand still, a drain or a change of settings makes no progress, and a lost node comes no closer to its removal.
     pub async fn advance(&self, duration: Duration) {
         self.record(format_args!("advance by {duration:?}"));
         let (end, mut stability) = (Instant::now() + duration, Stability::new());
         while Instant::now() + UPKEEP_AT_END < end {
-            if stability.check(self).is_ok() && self.has_reacted() {
+            if self.is_at_rest(stability.check(self).is_ok()) {
                 let _standstill = Standstill::begin(self);
                 drop(timeout_at(end - UPKEEP_AT_END, self.standstill_ended.notified()).await);
                 stability = Stability::new();
@@ -66,12 +68,13 @@ impl TestCluster {
     }
 
     /// A cluster looks settled until it has noticed a cut link or a stalled disk.
-    fn has_reacted(&self) -> bool {
+    fn is_at_rest(&self, is_settled: bool) -> bool {
         let state = self.lock();
         let is_faulty =
             |member: &Member| !member.is_running || member.is_isolated || member.disk.is_stalled();
         let has_fault = state.has_cut_links || state.members.iter().any(is_faulty);
-        !has_fault || state.last_fault_at.elapsed() >= REACT_WITHIN
+        let wait = if is_settled { REACT_WITHIN } else { UNSETTLED_FOR };
+        if has_fault { state.last_fault_at.elapsed() >= wait } else { is_settled }
     }
 }
 

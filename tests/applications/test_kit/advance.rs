@@ -200,7 +200,7 @@ async fn the_cluster_reacts_to_faults_before_and_during_an_advance() {
             }
         };
         let (cost, ()) = tokio::join!(cost_of(&cluster, 4 * HOUR + MINUTE), cause);
-        assert!(cost < 4 * SECOND, "{fault}");
+        assert!(cost < 8 * SECOND, "{fault}");
         let count = cluster.node(other).entity::<Counter>("periodic").call(Add(0)).await.unwrap();
         assert_eq!(count, 4, "{fault}");
         cluster.assert_invariants();
