@@ -29,6 +29,12 @@ pub fn current() -> CallChain {
     chain.unwrap_or_default()
 }
 
+/// Returns the span of the handler that is running, if it is traced.
+#[inline]
+pub(crate) fn current_trace() -> Option<TraceContext> {
+    HANDLER.try_with(|(_, callers)| callers.trace().cloned()).ok()?
+}
+
 /// Runs a handler of `actor` for which `callers` wait.
 pub(crate) fn scope<F: Future>(
     actor: ActorLabel,

@@ -196,6 +196,11 @@ pub fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
     Ok(bounded_fixed_options(body.len()).deserialize(body)?)
 }
 
+/// As [`decode_body`], for a value that borrows from the body.
+pub fn decode_borrowed<'a, T: serde::Deserialize<'a>>(body: &'a [u8]) -> Result<T, DecodeError> {
+    Ok(bounded_fixed_options(body.len()).deserialize(body)?)
+}
+
 /// The largest state snapshot of a worker, in bytes: 1 GiB.
 pub const STATE_LEN_MAX: usize = 1 << 30;
 

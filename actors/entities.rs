@@ -11,6 +11,11 @@
 //! | `worker` | the actor of one partition |
 //! | `host` | which handler of which entity runs next |
 //! | `handler` | one run of a handler, from the stored record to the next |
+//! | `post` | the messages and events that a running handler has produced |
+//! | `mail` | the letters of a partition in its primary's memory |
+//! | `backlogs` | figures about the letters of all partitions that a node leads |
+//! | `events` | an entity's stored events |
+//! | `quorum` | what waits until a write quorum has the log |
 //! | `timers` | the timers that a failed handler leaves behind |
 //! | `records` | the primary's records at the end of the log, and the changes that replace them |
 //! | `exports` | entities with their collections, page by page |
@@ -19,22 +24,30 @@
 //! | `busy_keys` | which entities get the most messages |
 //! | `deadlock` | cycles between handlers that different callers started |
 
+mod backlogs;
 mod busy_keys;
 mod deadlock;
+mod events;
 mod exports;
 mod handler;
 mod host;
 mod kind;
+mod mail;
+mod post;
+mod quorum;
 mod records;
 mod store;
 mod timers;
 mod unreadable;
 mod worker;
 
+pub use backlogs::Backlogs;
 pub use busy_keys::BusyKeys;
 pub use kind::{
-    EncodedState, EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, LiveEntity, Trigger,
+    EncodedState, EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, Hosting, LiveEntity,
+    Trigger,
 };
+pub use post::Post;
 pub(crate) use store::kinds_in;
 pub use store::worker_kind;
 pub use timers::EntityTimers;

@@ -32,6 +32,7 @@ mod events;
 mod format_switch;
 mod founding;
 mod leader_requests;
+mod letter_reports;
 mod lifecycle;
 mod link_reports;
 mod lost_members;

@@ -57,6 +57,11 @@ impl RestorePause {
         self.shared.restore.subscribe()
     }
 
+    /// Version of the node's configuration. Read it before the flags.
+    pub(crate) fn version(&self) -> ConfigVersion {
+        *self.shared.version.borrow()
+    }
+
     /// Returns whether the node has this version of the configuration. Check it before the flags.
     pub(crate) fn has_version(&self, version: ConfigVersion) -> bool {
         version == ConfigVersion::ZERO || *self.shared.version.borrow() >= version

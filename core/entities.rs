@@ -6,7 +6,9 @@
 //!
 //! Replicas never decode a state. So they need no code of the application, and they keep entities of any kind and version.
 
+pub mod events;
 pub mod export;
+pub mod mail;
 mod record;
 mod reminders;
 pub mod requests;

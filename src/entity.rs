@@ -32,17 +32,22 @@
 
 mod context;
 mod entity_ref;
+mod events;
 mod handlers;
 mod listing;
 pub(crate) mod methods;
+mod sending;
 mod state;
 mod traits;
 
 pub use context::EntityContext;
 pub use entity_ref::EntityRef;
+pub use events::{EntityEvents, Watched};
 pub use handlers::EntityHandlers;
 pub(crate) use handlers::register;
 pub use listing::Entities;
 pub use methods::EntityMethods;
+pub use sending::{MessageFor, Returned};
 pub use traits::{Entity, EntityAsyncQuery, EntityHandler, EntityQuery};
+pub use tumen_core::entities::events::{EventId, EventIdError};
 pub use tumen_core::entities::{KEY_LEN_MAX, REMINDERS_MAX, STATE_LEN_MAX};

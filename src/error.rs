@@ -72,6 +72,10 @@ pub enum Error {
          a key expires after `idempotency_retention`, by default an hour after its first use"
     )]
     KeysFull,
+    /// Too many [sent](crate::EntityContext::send) messages wait for an entity or a partition. Nothing changed. A handler that
+    /// returns this error passes it on to its caller.
+    #[error("{0}")]
+    BacklogFull(String),
     /// A restore has not written all its records yet. Nothing changed.
     #[error(
         "a restore is unfinished, and the cluster handles no calls; nothing was changed; retry later; {}",
@@ -255,7 +259,7 @@ impl Error {
                 waits || failure.is_safe_to_retry()
             }
             Self::Route(why) => matches!(why, RouteError::NoPlan | RouteError::NoPrimary(_)),
-            Self::NoLeader | Self::Lost(_) | Self::KeysFull | Self::Restoring => true,
+            Self::NoLeader | Self::Lost(_) | Self::KeysFull | Self::BacklogFull(_) | Self::Restoring => true,
             Self::Refused(why) => matches!(
                 why,
                 AskError::NotLeader { .. }
@@ -313,6 +317,7 @@ impl Error {
             Self::NotRecovered(NotRecovered::Better { .. }) => "newer_elsewhere",
             Self::NotRecovered(NotRecovered::Slow | NotRecovered::Failed(_)) => "not_recovered",
             Self::Lost(_) => "lost",
+            Self::BacklogFull(_) => "backlog_full",
             Self::Restoring => "restoring",
             Self::Refused(AskError::NotLost { .. }) => "not_lost",
             Self::Refused(AskError::Unserved(_) | AskError::Unanswered { .. }) => "no_primary",
@@ -336,6 +341,16 @@ impl Error {
             Self::Bind { .. } => "bind",
             Self::Start(_) => "start",
             Self::System { .. } => "system",
+        }
+    }
+
+    /// Converts a refusal of the runtime.
+    pub(crate) fn from_refusal(refusal: CallError) -> Self {
+        match refusal {
+            CallError::Rejected(why) if why.starts_with(entities::mail::BACKLOG_FULL) => {
+                Self::BacklogFull(why)
+            }
+            other => other.into(),
         }
     }
 

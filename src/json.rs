@@ -34,6 +34,22 @@ pub(crate) struct JsonInterface {
     pub(crate) routes: Vec<JsonRoute>,
     /// By kind of entity.
     pub(crate) states: BTreeMap<&'static str, WriteState>,
+    /// By kind of entity.
+    pub(crate) events: BTreeMap<&'static str, JsonEvents>,
+}
+
+/// The events of a kind of entity that clients can watch.
+pub(crate) struct JsonEvents {
+    /// Converts a stored event into JSON.
+    pub(crate) write: fn(&[u8]) -> Result<String, String>,
+    /// Returns their JSON Schema.
+    pub(crate) schema: fn() -> Value,
+}
+
+impl JsonEvents {
+    pub(crate) fn of<T: Serialize + DeserializeOwned>(write: fn(&[u8]) -> Result<String, String>) -> Self {
+        Self { write, schema: || schema::of::<T>().json }
+    }
 }
 
 /// The receiver of a route's messages.

@@ -93,7 +93,8 @@ pub mod worker;
 /// The version of axum that this crate uses. Routers that you pass to [`Builder::routes`] must come from it.
 pub use axum;
 pub use entity::{
-    Entities, Entity, EntityAsyncQuery, EntityContext, EntityHandler, EntityHandlers, EntityQuery, EntityRef,
+    Entities, Entity, EntityAsyncQuery, EntityContext, EntityEvents, EntityHandler, EntityHandlers,
+    EntityQuery, EntityRef, EventId, Returned, Watched,
 };
 pub use error::{Error, Result};
 #[doc(hidden)]
@@ -107,9 +108,9 @@ pub use node::EventRecord;
 pub use node::{
     Admin, AssignmentsUpdated, Builder, CastReport, ChildCounts, ChildInfo, ClusterConfig, ClusterEvent,
     ConfigEvent, ConfigValue, ConfigWriteEvent, CreateOutcome, DeliveryPermit, EventKind, Group,
-    GroupReplies, NameEvent, Node, Partition, PartitionStats, RebalanceOutcome, Registration,
+    GroupReplies, MessageBacklog, NameEvent, Node, Partition, PartitionStats, RebalanceOutcome, Registration,
     ReplicaComparison, ReplicaRead, Replicas, SecretsReloaded, SettingChanged, Subscription, SyncTask, Topic,
-    TopicEvent, TopicSubscription, UpgradeOutcome, WithPosition, WorkerRegistration,
+    TopicEvent, TopicSubscription, UndeliveredMessage, UpgradeOutcome, WithPosition, WorkerRegistration,
 };
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions exported these names here")]
@@ -183,6 +184,8 @@ mod manual {
     struct Tutorial;
     #[doc = include_str!("../docs/guide/entities.md")]
     struct Entities;
+    #[doc = include_str!("../docs/guide/messages.md")]
+    struct Messages;
     #[doc = include_str!("../docs/guide/workers.md")]
     struct Workers;
     #[doc = include_str!("../docs/guide/names-and-topics.md")]

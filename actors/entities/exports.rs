@@ -18,11 +18,11 @@ use crate::{clock, codec};
 /// Number of copies that a partition keeps for further pages. One more replaces the one that would expire first.
 const COPIES_MAX: usize = 16;
 /// Time for which a copy waits for the request of its next page.
-const KEPT_FOR: Duration = Duration::from_secs(300);
+pub(super) const KEPT_FOR: Duration = Duration::from_secs(300);
 /// Time for which the last page of a copy can be requested again.
 const KEPT_AFTER_END: Duration = Duration::from_secs(35);
 /// Length of the items in one part, without its last item.
-const PART_LEN: usize = 256 << 10;
+pub(super) const PART_LEN: usize = 256 << 10;
 
 /// The copies of large entities, by their marks.
 #[derive(Default)]

@@ -14,11 +14,14 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
+use tumen_core::entities::events::collection_of;
+use tumen_core::entities::mail::Tray;
 use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::kind::{EncodedState, EntityKind, EntityScope, LiveEntity, Trigger};
+use super::post::Produced;
 use crate::call_chain;
 use crate::partitions::call_durations::Outcome;
 use crate::partitions::worker::panic_text;
@@ -45,6 +48,8 @@ pub(super) struct HandlerRun {
     pub(super) instance: Instance,
     pub(super) stored: Option<EntityRecord>,
     pub(super) trigger: Trigger,
+    /// See [`Hosting::runs_twice`](super::Hosting::runs_twice).
+    pub(super) runs_twice: bool,
 }
 
 /// Result of a handler.
@@ -56,6 +61,8 @@ pub(super) struct HandlerResult {
     pub(super) entity: Option<Box<dyn LiveEntity>>,
     /// True if the reply is an error of the runtime, and not the result of the application's handler.
     pub(super) is_refused: bool,
+    /// See [`EntityScope::has_rejected`].
+    pub(super) is_rejected: bool,
 }
 
 /// The changes of one handler.
@@ -63,6 +70,8 @@ pub(super) struct Update {
     pub(super) record: EntityRecord,
     /// See [`EncodedState::items`].
     pub(super) items: Vec<(Bytes, usize)>,
+    /// The messages that it has sent.
+    pub(super) letters: Vec<(Tray, Bytes)>,
 }
 
 impl HandlerRun {
@@ -94,11 +103,15 @@ impl HandlerRun {
             Err(_) => failed(format!("it did not return within {within:?} (Entity::HANDLE_WITHIN)")),
         };
         end_span(Some(&why));
-        (tag, HandlerResult { reply: Err(why), update: None, entity: None, is_refused })
+        (tag, HandlerResult { reply: Err(why), update: None, entity: None, is_refused, is_rejected: false })
     }
 
     async fn handle(self) -> Result<HandlerResult, CallError> {
-        let Self { kind, instance, stored, trigger } = self;
+        let Self { kind, mut instance, stored, trigger, runs_twice } = self;
+        if runs_twice && matches!(trigger, Trigger::Message(..) | Trigger::Returned(_) | Trigger::Reminder(_))
+        {
+            Box::pin(run_in_vain(&kind, instance.scope().for_copy(), stored.clone(), trigger.clone())).await;
+        }
         let mut entity = match instance {
             Instance::Live(entity) => entity,
             Instance::NotLoaded(scope) => {
@@ -113,16 +126,28 @@ impl HandlerRun {
             entity.scope().log.make_durable(Changes::default()).await?;
         }
         let is_last = matches!(trigger, Trigger::Deactivate);
-        entity.scope().has_handler_begun = false;
+        (entity.scope().has_handler_begun, entity.scope().has_rejected) = (false, false);
         let reply = entity.handle(trigger).await;
+        let is_rejected = entity.scope().has_rejected;
         let is_refused = reply.is_err() && !entity.scope().has_handler_begun;
         let update = match (next_update(&kind, &mut *entity, stored.as_ref()), &reply) {
             (Ok(update), Ok(_)) | (Ok(update @ None), Err(_)) => update,
-            (_, Err(_)) => return Ok(HandlerResult { reply, update: None, entity: None, is_refused }),
+            (_, Err(_)) => {
+                return Ok(HandlerResult { reply, update: None, entity: None, is_refused, is_rejected });
+            }
             (Err(why), Ok(_)) => return Err(CallError::Rejected(format!("{why}; the entity is unchanged"))),
         };
         let stays = !is_last && !entity.scope().is_deleted;
-        Ok(HandlerResult { reply, update, entity: stays.then_some(entity), is_refused })
+        Ok(HandlerResult { reply, update, entity: stays.then_some(entity), is_refused, is_rejected })
+    }
+}
+
+/// Runs a handler on another object and drops the result, as a primary does that fails before its entry is replicated.
+async fn run_in_vain(kind: &EntityKind, scope: EntityScope, stored: Option<EntityRecord>, trigger: Trigger) {
+    if let Ok(mut entity) = kind.code.load(scope, stored).await
+        && entity.handle(Trigger::Activate).await.is_ok()
+    {
+        drop(entity.handle(trigger).await);
     }
 }
 
@@ -132,12 +157,23 @@ fn next_update(
     entity: &mut dyn LiveEntity,
     stored: Option<&EntityRecord>,
 ) -> Result<Option<Update>, String> {
+    let Produced { letters, events, events_kept, .. } =
+        entity.scope().post.produced.take().map(|it| *it).unwrap_or_default();
     if entity.scope().is_deleted {
-        return Ok(
-            stored.map(|stored| Update { record: EntityRecord::deletion(stored.id()), items: Vec::new() })
-        );
+        if !events.is_empty() {
+            return Err(
+                "nobody could read the events of a handler that deletes its entity; delete it in a later one"
+                    .into(),
+            );
+        }
+        let record = EntityRecord::deletion(&entity.scope().id);
+        return Ok((stored.is_some() || !letters.is_empty()).then_some(Update {
+            record,
+            items: Vec::new(),
+            letters,
+        }));
     }
-    let EncodedState { bytes, collections, items, .. } =
+    let EncodedState { bytes, mut collections, mut items, .. } =
         entity.encode(stored).map_err(|why| format!("the state cannot be encoded: {why}"))?;
     if bytes.len() > STATE_LEN_MAX {
         let len = bytes.len();
@@ -148,8 +184,22 @@ fn next_update(
     if collections.len() > COLLECTIONS_MAX {
         return Err(format!("an entity has at most {COLLECTIONS_MAX} collections with items"));
     }
-    let EntityScope { id, reminders, .. } = entity.scope();
+    let EntityScope { id, reminders, table, .. } = entity.scope();
+    let mut with_events = stored.and_then(collection_of);
+    if !events.is_empty() {
+        kind.counters.events.fetch_add(events.len() as u64, Ordering::Relaxed);
+        let (collection, change) = super::events::append(&table.read(), stored, &events, events_kept);
+        items.push((change.clone(), change.len()));
+        with_events = Some(collection);
+    }
+    if let Some(collection) = with_events
+        && let Err(at) = collections.binary_search(&collection)
+    {
+        collections.insert(at, collection);
+    }
     let record = EntityRecord::owning(id, kind.state_version, &bytes, reminders, &collections);
-    let has_changed = !items.is_empty() || stored.is_none_or(|stored| stored.as_bytes() != record.as_bytes());
-    Ok(has_changed.then_some(Update { record, items }))
+    let has_changed = !items.is_empty()
+        || !letters.is_empty()
+        || stored.is_none_or(|stored| stored.as_bytes() != record.as_bytes());
+    Ok(has_changed.then_some(Update { record, items, letters }))
 }

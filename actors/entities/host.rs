@@ -9,7 +9,12 @@
 mod activations;
 mod batches;
 mod clock_jumps;
+mod cuts;
+mod exchange;
+mod letters;
+mod orders;
 mod restores;
+mod watches;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,25 +22,35 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use tumen_core::entities::requests::{CALL, Envelope, QUERY, RESTORE, WAITERS};
+use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
+use tumen_core::entities::export::Export;
+use tumen_core::entities::mail::requests::{BACKLOG, CUT, DELIVER, DROP_ALL, LIST, NEEDS_CUT, ORDER, SEND};
+use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
 use tumen_core::entities::{EntityRecord, Reminders};
-use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::table::Part;
 use tumen_core::{Moment, UnixMillis};
 
 use self::activations::{Activations, Cause, Place};
 use self::batches::Ended;
+use self::cuts::Cuts;
+use self::exchange::Couriers;
+use self::letters::{LETTERS_AT_ONCE, LETTERS_IN_ROW};
+use self::watches::Watches;
 use super::deadlock;
 use super::handler::HandlerResult;
 use super::kind::Trigger;
+use super::mail::Mail;
 use super::records::Records;
 use super::store::{encode_reply, malformed};
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
+use crate::codec;
 use crate::partitions::delivery::{AttemptOutcome, Delivery};
 use crate::partitions::replication::WorkerLog;
 use crate::partitions::request_counters::BatchCounters;
@@ -84,6 +99,14 @@ pub(super) struct EntityHost {
     /// Number of bytes by which the partition may grow in the present batch.
     room: usize,
     searches: FuturesUnordered<BoxFuture<'static, DeadlockSearch>>,
+    mail: Mail,
+    /// True if a restore has written letters that `mail` doesn't have yet.
+    is_mail_stale: bool,
+    /// Number of letters that may still begin in the present event.
+    letters_left: usize,
+    couriers: Couriers,
+    cuts: Cuts,
+    watches: Watches,
     alarm: Alarm,
     /// Number of calls that have entered a queue.
     queued_count: u64,
@@ -107,6 +130,7 @@ impl EntityHost {
     pub(super) fn new(services: Services, records: Records, mut alarm: Alarm) -> Self {
         let now = (Instant::now(), services.lease_guard.now());
         alarm.set(Some(now.0));
+        let mail = Mail::new(&records.read(), &records.kinds().1);
         Self {
             services,
             room: records.room(),
@@ -117,6 +141,12 @@ impl EntityHost {
             ended: Vec::new(),
             running: FuturesUnordered::new(),
             searches: FuturesUnordered::new(),
+            mail,
+            is_mail_stale: false,
+            letters_left: LETTERS_AT_ONCE,
+            couriers: Couriers::default(),
+            cuts: Cuts::default(),
+            watches: Watches::default(),
             alarm,
             queued_count: 0,
             paused_until: now.0,
@@ -136,7 +166,7 @@ impl EntityHost {
         }
         let mut reads = Vec::new();
         for (nth, mut delivery) in (1..).zip(batch) {
-            if nth % BATCH_LEN == 0 || [RESTORE, WAITERS].contains(&delivery.message) {
+            if nth % BATCH_LEN == 0 || [RESTORE, WAITERS, ORDER, DROP_ALL].contains(&delivery.message) {
                 self.run_batch();
             }
             delivery.count_with(counters.detach_request());
@@ -144,6 +174,12 @@ impl EntityHost {
                 (Err(refusal), _) => delivery.reply(Err(refusal)),
                 (Ok(()), CALL) => self.handle_call(delivery),
                 (Ok(()), RESTORE) => self.handle_restore(delivery),
+                (Ok(()), DELIVER) => self.handle_delivered(delivery),
+                (Ok(()), SEND) => self.handle_posted(delivery),
+                (Ok(()), WATCH) => self.handle_watch(delivery),
+                (Ok(()), QUERY_FOR_WATCH) => self.handle_query_for_watch(delivery),
+                (Ok(()), ORDER) => self.handle_order(delivery),
+                (Ok(()), DROP_ALL) => self.handle_drop_all(delivery),
                 (Ok(()), WAITERS) => {
                     let reply = self.waiters(&delivery.body);
                     delivery.reply(reply);
@@ -152,13 +188,30 @@ impl EntityHost {
                     self.services.log.handle_session_request(delivery);
                 }
                 (Ok(()), message) => {
-                    let reply = self.records.handle_read(self.now.0, message, delivery.take_body());
+                    let reply = self.handle_read(message, delivery.take_body());
                     reads.push((delivery, reply));
                 }
             }
         }
         self.services.log.finish_reads(reads);
         self.end_event();
+    }
+
+    fn handle_read(&mut self, message: MessageId, body: Bytes) -> Reply {
+        match message {
+            BACKLOG => self.backlog(&body),
+            LIST => self.list_letters(&body),
+            CUT => self.handle_cut(&body),
+            EXPORT if self.needs_cut(&body) => Err(CallError::Rejected(NEEDS_CUT.into())),
+            _ => self.records.handle_read(self.now.0, message, body),
+        }
+    }
+
+    /// True if this request reads a page of a backup that would lose or double letters.
+    fn needs_cut(&self, export: &[u8]) -> bool {
+        let is_backup =
+            codec::decode_body(export).is_ok_and(|it: Export| it.only.is_none() && it.len_max > 0);
+        is_backup && self.mail.is_active && self.mail.backlog(&self.records.read()).is_used
     }
 
     /// Answers a batch that only has queries.
@@ -259,13 +312,27 @@ impl EntityHost {
         while let Poll::Ready(Some(search)) = self.searches.poll_next_unpin(&mut self.alarm.context()) {
             self.handle_search(search);
         }
+        if self.mail.is_active {
+            self.move_letters();
+        }
         let upkeep = self.correct_reminders().or(self.records.handle_time(self.now.0));
         self.services.log.flush();
-        let now = self.now.0;
+        let (now, mut letters) = (self.now.0, None);
+        if self.mail.is_active {
+            let exchange;
+            [exchange, letters] = self.send_letters();
+            self.alarm
+                .set([exchange, self.watches.expire(now), self.cuts.expire(now)].into_iter().flatten().min());
+        }
         let until =
             |due: UnixMillis| Duration::from_millis(due.0.saturating_sub(self.unix().0)).min(SLEEP_MAX);
         let reminder = self.free_reminders(&self.records.read()).next().map(|(due, _)| now + until(*due));
-        let next = reminder.into_iter().chain(upkeep).chain(self.checks.first().map(|(at, _)| *at)).min();
+        let next = reminder
+            .into_iter()
+            .chain(upkeep)
+            .chain(letters)
+            .chain(self.checks.first().map(|(at, _)| *at))
+            .min();
         let earliest = if self.may_begin_timers() { now } else { now + LEASE_CHECK_EVERY };
         self.alarm.set_for_timer(next.map(|next| next.max(earliest)), &self.services.lease_guard);
     }
@@ -358,15 +425,17 @@ impl EntityHost {
         activation.queue.push_back((call, delivery));
     }
 
-    /// Begins or admits the next handler of an entity, if it is free. Due reminders and timers take turns with queued
-    /// messages, so that neither can block the other.
+    /// Begins or admits the next handler of an entity, if it is free. Due reminders and timers, letters and queued
+    /// calls take turns, so that none can block the others.
     fn advance(&mut self, place: Place, allows_timers: bool) {
         let activation = &self.active[place];
         if activation.running.is_some() {
             return;
         }
-        let yields_to_queue = activation.has_run_timer && !activation.queue.is_empty();
-        if allows_timers && !yields_to_queue {
+        let has_letter = self.mail.is_active && self.mail.inboxes.next_of(&activation.id).is_some();
+        let yields_to_messages = activation.has_run_timer && (!activation.queue.is_empty() || has_letter);
+        let is_turn_of_calls = activation.letters_in_row >= LETTERS_IN_ROW && !activation.queue.is_empty();
+        if allows_timers && !yields_to_messages {
             let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
             let has_due_timer = activation.next_timer().is_some_and(|due| due <= self.now.0);
             let due = match reminders.first().filter(|first| first.due <= self.unix()) {
@@ -377,12 +446,18 @@ impl EntityHost {
                 return self.begin(place, cause, trigger);
             }
         }
+        if has_letter && !is_turn_of_calls && self.begin_letter(place) {
+            return;
+        }
         while let Some((_, delivery)) = self.active[place].queue.pop_front() {
             self.services.waiting.fetch_sub(1, Ordering::Relaxed);
             self.admit_call(place, delivery);
             if self.active[place].running.is_some() {
                 return;
             }
+        }
+        if has_letter && is_turn_of_calls && self.begin_letter(place) {
+            return;
         }
         let (activation, now) = (&self.active[place], self.now.0);
         let (timer, idle_in) = (activation.next_timer(), activation.idle_in(now));

@@ -13,7 +13,9 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::table::CollectionId;
 
+use super::backlogs::Backlogs;
 use super::busy_keys::BusyKeys;
+use super::post::Post;
 use super::timers::EntityTimers;
 use crate::clock::Clock;
 use crate::partitions::state_machine::DurableLog;
@@ -29,6 +31,8 @@ pub struct EntityKind {
     pub idle_after: Duration,
     /// Time after which a handler is cancelled.
     pub handle_within: Duration,
+    /// Time for which a sent message is tried again after its handler has failed.
+    pub retry_messages_for: Duration,
     /// The application's code.
     pub code: Box<dyn EntityType>,
     /// Figures of this node.
@@ -46,8 +50,14 @@ pub struct EntityCounters {
     pub active: AtomicI64,
     /// Number of activations so far.
     pub activations: AtomicU64,
-    /// Number of messages that handlers have received so far.
+    /// Number of calls that handlers have received so far.
     pub calls: AtomicU64,
+    /// Number of sent messages that handlers have taken or rejected so far.
+    pub delivered: AtomicU64,
+    /// Number of those that were rejected.
+    pub rejected: AtomicU64,
+    /// Number of events that handlers have emitted so far, including those that were rolled back.
+    pub events: AtomicU64,
     /// Number of reminders that have fired so far.
     pub reminders: AtomicU64,
     /// Number of handlers whose changes were rolled back so far.
@@ -58,7 +68,16 @@ pub struct EntityCounters {
 
 /// All kinds of entity that a node hosts. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct EntityKinds(pub Arc<[Arc<EntityKind>]>);
+pub struct EntityKinds(pub Arc<[Arc<EntityKind>]>, pub Arc<Hosting>);
+
+/// What the entities of all kinds and partitions share on one node.
+#[derive(Debug, Default)]
+pub struct Hosting {
+    /// The letters of the partitions that the node leads.
+    pub backlogs: Backlogs,
+    /// True if each handler first runs on a copy whose result is dropped, for a test.
+    pub runs_twice: bool,
+}
 
 impl EntityKinds {
     /// Finds a kind by its name.
@@ -85,6 +104,9 @@ pub trait EntityType: Send + Sync + 'static {
 
     /// Answers a query from the stored state, or from that of a new entity.
     fn query(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>, table: &Table) -> Reply;
+
+    /// Returns whether a handler is registered for this type of message.
+    fn handles(&self, message: MessageId) -> bool;
 
     /// Returns the reason if a stored state can't be read.
     fn check(&self, stored: &EntityRecord) -> Result<(), String>;
@@ -125,12 +147,14 @@ pub struct EncodedState {
 }
 
 /// Reason why a handler runs.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Trigger {
     /// The entity was loaded.
     Activate,
     /// A message arrived.
     Message(MessageId, Bytes),
+    /// This [letter](tumen_core::entities::mail::Letter) has come back.
+    Returned(Bytes),
     /// The reminder with this name is due.
     Reminder(String),
     /// The first timer is due.
@@ -159,4 +183,23 @@ pub struct EntityScope {
     pub former_timers: Option<Arc<dyn EntityTimers>>,
     /// True once the application's handler has received the present message.
     pub has_handler_begun: bool,
+    /// True if the application's handler has rejected the present message, so that another try would be useless.
+    pub has_rejected: bool,
+    /// The messages and events that leave if the handler succeeds.
+    pub post: Post,
+}
+
+impl EntityScope {
+    /// The scope of another object for the same entity and handler.
+    pub(super) fn for_copy(&self) -> Self {
+        Self {
+            id: Arc::clone(&self.id),
+            log: Arc::clone(&self.log),
+            table: self.table.clone(),
+            reminders: self.reminders.clone(),
+            former_timers: None,
+            post: self.post.empty_copy(),
+            ..*self
+        }
+    }
 }

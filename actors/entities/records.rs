@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_core::entities::EntityRecord;
+use tumen_core::entities::mail::Moves;
 use tumen_core::entities::requests::{EXPORT, Envelope, QUERY};
 use tumen_core::partitions::entry::{Changes, KindId};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -22,6 +23,8 @@ use crate::table::{Reader, Table};
 /// Maximum length of a partition's entities and collections, in bytes. They must fit into a state snapshot beside the other
 /// workers.
 const PARTITION_LEN_MAX: usize = STATE_LEN_MAX / 2;
+/// Upper bound of what the moves of one handler or batch add to an entry besides their letters, in bytes.
+const MOVES_OVERHEAD: usize = 512;
 /// Number of queries whose records are looked up together.
 const LOOKUPS_TOGETHER: usize = 8;
 
@@ -170,19 +173,34 @@ impl EntryChanges<'_> {
 
     /// Adds a change by which the partition grows by at most `growth` bytes.
     pub(super) fn push(&mut self, change: Bytes, growth: usize) -> Result<(), CallError> {
+        self.grow(growth)?;
+        self.changes.push(self.kind.clone(), change).map_err(|_| too_long())
+    }
+
+    /// Keeps room for letters, which get their numbers when the entry is logged. No change may follow.
+    pub(super) fn reserve(&mut self, moves: &Moves) -> Result<(), CallError> {
+        let growth = moves.growth();
+        self.grow(growth)?;
+        self.changes.has_room(growth + MOVES_OVERHEAD).then_some(()).ok_or_else(too_long)
+    }
+
+    fn grow(&mut self, growth: usize) -> Result<(), CallError> {
         *self.room = self.room.checked_sub(growth).ok_or_else(|| {
             CallError::Rejected(format!(
                 "the entities of this partition have reached {PARTITION_LEN_MAX} bytes, or its table is full; nothing \
                  changed; delete entities, or restore a backup into a cluster with more partitions"
             ))
         })?;
-        self.changes.push(self.kind.clone(), change).map_err(|_| {
-            let why = "a handler may write at most 8 MiB, state and items together; nothing changed; write them in several calls";
-            CallError::Rejected(why.into())
-        })
+        Ok(())
     }
 
     pub(super) fn finish(self) -> Changes {
         self.changes
     }
+}
+
+fn too_long() -> CallError {
+    let why = "a handler may write at most 8 MiB: state, items, messages and events together; nothing changed; write them \
+               in several calls";
+    CallError::Rejected(why.into())
 }

@@ -31,6 +31,7 @@ use tumen_core::partitions::replication::State;
 use super::cluster_view::{ClusterView, LostPartitions};
 use super::entity_reports::EntityReports;
 use super::events::Event;
+use super::letter_reports::LetterReports;
 use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
@@ -87,6 +88,7 @@ pub(super) struct PartitionReports {
     replication: Replication,
     restore_pause: RestorePause,
     entities: EntityReports,
+    letters: LetterReports,
     /// This node's last report on the topic `health`.
     last_health_report: Mutex<HealthReport>,
 }
@@ -101,6 +103,7 @@ impl PartitionReports {
         restore_pause: RestorePause,
         entity_kinds: EntityKinds,
     ) -> Self {
+        let letters = LetterReports::new(entity_kinds.clone(), hub.clone());
         let entities = EntityReports::new(entity_kinds, hub.clone());
         Self {
             id,
@@ -110,6 +113,7 @@ impl PartitionReports {
             replication,
             restore_pause,
             entities,
+            letters,
             last_health_report: Mutex::default(),
         }
     }
@@ -137,6 +141,7 @@ impl PartitionReports {
             .restore()
             .map(|it| Reason::RestoreUnfinished { stage: it.stage, source: it.source });
         let others = restore.into_iter().chain(self.view.link_reasons.borrow().clone());
+        let others = others.chain(self.letters.reasons(self.clock.unix()));
         HealthInputs {
             snapshot,
             has_leader: leader.is_some(),
@@ -254,7 +259,7 @@ impl PartitionReports {
     }
 
     /// Reports the unreadable replicas of this node, and passes the reports of all nodes to the coordinator. Also follows
-    /// the unreadable entities.
+    /// the unreadable entities and the sent messages.
     pub(super) async fn follow_unreadable(self: Arc<Self>, coordinator: ActorPort<AssignmentCoordinatorMsg>) {
         let (mut own, mut reported) = (BTreeMap::new(), UnreadableReplicas::new());
         let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
@@ -268,7 +273,7 @@ impl PartitionReports {
             let mut all: UnreadableReplicas =
                 own.keys().map(|partition| (*partition, self.id.node.clone())).collect();
             let Some(snapshot) = self.view.snapshots.newest() else { continue };
-            if self.entities.refresh(&snapshot) {
+            if self.entities.refresh(&snapshot) | self.letters.refresh(&snapshot, self.clock.unix()) {
                 self.view.health.request_check();
             }
             for message in self.hub.current(&topic("unreadable")) {

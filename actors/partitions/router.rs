@@ -38,6 +38,8 @@ use tumen_core::Moment;
 use tumen_core::call_chain::{CHAINED, CallChain, worker_label};
 use tumen_core::cluster::restore;
 use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::entities::events::WATCH;
+use tumen_core::entities::mail::requests::DELIVER;
 use tumen_core::ids::{Epoch, GroupId, Kind, NodeBoot, NodeName, PartitionId, Version};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{KeyDigest, KeyLenError, LogPosition, RequestIdentity};
@@ -657,7 +659,7 @@ impl Call<'_> {
             Target::Key(_) => true,
             Target::Partition(partition) => {
                 partition.group == GroupId::Users
-                    && ![SessionControl::message(), restore::CONFIRM].contains(&self.message)
+                    && ![SessionControl::message(), restore::CONFIRM, DELIVER, WATCH].contains(&self.message)
             }
         }
     }

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tumen_core::Moment;
 use tumen_core::cluster::restore;
+use tumen_core::entities::mail::requests::DROP_ALL;
 use tumen_core::entities::requests::RESTORE;
 use tumen_core::ids::{Epoch, GroupId, Kind, PartitionId};
 use tumen_core::partitions::fence::Fence;
@@ -142,7 +143,7 @@ impl WorkerSlot {
     #[cold]
     pub(crate) fn admits_during_restore(&self, delivery: &Delivery) -> bool {
         self.fence.partition.group != GroupId::Users
-            || [RESTORE, merging::message_id()].contains(&delivery.message)
+            || [RESTORE, DROP_ALL, merging::message_id()].contains(&delivery.message)
             || delivery.is_session_request()
             || self.workers.iter().any(|worker| restore::write_id(worker.kind.as_str()) == delivery.message)
     }

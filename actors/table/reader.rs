@@ -55,6 +55,17 @@ impl<'a> Reader<'a> {
         records.take_while(move |record| record.id().starts_with(prefix))
     }
 
+    /// All entities, in no particular order.
+    pub(crate) fn all_entities(&self) -> impl Iterator<Item = &EntityRecord> {
+        let committed = (0..self.entity_places()).filter_map(|place| self.contents.rows.entities.at(place));
+        let mut logged: Vec<_> = self.logged().into_iter().flat_map(|logged| &logged.entities).collect();
+        logged.sort_unstable();
+        committed
+            .filter(|record| !self.is_logged(record))
+            .chain(logged)
+            .filter(|record| !record.is_deletion())
+    }
+
     /// Number of committed entities.
     pub(crate) fn entity_places(&self) -> usize {
         self.contents.rows.entities.len()
@@ -121,6 +132,38 @@ impl<'a> Reader<'a> {
             true => Box::new(merge(committed.rev(), logged.rev(), true).filter(|item| !item.is_deletion())),
             false => Box::new(merge(committed, logged, false).filter(|item| !item.is_deletion())),
         }
+    }
+
+    /// All items of a collection, in order.
+    pub(crate) fn all_items(&self, id: CollectionId) -> impl Iterator<Item = &Row> {
+        self.items(id, (Bound::Unbounded, Bound::Unbounded), false)
+    }
+
+    /// One item of a collection.
+    pub(crate) fn item(&self, id: CollectionId, key: &[u8]) -> Option<&Row> {
+        let logged = self.logged().and_then(|logged| logged.collections.get(&id));
+        match logged.and_then(|logged| logged.items.get(key)) {
+            Some(item) => (!item.is_deletion()).then_some(item),
+            None if logged.is_some_and(|logged| logged.clears > 0) => None,
+            None => self.contents.rows.collections.get(&id)?.items.get(key),
+        }
+    }
+
+    /// Number of items in a collection.
+    pub(crate) fn item_count(&self, id: CollectionId) -> usize {
+        let logged = self.logged().and_then(|logged| logged.collections.get(&id));
+        let committed =
+            self.contents.rows.collections.get(&id).filter(|_| logged.is_none_or(|it| it.clears == 0));
+        let count = committed.map_or(0, |it| it.items.len());
+        logged.into_iter().flat_map(|it| &it.items).fold(count, |count, item| {
+            count + usize::from(!item.is_deletion())
+                - usize::from(committed.is_some_and(|it| it.items.contains(item)))
+        })
+    }
+
+    /// Length of the committed items of a collection, in bytes.
+    pub(crate) fn committed_len(&self, id: CollectionId) -> usize {
+        self.contents.rows.collections.get(&id).map_or(0, |collection| collection.stored_len)
     }
 
     /// A row of the key-value store.

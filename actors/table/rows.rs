@@ -37,7 +37,7 @@ pub struct Rows {
 #[derive(Clone, Default)]
 pub(super) struct Collection {
     pub(super) items: BTreeSet<Row>,
-    stored_len: usize,
+    pub(super) stored_len: usize,
 }
 
 impl Rows {

@@ -24,6 +24,7 @@ mod exchange;
 mod founding;
 mod health;
 mod interrupt;
+mod messages;
 mod names;
 mod node;
 mod operator;

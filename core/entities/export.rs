@@ -4,6 +4,7 @@
 //!  record with the mark of this copy · items · items · .. · next record
 //!
 //!  items:  `i` · mark (u64) · length of the id (u32) · id of the entity · change that puts them
+//!  letter: `m` · length of the id (u32) · id of the entity to whose partition it belongs · change that puts it
 //! ```
 //!
 //! A restore sends parts in any order, and some of them twice. So a record deletes the former items only if the stored record
@@ -12,10 +13,12 @@
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
+use super::mail::{Letter, Number, Tray};
 use super::record::{EntityRecord, split_id};
 use crate::table::{CollectionId, Row, collections, put_sized, take_sized};
 
 const ITEMS: u8 = b'i';
+const LETTER: u8 = b'm';
 
 /// Requests entities with their items, in the order of their ids.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,7 +49,7 @@ pub struct ExportPage {
     pub next: Option<Cursor>,
 }
 
-/// A record, or some of its items.
+/// A record, some of its items, or a letter.
 #[derive(Clone, Debug)]
 pub enum ExportPart<'a> {
     /// The record of an entity.
@@ -58,6 +61,13 @@ pub enum ExportPart<'a> {
         /// [`EntityRecord::mark`] of the record to which they belong.
         mark: u64,
         /// The change that puts them. See [`collections::decode_items`].
+        change: &'a [u8],
+    },
+    /// A letter of a [cut](super::mail::requests::CutStep).
+    Letter {
+        /// Id of the entity whose partition stores it.
+        id: &'a str,
+        /// The change that puts it. A repetition has the same effect.
         change: &'a [u8],
     },
 }
@@ -76,8 +86,28 @@ impl<'a> ExportPart<'a> {
         bytes.into()
     }
 
+    /// Encodes a letter that belongs into this tray.
+    pub fn of_letter(tray: Tray, number: Number, bytes: &[u8]) -> Option<Bytes> {
+        let letter = Letter::decode(bytes)?;
+        // Delayed letters stay with their sender, whose limit counts them.
+        let is_at_sender = matches!(tray, Tray::Delayed(_)) && !letter.from.is_empty();
+        let mut part = vec![LETTER];
+        put_sized(&mut part, if is_at_sender { letter.from } else { letter.to }.as_bytes());
+        collections::put_items(&mut part, tray.collection(), [&Row::put(&tray.key(number), &[bytes])]);
+        Some(part.into())
+    }
+
     /// Reads a part, but not the items themselves. `None`: it is damaged, or has a later format.
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        if let Some(mut change) = bytes.strip_prefix(&[LETTER]) {
+            let (id, mut is_valid) = (std::str::from_utf8(take_sized(&mut change)?).ok()?, true);
+            collections::decode_items(change, |collection, row| {
+                let tray = Tray::of_key(collection, row.key()).map(|(tray, _)| tray);
+                is_valid &=
+                    !matches!(tray, None | Some(Tray::Outbox(_))) && Letter::decode(row.value()).is_some();
+            })?;
+            return split_id(id).filter(|_| is_valid).map(|_| Self::Letter { id, change });
+        }
         let Some(mut change) = bytes.strip_prefix(&[ITEMS]) else {
             return EntityRecord::decode(bytes).map(Self::Record);
         };
@@ -90,7 +120,7 @@ impl<'a> ExportPart<'a> {
     pub fn id(&self) -> &str {
         match self {
             Self::Record(record) => record.id(),
-            Self::Items { id, .. } => id,
+            Self::Items { id, .. } | Self::Letter { id, .. } => id,
         }
     }
 }

@@ -7,6 +7,8 @@
 
 use std::fmt;
 
+use bytes::Bytes;
+
 use super::{Row, Write, put_sized, take_sized};
 
 const ITEMS: u8 = b'c';
@@ -32,6 +34,34 @@ impl fmt::Display for CollectionId {
 impl fmt::Debug for CollectionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
+    }
+}
+
+/// Writes the change that puts and deletes items of one collection.
+#[derive(Debug)]
+pub struct ItemChanges(Vec<u8>);
+
+impl ItemChanges {
+    /// Begins the change.
+    pub fn new(id: CollectionId) -> Self {
+        let mut bytes = Vec::with_capacity(192);
+        put_items(&mut bytes, id, []);
+        Self(bytes)
+    }
+
+    /// Puts an item.
+    pub fn put(&mut self, key: &[u8], value: &[u8]) {
+        Row::write_sized(&mut self.0, key, Some(value));
+    }
+
+    /// Deletes an item.
+    pub fn delete(&mut self, key: &[u8]) {
+        Row::write_sized(&mut self.0, key, None);
+    }
+
+    /// Returns the change.
+    pub fn finish(self) -> Bytes {
+        self.0.into()
     }
 }
 

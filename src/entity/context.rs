@@ -11,7 +11,7 @@ use tumen_core::NodeName;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::fence::Fence;
-use tumen_core::partitions::request::Reply;
+use tumen_core::partitions::request::{CallError, Reply};
 
 use super::entity_ref::EntityRef;
 use super::traits::{Entity, EntityHandler};
@@ -107,6 +107,14 @@ impl<E: Entity> EntityContext<E> {
         Ok(self.scope.log.make_durable(Changes::default()).await?)
     }
 
+    /// Converts a handler's error, and notes whether another try could help.
+    pub(super) fn fail(&mut self, error: Error) -> CallError {
+        self.scope.has_rejected = matches!(error, Error::Typed(_) | Error::Call(CallError::Rejected(_)));
+        // An idempotency key stays unused, so that the caller can retry with it.
+        self.scope.has_handler_begun &= !matches!(error, Error::BacklogFull(_));
+        error.into_call_error()
+    }
+
     timer_methods!(E: EntityHandler, run_handler);
 }
 
@@ -125,7 +133,7 @@ pub(super) fn run_handler<'a, E: EntityHandler<M>, M: Message>(
         let message = decode_message::<M>(&body, Encoding::Named)?;
         drop(body);
         cx.scope.has_handler_begun = true;
-        let reply = entity.handle(message, cx).await.map_err(Error::into_call_error)?;
+        let reply = entity.handle(message, cx).await.map_err(|why| cx.fail(why))?;
         encode_reply::<M>(&reply, Encoding::Named)
     })
 }

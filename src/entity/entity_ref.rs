@@ -51,7 +51,7 @@ impl<E: Entity> EntityRef<E> {
     where
         E: EntityHandler<M>,
     {
-        self.send(CALL, message, self.node.call_options())
+        self.request(CALL, message, self.node.call_options())
     }
 
     /// Calls with another deadline, or with an idempotency key. Each entity has its own idempotency keys.
@@ -66,7 +66,7 @@ impl<E: Entity> EntityRef<E> {
     where
         E: EntityHandler<M>,
     {
-        self.send(CALL, message, options)
+        self.request(CALL, message, options)
     }
 
     /// Reads at the primary. The reply contains the changes of all calls that were answered before.
@@ -77,7 +77,7 @@ impl<E: Entity> EntityRef<E> {
     where
         E: EntityAsyncQuery<M>,
     {
-        self.send(QUERY, message, self.node.call_options())
+        self.request(QUERY, message, self.node.call_options())
     }
 
     /// Reads at the primary with another deadline. A query needs no idempotency key.
@@ -86,7 +86,7 @@ impl<E: Entity> EntityRef<E> {
         message: M,
         options: CallOptions,
     ) -> impl Future<Output = Result<M::Reply>> + Send {
-        self.send(QUERY, message, CallOptions { idempotency_key: None, ..options })
+        self.request(QUERY, message, CallOptions { idempotency_key: None, ..options })
     }
 
     /// Reads from a replica that is at most `max_age` old. See [`Node::read_replica`].
@@ -119,7 +119,7 @@ impl<E: Entity> EntityRef<E> {
     }
 
     /// Encodes the message before the future exists, for the reason that [`Node::call_with`] gives.
-    fn send<M: Message>(
+    fn request<M: Message>(
         &self,
         request: MessageId,
         message: M,
@@ -154,7 +154,7 @@ impl<E: Entity> EntityRef<E> {
     }
 
     /// Also returns [`Address::moved`].
-    fn envelope<M: Message>(&self, message: &M) -> Result<(Bytes, Option<&'static str>)> {
+    pub(super) fn envelope<M: Message>(&self, message: &M) -> Result<(Bytes, Option<&'static str>)> {
         let key = self.key();
         self.node.check_entity(E::KIND, key)?;
         let Address { id, moved } = self.node.message_address(M::name(), Encoding::Named);

@@ -20,12 +20,14 @@ use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, run_handler};
+use super::events::{EntityEvents, event_as_json};
 use super::methods::errors::MethodError;
 use super::methods::message::Method;
+use super::sending::Returned;
 use super::state::{self, Surplus};
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
-use crate::json::{JsonRoute, Receiver, RouteDocs};
+use crate::json::{JsonEvents, JsonRoute, Receiver, RouteDocs};
 use crate::node::entity_copies::EntityCopy;
 use crate::node::{Application, NodeCell};
 use crate::timers::Timers;
@@ -42,6 +44,7 @@ pub struct EntityHandlers<E> {
     handlers: MessageTable<RunHandler<E>>,
     queries: MessageTable<AnswerQuery<E>>,
     routes: Vec<JsonRoute>,
+    events: Option<JsonEvents>,
 }
 
 impl<E: Entity> EntityHandlers<E> {
@@ -106,6 +109,16 @@ impl<E: Entity> EntityHandlers<E> {
         }
         self
     }
+
+    /// Offers the entity's events as server-sent events at `GET /entities/{kind}/{key}/events`.
+    #[must_use]
+    pub fn events_http(mut self) -> Self
+    where
+        E: EntityEvents,
+    {
+        self.events = Some(JsonEvents::of::<E::Event>(event_as_json::<E>));
+        self
+    }
 }
 
 impl<E> fmt::Debug for EntityHandlers<E> {
@@ -131,8 +144,9 @@ pub(crate) fn register<E: Entity>(
         handlers: MessageTable::empty(),
         queries: MessageTable::empty(),
         routes: Vec::new(),
+        events: None,
     };
-    let EntityHandlers { handlers, queries, routes } = messages(E::register_methods(empty));
+    let EntityHandlers { handlers, queries, routes, events } = messages(E::register_methods(empty));
     let same_name = |SameName { name, first, second }| {
         format!(
             "{kind} handles {first} and {second}, which have the same name {name:?}: give one of them another Message::name"
@@ -142,11 +156,13 @@ pub(crate) fn register<E: Entity>(
     application.message_names.extend([names_of(&handlers), names_of(&queries)]);
     let code = Box::new(TypedKind { handlers, queries, node: application.node() });
     application.json.routes.extend(routes);
+    application.json.events.extend(events.map(|events| (E::KIND, events)));
     application.entities.push(Arc::new(EntityKind {
         name: E::KIND,
         state_version: E::STATE_VERSION,
         idle_after: E::IDLE_AFTER,
         handle_within: E::HANDLE_WITHIN,
+        retry_messages_for: E::RETRY_MESSAGES_FOR,
         code,
         counters: EntityCounters::default(),
     }));
@@ -197,6 +213,10 @@ impl<E: Entity> EntityType for TypedKind<E> {
         }
     }
 
+    fn handles(&self, message: MessageId) -> bool {
+        find_message(&self.handlers, message).is_some()
+    }
+
     fn check(&self, stored: &EntityRecord) -> Result<(), String> {
         state::check::<E>(stored)
     }
@@ -228,6 +248,14 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
                     cx.timers.resume(former);
                 }
                 as_reply(activated)
+            }),
+            Trigger::Returned(letter) => Box::pin(async move {
+                cx.scope.has_handler_begun = true;
+                state
+                    .on_returned(Returned(letter), cx)
+                    .await
+                    .map(|()| Bytes::new())
+                    .map_err(|why| cx.fail(why))
             }),
             Trigger::Reminder(name) => async move { as_reply(state.on_reminder(&name, cx).await) }.boxed(),
             Trigger::Deactivate => state.on_deactivate(cx).map(|()| Ok(Bytes::new())).boxed(),

@@ -8,6 +8,7 @@ use tumen_actors::table::Table;
 use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::encoding::{self, Encoding, rewrite};
 use tumen_core::entities::EntityRecord;
+use tumen_core::entities::events::holds_events;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;
 
@@ -123,7 +124,7 @@ fn check_collections(
     let unseen = stored
         .into_iter()
         .flat_map(EntityRecord::collections)
-        .filter(|id| collections.binary_search(id).is_err());
+        .filter(|id| !holds_events(*id) && collections.binary_search(id).is_err());
     let mut unseen = unseen.peekable();
     if unseen.peek().is_some() {
         let text = String::from_utf8_lossy(bytes);

@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::context::EntityContext;
 use super::handlers::EntityHandlers;
+use super::sending::Returned;
 use crate::error::{Error, Result};
 use crate::worker::{Message, StoredState};
 
@@ -36,6 +37,11 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
 
     /// Time after which a handler or hook is cancelled and rolled back. Default: 30 s.
     const HANDLE_WITHIN: Duration = Duration::from_secs(30);
+
+    /// Time for which a [sent](EntityContext::send) message is tried again after its handler has failed, with pauses of 0.1 s
+    /// to a minute. Later messages for this entity wait meanwhile. Then it becomes a dead letter. A new primary begins this
+    /// time again. Default: 1 hour. A message that this version doesn't know or can't read waits at least 24 hours for a deploy.
+    const RETRY_MESSAGES_FOR: Duration = Duration::from_secs(3600);
 
     /// Whether each changed state is decoded once before it is stored. A handler then fails, and changes nothing, if it leaves
     /// a state that can be written but not read. Default: `true`. Switch it off only to save that time.
@@ -93,6 +99,20 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
         let _ = (name, cx);
         async { Err(Error::rejected("Entity::on_reminder is not implemented")) }
     }
+
+    /// Called when a message that this entity has [sent](EntityContext::send) was rejected, so that it can undo its own part.
+    /// Its changes count once.
+    ///
+    /// # Errors
+    /// After [`Error::rejected`] the message becomes a dead letter, which is the default. After other errors this runs again.
+    fn on_returned(
+        &mut self,
+        returned: Returned,
+        cx: &mut EntityContext<Self>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (returned, cx);
+        async { Err(Error::rejected("Entity::on_returned is not implemented")) }
+    }
 }
 
 /// Handler of an entity for messages of one type. An entity runs one handler at a time, so `&mut self` needs no lock. Other
@@ -106,11 +126,12 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
 pub trait EntityHandler<M: Message>: Entity {
     /// Handles the message. The reply leaves when the changed state has the guarantee of the cluster's mode.
     ///
-    /// If the node fails before that, the handler runs again on the next primary, from the former state. So calls that it
-    /// makes to other actors should be safe to repeat.
+    /// If the node fails before that, the handler runs again on the next primary, from the former state. So change other
+    /// entities with [`EntityContext::send`], and make only calls that are safe to repeat.
     ///
     /// # Errors
-    /// The entity's own changes are rolled back, and the caller receives the reason.
+    /// The entity's own changes are rolled back, and the caller receives the reason. A sent message returns to its sender after
+    /// [`Error::rejected`], and comes again after any other error.
     fn handle(
         &mut self,
         message: M,

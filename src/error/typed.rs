@@ -60,6 +60,11 @@ impl TypedError {
         serde_json::from_str(text.strip_prefix(MARKER)?).ok()
     }
 
+    /// Returns the text of a rejection for people, whether it is typed or not.
+    pub(crate) fn readable(text: &str) -> String {
+        Self::decode(text).map_or_else(|| text.to_owned(), |typed| typed.message)
+    }
+
     /// Returns the text of its rejection.
     pub(super) fn encode(&self) -> String {
         serde_json::to_string(self)

@@ -22,6 +22,8 @@ pub(super) struct AppState {
     pub(super) node: Node,
     pub(super) stopping: CancellationToken,
     pub(super) listeners: Arc<Semaphore>,
+    /// Permits for streams of the events of entities.
+    pub(super) watchers: Arc<Semaphore>,
     /// Permits for the memory of request bodies, in KiB.
     pub(super) bodies: Arc<Semaphore>,
     pub(super) durations: Arc<CallDurations>,

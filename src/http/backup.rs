@@ -3,6 +3,7 @@
 //! ```text
 //!  GET  /backup                              kinds of worker, and number of partitions
 //!  GET  /backup/kinds/{kind}/{partition}     state of one kind in a partition: {"key":..,"change":..} .. {"end":COUNT}
+//!  POST /backup/cuts                         one consistent copy of all entities and messages, which `?cut=ID` reads
 //!  GET  /backup/{config|meta|children|names}
 //!  POST /backup/kinds/{kind}                 records; each goes to the partition of its key in this cluster
 //!  POST /backup/{config|meta|children}?existing=count|keep|replace
@@ -31,12 +32,14 @@ use futures_util::stream;
 use serde::Serialize;
 use tumen_core::Kind;
 use tumen_core::cluster::restore::Stage;
+use tumen_core::entities::WORKER_KIND;
 
 use self::records::{Page, Subject};
 use self::restoring::Existing;
 use super::app::{AppState, no_snapshot};
 use super::error_response::ErrorResponse;
-use super::shapes::{self, EndOfRecords, ErrorBody, KeptByKind, Restored};
+use super::messages::segment;
+use super::shapes::{self, BackupCut, EndOfRecords, ErrorBody, KeptByKind, Restored};
 use super::{kv, restore};
 use crate::error::{Error, Result};
 use crate::state::user_partition;
@@ -84,17 +87,61 @@ pub(super) async fn stored_example(
     let Path(kind) = kind.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
     let kind = find_kind(&app, &kind)?;
     let found = app.node.any_part(&kind).await?;
-    Ok(Json(KeptByKind { kind: kind.to_string(), example: found.map(|part| text_of(&part.key)) }))
+    let mut example = found.map(|part| text_of(&part.key));
+    if example.is_none() && kind.as_str() == WORKER_KIND {
+        let backlog = app.node.admin().message_backlog().await?;
+        example = (backlog.waiting + backlog.delayed + backlog.dead > 0).then(|| "sent messages".to_owned());
+    }
+    Ok(Json(KeptByKind { kind: kind.to_string(), example }))
+}
+
+pub(super) async fn take_cut(State(app): State<AppState>) -> Result<Json<BackupCut>, ErrorResponse> {
+    app.node.check_not_restoring()?;
+    Ok(Json(BackupCut { cut: app.node.take_cut().await? }))
+}
+
+pub(super) async fn keep_cut(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    app.node.keep_cut(cut_id(&segment(&uri, 2)?)?).await;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn end_cut(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    app.node.end_cut(cut_id(&segment(&uri, 2)?)?).await;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn cut_id(text: &str) -> Result<u64, ErrorResponse> {
+    text.parse()
+        .map_err(|_| ErrorResponse::bad_request("a cut has the number that POST /backup/cuts returned"))
+}
+
+pub(super) async fn drop_messages(
+    State(app): State<AppState>,
+    uri: Uri,
+) -> Result<StatusCode, ErrorResponse> {
+    if !uri.query().is_some_and(|query| query.starts_with("restore=")) {
+        return Err(ErrorResponse::bad_request("the parameter restore=ID is missing"));
+    }
+    restore::check_piece(&app, &uri, Stage::Data)?;
+    app.node.drop_all_messages().await.map_err(|why| ErrorResponse::from(why).after_partial_change())?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 pub(super) async fn read_kind(
     State(app): State<AppState>,
     path: Result<Path<(String, String)>, PathRejection>,
+    uri: Uri,
 ) -> Result<Response, ErrorResponse> {
     let Path((kind, partition)) = path.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
     let kind = find_kind(&app, &kind)?;
     let partition = user_partition(&app.node, &partition)?;
-    stream_records(app, Subject::Worker(kind, partition.id)).await
+    let cut = uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("cut="));
+    let subject = match cut.map(cut_id).transpose()? {
+        None => Subject::Worker(kind, partition.id),
+        Some(cut) if kind.as_str() == WORKER_KIND => Subject::Cut(cut, partition.id),
+        Some(_) => return Err(ErrorResponse::bad_request("only entities are read from a cut")),
+    };
+    stream_records(app, subject).await
 }
 
 pub(super) async fn read_subject(

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::app::AppState;
+use super::entity_events::with_event_id;
 use super::error_response::ErrorResponse;
 use super::messages::{json_response, segment};
 use super::registry::{LIMIT, LIMIT_MAX};
@@ -60,7 +61,8 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
     let ((kind, write_state), key) = (find_kind(&app, &uri, 1)?, segment(&uri, 2)?);
     let copy = app.node.entity_copy(&kind, &key, READ_LEN_MAX).await?;
     let copy = copy.ok_or_else(|| ErrorResponse::not_found(format!("no {kind} is stored under this key")))?;
-    Ok(json_response(write_state(copy)?))
+    let last = app.node.json().events.contains_key(&*kind).then(|| copy.last_event());
+    Ok(with_event_id(json_response(write_state(copy)?), last))
 }
 
 /// Streams one line for each entity, with its state or the reason why it is skipped. The last line is `{"end": COUNT}` or an

@@ -165,6 +165,7 @@ fn status_of(error: &Error) -> StatusCode {
         )
         | Error::Lost(_)
         | Error::KeysFull
+        | Error::BacklogFull(_)
         | Error::Restoring
         | Error::NoLeader
         | Error::Stopped

@@ -1,25 +1,33 @@
 //! `POST /entities/{kind}/{key}/{message}` and `POST /workers/{kind}/{key}/{message}`: calls with JSON as message and reply.
 
+use std::time::Duration;
+
 use axum::extract::{Request, State};
-use axum::http::Uri;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
 use tumen_actors::partitions::router::Target;
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::events::{EventId, QUERY_FOR_WATCH};
+use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::request::BODY_LEN_MAX;
 
 use super::app::AppState;
+use super::entities::query;
+use super::entity_events::with_event_id;
 use super::error_response::ErrorResponse;
 use super::kv;
 use crate::error::Error;
 use crate::json::{JsonRoute, Receiver};
-use crate::node::{Address, Forms, with_message_name};
+use crate::node::{Address, Forms, is_unknown_type, with_message_name};
 use crate::text;
 use crate::worker::check_key;
 
 pub(super) async fn call(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
     let (route, key) = (find_route(&app, request.uri())?, segment(request.uri(), 2)?);
+    let delay = sending_delay(route, request.uri())?;
     let mut options = kv::change_options(&app, request.headers())?;
     options.idempotent = route.is_idempotent;
     let (json, _permit) = kv::read_body(&app, request.into_body(), BODY_LEN_MAX, "the message").await?;
@@ -43,6 +51,14 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
         keyed.source = Some(json.into());
     }
     let Address { id: message, moved } = app.node.message_address(route.message_name, encoding);
+    if let Some(delay) = delay {
+        app.node.check_entity(route.kind, &key)?;
+        let to = &format!("{}/{key}", route.kind);
+        app.node
+            .post(&Posted { to, message, name: route.message_name, delay, body: &body }, keyed, options)
+            .await?;
+        return Ok(StatusCode::ACCEPTED.into_response());
+    }
     let (message, body) = if route.receiver == Receiver::Worker {
         check_key(key.as_bytes())?;
         (message, body)
@@ -55,7 +71,18 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
     };
     let (key, node) = (key.as_bytes(), &app.node);
     node.check_served(|| node.partition_of(key))?;
+    let mut last_event = None;
     let (reply, encoding) = match Forms::of(keyed, moved) {
+        None if message == QUERY && node.json().events.contains_key(route.kind) => {
+            let router = node.runtime().router();
+            let mut reply = router.call(key, QUERY_FOR_WATCH, body.clone(), options).await;
+            last_event = reply.as_mut().ok().and_then(EventId::take_from);
+            if reply.as_ref().is_err_and(is_unknown_type) {
+                // The primary may have an older version, which has no events.
+                reply = router.call(key, QUERY, body, options).await;
+            }
+            (reply, encoding)
+        }
         None => (node.runtime().router().call(key, message, body, options).await, encoding),
         Some(forms) => {
             node.call_in_forms(Target::Key(key), (message, body, encoding), forms, options, None).await
@@ -64,7 +91,31 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
     node.check_cause(&reply, || node.partition_of(key))?;
     let reply = reply.map_err(|failure| Error::from(with_message_name(failure, route.message_name)))?;
     let json = (route.write_reply)(&reply, encoding);
-    Ok(json_response(json.map_err(|why| Error::failed(format!("the reply has no JSON form: {why}")))?))
+    let json = json.map_err(|why| Error::failed(format!("the reply has no JSON form: {why}")))?;
+    Ok(with_event_id(json_response(json), last_event))
+}
+
+/// Returns the delay if the message is to be stored, and not to be called.
+fn sending_delay(route: &JsonRoute, uri: &Uri) -> Result<Option<Duration>, ErrorResponse> {
+    /// Other parameters have always been ignored.
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct SendQuery {
+        send: bool,
+        delay_ms: Option<u64>,
+    }
+    if uri.query().is_none() {
+        return Ok(None);
+    }
+    match query(uri)? {
+        SendQuery { send: false, delay_ms: None } => Ok(None),
+        SendQuery { send: true, delay_ms } if route.receiver == Receiver::EntityHandler => {
+            Ok(Some(Duration::from_millis(delay_ms.unwrap_or(0))))
+        }
+        _ => Err(ErrorResponse::bad_request(
+            "send=true is for messages that change an entity, and delay_ms needs it",
+        )),
+    }
 }
 
 pub(super) fn json_response(json: Vec<u8>) -> Response {

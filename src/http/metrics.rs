@@ -145,12 +145,33 @@ fn put_entities(page: &mut Page, node: &Node) {
     put("tumen_entities_active", Kind::Gauge, help, |of| of.active.load(Relaxed).unsigned_abs());
     let help = "Entities that this node has loaded or created.";
     put("tumen_entity_activations_total", Kind::Counter, help, |of| of.activations.load(Relaxed));
-    let help = "Messages that handlers of entities have received, without queries.";
+    let help = "Calls that handlers of entities have received, without queries.";
     put("tumen_entity_calls_total", Kind::Counter, help, |of| of.calls.load(Relaxed));
     let help = "Reminders that have fired, including retries.";
     put("tumen_entity_reminders_total", Kind::Counter, help, |of| of.reminders.load(Relaxed));
     let help = "Handlers of entities that returned an error, panicked or were cancelled.";
     put("tumen_entity_failures_total", Kind::Counter, help, |of| of.failures.load(Relaxed));
+    let help = "Sent messages that entities of this kind have taken or rejected.";
+    put("tumen_messages_delivered_total", Kind::Counter, help, |of| of.delivered.load(Relaxed));
+    let help = "Sent messages that entities of this kind have rejected.";
+    put("tumen_messages_rejected_total", Kind::Counter, help, |of| of.rejected.load(Relaxed));
+    let help = "Events that entities have emitted.";
+    put("tumen_entity_events_total", Kind::Counter, help, |of| of.events.load(Relaxed));
+    let backlog = node.entity_kinds().1.backlogs.total();
+    let help = "Sent messages that wait in the partitions that this node leads.";
+    page.gauge("tumen_messages_waiting", help, backlog.waiting);
+    page.gauge("tumen_messages_waiting_bytes", "Length of these messages.", backlog.waiting_len);
+    page.family("tumen_messages_oldest_seconds", Kind::Gauge, "Age of the oldest of these messages.");
+    let age = backlog.age(node.runtime().lease_guard().clock().unix());
+    page.sample(&[], Seconds(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)));
+    page.gauge(
+        "tumen_messages_failing",
+        "Entities whose next message has failed and is tried again.",
+        backlog.failing,
+    );
+    page.gauge("tumen_message_backlogs_full", "Backlogs that refuse further messages.", backlog.full);
+    page.gauge("tumen_messages_delayed", "Sent messages whose delay has not ended.", backlog.delayed);
+    page.gauge("tumen_messages_dead", "Dead letters.", backlog.dead);
 }
 
 fn put_node(page: &mut Page, node: &Node) {

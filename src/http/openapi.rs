@@ -12,7 +12,15 @@ const OPERATIONS: &str = include_str!("openapi/operations.txt");
 const ERROR_FIELDS: &str = "code:string message:string changed";
 
 pub(super) async fn show(State(app): State<AppState>) -> Json<Value> {
-    Json(describe(&app.node.json().routes))
+    let mut description = describe(&app.node.json().routes);
+    for (kind, events) in &app.node.json().events {
+        let (path, summary) =
+            (format!("/entities/{kind}/{{key}}/events"), format!("Follow the events of {kind}"));
+        let stream = json!({ "text/event-stream": { "schema": (events.schema)() } });
+        description["paths"][&path]["get"] =
+            operation(&path, "after Last-Event-ID", [None, Some(stream)], &summary);
+    }
+    Json(description)
 }
 
 /// Returns the path of each built-in operation.
@@ -32,6 +40,8 @@ fn describe(routes: &[JsonRoute]) -> Value {
     for route in routes {
         let bodies = route.schemas().map(|schema| json!({ "application/json": { "schema": schema } }));
         let parameters = if route.receiver == Receiver::EntityQuery { "" } else { "Idempotency-Key" };
+        let sends = if route.receiver == Receiver::EntityHandler { "send delay_ms" } else { "" };
+        let parameters = &format!("{parameters} {sends}");
         let summary = format!("Send {} to {}", route.name, route.kind);
         paths[route.path()]["post"] = operation(&route.path(), parameters, bodies.map(Some), &summary);
         add_docs(&mut paths[route.path()]["post"], &route.docs);

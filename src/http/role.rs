@@ -47,6 +47,8 @@ pub(super) fn required_roles(method: &Method, uri: &Uri, routes: &[JsonRoute]) -
     match segments(uri.path()) {
         [Some("entities"), _, _, Some("events"), None] if is_get => &[Role::Client, Role::Read],
         _ if is_get => &[Role::Read],
+        // A backup only reads.
+        [Some("backup"), Some("cuts"), ..] => &[Role::Read],
         [Some("entities"), _, _, Some(_), None] if is_post => {
             if is_query(uri, "entities", routes) {
                 &[Role::Client, Role::Read]

@@ -7,7 +7,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::Response;
-use axum::routing::{any, get, post, put};
+use axum::routing::{any, delete, get, post, put};
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -23,6 +23,7 @@ use super::console;
 use super::content;
 use super::draining;
 use super::entities;
+use super::entity_events;
 use super::error_response::ErrorResponse;
 use super::events::{self, LISTENERS_MAX};
 use super::exchange;
@@ -30,6 +31,7 @@ use super::founding;
 use super::guard::{Guard, guard};
 use super::health;
 use super::kv;
+use super::letters;
 use super::measuring;
 use super::messages;
 use super::meta;
@@ -68,6 +70,7 @@ pub(crate) fn routes(node: Node, stopping: CancellationToken) -> Router {
 pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Guard) -> Router {
     let durations = Arc::default();
     let listeners = Arc::new(Semaphore::new(LISTENERS_MAX));
+    let watchers = Arc::new(Semaphore::new(entity_events::watchers_max()));
     let bodies = Arc::new(Semaphore::new(BODIES_KIB_MAX));
     let kv = || get(kv::get).put(kv::put).delete(kv::delete);
     // The guard serves the files. Their routes only keep these paths from the application.
@@ -84,6 +87,12 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
         .route("/cluster/views", get(health::views))
         .route("/cluster/settings", get(settings::list))
         .route("/cluster/settings/{name}", put(settings::put))
+        .route("/cluster/messages", get(letters::backlog))
+        .route("/cluster/messages/failing", get(letters::failing))
+        .route("/cluster/messages/dead", get(letters::dead))
+        .route("/cluster/messages/{id}", delete(letters::discard))
+        .route("/cluster/messages/{id}/retry", post(letters::retry))
+        .route("/cluster/messages/{id}/skip", post(letters::skip))
         .route("/cluster/format", get(upgrade::format))
         .route("/cluster/upgrade", post(upgrade::upgrade))
         .route("/cluster/found", post(founding::found_cluster))
@@ -120,6 +129,9 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
         .route("/backup", get(backup::contents))
         .route("/backup/kinds/{kind}", get(backup::stored_example).post(backup::restore_kind))
         .route("/backup/kinds/{kind}/{partition}", get(backup::read_kind))
+        .route("/backup/cuts", post(backup::take_cut))
+        .route("/backup/cuts/{id}", put(backup::keep_cut).delete(backup::end_cut))
+        .route("/backup/messages", delete(backup::drop_messages))
         .route("/backup/{subject}", get(backup::read_subject).post(backup::restore_subject))
         .route("/restore", get(restore::show).post(restore::begin).delete(restore::end))
         .route("/restore/children", post(restore::begin_children))
@@ -144,7 +156,7 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
         .route("/entities", get(entities::kinds))
         .route("/entities/{kind}", get(entities::keys))
         .route("/entities/{kind}/{key}", get(entities::show))
-        .route("/entities/{kind}/{key}/{message}", post(messages::call))
+        .route("/entities/{kind}/{key}/{message}", get(entity_events::watch).post(messages::call))
         .route("/workers/{kind}/{key}/{message}", post(messages::call))
         .route("/state/entities/{kind}", get(entities::export))
         .route("/state/entities/{kind}/{key}", get(stored_entities::show).delete(stored_entities::delete))
@@ -158,7 +170,15 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
         .layer(from_fn(measuring::trace))
         .layer(from_fn_with_state((access_guard, node.clone()), guard))
         .layer(from_fn_with_state(Arc::clone(&durations), measuring::time))
-        .with_state(AppState { node, stopping, listeners, bodies, durations, loads: Arc::default() })
+        .with_state(AppState {
+            node,
+            stopping,
+            listeners,
+            watchers,
+            bodies,
+            durations,
+            loads: Arc::default(),
+        })
 }
 
 async fn alive(State(app): State<AppState>) -> Json<shapes::Health> {
@@ -350,7 +370,7 @@ pub(super) async fn unknown_route(uri: Uri) -> ErrorResponse {
     ErrorResponse::not_found(format!("there is no route {path}"))
 }
 
-async fn wrong_method(method: Method, uri: Uri) -> ErrorResponse {
+pub(super) async fn wrong_method(method: Method, uri: Uri) -> ErrorResponse {
     let path: String = uri.path().chars().take(64).collect();
     let message = format!("{path} does not support {method}; the header Allow lists the supported methods");
     ErrorResponse::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)

@@ -19,6 +19,7 @@ mod events;
 mod exchange;
 mod format;
 mod health;
+mod messages;
 mod names;
 mod process;
 mod recovery;
@@ -29,8 +30,8 @@ mod views;
 /// Response to `POST /children/{name}/echo`, sent by a child of the built-in kind `echo`.
 pub use crate::names::echo::Echoed;
 pub use backup::{
-    BackupContents, BackupKind, BeginRestore, EndOfRecords, KeptByKind, RestoreStage, RestoreStatus,
-    Restored, UnfinishedRestore, UnregisteredKinds,
+    BackupContents, BackupCut, BackupKind, BeginRestore, EndOfRecords, KeptByKind, RestoreStage,
+    RestoreStatus, Restored, UnfinishedRestore, UnregisteredKinds,
 };
 pub use catching_up::{CatchingUp, NodeCatchUp};
 pub use configuration::{ConfigEntries, ConfigEntry, ConfigNews, ConfigWritten};
@@ -42,6 +43,7 @@ pub use health::{
     BalanceHealth, ClusterHealth, HealthReason, HealthTally, LagHealth, NodeHealth, NodesHealth,
     PartitionHealth, PartitionsHealth, ReplicaHealth,
 };
+pub use messages::UndeliveredMessages;
 pub use names::{
     AllMeta, Child, Children, Meta, Moving, Registered, RegisteredWorker, Registry, StartChild, Workers,
 };

@@ -24,6 +24,8 @@ pub(crate) struct Application {
     /// True if the node sends messages as it does beside members before 0.1.2, for a test.
     pub(super) always_sends_paths: bool,
     pub(super) providers: Providers,
+    /// See [`Hosting::runs_twice`](tumen_actors::entities::Hosting::runs_twice).
+    pub(super) runs_handlers_twice: bool,
     /// Mistakes in the registrations, which the start reports.
     pub(crate) problems: Vec<String>,
 }
@@ -38,7 +40,7 @@ pub(crate) struct OwnNode(Option<Node>);
 
 impl Application {
     pub(super) const fn new() -> Self {
-        let json = JsonInterface { routes: Vec::new(), states: BTreeMap::new() };
+        let json = JsonInterface { routes: Vec::new(), states: BTreeMap::new(), events: BTreeMap::new() };
         Self {
             node: None,
             entities: Vec::new(),
@@ -47,6 +49,7 @@ impl Application {
             message_names: Vec::new(),
             always_sends_paths: false,
             providers: Providers::new(),
+            runs_handlers_twice: false,
             problems: Vec::new(),
         }
     }

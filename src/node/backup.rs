@@ -12,6 +12,7 @@ use tumen_actors::partitions::router::CallOptions;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::restore::{CONFIRM, Confirm};
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::mail::requests::DROP_ALL;
 use tumen_core::entities::requests::RESTORE;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId};
@@ -124,7 +125,7 @@ impl Node {
     }
 
     /// Repeats a write until a write quorum has it. In the mode `async` a failover could otherwise lose it.
-    async fn write_durably(
+    pub(super) async fn write_durably(
         &self,
         kind: &Kind,
         partition: PartitionId,
@@ -158,7 +159,7 @@ impl Node {
         let (begun, position) = (Instant::now(), Mutex::default());
         loop {
             self.check_not_lost(|| Ok(partition))?;
-            if ![RESTORE, CONFIRM, write_id(kind)].contains(&message) {
+            if ![RESTORE, DROP_ALL, CONFIRM, write_id(kind)].contains(&message) {
                 self.check_not_restoring()?;
             }
             let options = CallOptions { idempotent: true, ..self.call_options() };

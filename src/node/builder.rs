@@ -320,6 +320,12 @@ impl<C> Builder<C> {
     }
 
     #[cfg(feature = "testing")]
+    pub(crate) const fn running_handlers_twice(mut self, runs_twice: bool) -> Self {
+        self.application.runs_handlers_twice = runs_twice;
+        self
+    }
+
+    #[cfg(feature = "testing")]
     pub(crate) fn simulated(mut self, simulation: super::Simulation) -> Self {
         self.hooks.surroundings = Some(Box::new(|| simulation.into_surroundings()));
         self

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::events::{self, EventId, StoredEvent};
 use tumen_core::entities::export::{Cursor, Export, ExportPage, ExportPart};
 use tumen_core::entities::requests::{EXPORT, Page, SCAN, Scan};
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
@@ -19,6 +20,14 @@ use crate::worker::{decode, encode};
 pub(crate) struct EntityCopy {
     pub(crate) record: EntityRecord,
     pub(crate) items: CopiedItems,
+}
+
+impl EntityCopy {
+    /// Id of the last event whose change the copy contains.
+    pub(crate) fn last_event(&self) -> EventId {
+        let last = events::collection_of(&self.record).and_then(|id| self.items.get(&id)?.last());
+        last.and_then(StoredEvent::of).map_or(EventId::START, |event| event.id)
+    }
 }
 
 impl Node {
@@ -47,6 +56,7 @@ impl Node {
             for part in &page.parts {
                 match read_part(part)? {
                     ExportPart::Record(record) => found = Some(record),
+                    ExportPart::Letter { .. } => return Err(Error::rejected(UNREADABLE)),
                     ExportPart::Items { change, .. } => {
                         len += change.len();
                         let read = collections::decode_items(change, |id, item| {

@@ -19,6 +19,7 @@ use tumen_core::cluster::transport::reachability::{UnreachableAddress, list_addr
 use tumen_core::{Kind, NodeBoot, NodeName};
 
 use super::admin::Admin;
+use super::entity_events::EventRequests;
 use super::events::EventLog;
 use super::http_discovery::HttpDiscovery;
 use super::message_names::MessageNames;
@@ -57,6 +58,7 @@ pub(super) struct Inner {
     /// Replicated kinds of worker. The value is `true` if the kind can be backed up.
     pub(super) replicated_kinds: BTreeMap<Kind, bool>,
     pub(super) entity_kinds: EntityKinds,
+    pub(super) event_requests: EventRequests,
     pub(super) json: JsonInterface,
     pub(super) own_routes: OwnRoutes,
     pub(super) message_names: MessageNames,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::requests::{AcceptLossOutcome, ClusterReply, ClusterRequest};
+use tumen_core::entities::mail::BACKLOG_FULL;
 use tumen_core::partitions::replication::Report;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::keys::KEYS_FULL;
@@ -101,6 +102,9 @@ impl Node {
     ) -> Result<()> {
         match reply {
             Err(CallError::Rejected(why)) if why == KEYS_FULL => Err(Error::KeysFull),
+            Err(CallError::Rejected(why)) if why.starts_with(BACKLOG_FULL) => {
+                Err(Error::BacklogFull(why.clone()))
+            }
             Err(failure) if !failure.maybe_changed() => self.check_served(partition),
             Ok(_) | Err(_) => Ok(()),
         }

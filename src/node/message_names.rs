@@ -220,7 +220,7 @@ pub(crate) fn readdressed((request, body): (MessageId, &Bytes), message: Message
 }
 
 /// True if the receiver doesn't know the message's type. Nothing changed.
-pub(super) fn is_unknown_type(error: &CallError) -> bool {
+pub(crate) fn is_unknown_type(error: &CallError) -> bool {
     matches!(error, CallError::Rejected(why) if split_at_id(why).is_some())
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use tumen_actors::entities::{self, EntityKinds};
+use tumen_actors::entities::{self, EntityKinds, Hosting};
 use tumen_actors::names::child::ChildKinds;
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::{Kinds, WorkerKind};
@@ -21,6 +21,7 @@ use super::application::Application;
 use super::backup;
 use super::certificates;
 use super::cluster_settings;
+use super::entity_events::EventRequests;
 use super::events::{EventLog, delivery};
 use super::handle::{Inner, Node};
 use super::http_discovery::{self, HttpDiscovery};
@@ -61,7 +62,8 @@ async fn start_node(
 ) -> Result<Node> {
     application.check()?;
     application.own_routes.check().await?;
-    let (node_cell, entity_kinds) = (application.node(), EntityKinds(application.entities.into()));
+    let hosting = Arc::new(Hosting { runs_twice: application.runs_handlers_twice, ..Hosting::default() });
+    let (node_cell, entity_kinds) = (application.node(), EntityKinds(application.entities.into(), hosting));
     if !entity_kinds.0.is_empty() {
         if config.consistency.is_available() {
             return Err(Error::Registration(
@@ -120,6 +122,7 @@ async fn start_node(
         read_args,
         replicated_kinds,
         entity_kinds,
+        event_requests: EventRequests::default(),
         json: application.json,
         own_routes: application.own_routes,
         message_names,

@@ -45,6 +45,7 @@ type Setup = Arc<dyn Fn(Builder) -> Builder + Send + Sync>;
 pub struct TestClusterBuilder {
     nodes: usize,
     has_disks: bool,
+    runs_handlers_twice: bool,
     seed: Option<u64>,
     initial_format: Format,
 }
@@ -61,6 +62,7 @@ pub struct TestCluster {
     /// Number of nodes at the start.
     founders: usize,
     has_disks: bool,
+    runs_handlers_twice: bool,
     initial_format: Format,
     standstill_ended: Notify,
     state: Mutex<State>,
@@ -109,6 +111,13 @@ impl TestClusterBuilder {
         self
     }
 
+    /// Runs each handler of a message or a reminder twice, and drops the first result, as a failover can. An entity's own changes
+    /// and the messages that it [sends](crate::EntityContext::send) count once. Calls that aren't safe to repeat show at once.
+    pub const fn handlers_twice(mut self) -> Self {
+        self.runs_handlers_twice = true;
+        self
+    }
+
     /// Pauses tokio's clock, starts the nodes and waits until they have settled. `setup` registers the application on each
     /// node, at each of its starts. It may change the defaults: 8 partitions, up to three replicas, mode `sync`.
     ///
@@ -144,6 +153,7 @@ impl TestClusterBuilder {
             started_at: Instant::now(),
             founders: self.nodes,
             has_disks: self.has_disks,
+            runs_handlers_twice: self.runs_handlers_twice,
             initial_format: self.initial_format,
             standstill_ended: Notify::new(),
             state: Mutex::new(state),
@@ -160,7 +170,13 @@ impl TestCluster {
     /// Starts to build a cluster with this number of nodes.
     #[expect(clippy::new_ret_no_self, reason = "a cluster exists only once its nodes run")]
     pub const fn new(nodes: usize) -> TestClusterBuilder {
-        TestClusterBuilder { nodes, has_disks: false, seed: None, initial_format: Format::NEWEST }
+        TestClusterBuilder {
+            nodes,
+            has_disks: false,
+            runs_handlers_twice: false,
+            seed: None,
+            initial_format: Format::NEWEST,
+        }
     }
 
     /// Returns the seed of this run.
@@ -326,7 +342,9 @@ impl TestCluster {
         };
         let builder = Node::builder("test", format!("node-{number}")).partitions(8).mode(Mode::Sync);
         let builder = builder.replication(founders.min(3) as u32).min_nodes(founders as u32);
-        let builder = builder.initial_format(self.initial_format.number());
+        let builder = builder
+            .initial_format(self.initial_format.number())
+            .running_handlers_twice(self.runs_handlers_twice);
         let node = setup(builder).simulated(simulation).start().await;
         let node = node.unwrap_or_else(|why| panic!("node-{number} did not start: {why}"));
         Member { node, is_running: true, is_isolated: false, disk }

@@ -44,6 +44,7 @@ mod registry;
 mod releases;
 mod reminder_clocks;
 mod restores;
+mod sending;
 mod slow_handlers;
 mod slow_links;
 mod slow_voters;
@@ -52,6 +53,7 @@ mod test_kit;
 mod timer_rollback;
 mod timers;
 mod unreadable;
+mod watching;
 
 use std::time::Duration;
 

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use slab::Slab;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::entities::EntityRecord;
+use tumen_core::entities::mail::Number;
 
 use crate::entities::kind::{EntityKind, LiveEntity};
 use crate::entities::timers::TimerCheckpoint;
@@ -41,6 +43,8 @@ pub(super) struct Activation {
     pub(super) used_at: Instant,
     /// True if the last handler was not that of a message.
     pub(super) has_run_timer: bool,
+    /// Number of letters that it has taken since its last call.
+    pub(super) letters_in_row: u8,
     /// Time at which the host looks at it again.
     pub(super) check_at: Option<Instant>,
     pub(super) timers: TimerCheckpoint,
@@ -52,6 +56,8 @@ pub(super) enum Cause {
     Call(Box<Delivery>),
     /// A call whose handler has ended.
     Logging,
+    /// A letter of its inbox.
+    Letter(Box<(Number, Bytes)>),
     Reminder,
     Timer,
     Deactivation,
@@ -76,6 +82,7 @@ impl Activations {
             queue: VecDeque::new(),
             used_at: now,
             has_run_timer: false,
+            letters_in_row: 0,
             check_at: None,
             timers: TimerCheckpoint::default(),
             stop: None,

@@ -13,14 +13,17 @@ use bytes::Buf;
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
 use tumen_core::entities::EntityRecord;
+use tumen_core::entities::mail::{Fill, Letter, Moves, Tray};
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::activations::{Cause, Place};
+use super::activations::{Activation, Cause, Place};
+use super::letters::Verdict;
 use super::{EntityHost, RUNNING_MAX};
 use crate::entities::handler::{HandlerResult, HandlerRun, Instance, Update};
 use crate::entities::kind::{EntityScope, LiveEntity, Trigger};
+use crate::entities::post::Post;
 use crate::entities::store::malformed;
 use crate::partitions::delivery::Delivery;
 
@@ -31,6 +34,8 @@ pub(super) struct Ended {
     request: Option<(Delivery, Reply)>,
     changes: Changes,
     record: Option<EntityRecord>,
+    /// What it does to letters.
+    moves: Option<Box<Moves>>,
     entity: Option<Box<dyn LiveEntity>>,
     has_failed: bool,
     /// The reason if its changes, or those of a reminder that failed, are not in the log.
@@ -111,6 +116,8 @@ impl EntityHost {
                 is_deleted: false,
                 former_timers: activation.timers.timers(),
                 has_handler_begun: false,
+                has_rejected: false,
+                post: Post::new(self.mail.outbox.clone()),
             }),
         };
         let mut callers = CallChain::EMPTY;
@@ -118,6 +125,14 @@ impl EntityHost {
             Cause::Call(delivery) => {
                 kind.counters.calls.fetch_add(1, Ordering::Relaxed);
                 (callers, activation.used_at) = (delivery.callers.clone(), self.now.0);
+                activation.letters_in_row = 0;
+            }
+            Cause::Letter(letter) => {
+                if let Some(trace) = Letter::decode(&letter.1).and_then(|letter| letter.trace_context()) {
+                    callers = callers.with_trace(trace);
+                }
+                (activation.letters_in_row, activation.used_at) =
+                    (activation.letters_in_row.saturating_add(1), self.now.0);
             }
             Cause::Reminder => {
                 kind.counters.reminders.fetch_add(1, Ordering::Relaxed);
@@ -125,18 +140,22 @@ impl EntityHost {
             }
             Cause::Logging | Cause::Timer | Cause::Deactivation => {}
         }
-        let is_call = matches!(cause, Cause::Call(_));
-        (activation.has_run_timer, activation.running) = (!is_call, Some(cause));
-        let mut handler = HandlerRun { kind, instance, stored, trigger }.run(place, id, callers).boxed();
+        let is_letter = matches!(cause, Cause::Letter(_));
+        let is_message = is_letter || matches!(cause, Cause::Call(_));
+        instance.scope().post.allowed = if is_letter { Fill::Full } else { Fill::Open };
+        (activation.has_run_timer, activation.running) = (!is_message, Some(cause));
+        let runs_twice = self.records.kinds().1.runs_twice;
+        let mut handler =
+            HandlerRun { kind, instance, stored, trigger, runs_twice }.run(place, id, callers).boxed();
         match handler.poll_unpin(&mut self.alarm.context()) {
-            Poll::Ready((_, result)) => self.handle_ended(place, result, is_call),
+            Poll::Ready((_, result)) => self.handle_ended(place, result, is_message),
             Poll::Pending => self.running.push(handler),
         }
     }
 
     /// Prepares the log entry of a handler.
     pub(super) fn handle_ended(&mut self, place: Place, result: HandlerResult, allows_timers: bool) {
-        let (HandlerResult { mut reply, update, entity, mut is_refused }, activation) =
+        let (HandlerResult { mut reply, update, entity, mut is_refused, is_rejected }, activation) =
             (result, &mut self.active[place]);
         let has_failed = reply.is_err();
         if has_failed {
@@ -145,17 +164,37 @@ impl EntityHost {
                 self.records.check_readable(activation.stored.as_ref());
             }
         }
-        let (mut changes, mut record, mut refusal) = (Changes::default(), None, None);
-        if let Some(Update { record: next, items }) = update {
-            let mut entry = self.records.begin_entry(&mut self.room);
-            let added = entry.replace(activation.stored.as_ref(), &next);
-            match added
+        let letter = match &activation.running {
+            Some(Cause::Letter(letter)) => Some((**letter).clone()),
+            _ => None,
+        };
+        let taken = letter.as_ref().filter(|_| !has_failed).map(|(number, _)| (Tray::Inbox, *number));
+        let moves_with = |added: Vec<_>| {
+            (taken.is_some() || !added.is_empty())
+                .then(|| Box::new(Moves { removed: taken.into_iter().collect(), added, ..Moves::default() }))
+        };
+        let (mut changes, mut record, mut refusal, mut moves) = (Changes::default(), None, None, None);
+        if let Some(Update { record: next, items, letters }) = update {
+            let (mut entry, planned) = (self.records.begin_entry(&mut self.room), moves_with(letters));
+            let added = entry
+                .replace(activation.stored.as_ref(), &next)
                 .and_then(|()| items.into_iter().try_for_each(|(change, growth)| entry.push(change, growth)))
-            {
-                Ok(()) => (changes, record) = (entry.finish(), Some(next)),
+                .and_then(|()| planned.as_deref().map_or(Ok(()), |moves| entry.reserve(moves)));
+            match added {
+                Ok(()) => (changes, record, moves) = (entry.finish(), Some(next), planned),
                 Err(why) => (reply, is_refused, refusal) = (Err(why.clone()), true, Some(why)),
             }
+        } else {
+            moves = moves_with(Vec::new());
         }
+        if let (Some(letter), Err(why)) = (&letter, &reply) {
+            let verdict = Verdict::of(why, (is_rejected, is_refused), activation.kind.retry_messages_for);
+            moves = self.judge(letter, verdict).map(Box::new);
+        }
+        if letter.is_some() && moves.is_some() && (reply.is_ok() || is_rejected) {
+            self.count_delivered(place, is_rejected);
+        }
+        let activation = &mut self.active[place];
         let mut request = None;
         match (activation.running.take_if(|cause| matches!(cause, Cause::Call(_))), reply) {
             (Some(Cause::Call(mut delivery)), reply) => {
@@ -163,16 +202,17 @@ impl EntityHost {
                 (request, activation.running) = (Some((*delivery, reply)), Some(Cause::Logging));
             }
             (_, Err(why)) if matches!(activation.running, Some(Cause::Reminder)) => refusal = Some(why),
-            (_, Err(why)) => {
+            (_, Err(why)) if letter.is_none() => {
                 tracing::warn!(entity = ?activation.id, error = %why, "timer or hook of an entity failed");
             }
-            (_, Ok(_)) => {}
+            _ => {}
         }
         self.ended.push(Ended {
             place,
             request,
             changes,
             record,
+            moves,
             entity,
             has_failed,
             refusal,
@@ -186,8 +226,19 @@ impl EntityHost {
         }
         let (mut all, mut log) = (std::mem::take(&mut self.ended), self.services.log.lock(self.now.1));
         for ended in &mut all {
-            let logged =
-                log.finish(ended.request.take(), std::mem::take(&mut ended.changes), ended.record.as_ref());
+            let (request, changes) = (ended.request.take(), std::mem::take(&mut ended.changes));
+            let logged = match ended.moves.take() {
+                None => log.finish(request, changes, ended.record.as_ref()),
+                Some(moves) => {
+                    let Activation { id, running, .. } = &self.active[ended.place];
+                    let logged =
+                        self.mail.log(&mut log, request, (changes, ended.record.as_ref()), (*moves, id));
+                    if let (Err(why), Some(Cause::Letter(_))) = (&logged, running) {
+                        self.mail.inboxes.handle_failed(self.now.1, id, why.to_string());
+                    }
+                    logged
+                }
+            };
             ended.refusal = ended.refusal.take().or(logged.err());
         }
         drop(log);
@@ -216,6 +267,10 @@ impl EntityHost {
                 if let Some(record) = record {
                     self.records.handle_logged(activation.stored.as_ref(), &record);
                     activation.stored = Some(record).filter(|record| !record.is_deletion());
+                    if self.watches.are_waiting() {
+                        let id = Arc::clone(&activation.id);
+                        self.wake_watches(&id);
+                    }
                 }
             }
             Some(why) if matches!(cause, Some(Cause::Reminder)) => {

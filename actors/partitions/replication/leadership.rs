@@ -343,6 +343,18 @@ impl WorkerLog {
             .then_some(end)
     }
 
+    /// Returns the end of the log, and a channel that receives when a write quorum has it, in every mode. `None`: the end is
+    /// still `awaited`.
+    pub(crate) fn wait_for_quorum(
+        &self,
+        awaited: Option<u64>,
+    ) -> Result<Option<(u64, oneshot::Receiver<()>)>, CallError> {
+        let mut out = ReplicaActions::default();
+        let wait = self.replica.wait_for_quorum(&self.fence, awaited, &mut out);
+        self.replication.perform(&self.replica, out);
+        wait
+    }
+
     fn set_current_request(&self, request: CurrentRequest) -> CurrentRequest {
         let mut current = self.current_request.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut *current, request)
@@ -455,6 +467,22 @@ impl LockedLog<'_> {
             delivery.reply(Err(why.clone()));
             why
         })
+    }
+
+    /// Position of the next entry. Meaningless if the log refuses entries.
+    pub(crate) fn next_position(&self) -> LogPosition {
+        let (end, _) = self.primary.end_and_lag(&self.log.fence).unwrap_or_default();
+        LogPosition::new(self.log.fence.epoch, end + 1)
+    }
+
+    /// Number of entries that no write quorum has.
+    pub(crate) fn lag(&self) -> u64 {
+        self.primary.end_and_lag(&self.log.fence).map_or(0, |(_, lag)| lag)
+    }
+
+    /// Id of the worker's kind in log entries.
+    pub(crate) fn kind(&self) -> KindId {
+        self.log.kind()
     }
 
     /// The handler of this request will never return.

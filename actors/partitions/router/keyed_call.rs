@@ -3,13 +3,16 @@
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use tumen_core::entities::mail::requests::{Posted, SEND};
 use tumen_core::entities::requests::{CALL, Envelope};
+use tumen_core::entities::split_id;
 use tumen_core::partitions::content::Digest;
 use tumen_core::partitions::identity::{Fingerprint, LogPosition};
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::keys::KeyNote;
 
 use super::{Call, CallOptions, Router, Target};
+use crate::codec;
 
 /// A message for a call with an idempotency key.
 #[derive(Clone, Debug)]
@@ -44,7 +47,15 @@ impl Router {
         position: Option<&Mutex<LogPosition>>,
     ) -> Reply {
         let kinds = &self.shared.kinds.users;
+        let sent_to;
         let kind = match id {
+            // A call and a sent message have different replies, so they don't share keys.
+            SEND => {
+                let posted = codec::decode_borrowed::<Posted<'_>>(&body).ok();
+                sent_to =
+                    posted.and_then(|posted| split_id(posted.to)).map(|(kind, _)| format!("sent {kind}"));
+                sent_to.as_deref()
+            }
             CALL => Envelope::decode(&body).map(|envelope| envelope.kind),
             _ => kinds.index_for(id).and_then(|at| kinds.iter().nth(at)).map(|kind| kind.name.as_str()),
         };

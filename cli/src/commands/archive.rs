@@ -6,7 +6,7 @@
 //! ```
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -174,6 +174,14 @@ impl NewFile {
         state.hash.update(&packed);
         state.records += records;
         state.bytes += packed.len() as u64;
+        Ok(())
+    }
+
+    /// Empties the file.
+    pub(super) fn clear(&self) -> Result<(), CliError> {
+        let state = &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.file.set_len(0).and_then(|()| state.file.rewind()).map_err(file_error(&self.path))?;
+        (state.hash, state.records, state.bytes) = (Sha256::new(), 0, 0);
         Ok(())
     }
 

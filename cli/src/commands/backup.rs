@@ -8,12 +8,15 @@ use std::io::{self, BufReader};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::{Instant, SystemTime};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
-use tumen::http::shapes::{BackupContents, EndOfRecords, ErrorBody, UnregisteredKinds};
+use tumen::http::shapes::{BackupContents, BackupCut, EndOfRecords, ErrorBody, UnregisteredKinds};
 use tumen_core::PartitionId;
+use tumen_core::entities::WORKER_KIND;
+use tumen_core::entities::mail::requests::{CUT_LOST, NEEDS_CUT};
 
 use super::archive::{CHUNK_LEN, FORMAT, FileInfo, Manifest, NewArchive, NewFile, next_line};
 use super::client::{CliError, Client, CommonArgs, encoded};
@@ -22,6 +25,11 @@ use super::output::{print_line, table};
 
 /// Number of partitions that a backup reads in parallel, and of pieces that a restore writes in parallel.
 pub(super) const CONCURRENCY: usize = 4;
+
+/// Number of cuts that a backup tries to read.
+const CUT_TRIES: u32 = 5;
+/// Interval at which a backup asks the primaries to keep its cut.
+const KEEP_CUT_EVERY: Duration = Duration::from_secs(60);
 
 /// The subjects of a backup besides the state of workers.
 pub(super) const SUBJECTS: [&str; 4] = ["config", "meta", "children", "names"];
@@ -133,7 +141,10 @@ fn write(
     for kind in kinds {
         bar.set_message((*kind).to_owned());
         let file = archive.file(&format!("{kind}.kind.jsonl.gz"))?;
-        write_kind(client, kind, partitions, &file, &bar)?;
+        match *kind {
+            WORKER_KIND => write_entities(client, partitions, &file, &bar)?,
+            kind => write_kind(client, (kind, ""), partitions, &file, &bar)?,
+        }
         files.push(FileInfo { kind: Some((*kind).to_owned()), ..file.finish()? });
     }
     for subject in SUBJECTS.into_iter().filter(|subject| !args.without.iter().any(|name| name == subject)) {
@@ -164,10 +175,58 @@ fn now_ms() -> u64 {
     u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Backs up the entities. If they send messages, it reads one cut, and begins again if a primary has lost its copy.
+fn write_entities(
+    client: &Client,
+    partitions: u32,
+    file: &NewFile,
+    bar: &ProgressBar,
+) -> Result<(), CliError> {
+    let (position, mut tries) = (bar.position(), 1);
+    loop {
+        match write_cut(client, partitions, file, bar) {
+            Err(CliError::Rejected(why))
+                if tries < CUT_TRIES
+                    && [CUT_LOST, NEEDS_CUT].iter().any(|text| why.message.ends_with(text)) =>
+            {
+                tries += 1;
+                file.clear()?;
+                bar.set_position(position);
+            }
+            ended => return ended,
+        }
+    }
+}
+
+fn write_cut(client: &Client, partitions: u32, file: &NewFile, bar: &ProgressBar) -> Result<(), CliError> {
+    let cut = match client.post_bytes::<BackupCut>("/backup/cuts", b"") {
+        Ok(taken) => taken.value.cut,
+        // A node of an older version takes the path for a subject, and its cluster has no messages.
+        Err(CliError::Rejected(why)) if ["not_found", "wrong_role"].contains(&&*why.code) => None,
+        Err(why) => return Err(why),
+    };
+    let Some(cut) = cut else { return write_kind(client, (WORKER_KIND, ""), partitions, file, bar) };
+    let (path, (is_reading, ended)) = (&format!("/backup/cuts/{cut}"), mpsc::channel::<()>());
+    let written = std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while ended.recv_timeout(KEEP_CUT_EVERY) == Err(RecvTimeoutError::Timeout) {
+                // If the copies expire, the next read says so.
+                drop(client.order("PUT", path));
+            }
+        });
+        let written = write_kind(client, (WORKER_KIND, &format!("?cut={cut}")), partitions, file, bar);
+        drop(is_reading);
+        written
+    });
+    // Otherwise the copies expire.
+    drop(client.delete(path));
+    written
+}
+
 /// Backs up the partitions of one kind, several in parallel.
 fn write_kind(
     client: &Client,
-    kind: &str,
+    (kind, query): (&str, &str),
     partitions: u32,
     file: &NewFile,
     bar: &ProgressBar,
@@ -180,7 +239,7 @@ fn write_kind(
                 break;
             }
             let partition = PartitionId::user(index).to_string();
-            let path = format!("/backup/kinds/{}/{}", encoded(kind), encoded(&partition));
+            let path = format!("/backup/kinds/{}/{}{query}", encoded(kind), encoded(&partition));
             copy_records(client, &path, file).inspect_err(|_| failed.store(true, Ordering::Relaxed))?;
             bar.inc(1);
         }

@@ -278,6 +278,19 @@ impl Client {
         self.text(&mut self.check_status(response, true)?, true)
     }
 
+    /// Sends a POST or a PUT request without a body, and ignores the body of the response.
+    pub(super) fn order(&self, method: &str, path: &str) -> Result<(), CliError> {
+        let request =
+            if method == "PUT" { self.agent.put(self.url(path)) } else { self.agent.post(self.url(path)) };
+        let mut request = request.header("accept", "application/json");
+        if let Some(token) = &self.token {
+            request = request.header("authorization", token);
+        }
+        let response = request.config().timeout_global(Some(self.timeout)).build().send_empty();
+        let response = response.map_err(|why| self.connection_error(&why, true))?;
+        self.check_status(response, true).map(drop)
+    }
+
     /// Sends a DELETE request and ignores the body of the response.
     pub(super) fn delete(&self, path: &str) -> Result<(), CliError> {
         let mut request = self.agent.delete(self.url(path)).header("accept", "application/json");

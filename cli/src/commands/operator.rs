@@ -12,8 +12,8 @@ use super::doctor::{count, lost_partitions, name_list, not_ready_reason, violati
 use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::upgrade::{data_format, format_text};
 use super::{
-    backup, check, cluster, configuration, doctor, draining, entity, exchange, founding, health, names,
-    partition, process, restore, settings, state, transfers, watch,
+    backup, check, cluster, configuration, doctor, draining, entity, exchange, founding, health, messages,
+    names, partition, process, restore, settings, state, transfers, watch,
 };
 
 /// The operator commands.
@@ -131,6 +131,11 @@ pub(super) enum OperatorCommand {
         #[command(subcommand)]
         command: entity::EntityCommand,
     },
+    /// Look after the messages that entities send: their backlog, those that fail, and dead letters.
+    Messages {
+        #[command(subcommand)]
+        command: messages::MessagesCommand,
+    },
     /// List the topics with the nodes that have subscribers.
     Topics(PlainArgs),
     /// Publish a message to a topic.
@@ -232,6 +237,7 @@ impl OperatorCommand {
                 return ignore_broken_pipe(configuration::run(&client, common.json, command));
             }
             Self::Entity { command } => command.run(&client),
+            Self::Messages { command } => command.run(&client),
             Self::Topics(_) => exchange::topics(&client, common.json),
             Self::Publish(args) => exchange::publish(&client, args),
             Self::Groups(args) => exchange::groups(&client, args),
@@ -284,6 +290,7 @@ impl OperatorCommand {
             Self::Children(args) | Self::Singletons(args) => args.common(),
             Self::Config { command } => return command.common(),
             Self::Entity { command } => command.common(),
+            Self::Messages { command } => command.common(),
             Self::Publish(args) => &args.common,
             Self::Groups(args) => &args.common,
             Self::State(command) => command.common(),

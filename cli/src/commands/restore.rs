@@ -12,9 +12,11 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use indicatif::{HumanCount, ProgressBar};
 use serde::Serialize;
+use tumen::MessageBacklog;
 use tumen::http::shapes::{
     BeginRestore, KeptByKind, RestoreStage, RestoreStatus, Restored, UnfinishedRestore,
 };
+use tumen_core::entities::WORKER_KIND;
 
 use super::archive::{Archive, FileInfo, Records};
 use super::backup::{CONCURRENCY, SUBJECTS, bar, check_without, contents, file_table};
@@ -40,6 +42,9 @@ pub(super) struct RestoreArgs {
     /// the cluster stays.
     #[arg(long)]
     overwrite: bool,
+    /// With --overwrite: drop the messages that wait in the cluster, and its dead letters. Those of the backup take their place.
+    #[arg(long, requires = "overwrite")]
+    drop_messages: bool,
     /// Verify the checksums and check whether the backup can be restored here, without writing anything.
     #[arg(long)]
     dry_run: bool,
@@ -87,6 +92,9 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     let begin = BeginRestore { backup, source: Some(source), overwrite: args.overwrite };
     let continues = check_unfinished(client, &begin)?;
     check_others(client, &archive, &files, args.overwrite || continues)?;
+    if args.overwrite && !args.drop_messages && !continues && files.iter().any(|file| has_entities(file)) {
+        check_no_messages(client)?;
+    }
     if args.dry_run {
         let wanted: Vec<FileInfo> = files.into_iter().cloned().collect();
         if args.common.json {
@@ -207,12 +215,35 @@ fn write_files(
     let writing =
         bar(files.iter().map(|file| file.records).sum(), "{msg} {bar:30} {pos}/{len} records, {elapsed}");
     if unfinished.stage == RestoreStage::Data {
+        if data.iter().any(|file| has_entities(file)) {
+            match client.delete(&format!("/backup/messages?restore={}", unfinished.id)) {
+                // A node of an older version has no messages.
+                Err(CliError::Rejected(why)) if why.code == "method_not_allowed" => {}
+                dropped => dropped?,
+            }
+        }
         data.iter().try_for_each(|file| restore(client, archive, file, &unfinished, counts, &writing))?;
         unfinished = client.post_bytes(&format!("/restore/children?restore={}", unfinished.id), b"")?.value;
     }
     children.iter().try_for_each(|file| restore(client, archive, file, &unfinished, counts, &writing))?;
     writing.finish_and_clear();
     client.delete(&format!("/restore?restore={}", unfinished.id))
+}
+
+fn has_entities(file: &FileInfo) -> bool {
+    file.records > 0 && file.kind.as_deref() == Some(WORKER_KIND)
+}
+
+/// Checks that no entity of the cluster has sent a message. One could be on its way when the restore begins.
+fn check_no_messages(client: &Client) -> Result<(), CliError> {
+    match client.get::<MessageBacklog>("/cluster/messages").map(|backlog| backlog.value) {
+        Ok(MessageBacklog { is_used: true, waiting, delayed, dead, .. }) => Err(CliError::Backup(format!(
+            "the entities of this cluster send messages ({waiting} wait, {delayed} are delayed, {dead} are dead letters), which \
+             would count twice for restored entities. Nothing was changed. --drop-messages replaces them by those of the backup"
+        ))),
+        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(()),
+        found => found.map(drop),
+    }
 }
 
 /// Checks that the cluster hosts all kinds of workers whose state is in the backup.

@@ -115,6 +115,7 @@ pub struct PausedFailback {
 /// One reason why the cluster, as a node knows it, is not healthy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Reason {
     /// This node knows no snapshot: it has not joined a cluster yet, or its cluster does not have enough nodes yet.
     NoPlan,
@@ -242,6 +243,20 @@ pub enum Reason {
         /// True if the voters, or the replicas of a partition, have too few working disks left.
         blocks_writes: bool,
     },
+    /// A message that an entity has sent has waited for long, or a backlog refuses further ones.
+    MessagesStuck {
+        /// Number of waiting messages on the nodes that report this.
+        messages: u64,
+        /// Age of the oldest.
+        seconds: u64,
+        /// Number of backlogs that are full.
+        full: u64,
+    },
+    /// Nobody took these messages. They stay until an operator retries or drops them.
+    DeadLetters {
+        /// Their number.
+        letters: u64,
+    },
 }
 
 impl Reason {
@@ -274,6 +289,8 @@ impl Reason {
             Self::DiskStalled { .. } => "disk_stalled",
             Self::RestoreUnfinished { .. } => "restore_unfinished",
             Self::EntitiesUnreadable { .. } => "entities_unreadable",
+            Self::MessagesStuck { .. } => "messages_stuck",
+            Self::DeadLetters { .. } => "dead_letters",
             Self::CertificateExpires { .. } => "certificate_expires",
             Self::CertificateExpired { .. } => "certificate_expired",
         }
@@ -320,6 +337,8 @@ impl Reason {
             | Self::KeysFull(_)
             | Self::RestoreUnfinished { .. }
             | Self::CopiesJoining { .. }
+            | Self::MessagesStuck { .. }
+            | Self::DeadLetters { .. }
             | Self::EntitiesUnreadable { .. } => About::Partitions,
             Self::CopiesBehind(_) | Self::WritesRefused(_) => About::Lag,
             Self::PrimariesUneven { .. } | Self::CopiesUneven { .. } | Self::ZonesShared { .. } => {
@@ -389,6 +408,10 @@ impl Reason {
             Self::LinkCut { links } => vec![("links", links.len() as u64)],
             Self::ZonesShared { partitions } => vec![("partitions", *partitions)],
             Self::EntitiesUnreadable { entities, .. } => vec![("entities", *entities)],
+            Self::MessagesStuck { messages, seconds, full } => {
+                vec![("full", *full), ("messages", *messages), ("seconds", *seconds)]
+            }
+            Self::DeadLetters { letters } => vec![("letters", *letters)],
             Self::CertificateExpires { expires_at, .. } | Self::CertificateExpired { expires_at, .. } => {
                 vec![("expires_at", *expires_at)]
             }
@@ -542,6 +565,17 @@ impl fmt::Display for Reason {
             }
             Self::CopiesUneven { moves } => {
                 write!(f, "replicas are unevenly distributed: {moves} have to move")
+            }
+            Self::MessagesStuck { messages, seconds, full } => {
+                let refusal = if *full > 0 { ", and further ones are refused" } else { "" };
+                write!(
+                    f,
+                    "sent messages wait ({messages}, the oldest for {seconds} s){refusal}; `tumen messages failing` shows why"
+                )
+            }
+            Self::DeadLetters { letters } => {
+                let noun = if *letters == 1 { "message" } else { "messages" };
+                write!(f, "nobody took {letters} {noun}; `tumen messages dead` lists the dead letters")
             }
             Self::EntitiesUnreadable { entities, kinds } => {
                 let (noun, kinds) = (if *entities == 1 { "entity" } else { "entities" }, kinds.join(", "));

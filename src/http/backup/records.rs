@@ -25,6 +25,8 @@ const PAGE_RECORDS: usize = 4096;
 pub(super) enum Subject {
     /// The state of one kind of worker, in one partition.
     Worker(Kind, PartitionId),
+    /// The entities and messages of one partition, in the cut with this id.
+    Cut(u64, PartitionId),
     Config,
     Meta,
     Children,
@@ -129,16 +131,21 @@ impl Page {
         Ok(())
     }
 
+    fn push_parts(&mut self, Parts { parts, next, .. }: Parts) -> Result<()> {
+        self.next = next;
+        let record = |Part { key, change }| PartRecord { key: TextBytes(key), change: TextBytes(change) };
+        parts.into_iter().try_for_each(|part| self.push(&record(part)))
+    }
+
     /// Reads the next records after a key, or the first ones if the key is empty.
     pub(super) async fn read(node: &Node, subject: &Subject, after: Bytes) -> Result<Self> {
         let mut page = Self::default();
         match subject {
             Subject::Worker(kind, partition) => {
-                let Parts { parts, next, .. } = node.read_parts(kind, *partition, after, PAGE_LEN).await?;
-                page.next = next;
-                for Part { key, change } in parts {
-                    page.push(&PartRecord { key: TextBytes(key), change: TextBytes(change) })?;
-                }
+                page.push_parts(node.read_parts(kind, *partition, after, PAGE_LEN).await?)?
+            }
+            Subject::Cut(cut, partition) => {
+                page.push_parts(node.read_cut(*cut, *partition, &after).await?)?
             }
             // The whole configuration has at most 4 MiB.
             Subject::Config => {

@@ -80,7 +80,7 @@ pub(super) async fn restore(
             let records = parse_records::<ChildRecord>(lines).map_err(without_records)?;
             write_each(records, |record| restore_child(node, record, existing)).await
         }
-        Subject::Names | Subject::Worker(..) => Err(without_records(Error::rejected(
+        Subject::Names | Subject::Worker(..) | Subject::Cut(..) => Err(without_records(Error::rejected(
             "names cannot be restored, because each belongs to the actor that registered it",
         ))),
     }

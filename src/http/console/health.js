@@ -27,6 +27,8 @@ const ADVICE = {
   writes_refused: "Lower the rate of writes, and check the replicas of this partition.",
   primaries_uneven: "Run `tumen rebalance`.",
   copies_uneven: "Run `tumen rebalance`.",
+  messages_stuck: "`tumen messages failing` shows the errors. Deploy a fix, or skip the message.",
+  dead_letters: "Read them with `tumen messages dead`, then retry or drop them.",
   entities_unreadable: "Deploy a version that reads them, or use `tumen entity show` and `tumen entity delete`.",
   keys_full: "Wait until older idempotency keys expire, or lower `idempotency_retention`. Run `tumen cluster upgrade` if the cluster still has an old data format.",
   restore_unfinished: "Run the same `tumen restore` again to continue, or `tumen restore --abandon`.",

@@ -63,6 +63,14 @@ pub struct Restored {
     pub example: Option<String>,
 }
 
+/// Response to `POST /backup/cuts`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BackupCut {
+    /// Id of a copy of all entities and their messages. `null` if no message was ever sent, so that a backup needs none.
+    pub cut: Option<u64>,
+}
+
 /// Last line of the records that `GET /backup/..` sends. Without it the records are incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndOfRecords {

@@ -50,6 +50,8 @@ pub(super) struct PrimaryState {
     immediate_replies: Vec<HeldReply>,
     /// Waiters, each with the sequence that has to be committed.
     commit_waiters: Vec<(u64, oneshot::Sender<()>)>,
+    /// Waiters, each with the sequence that a write quorum must have, in order.
+    quorum_waiters: VecDeque<(u64, oneshot::Sender<()>)>,
 }
 
 /// A reply, with the last log entry that its handler saw.
@@ -205,6 +207,24 @@ impl LocalReplica {
                 primary.commit_waiters.push((primary.logic.own_replica().last().sequence, done));
             }
         });
+    }
+
+    /// See [`WorkerLog::wait_for_quorum`](crate::partitions::replication::WorkerLog::wait_for_quorum).
+    pub(crate) fn wait_for_quorum(
+        &self,
+        fence: &Fence,
+        awaited: Option<u64>,
+        out: &mut ReplicaActions,
+    ) -> Result<Option<(u64, oneshot::Receiver<()>)>, CallError> {
+        self.with(out, |inner, _, _| {
+            let primary = inner.serving_mut(fence)?;
+            let end = primary.logic.own_replica().last().sequence;
+            Ok((Some(end) != awaited).then(|| {
+                let (done, reached) = oneshot::channel();
+                primary.quorum_waiters.push_back((end, done));
+                (end, reached)
+            }))
+        })
     }
 
     /// Opens a client session, or finds the one that this nonce has opened.
@@ -443,6 +463,13 @@ impl LockedPrimary<'_> {
         self.0.serving_mut(fence)?.append_sharing(now, fence, &Entry::Changes(changes), record).map(drop)
     }
 
+    /// The sequence of the last entry, and the number of entries that no write quorum has.
+    pub(crate) fn end_and_lag(&self, fence: &Fence) -> Option<(u64, u64)> {
+        let logic = &self.0.serving(fence).ok()?.logic;
+        let end = logic.own_replica().last().sequence;
+        Some((end, end - logic.quorum_index()))
+    }
+
     /// The handler of this request will never return.
     pub(crate) fn abandon_request(&mut self, fence: &Fence, identity: &RequestIdentity) {
         match &mut self.0.role {
@@ -536,6 +563,7 @@ impl PrimaryState {
             phase_progress: None,
             immediate_replies: Vec::new(),
             commit_waiters: Vec::new(),
+            quorum_waiters: VecDeque::new(),
         }
     }
 
@@ -561,6 +589,10 @@ impl PrimaryState {
         self.held_replies.take_up_to(commit_index, &mut out.replies);
         let is_committed = |wait: &mut (u64, oneshot::Sender<()>)| wait.0 <= commit_index;
         out.committed_waiters.extend(self.commit_waiters.extract_if(.., is_committed).map(|(_, done)| done));
+        let quorum_index = self.logic.quorum_index();
+        while let Some((_, done)) = self.quorum_waiters.pop_front_if(|wait| wait.0 <= quorum_index) {
+            out.committed_waiters.push(done);
+        }
         let own = self.logic.own_replica();
         out.are_replies_written = out.replies.iter().all(|held| own.is_in_write(held.depends_on.sequence));
         out.ready_nodes.extend(self.logic.ready_peers().cloned());

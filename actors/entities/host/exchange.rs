@@ -1,0 +1,263 @@
+//! Carries letters between partitions: sends batches and deletes what was confirmed, and accepts batches and messages from
+//! outside. [`Outbox`](tumen_core::entities::mail::Outbox) decides what to send.
+
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
+use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::entities::mail::requests::{Batch, DELIVER, Posted, Receipt, stamp};
+use tumen_core::entities::mail::{Letter, Marks, Moves, Number, Tray};
+use tumen_core::entities::split_id;
+use tumen_core::partitions::entry::Changes;
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::{Moment, PartitionId, UnixMillis};
+
+use super::letters::LETTERS_AT_ONCE;
+use super::{EntityHost, SLEEP_MAX};
+use crate::alarm::LEASE_CHECK_EVERY;
+use crate::codec;
+use crate::entities::mail::letters;
+use crate::entities::post::{backlog_full, seal};
+use crate::entities::store::{encode_reply, malformed};
+use crate::partitions::Router;
+use crate::partitions::delivery::Delivery;
+use crate::partitions::router::CallOptions;
+use crate::partitions::state_machine::DurableLog;
+
+/// Number of confirmed or due letters that one entry moves.
+const MOVED_AT_ONCE: usize = 1024;
+/// Length of the due letters in one entry without its last, in bytes.
+const MOVED_LEN: usize = 1 << 20;
+/// Time for which the rows of confirmed letters may stay, so that one entry deletes many.
+const DELETE_WITHIN: Duration = Duration::from_millis(100);
+/// Minimum interval between two updates of the node's figures.
+const REPORT_EVERY: Duration = Duration::from_millis(250);
+
+/// The batches under way, and what follows from their receipts.
+#[derive(Default)]
+pub(super) struct Couriers {
+    under_way: FuturesUnordered<BoxFuture<'static, (u32, Option<Receipt>)>>,
+    /// Letters whose rows are still to be deleted.
+    confirmed: Vec<(Tray, Number)>,
+    delete_at: Option<Instant>,
+    report_at: Option<Instant>,
+}
+
+impl EntityHost {
+    /// Accepts a batch from another partition, or from this one.
+    pub(super) fn handle_delivered(&mut self, mut delivery: Delivery) {
+        match self.accept(&delivery.take_body()) {
+            Ok(receipt) => self.mail.quorum.hold(delivery, Ok(receipt)),
+            Err(why) => delivery.reply(Err(why)),
+        }
+    }
+
+    fn accept(&mut self, body: &[u8]) -> Reply {
+        let batch: Batch = codec::decode_body(body).map_err(|_| malformed())?;
+        let new = batch.new_for(&self.mail.marks).ok_or(CallError::Overloaded)?;
+        if let Some((last, _)) = new.last() {
+            if self.cuts.is_holding(self.now.0) || !self.services.log.has_tables() {
+                return Err(CallError::Overloaded);
+            }
+            self.check_first_entity()?;
+            let letter =
+                |(_, bytes): &(Number, Bytes)| Letter::decode(bytes).map(|_| (Tray::Inbox, bytes.clone()));
+            let added = new.iter().map(letter).collect::<Option<_>>().ok_or_else(malformed)?;
+            let marks = Marks { accepted: [(batch.source, *last)].into(), ..Marks::default() };
+            let moves = Moves { added, marks, ..Moves::default() };
+            self.records.begin_entry(&mut self.records.room()).reserve(&moves)?;
+            self.log_moves(None, moves, "")?;
+            self.letters_left += new.len();
+        }
+        self.mail.is_active = true;
+        encode_reply(&Receipt { full: self.mail.inboxes.full().clone() })
+    }
+
+    /// Stores a message from outside a handler.
+    pub(super) fn handle_posted(&mut self, mut delivery: Delivery) {
+        let moves = match self.posting(&delivery) {
+            Ok(moves) => moves,
+            Err(why) => return self.reject(delivery, why),
+        };
+        drop(delivery.take_body());
+        let mut log = self.services.log.lock(self.now.1);
+        match log.begin(&mut delivery) {
+            Ok(()) => {
+                let request = Some((delivery, Ok(Bytes::new())));
+                // The request has received the error.
+                drop(self.mail.log(&mut log, request, (Changes::default(), None), (moves, "")));
+                self.letters_left += 1;
+            }
+            Err(outcome) => delivery.send_outcome(outcome),
+        }
+    }
+
+    fn posting(&self, delivery: &Delivery) -> Result<Moves, CallError> {
+        let posted: Posted<'_> = codec::decode_borrowed(&delivery.body).map_err(|_| malformed())?;
+        split_id(posted.to).ok_or_else(malformed)?;
+        if !self.services.log.has_tables() {
+            return Err(CallError::Rejected(needs_upgrade("sending a message")));
+        }
+        self.check_first_entity()?;
+        if posted.delay.is_zero() && self.mail.inboxes.full().contains_key(posted.to) {
+            return Err(backlog_full(posted.to));
+        }
+        let (due, letter) = seal(&posted, "", self.unix(), delivery.callers.trace(), self.records.table())?;
+        let moves =
+            Moves { added: vec![(due.map_or(Tray::Inbox, Tray::Delayed), letter)], ..Moves::default() };
+        self.records.begin_entry(&mut self.records.room()).reserve(&moves)?;
+        Ok(moves)
+    }
+
+    /// Logs what letters need at the end of an event.
+    pub(super) fn move_letters(&mut self) {
+        if self.is_mail_stale && !self.services.lease_guard.restore_pause().blocks_calls() {
+            self.reload_mail();
+        }
+        if !self.may_begin_letters() {
+            self.mail.lag = self.services.log.lock(self.now.1).lag();
+        }
+        self.take_receipts();
+        self.delete_confirmed();
+        self.release_delayed();
+        self.begin_ready_letters();
+        self.letters_left = LETTERS_AT_ONCE;
+    }
+
+    /// Reads the letters from the table again. Receipts for the batches under way are ignored.
+    pub(super) fn reload_mail(&mut self) {
+        (self.couriers, self.is_mail_stale) = (Couriers::default(), false);
+        self.mail.load(&self.records.read());
+        self.mail.has_changed = true;
+    }
+
+    /// Sends what a write quorum has. Returns the next time at which letters need the worker, and the next one at which they do
+    /// only if timers may run.
+    pub(super) fn send_letters(&mut self) -> [Option<Instant>; 2] {
+        let (now, fence) = (self.now.0, self.services.slot.fence());
+        let is_waiting_for_log = self.may_begin_timers() && !self.may_begin_letters();
+        if is_waiting_for_log {
+            self.mail.quorum.want();
+        }
+        let reached =
+            self.mail.quorum.poll(&self.services.log, &self.services.lease_guard, &mut self.alarm.context());
+        let pause = self.services.lease_guard.restore_pause();
+        let stamp = stamp(fence.generation, pause.version());
+        let may_send =
+            !pause.blocks_calls() && !self.is_mail_stale && self.services.lease_guard.is_open_at(self.now.1);
+        let mut outbox = self.mail.outbox.lock();
+        if let Some(reached) = reached {
+            outbox.handle_replicated(Number::first_at(LogPosition::new(fence.epoch, reached + 1)));
+        }
+        for (target, letters) in if may_send { outbox.take_batches(self.now.1) } else { Vec::new() } {
+            let batch = Batch { source: fence.partition.index, stamp, letters };
+            self.couriers.under_way.push(Box::pin(carry(self.services.router.clone(), target, batch)));
+        }
+        let has_unsent = !may_send && outbox.size().0 > 0;
+        drop(outbox);
+        // This sends the new batches. A receipt that arrives here may leave letters behind.
+        let has_receipts = self.take_receipts();
+        if self.mail.has_changed && self.couriers.report_at.is_none_or(|at| at <= now) {
+            self.mail.report(&self.records.read());
+            self.couriers.report_at = Some(now + REPORT_EVERY);
+        }
+        let instant = |at: Moment| now + at.since(self.now.1);
+        let lanes = self.mail.outbox.lock().next_at().filter(|_| may_send).map(instant);
+        let always = [
+            lanes,
+            self.couriers.delete_at,
+            self.couriers.report_at.filter(|_| self.mail.has_changed),
+            (has_unsent || self.mail.quorum.is_refused() || self.is_mail_stale)
+                .then_some(now + LEASE_CHECK_EVERY),
+            (has_receipts || is_waiting_for_log && reached.is_some()).then_some(now),
+        ];
+        let until =
+            |due: UnixMillis| Duration::from_millis(due.0.saturating_sub(self.unix().0)).min(SLEEP_MAX);
+        let with_timers = [
+            self.mail.inboxes.has_ready().then_some(now),
+            self.mail.inboxes.next_at().map(instant),
+            self.mail.next_delayed.map(|due| now + until(due)),
+        ];
+        [
+            always.into_iter().flatten().min(),
+            with_timers.into_iter().flatten().min().filter(|_| !is_waiting_for_log),
+        ]
+    }
+
+    /// Returns whether a batch has ended.
+    fn take_receipts(&mut self) -> bool {
+        let (couriers, mut has_ended) = (&mut self.couriers, false);
+        while let Poll::Ready(Some((target, receipt))) =
+            couriers.under_way.poll_next_unpin(&mut self.alarm.context())
+        {
+            couriers.confirmed.extend(self.mail.outbox.lock().handle_receipt(self.now.1, target, receipt));
+            (has_ended, self.mail.has_changed) = (true, true);
+        }
+        if !couriers.confirmed.is_empty() {
+            couriers.delete_at.get_or_insert(self.now.0 + DELETE_WITHIN);
+        }
+        has_ended
+    }
+
+    fn delete_confirmed(&mut self) {
+        let is_due = self.couriers.delete_at.take_if(|at| *at <= self.now.0).is_some();
+        while self.couriers.confirmed.len() >= if is_due { 1 } else { MOVED_AT_ONCE } {
+            let rest = self.couriers.confirmed.len().saturating_sub(MOVED_AT_ONCE);
+            let marks = Marks { has_sent: !self.mail.marks.has_sent, ..Marks::default() };
+            let moves = Moves { removed: self.couriers.confirmed[rest..].into(), marks, ..Moves::default() };
+            if self.log_moves(None, moves, "").is_err() {
+                return;
+            }
+            self.couriers.confirmed.truncate(rest);
+        }
+    }
+
+    /// Moves delayed letters that are due into the outbox.
+    fn release_delayed(&mut self) {
+        let Some(now) = self.mail.next_delayed.map(|_| self.unix()) else { return };
+        if self.mail.next_delayed > Some(now) || !self.may_begin_letters() {
+            return;
+        }
+        let (mut moves, mut len, reader) = (Moves::default(), 0, self.records.read());
+        for (tray, number, bytes) in letters(&reader, Tray::DELAYED).take(MOVED_AT_ONCE) {
+            if len >= MOVED_LEN || matches!(tray, Tray::Delayed(due) if due > now) {
+                break;
+            }
+            len += bytes.len();
+            moves.removed.push((tray, number));
+            moves.added.extend(Letter::decode(&bytes).map(|letter| match self.outbox_for(&letter) {
+                Ok(outbox) => (outbox, bytes.clone()),
+                // A backup was restored into a cluster whose partitioner doesn't accept the key.
+                Err(cause) => (Tray::Dead, Letter { cause: &cause, ..letter }.encode()),
+            }));
+        }
+        drop(reader);
+        if !moves.removed.is_empty() && self.log_moves(None, moves, "").is_err() {
+            self.paused_until = self.now.0 + LEASE_CHECK_EVERY;
+        }
+        self.mail.find_next_delayed(&self.records.read());
+    }
+}
+
+/// Sends a batch to the primary of its target, and returns the receipt.
+async fn carry(router: Router, target: u32, batch: Batch) -> (u32, Option<Receipt>) {
+    let (source, partition) = (PartitionId::user(batch.source), PartitionId::user(target));
+    let reply = match encode_reply(&batch) {
+        Ok(body) => router.call_partition(partition, DELIVER, body, CallOptions::default()).await,
+        Err(why) => Err(why),
+    };
+    match &reply {
+        Ok(_) => {}
+        Err(CallError::Rejected(error)) => {
+            tracing::warn!(%source, %partition, error, "partition refuses sent messages, they are offered again later");
+        }
+        Err(error) => tracing::debug!(%source, %partition, %error, "sent messages not confirmed, retrying"),
+    }
+    (target, reply.ok().and_then(|reply| codec::decode_body(&reply).ok()))
+}

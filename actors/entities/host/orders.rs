@@ -1,0 +1,120 @@
+//! An operator's view of a partition's letters, and orders about those that fail or are dead.
+
+use std::ops::Bound::{Excluded, Unbounded};
+
+use bytes::Bytes;
+use tumen_core::entities::mail::requests::{List, Listed, NO_SUCH_LETTER, Order};
+use tumen_core::entities::mail::{Letter, Moves, Number, Tray};
+use tumen_core::partitions::entry::Changes;
+use tumen_core::partitions::request::{CallError, Reply};
+
+use super::EntityHost;
+use super::activations::Cause;
+use crate::codec;
+use crate::entities::store::{PAGE_LEN_MAX, encode_reply, malformed};
+use crate::partitions::delivery::Delivery;
+
+impl EntityHost {
+    /// Answers a request for the backlog of the partition, or of one entity.
+    pub(super) fn backlog(&self, id: &[u8]) -> Reply {
+        match std::str::from_utf8(id).map_err(|_| malformed())? {
+            "" => encode_reply(&self.mail.backlog(&self.records.read())),
+            id => encode_reply(&(self.mail.inboxes.count_of(id) as u64)),
+        }
+    }
+
+    /// Answers a [`List`].
+    pub(super) fn list_letters(&self, body: &[u8]) -> Reply {
+        let List { are_dead, after, limit } = codec::decode_body(body).map_err(|_| malformed())?;
+        let page = |all: &mut dyn Iterator<Item = Listed>| {
+            let mut len = 0;
+            let fitting = all.take(limit as usize).take_while(|listed| {
+                let fits = len < PAGE_LEN_MAX;
+                len += listed.letter.len();
+                fits
+            });
+            encode_reply(&fitting.collect::<Vec<_>>())
+        };
+        if are_dead {
+            let (reader, key) = (self.records.read(), after.map(|after| Tray::Dead.key(after)));
+            let rows =
+                reader.items(Tray::DEAD, (key.as_deref().map_or(Unbounded, Excluded), Unbounded), false);
+            return page(&mut rows.filter_map(|row| {
+                let (_, number) = Tray::of_key(Tray::DEAD, row.key())?;
+                Some(Listed { number, letter: Bytes::copy_from_slice(row.value()) })
+            }));
+        }
+        let mut failing: Vec<_> =
+            self.mail.inboxes.failing().filter(|((number, _), _)| Some(*number) > after).collect();
+        failing.sort_unstable_by_key(|((number, _), _)| *number);
+        page(&mut failing.into_iter().filter_map(|((number, bytes), failure)| {
+            Some(Listed {
+                number: *number,
+                letter: Letter { cause: &failure.why, ..Letter::decode(bytes)? }.encode(),
+            })
+        }))
+    }
+
+    /// Carries out an [`Order`].
+    pub(super) fn handle_order(&mut self, mut delivery: Delivery) {
+        let planned = codec::decode_body(&delivery.take_body()).map_err(|_| malformed());
+        let (moves, receiver) = match planned.and_then(|(number, order)| self.plan_order(number, order)) {
+            Ok(Some(planned)) => planned,
+            Ok(None) => return self.reject(delivery, CallError::Rejected(NO_SUCH_LETTER.into())),
+            Err(why) => return self.reject(delivery, why),
+        };
+        let mut log = self.services.log.lock(self.now.1);
+        if let Err(outcome) = log.begin(&mut delivery) {
+            return delivery.send_outcome(outcome);
+        }
+        let request = Some((delivery, Ok(Bytes::new())));
+        if self.mail.log(&mut log, request, (Changes::default(), None), (moves, &receiver)).is_ok() {
+            self.mail.inboxes.resume(&receiver);
+        }
+    }
+
+    /// Returns the moves for an order, and the letter's receiver. `None`: the order is for no such letter.
+    fn plan_order(&self, number: Number, order: Order) -> Result<Option<(Moves, String)>, CallError> {
+        let dead = self.records.read().item(Tray::DEAD, &Tray::Dead.key(number)).cloned();
+        if let Some(letter) = dead.as_ref().and_then(|row| Letter::decode(row.value())) {
+            let mut moves = Moves { removed: [(Tray::Dead, number)].into(), ..Moves::default() };
+            match order {
+                Order::Retry => moves
+                    .added
+                    .push((Tray::Inbox, Letter { cause: "", since: self.unix(), ..letter }.encode())),
+                Order::Discard => {}
+                Order::Skip => return Ok(None),
+            }
+            return Ok(Some((moves, letter.to.to_owned())));
+        }
+        let failing = self.mail.inboxes.failing().find(|((failing, _), _)| *failing == number);
+        let Some((letter, failure)) =
+            failing.and_then(|((_, bytes), failure)| Some((Letter::decode(bytes)?, failure)))
+        else {
+            return Ok(None);
+        };
+        let rejected = |why: &str| Err(CallError::Rejected(why.into()));
+        let moves = match order {
+            Order::Retry => Moves::default(),
+            Order::Discard => return rejected("this message is still tried; nothing changed; skip it first"),
+            Order::Skip if self.is_handling_letter(letter.to) => {
+                return rejected(
+                    "a handler has this message right now; nothing changed; retry when it has ended",
+                );
+            }
+            Order::Skip => match self.burying(number, &letter, &failure.why) {
+                Some(moves) => moves,
+                None => {
+                    return rejected(
+                        "this partition has too many dead letters; nothing changed; drop some first",
+                    );
+                }
+            },
+        };
+        Ok(Some((moves, letter.to.to_owned())))
+    }
+
+    fn is_handling_letter(&self, id: &str) -> bool {
+        self.active.get(id).is_some_and(|activation| matches!(activation.running, Some(Cause::Letter(_))))
+    }
+}

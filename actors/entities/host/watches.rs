@@ -1,0 +1,101 @@
+//! Answers readers of events. A request for events that don't exist yet waits here for a few seconds. The primary keeps
+//! nothing else about a reader, so a slow one costs nothing, and any later primary can continue.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::entities::events::{EventId, EventPage, Watch};
+use tumen_core::entities::requests::{Envelope, QUERY};
+use tumen_core::partitions::request::CallError;
+
+use super::EntityHost;
+use crate::codec;
+use crate::entities::events;
+use crate::entities::store::{encode_reply, malformed};
+use crate::partitions::delivery::Delivery;
+
+/// Number of requests that can wait in a partition. Further ones are `Overloaded`, and their readers ask again after a pause.
+const PARKED_MAX: usize = 4096;
+/// A request waits once to twice this long, and then returns an empty page.
+const PARKED_FOR: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct Watches {
+    by_id: BTreeMap<String, Vec<Parked>>,
+    count: usize,
+    sweep_at: Option<Instant>,
+}
+
+struct Parked {
+    delivery: Delivery,
+    after: EventId,
+    since: Instant,
+}
+
+impl Watches {
+    pub(super) const fn are_waiting(&self) -> bool {
+        self.count > 0
+    }
+
+    /// Answers the requests that have waited long enough. Returns the time at which to call this again.
+    pub(super) fn expire(&mut self, now: Instant) -> Option<Instant> {
+        if self.sweep_at.take_if(|at| *at <= now).is_some() {
+            self.by_id.retain(|_, all| {
+                for Parked { delivery, after, .. } in
+                    all.extract_if(.., |parked| now >= parked.since + PARKED_FOR)
+                {
+                    self.count -= 1;
+                    delivery.reply(encode_reply(&EventPage { after, events: Vec::new() }));
+                }
+                !all.is_empty()
+            });
+        }
+        (self.count > 0).then(|| *self.sweep_at.get_or_insert(now + PARKED_FOR))
+    }
+}
+
+impl EntityHost {
+    /// Answers a [`Watch`], or lets it wait.
+    pub(super) fn handle_watch(&mut self, mut delivery: Delivery) {
+        let Ok(Watch { id, after, waits }) = codec::decode_body(&delivery.take_body()) else {
+            return delivery.reply(Err(malformed()));
+        };
+        self.mail.is_active = true;
+        let page = events::page(&self.records.read(), &id, after);
+        match after.filter(|after| waits && page.after == *after && page.events.is_empty()) {
+            None => self.mail.quorum.hold(delivery, encode_reply(&page)),
+            Some(_) if self.watches.count >= PARKED_MAX => delivery.reply(Err(CallError::Overloaded)),
+            Some(after) => {
+                self.watches.by_id.entry(id).or_default().push(Parked { delivery, after, since: self.now.0 });
+                self.watches.count += 1;
+            }
+        }
+    }
+
+    /// An entity has changed. Answers the requests that wait for it, if it has new events.
+    pub(super) fn wake_watches(&mut self, id: &str) {
+        // All requests of an entity wait for the same event.
+        let Some(first) = self.watches.by_id.get(id).and_then(|all| all.first()) else { return };
+        let page = events::page(&self.records.read(), id, Some(first.after));
+        if page.after != first.after || !page.events.is_empty() {
+            let reply = encode_reply(&page);
+            for parked in self.watches.by_id.remove(id).unwrap_or_default() {
+                self.watches.count -= 1;
+                self.mail.quorum.hold(parked.delivery, reply.clone());
+            }
+        }
+    }
+
+    /// Answers a query, and adds the id of the entity's last event. No handler can be logged between the two.
+    pub(super) fn handle_query_for_watch(&mut self, mut delivery: Delivery) {
+        let body = delivery.take_body();
+        let last = Envelope::decode(&body).map(|query| {
+            let reader = self.records.read();
+            events::last_id(&reader, reader.entity(query.id))
+        });
+        let reply = self.records.handle_read(self.now.0, QUERY, body);
+        self.mail.is_active = true;
+        self.mail.quorum.hold(delivery, reply.map(|reply| last.unwrap_or_default().append_to(&reply)));
+    }
+}

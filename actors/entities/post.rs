@@ -1,0 +1,158 @@
+//! The messages and events of a running handler. They become part of its log entry, or are dropped with its other changes.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tumen_core::UnixMillis;
+use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::entities::events::EVENT_LEN_MAX;
+use tumen_core::entities::mail::requests::Posted;
+use tumen_core::entities::mail::{
+    BACKLOG_FULL, DELAYED_LEN_MAX, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, Tray,
+};
+use tumen_core::partitions::request::CallError;
+use tumen_core::trace_context::TraceContext;
+
+use super::kind::EntityScope;
+use crate::call_chain;
+use crate::table::Table;
+
+/// Maximum length of one handler's messages and events together, in bytes.
+const POST_LEN_MAX: usize = 4 << 20;
+
+/// A partition's outbox. Its worker changes it, and handlers check its limits.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SharedOutbox(Arc<Mutex<Outbox>>);
+
+impl SharedOutbox {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Outbox> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What a handler has sent and emitted so far.
+#[derive(Debug)]
+pub struct Post {
+    outbox: SharedOutbox,
+    /// The fullest backlog to which the present handler may add.
+    pub(super) allowed: Fill,
+    /// `None` until there is something, because most handlers have nothing.
+    pub(super) produced: Option<Box<Produced>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Produced {
+    pub(super) letters: Vec<(Tray, Bytes)>,
+    pub(super) events: Vec<Bytes>,
+    /// Number of events that the entity keeps.
+    pub(super) events_kept: u32,
+    len: usize,
+}
+
+impl Post {
+    pub(super) const fn new(outbox: SharedOutbox) -> Self {
+        Self { outbox, allowed: Fill::Open, produced: None }
+    }
+
+    pub(super) fn empty_copy(&self) -> Self {
+        Self { outbox: self.outbox.clone(), allowed: self.allowed, produced: None }
+    }
+
+    /// Returns the place for something of this length.
+    fn reserve(&mut self, len: usize) -> Result<&mut Produced, CallError> {
+        let produced = self.produced.get_or_insert_default();
+        if produced.len + len > POST_LEN_MAX || produced.letters.len() >= SENT_AT_ONCE_MAX {
+            return Err(CallError::Rejected(format!(
+                "a handler may send {SENT_AT_ONCE_MAX} messages, with {POST_LEN_MAX} bytes of messages and events in all; \
+                 nothing changed; continue in a message to the entity itself"
+            )));
+        }
+        produced.len += len;
+        Ok(produced)
+    }
+}
+
+impl EntityScope {
+    /// Adds a message for an entity in the partition with the index `target`.
+    ///
+    /// # Errors
+    /// The message exceeds a limit, or its backlog is full. It was not added.
+    pub fn send(&mut self, target: u32, posted: &Posted<'_>) -> Result<(), CallError> {
+        if !self.log.has_tables() {
+            return Err(CallError::Rejected(needs_upgrade("sending a message")));
+        }
+        if posted.delay.is_zero() && self.post.outbox.lock().fill(target, posted.to) > self.post.allowed {
+            return Err(backlog_full(posted.to));
+        }
+        let trace = call_chain::current_trace();
+        let (due, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), &self.table)?;
+        self.post
+            .reserve(letter.len())?
+            .letters
+            .push((due.map_or(Tray::Outbox(target), Tray::Delayed), letter));
+        Ok(())
+    }
+
+    /// Adds an encoded event. The entity keeps its last `kept` events.
+    ///
+    /// # Errors
+    /// The event exceeds a limit. It was not added.
+    pub fn emit(&mut self, event: Bytes, kept: u32) -> Result<(), CallError> {
+        let count = self.post.produced.as_ref().map_or(0, |produced| produced.events.len());
+        let why = if !self.log.has_tables() {
+            needs_upgrade("emitting an event")
+        } else if event.len() > EVENT_LEN_MAX {
+            format!(
+                "an event has at most {EVENT_LEN_MAX} bytes, this one has {}; nothing changed",
+                event.len()
+            )
+        } else if count >= kept as usize {
+            format!(
+                "a handler may emit as many events as its entity keeps: {kept} (EVENTS_KEPT); nothing changed"
+            )
+        } else {
+            // Short events count with their rows.
+            let produced = self.post.reserve(event.len() + 32)?;
+            produced.events_kept = kept;
+            produced.events.push(event);
+            return Ok(());
+        };
+        Err(CallError::Rejected(why))
+    }
+}
+
+/// Creates the letter for a message. Also returns its due time, if it is delayed.
+pub(super) fn seal(
+    &Posted { to, message, name, delay, body }: &Posted<'_>,
+    from: &str,
+    now: UnixMillis,
+    trace: Option<&TraceContext>,
+    table: &Table,
+) -> Result<(Option<UnixMillis>, Bytes), CallError> {
+    if body.len() > MESSAGE_LEN_MAX {
+        return Err(CallError::Rejected(format!(
+            "a sent message has at most {MESSAGE_LEN_MAX} bytes, this one has {}; nothing changed",
+            body.len()
+        )));
+    }
+    let due = (!delay.is_zero()).then(|| after(now, delay));
+    if due.is_some() && table.read().committed_len(Tray::DELAYED) >= DELAYED_LEN_MAX {
+        return Err(CallError::Rejected(format!(
+            "{BACKLOG_FULL}: this partition has {DELAYED_LEN_MAX} bytes of delayed ones; nothing changed; retry later"
+        )));
+    }
+    let (since, trace) = (due.unwrap_or(now), &Letter::trace_text(trace));
+    Ok((due, Letter { to, from, message, name, since, trace, rejection: "", cause: "", body }.encode()))
+}
+
+/// Rounds up, because `now` is rounded down and a message must not come early.
+fn after(now: UnixMillis, delay: Duration) -> UnixMillis {
+    UnixMillis(now.0.saturating_add(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)).saturating_add(1))
+}
+
+pub(super) fn backlog_full(to: &str) -> CallError {
+    CallError::Rejected(format!(
+        "{BACKLOG_FULL}: too many wait for {to:?} or for its partition; nothing changed; retry later, and see `tumen messages failing`"
+    ))
+}

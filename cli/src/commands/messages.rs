@@ -1,0 +1,167 @@
+//! `tumen messages`: the backlog of sent messages, those that fail, and dead letters.
+
+use clap::{Args, Subcommand};
+use tumen::http::shapes::UndeliveredMessages;
+use tumen::{MessageBacklog, UndeliveredMessage};
+
+use super::client::{CliError, Client, CommonArgs, encoded};
+use super::output::{print_line, show, table};
+
+/// Number of characters of a message or an error in a table.
+const SHOWN_LEN: usize = 160;
+
+/// Subcommands of `tumen messages`.
+#[derive(Debug, Subcommand)]
+pub(super) enum MessagesCommand {
+    /// Count the messages that wait, fail, are delayed or are dead.
+    Status(CommonArgs),
+    /// List the messages whose handlers have failed. They are tried again, and later messages for the same entity wait.
+    Failing(ListArgs),
+    /// List the dead letters: messages that nobody took. They stay until you retry or drop them.
+    Dead(ListArgs),
+    /// Deliver dead letters again, or end the pause of failing messages.
+    Retry(OrderArgs),
+    /// Make failing messages dead letters, so that their receivers go on with the next.
+    Skip(OrderArgs),
+    /// Delete dead letters. This can't be undone: what their senders have done stays without its counterpart.
+    Drop(OrderArgs),
+}
+
+/// Options of a list.
+#[derive(Debug, Args)]
+pub(super) struct ListArgs {
+    /// Show at most this many. With --json each is one line, with all its fields.
+    #[arg(long, default_value_t = 100)]
+    limit: usize,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// The messages that an order is for.
+#[derive(Debug, Args)]
+pub(super) struct OrderArgs {
+    /// Ids from `tumen messages dead` or `tumen messages failing`.
+    #[arg(required_unless_present = "all", value_name = "ID")]
+    ids: Vec<String>,
+    /// All dead letters, or for `skip` all failing messages.
+    #[arg(long, conflicts_with = "ids")]
+    all: bool,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+impl MessagesCommand {
+    /// Options for the node to contact.
+    pub(super) const fn common(&self) -> &CommonArgs {
+        match self {
+            Self::Status(common) => common,
+            Self::Failing(args) | Self::Dead(args) => &args.common,
+            Self::Retry(args) | Self::Skip(args) | Self::Drop(args) => &args.common,
+        }
+    }
+
+    pub(super) fn run(&self, client: &Client) -> Result<(), CliError> {
+        let path = |id: &str, order: &str| format!("/cluster/messages/{}{order}", encoded(id));
+        match self {
+            Self::Status(common) => show(&client.get("/cluster/messages")?, common.json, status_text),
+            Self::Failing(args) => list(client, "failing", args),
+            Self::Dead(args) => list(client, "dead", args),
+            Self::Retry(args) => {
+                order(client, ("dead", "retried"), args, |id| client.order("POST", &path(id, "/retry")))
+            }
+            Self::Skip(args) => {
+                order(client, ("failing", "skipped"), args, |id| client.order("POST", &path(id, "/skip")))
+            }
+            Self::Drop(args) => order(client, ("dead", "dropped"), args, |id| client.delete(&path(id, ""))),
+        }
+    }
+}
+
+fn status_text(backlog: &MessageBacklog) -> String {
+    let MessageBacklog { waiting, waiting_bytes, oldest_ms, failing, full, delayed, dead, .. } = *backlog;
+    let oldest = format!("{:.1} s", oldest_ms as f64 / 1000.0);
+    let [waiting, bytes, failing, full, delayed, dead] =
+        [waiting, waiting_bytes, failing, full, delayed, dead].map(|it| it.to_string());
+    table(
+        ["WAITING", "BYTES", "OLDEST", "FAILING", "FULL", "DELAYED", "DEAD"],
+        [[waiting, bytes, oldest, failing, full, delayed, dead]],
+    )
+}
+
+/// Passes up to `limit` messages of a list to `each`.
+fn read(
+    client: &Client,
+    list: &str,
+    mut limit: usize,
+    mut each: impl FnMut(UndeliveredMessage) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let mut after = String::new();
+    while limit > 0 {
+        let path = format!("/cluster/messages/{list}?limit={}&after={}", limit.min(1000), encoded(&after));
+        let page = client.get::<UndeliveredMessages>(&path)?.value.messages;
+        let Some(last) = page.last() else { break };
+        (after, limit) = (last.id.clone(), limit.saturating_sub(page.len()));
+        page.into_iter().try_for_each(&mut each)?;
+    }
+    Ok(())
+}
+
+fn list(client: &Client, list: &str, args: &ListArgs) -> Result<(), CliError> {
+    let mut rows = Vec::new();
+    read(client, list, args.limit, |found| {
+        if args.common.json {
+            return Ok(print_line(serde_json::json!(found))?);
+        }
+        let returned = found.returned.map(|why| format!("returned ({why}); ")).unwrap_or_default();
+        let message = format!("{} {}", found.name, found.message);
+        let from = found.from.unwrap_or_else(|| "-".into());
+        rows.push([found.id, found.to, from, message, returned + &found.error].map(|text| shown(&text)));
+        Ok(())
+    })?;
+    match rows.len() {
+        _ if args.common.json => {}
+        0 => print_line(format_args!("no message is {list}"))?,
+        count => {
+            print_line(table(["ID", "TO", "FROM", "MESSAGE", "ERROR"], rows))?;
+            if count >= args.limit {
+                print_line("there may be more; raise --limit")?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Shortens users' text, and keeps its control characters from the terminal.
+fn shown(text: &str) -> String {
+    let letters = text.chars().take(SHOWN_LEN).map(|letter| if letter.is_control() { '?' } else { letter });
+    letters.chain(text.chars().nth(SHOWN_LEN).map(|_| '…')).collect()
+}
+
+fn order(
+    client: &Client,
+    (list, done): (&str, &str),
+    args: &OrderArgs,
+    carry_out: impl Fn(&str) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    // The list comes first, because a letter that dies again would get onto it once more.
+    let mut ids = args.ids.clone();
+    read(client, list, if args.all { usize::MAX } else { 0 }, |found| {
+        ids.push(found.id);
+        Ok(())
+    })?;
+    let mut count = 0;
+    for id in &ids {
+        match carry_out(id) {
+            Ok(()) => count += 1,
+            Err(CliError::Rejected(why)) if args.all && why.code == "not_found" => {}
+            Err(why) if count > 0 => return Err(why.after_partial_change()),
+            Err(why) => return Err(why),
+        }
+    }
+    let text = if args.common.json {
+        serde_json::json!({ done: count }).to_string()
+    } else {
+        format!("{count} {done}")
+    };
+    Ok(print_line(text)?)
+}

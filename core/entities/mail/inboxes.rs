@@ -1,0 +1,193 @@
+//! The accepted letters of a partition by their receivers, and the pauses after a handler has failed.
+//!
+//! An entity takes its letters in order, so one that fails delays the later ones of that entity, and no others.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Fill, Letter, Number};
+use crate::{Moment, UnixMillis};
+
+/// First pause after a failure. It doubles up to [`PAUSE_MAX`].
+const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// The inboxes of the entities that have letters, at the end of a primary's log.
+#[derive(Debug, Default)]
+pub struct Inboxes {
+    by_id: BTreeMap<Arc<str>, Inbox>,
+    /// Entities whose first letter may begin, and that no ending handler will look at.
+    ready: VecDeque<Arc<str>>,
+    /// Ends of the pauses.
+    pauses: BTreeSet<(Moment, Arc<str>)>,
+    full: BTreeMap<String, Fill>,
+    count: usize,
+    len: usize,
+}
+
+#[derive(Debug)]
+struct Inbox {
+    id: Arc<str>,
+    letters: VecDeque<(Number, Bytes)>,
+    len: usize,
+    is_in_ready: bool,
+    paused_until: Option<Moment>,
+    failure: Option<Failure>,
+}
+
+/// The failures of an entity's first letter under this primary.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    /// Time of the first.
+    pub since: Moment,
+    /// Their number.
+    pub count: u32,
+    /// Reason of the last.
+    pub why: String,
+}
+
+impl Inboxes {
+    /// Adds a letter that was logged. Numbers must rise.
+    pub fn push(&mut self, number: Number, letter: &Bytes) {
+        let Some(Letter { to, .. }) = Letter::decode(letter) else { return };
+        if !self.by_id.contains_key(to) {
+            let (id, letters): (Arc<str>, _) = (to.into(), VecDeque::new());
+            self.ready.push_back(Arc::clone(&id));
+            let inbox = Inbox {
+                id: Arc::clone(&id),
+                letters,
+                len: 0,
+                is_in_ready: true,
+                paused_until: None,
+                failure: None,
+            };
+            self.by_id.insert(id, inbox);
+        }
+        let Some(inbox) = self.by_id.get_mut(to) else { return };
+        inbox.letters.push_back((number, letter.clone()));
+        (inbox.len, self.len, self.count) =
+            (inbox.len + letter.len(), self.len + letter.len(), self.count + 1);
+        inbox.record_fill(&mut self.full);
+    }
+
+    /// Removes a letter whose deletion was logged. The caller must go on with the next one, or [defer](Self::defer) it.
+    pub fn remove(&mut self, id: &str, number: Number) {
+        let Some(inbox) = self.by_id.get_mut(id) else { return };
+        let at = inbox.letters.binary_search_by_key(&number, |(number, _)| *number);
+        let Some((_, letter)) = at.ok().and_then(|at| inbox.letters.remove(at)) else { return };
+        (inbox.len, self.len, self.count) =
+            (inbox.len - letter.len(), self.len - letter.len(), self.count - 1);
+        inbox.failure = None;
+        inbox.end_pause(&mut self.pauses);
+        inbox.record_fill(&mut self.full);
+        if inbox.letters.is_empty() {
+            self.by_id.remove(id);
+        }
+    }
+
+    /// The first letter of an entity could begin, but has to wait. [`Self::take_ready`] returns the entity again.
+    pub fn defer(&mut self, id: &str) {
+        if let Some(inbox) = self.by_id.get_mut(id).filter(|inbox| !inbox.is_in_ready) {
+            inbox.is_in_ready = true;
+            self.ready.push_back(Arc::clone(&inbox.id));
+        }
+    }
+
+    /// Takes out the next entity whose first letter may begin.
+    pub fn take_ready(&mut self) -> Option<Arc<str>> {
+        let id = self.ready.pop_front()?;
+        self.by_id.get_mut(&id).into_iter().for_each(|inbox| inbox.is_in_ready = false);
+        Some(id)
+    }
+
+    /// The first letter of an entity has failed, and pauses.
+    pub fn handle_failed(&mut self, now: Moment, id: &str, why: String) -> Option<&Failure> {
+        let inbox = self.by_id.get_mut(id)?;
+        let (since, count) =
+            inbox.failure.as_ref().map_or((now, 0), |failure| (failure.since, failure.count));
+        let until = now + (PAUSE * (1 << count.min(10))).min(PAUSE_MAX);
+        inbox.end_pause(&mut self.pauses);
+        inbox.paused_until = Some(until);
+        self.pauses.insert((until, Arc::clone(&inbox.id)));
+        Some(inbox.failure.insert(Failure { since, count: count.saturating_add(1), why }))
+    }
+
+    /// Ends the pauses that are over.
+    pub fn handle_time(&mut self, now: Moment) {
+        while let Some((_, id)) = self.pauses.first().filter(|(until, _)| *until <= now).cloned() {
+            self.resume(&id);
+        }
+    }
+
+    /// Ends the pause of an entity.
+    pub fn resume(&mut self, id: &str) {
+        self.by_id.get_mut(id).into_iter().for_each(|inbox| inbox.end_pause(&mut self.pauses));
+        self.defer(id);
+    }
+
+    /// The letter that an entity takes next, unless it pauses.
+    #[inline]
+    pub fn next_of(&self, id: &str) -> Option<&(Number, Bytes)> {
+        self.by_id.get(id).filter(|inbox| inbox.paused_until.is_none())?.letters.front()
+    }
+
+    /// The failures of an entity's first letter.
+    pub fn failure_of(&self, id: &str) -> Option<&Failure> {
+        self.by_id.get(id)?.failure.as_ref()
+    }
+
+    /// Number of an entity's letters.
+    pub fn count_of(&self, id: &str) -> usize {
+        self.by_id.get(id).map_or(0, |inbox| inbox.letters.len())
+    }
+
+    /// The first letters that have failed.
+    pub fn failing(&self) -> impl Iterator<Item = (&(Number, Bytes), &Failure)> {
+        self.by_id.values().filter_map(|inbox| Some((inbox.letters.front()?, inbox.failure.as_ref()?)))
+    }
+
+    /// True if [`Self::take_ready`] returns an entity.
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// End of the first pause.
+    pub fn next_at(&self) -> Option<Moment> {
+        self.pauses.first().map(|(until, _)| *until)
+    }
+
+    /// The entities whose inboxes are not [`Fill::Open`].
+    pub const fn full(&self) -> &BTreeMap<String, Fill> {
+        &self.full
+    }
+
+    /// Number of letters, and their length in bytes.
+    pub const fn size(&self) -> (usize, usize) {
+        (self.count, self.len)
+    }
+
+    /// Time since which the first letter of an entity has waited longest.
+    pub fn oldest(&self) -> Option<UnixMillis> {
+        self.by_id.values().filter_map(|inbox| Some(Letter::decode(&inbox.letters.front()?.1)?.since)).min()
+    }
+}
+
+impl Inbox {
+    fn end_pause(&mut self, pauses: &mut BTreeSet<(Moment, Arc<str>)>) {
+        if let Some(until) = self.paused_until.take() {
+            pauses.remove(&(until, Arc::clone(&self.id)));
+        }
+    }
+
+    fn record_fill(&self, full: &mut BTreeMap<String, Fill>) {
+        match (Fill::of(self.letters.len(), self.len), full.get_mut(&*self.id)) {
+            (Fill::Open, None) => {}
+            (Fill::Open, Some(_)) => drop(full.remove(&*self.id)),
+            (fill, Some(known)) => *known = fill,
+            (fill, None) => drop(full.insert(self.id.to_string(), fill)),
+        }
+    }
+}

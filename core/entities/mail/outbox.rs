@@ -1,0 +1,153 @@
+//! Decides which letters a partition's primary sends next.
+//!
+//! ```text
+//!  logged ─ a write quorum has it ─▶ in a batch ─┬─ receipt ─▶ confirmed: its row is deleted
+//!                                        ▲       └─ none ─▶ pause ─┐
+//!                                        └─────────────────────────┘
+//! ```
+//!
+//! Each target partition has a *lane* with at most one batch under way. A batch always begins with the first letter that is
+//! not confirmed, so the receiver never sees a gap. A lane that fails delays no other.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::requests::Receipt;
+use super::{Fill, Letter, Number, Tray};
+use crate::{Moment, UnixMillis};
+
+/// Maximum number of letters in a batch.
+const BATCH_COUNT_MAX: usize = 1024;
+/// Length of a batch without its last letter, in bytes.
+const BATCH_LEN: usize = 512 << 10;
+/// First pause after a batch without a receipt. It doubles up to [`PAUSE_MAX`].
+const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Interval at which an idle lane asks whether its full receivers have room again.
+const ASK_EVERY: Duration = Duration::from_millis(250);
+
+/// The letters that have not been confirmed, at the end of a primary's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Outbox {
+    lanes: BTreeMap<u32, Lane>,
+    /// The lanes without a batch under way.
+    idle: BTreeSet<u32>,
+    /// A write quorum has all letters below this number.
+    replicated: Number,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Lane {
+    letters: VecDeque<(Number, Bytes)>,
+    /// Their length in bytes.
+    len: usize,
+    /// Number of letters in the batch under way.
+    sent: Option<usize>,
+    /// Number of batches in a row without a receipt.
+    failures: u32,
+    /// End of the pause after a failure, or the time to ask about `full`.
+    wake_at: Moment,
+    /// The receivers that the last receipt named.
+    full: BTreeMap<String, Fill>,
+}
+
+impl Outbox {
+    /// Adds a letter that was logged. Numbers must rise.
+    pub fn push(&mut self, target: u32, number: Number, letter: Bytes) {
+        let lane = self.lanes.entry(target).or_default();
+        lane.len += letter.len();
+        lane.letters.push_back((number, letter));
+        if lane.sent.is_none() {
+            self.idle.insert(target);
+        }
+    }
+
+    /// A write quorum has all letters below this number.
+    pub fn handle_replicated(&mut self, before: Number) {
+        self.replicated = self.replicated.max(before);
+    }
+
+    /// Returns the batches to send, each with its target. One without letters only asks for a receipt.
+    pub fn take_batches(&mut self, now: Moment) -> Vec<(u32, Vec<(Number, Bytes)>)> {
+        let (mut batches, Self { lanes, idle, replicated }) = (Vec::new(), self);
+        idle.retain(|target| {
+            let Some(lane) = lanes.get_mut(target) else { return false };
+            let is_due = now >= lane.wake_at;
+            if lane.failures > 0 && !is_due {
+                return true;
+            }
+            let mut len = 0;
+            let letters = lane.letters.iter().take(BATCH_COUNT_MAX).take_while(|(number, letter)| {
+                let fits = number < replicated && len < BATCH_LEN;
+                len += letter.len();
+                fits
+            });
+            let letters: Vec<_> = letters.cloned().collect();
+            if letters.is_empty() && (!is_due || lane.full.is_empty()) {
+                return true;
+            }
+            lane.sent = Some(letters.len());
+            batches.push((*target, letters));
+            false
+        });
+        batches
+    }
+
+    /// The batch for `target` has ended, with a receipt or without. Returns the letters whose rows may be deleted.
+    pub fn handle_receipt(
+        &mut self,
+        now: Moment,
+        target: u32,
+        receipt: Option<Receipt>,
+    ) -> Vec<(Tray, Number)> {
+        let Some(lane) = self.lanes.get_mut(&target) else { return Vec::new() };
+        let (sent, mut confirmed) = (lane.sent.take().unwrap_or(0), Vec::new());
+        if let Some(Receipt { full }) = receipt {
+            for (number, letter) in lane.letters.drain(..sent) {
+                lane.len -= letter.len();
+                confirmed.push((Tray::Outbox(target), number));
+            }
+            (lane.full, lane.failures, lane.wake_at) = (full, 0, now + ASK_EVERY);
+        } else {
+            lane.wake_at = now + (PAUSE * (1 << lane.failures.min(8))).min(PAUSE_MAX);
+            lane.failures = lane.failures.saturating_add(1);
+        }
+        if lane.letters.is_empty() && lane.full.is_empty() {
+            self.lanes.remove(&target);
+        } else {
+            self.idle.insert(target);
+        }
+        confirmed
+    }
+
+    /// Time at which [`Self::take_batches`] has something to send without another event.
+    pub fn next_at(&self) -> Option<Moment> {
+        let idle = self.idle.iter().filter_map(|target| self.lanes.get(target));
+        idle.filter(|lane| lane.failures > 0 || !lane.full.is_empty()).map(|lane| lane.wake_at).min()
+    }
+
+    /// How full the way to an entity is: the lane to its partition, and its inbox as of the last receipt.
+    pub fn fill(&self, target: u32, id: &str) -> Fill {
+        let fill = |lane: &Lane| {
+            Fill::of(lane.letters.len(), lane.len).max(lane.full.get(id).copied().unwrap_or_default())
+        };
+        self.lanes.get(&target).map(fill).unwrap_or_default()
+    }
+
+    /// Number of letters, and their length in bytes.
+    pub fn size(&self) -> (usize, usize) {
+        self.lanes.values().fold((0, 0), |(count, len), lane| (count + lane.letters.len(), len + lane.len))
+    }
+
+    /// Number of lanes that refuse letters.
+    pub fn full_count(&self) -> usize {
+        self.lanes.values().filter(|lane| Fill::of(lane.letters.len(), lane.len) > Fill::Open).count()
+    }
+
+    /// Time since which the first letter of a lane has waited longest.
+    pub fn oldest(&self) -> Option<UnixMillis> {
+        self.lanes.values().filter_map(|lane| Some(Letter::decode(&lane.letters.front()?.1)?.since)).min()
+    }
+}

@@ -1,0 +1,115 @@
+use std::time::Duration;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+
+use super::requests::Receipt;
+use super::*;
+use crate::partitions::request::MessageId;
+use crate::table::collections::decode_items;
+use crate::{Moment, UnixMillis};
+
+const fn letter<'a>(to: &'a str, body: &'a [u8]) -> Letter<'a> {
+    let (message, since) = (MessageId(7), UnixMillis(5));
+    Letter { to, from: "a/1", message, name: "Pay", since, trace: "", rejection: "", cause: "", body }
+}
+
+const fn at(millis: u64) -> Moment {
+    Moment::from_millis(millis)
+}
+
+#[test]
+fn a_letter_returns_once_and_only_to_an_entity() {
+    let back = letter("b/2", b"x").returned(UnixMillis(9), "").unwrap();
+    assert_eq!((back.to, back.from, back.is_returned()), ("a/1", "b/2", true));
+    assert_eq!(back.returned(UnixMillis(9), "no"), None);
+    assert_eq!(Letter { from: "", ..letter("b/2", b"") }.returned(UnixMillis(9), "no"), None);
+}
+
+#[test]
+fn moves_and_marks_read_back() {
+    let trays = [Tray::Outbox(3), Tray::Inbox, Tray::Delayed(UnixMillis(8)), Tray::Dead];
+    let marks = Marks { accepted: [(2, Number(9))].into(), restored: 4, has_sent: true };
+    let added = trays.map(|tray| (tray, Bytes::new())).into();
+    let moves = Moves { added, marks: marks.clone(), ..Moves::default() };
+    let (mut found, mut mark_rows) = (Vec::new(), Vec::new());
+    for change in moves.changes(Number(100)) {
+        let read = decode_items(&change, |id, row| match Tray::of_key(id, row.key()) {
+            Some(place) => found.push(place),
+            None => mark_rows.push(row),
+        });
+        read.unwrap();
+    }
+    assert_eq!(
+        found,
+        (100..).map(Number).zip(trays).map(|(number, tray)| (tray, number)).collect::<Vec<_>>()
+    );
+    assert_eq!(Marks::of(mark_rows.iter()), marks);
+}
+
+#[test]
+fn a_lane_that_fails_or_has_a_full_receiver_delays_no_other_letter() {
+    let mut outbox = Outbox::default();
+    let targets =
+        |batches: Vec<(u32, Vec<_>)>| Vec::from_iter(batches.iter().map(|(to, all)| (*to, all.len())));
+    outbox.push(1, Number(1), Bytes::new());
+    outbox.push(2, Number(2), Bytes::new());
+    assert_eq!(targets(outbox.take_batches(at(0))), []);
+    outbox.handle_replicated(Number(9));
+    assert_eq!(targets(outbox.take_batches(at(0))), [(1, 1), (2, 1)]);
+    assert_eq!(outbox.handle_receipt(at(1), 1, None), []);
+    let full = Receipt { full: [("b/2".to_owned(), Fill::Full)].into() };
+    assert_eq!(outbox.handle_receipt(at(1), 2, Some(full.clone())), [(Tray::Outbox(2), Number(2))]);
+    assert_eq!((outbox.fill(2, "b/2"), outbox.fill(2, "b/3")), (Fill::Full, Fill::Open));
+    outbox.push(2, Number(3), Bytes::new());
+    assert_eq!(targets(outbox.take_batches(at(2))), [(2, 1)]);
+    outbox.handle_receipt(at(3), 2, Some(full));
+    assert_eq!(outbox.next_at(), Some(at(11)));
+    assert_eq!(targets(outbox.take_batches(at(253))), [(1, 1), (2, 0)]);
+    outbox.handle_receipt(at(254), 2, Some(Receipt::default()));
+    assert_eq!(outbox.fill(2, "b/2"), Fill::Open);
+}
+
+#[test]
+fn pauses_grow_and_end_with_their_letter() {
+    let (mut inboxes, mut now, mut pauses) = (Inboxes::default(), at(0), Vec::new());
+    (1..=2).for_each(|number| inboxes.push(Number(number), &letter("b/2", b"").encode()));
+    for _ in 0..12 {
+        assert_eq!(inboxes.take_ready().as_deref(), Some("b/2"));
+        inboxes.handle_failed(now, "b/2", "no".into());
+        assert!(inboxes.next_of("b/2").is_none());
+        pauses.push(inboxes.next_at().unwrap().since(now));
+        now = inboxes.next_at().unwrap();
+        inboxes.handle_time(now);
+    }
+    assert_eq!([pauses[0], pauses[1], pauses[11]], [100, 200, 60_000].map(Duration::from_millis));
+    inboxes.handle_failed(now, "b/2", "no".into());
+    inboxes.remove("b/2", Number(1));
+    assert_eq!((inboxes.next_of("b/2").unwrap().0, inboxes.next_at()), (Number(2), None));
+    assert_eq!(inboxes.failing().count(), 0);
+}
+
+#[test]
+fn an_inbox_is_full_by_its_bytes_and_opens_again() {
+    let (mut inboxes, large) = (Inboxes::default(), letter("b/2", &vec![0; MESSAGE_LEN_MAX]).encode());
+    let fills = (0..32).map(|number| {
+        inboxes.push(Number(number), &large);
+        inboxes.full().get("b/2").copied()
+    });
+    let fills: Vec<_> = fills.collect();
+    assert_eq!([fills[6], fills[7], fills[31]], [None, Some(Fill::Full), Some(Fill::Overfull)]);
+    (0..32).for_each(|number| inboxes.remove("b/2", Number(number)));
+    assert_eq!((inboxes.size(), inboxes.full().len()), ((0, 0), 0));
+}
+
+proptest! {
+    #[test]
+    fn a_letter_reads_back_and_no_part_of_one_panics(key in ".{1,20}", why in ".{0,20}", body: Vec<u8>, cut: usize) {
+        let to = format!("b/{key}");
+        let letter = Letter { rejection: &why, cause: &why, ..letter(&to, &body) };
+        let bytes = letter.encode();
+        prop_assert_eq!(Letter::decode(&bytes), Some(letter));
+        let end = cut % bytes.len();
+        prop_assert_eq!(Letter::decode(&bytes[..end]).is_some(), end >= bytes.len() - body.len());
+    }
+}

@@ -1,0 +1,109 @@
+//! Events that handlers emit, and streams of them.
+
+use futures_util::{Stream, StreamExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::events::{EventId, QUERY_FOR_WATCH};
+
+use super::context::EntityContext;
+use super::entity_ref::EntityRef;
+use super::traits::{Entity, EntityAsyncQuery};
+use crate::error::{Error, Result};
+use crate::node::EncodedMessage;
+use crate::worker::{Message, decode, encode_named_after};
+
+/// An entity that tells readers about its changes. [`EntityContext::emit`] adds an event, and [`EntityRef::watch`] reads them.
+#[diagnostic::on_unimplemented(
+    message = "the entity `{Self}` has no events",
+    note = "name their type by implementing `EntityEvents` for it"
+)]
+pub trait EntityEvents: Entity {
+    /// Type of the events. It is encoded with field names, and evolves as a message does.
+    type Event: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Number of its last events that each entity keeps for readers that are late. Default: 1,024.
+    const EVENTS_KEPT: u32 = 1024;
+}
+
+/// An item of [`EntityRef::watch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Watched<T> {
+    /// The next event.
+    Event {
+        /// Its id. Watch from there to continue after it.
+        id: EventId,
+        /// The event.
+        event: T,
+    },
+    /// The events after the last one aren't there: the entity keeps only newer ones, or it was deleted or restored from a backup.
+    /// The stream goes on with the oldest event that it has. To be exact again, begin anew with [`EntityRef::query_for_watch`].
+    Missed {
+        /// The place before that event.
+        id: EventId,
+    },
+}
+
+impl<E: EntityEvents> EntityContext<E> {
+    /// Emits an event. It is stored with this handler's changes, or not at all. No reader can delay the handler.
+    ///
+    /// # Errors
+    /// The event has more than 64 KiB, or this handler has emitted [`EntityEvents::EVENTS_KEPT`] already. It was not emitted.
+    pub fn emit(&mut self, event: &E::Event) -> Result<()> {
+        let event = encode_named_after(|_| {}, event)
+            .map_err(|why| Error::rejected(format!("an event of {} cannot be encoded: {why}", E::KIND)))?;
+        Ok(self.scope.emit(event, E::EVENTS_KEPT)?)
+    }
+}
+
+impl<E: EntityEvents> EntityRef<E> {
+    /// Returns the entity's events after this one, in order and without gaps, through moves and failovers. Pass
+    /// [`EventId::START`], the last id that you have seen, or that of [`Self::query_for_watch`].
+    ///
+    /// The stream reads only as fast as you do, and ends when this node stops. It yields an error and continues if the
+    /// partition hasn't answered for 30 s, or in place of an event that this program can't read.
+    pub fn watch(
+        &self,
+        after: EventId,
+    ) -> impl Stream<Item = Result<Watched<E::Event>>> + Send + Unpin + use<E> {
+        self.node.watch_entity(E::KIND, self.key(), Some(after)).map(|watched| match watched? {
+            Watched::Missed { id } => Ok(Watched::Missed { id }),
+            Watched::Event { id, event } => {
+                decode(&event, Encoding::Named).map(|event| Watched::Event { id, event }).map_err(|why| {
+                    Error::rejected(format!("the event {id} of {} cannot be read: {why}", E::KIND))
+                })
+            }
+        })
+    }
+
+    /// Returns the id of the entity's last event, to watch from now on.
+    ///
+    /// # Errors
+    /// As [`Self::query`].
+    pub async fn last_event(&self) -> Result<EventId> {
+        self.node.last_event(E::KIND, self.key()).await
+    }
+
+    /// As [`Self::query`]. Also returns the id of the last event whose change the reply contains, to watch from exactly there.
+    ///
+    /// # Errors
+    /// As [`Self::query`].
+    pub async fn query_for_watch<M: Message>(&self, message: M) -> Result<(M::Reply, EventId)>
+    where
+        E: EntityAsyncQuery<M>,
+    {
+        let ((body, _), node, key) = (self.envelope(&message)?, &self.node, self.key().as_bytes());
+        drop(message);
+        node.check_served(|| node.partition_of(key))?;
+        let mut reply = node.runtime().router().call(key, QUERY_FOR_WATCH, body, node.call_options()).await;
+        node.check_cause(&reply, || node.partition_of(key))?;
+        let last = reply.as_mut().ok().and_then(EventId::take_from).unwrap_or_default();
+        Ok((EncodedMessage::reply(Encoding::Named, reply).decode::<M>()?, last))
+    }
+}
+
+/// Converts a stored event into JSON.
+pub(super) fn event_as_json<E: EntityEvents>(event: &[u8]) -> Result<String, String> {
+    let event: E::Event = decode(event, Encoding::Named).map_err(|why| why.to_string())?;
+    serde_json::to_string(&event).map_err(|why| why.to_string())
+}

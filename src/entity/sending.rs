@@ -1,0 +1,176 @@
+//! Messages that are stored and delivered once, and that nobody waits for.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tumen_actors::partitions::router::CallOptions;
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::mail::Letter;
+use tumen_core::entities::mail::requests::Posted;
+use tumen_core::entities::split_id;
+use tumen_core::partitions::request::{CallError, MessageId};
+
+use super::context::EntityContext;
+use super::entity_ref::EntityRef;
+use super::traits::{Entity, EntityHandler};
+use crate::error::{Error, Result, TypedError};
+use crate::node::{KeyedContent, Node};
+use crate::worker::{Message, decode, encode_named_after};
+
+/// A message that entities of the kind `E` handle. It holds wherever `E` implements [`EntityHandler`].
+#[diagnostic::on_unimplemented(
+    message = "the entity `{E}` has no handler for `{Self}`",
+    label = "`{E}` can't receive this message"
+)]
+pub trait MessageFor<E>: Message {}
+
+impl<M: Message, E: EntityHandler<M>> MessageFor<E> for M {}
+
+impl<E: Entity> EntityContext<E> {
+    /// Sends a message to the entity of the kind `O` with this key, which may be this entity. Nobody waits for it.
+    ///
+    /// The message is stored with this handler's changes, or not at all. It changes its receiver once, through all failovers
+    /// and restarts, and after the messages that this entity has sent there before. Its reply is dropped. If the receiver
+    /// rejects it, it comes back to [`Entity::on_returned`].
+    ///
+    /// # Errors
+    /// [`Error::BacklogFull`]: too many messages wait for the receiver or its partition. [`Error::EntityKey`]: the key is
+    /// invalid. Otherwise the message has more than 1 MiB, or its handler isn't registered. Nothing was sent.
+    pub fn send<O: Entity>(&mut self, key: impl AsRef<str>, message: impl MessageFor<O>) -> Result<()> {
+        self.send_after::<O>(key, Duration::ZERO, message)
+    }
+
+    /// As [`Self::send`], after a delay by the wall clock. The message can't be cancelled, and later ones may overtake it.
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    pub fn send_after<O: Entity>(
+        &mut self,
+        key: impl AsRef<str>,
+        delay: Duration,
+        message: impl MessageFor<O>,
+    ) -> Result<()> {
+        let (node, key) = (self.node.get(), key.as_ref());
+        let outgoing = Outgoing::of(node, O::KIND, key, message)?;
+        let target = node.partition_of(key.as_bytes())?;
+        self.scope.send(target.index, &outgoing.posted(delay)).map_err(Error::from_refusal)
+    }
+}
+
+impl<E: Entity> EntityRef<E> {
+    /// Stores a message for this entity, and returns without waiting for its handler. It changes the entity once. If the entity
+    /// rejects it, it becomes a dead letter. In a handler use [`EntityContext::send`], which is part of the transaction.
+    ///
+    /// # Errors
+    /// As [`Self::call`] and [`EntityContext::send`].
+    pub async fn send<M: Message>(&self, message: M) -> Result<()>
+    where
+        E: EntityHandler<M>,
+    {
+        self.send_after(Duration::ZERO, message).await
+    }
+
+    /// As [`Self::send`]. The entity gets the message after this delay.
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    pub async fn send_after<M: Message>(&self, delay: Duration, message: M) -> Result<()>
+    where
+        E: EntityHandler<M>,
+    {
+        self.send_with(delay, message, self.node.call_options()).await
+    }
+
+    /// As [`Self::send_after`], with another deadline or with an idempotency key.
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    pub async fn send_with<M: Message>(&self, delay: Duration, message: M, options: CallOptions) -> Result<()>
+    where
+        E: EntityHandler<M>,
+    {
+        let keyed = options.idempotency_key.map(|_| KeyedContent::for_entity(&message)).transpose()?;
+        let outgoing = Outgoing::of(&self.node, E::KIND, self.key(), message)?;
+        self.node.post(&outgoing.posted(delay), keyed, options).await
+    }
+}
+
+/// An encoded message with its receiver.
+struct Outgoing {
+    to: String,
+    message: MessageId,
+    name: &'static str,
+    body: Bytes,
+}
+
+impl Outgoing {
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "a message need not be `Sync`, so no future may borrow it"
+    )]
+    fn of<M: Message>(node: &Node, kind: &str, key: &str, message: M) -> Result<Self> {
+        node.check_entity(kind, key)?;
+        let (name, id) = (M::name(), node.message_address(M::name(), Encoding::Named).id);
+        if !node.entity_kinds().get(kind)?.code.handles(id) {
+            return Err(Error::rejected(format!(
+                "{kind} has no registered handler for {name}; nothing changed; register it with `.handles()`"
+            )));
+        }
+        let body = encode_named_after(|_| {}, &message)
+            .map_err(|why| Error::rejected(format!("the message {name:?} cannot be encoded: {why}")))?;
+        Ok(Self { to: [kind, "/", key].concat(), message: id, name, body })
+    }
+
+    fn posted(&self, delay: Duration) -> Posted<'_> {
+        Posted { to: &self.to, message: self.message, name: self.name, delay, body: &self.body }
+    }
+}
+
+/// A message that its receiver has rejected. See [`Entity::on_returned`].
+pub struct Returned(pub(super) Bytes);
+
+impl Returned {
+    /// Returns the message, or `None` if it has another type or can't be read.
+    pub fn message<M: Message>(&self) -> Option<M> {
+        let letter = Letter::decode(&self.0)?;
+        let ids = MessageId::all_of(M::name()).map(|(id, _)| (id, M::name())).collect::<Vec<_>>();
+        let is_known = ids.iter().any(|(id, _)| *id == letter.message)
+            || letter.message.find_moved(ids.into_iter()).is_some();
+        is_known.then(|| decode(letter.body, Encoding::Named).ok())?
+    }
+
+    /// Returns the kind of the entity that rejected it.
+    pub fn kind(&self) -> &str {
+        self.receiver().0
+    }
+
+    /// Returns the key of that entity.
+    pub fn key(&self) -> &str {
+        self.receiver().1
+    }
+
+    /// Returns the error that a caller would have received. A [`typed_error`](crate::typed_error) converts from it.
+    pub fn error(&self) -> Error {
+        CallError::Rejected(self.rejection().to_owned()).into()
+    }
+
+    /// Returns the text of that error.
+    pub fn reason(&self) -> String {
+        TypedError::readable(self.rejection())
+    }
+
+    fn rejection(&self) -> &str {
+        Letter::decode(&self.0).map_or("", |letter| letter.rejection)
+    }
+
+    fn receiver(&self) -> (&str, &str) {
+        Letter::decode(&self.0).and_then(|letter| split_id(letter.from)).unwrap_or_default()
+    }
+}
+
+impl fmt::Debug for Returned {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Returned(by {}/{:?}: {:?})", self.kind(), self.key(), self.reason())
+    }
+}

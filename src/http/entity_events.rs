@@ -1,0 +1,101 @@
+//! `GET /entities/{kind}/{key}/events`: the events of one entity as server-sent events.
+//!
+//! The stream begins after `Last-Event-ID`, else after `?after=ID`, else at the entity's present. A browser gives up after any
+//! status but 200, so a failover only makes the stream wait, and a later error is an event.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt, stream};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::app::AppState;
+use super::entities::query;
+use super::error_response::ErrorResponse;
+use super::events::KEEP_ALIVE;
+use super::messages::segment;
+use super::routes::wrong_method;
+use super::server::Limits;
+use super::shapes::ErrorBody;
+use crate::entity::{EventId, Watched};
+use crate::error::Error;
+
+/// Time after which a browser connects again.
+const RECONNECT_AFTER: Duration = Duration::from_millis(500);
+
+/// Maximum number of streams: five eighths of the connections, so that other requests find room.
+pub(super) fn watchers_max() -> usize {
+    Limits::default().connections_allowed() * 5 / 8
+}
+
+/// Adds the header with the id from which a client can watch what it has just read.
+pub(super) fn with_event_id(mut response: Response, id: Option<EventId>) -> Response {
+    let value = id.and_then(|id| HeaderValue::try_from(id.to_string()).ok());
+    response.headers_mut().extend(value.map(|value| (HeaderName::from_static("tumen-event-id"), value)));
+    response
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct WatchQuery {
+    after: Option<String>,
+}
+
+pub(super) async fn watch(
+    State(app): State<AppState>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, ErrorResponse> {
+    let (kind, key) = (segment(&uri, 1)?, segment(&uri, 2)?);
+    if segment(&uri, 3)? != "events" {
+        return Ok(([("allow", "POST")], wrong_method(Method::GET, uri).await).into_response());
+    }
+    let write = app.node.json().events.get(&*kind).map(|events| events.write).ok_or_else(|| {
+        ErrorResponse::not_found(format!(
+            "entities of the kind {kind:?} offer no events over HTTP; register them with events_http"
+        ))
+    })?;
+    app.node.check_entity(&kind, &key)?;
+    let resumed = headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
+    let after = resumed.filter(|id| !id.is_empty()).or(query::<WatchQuery>(&uri)?.after);
+    let after: Option<EventId> =
+        after.map(|id| id.parse().map_err(|why| ErrorResponse::bad_request(format!("{why}")))).transpose()?;
+    let slot = Arc::clone(&app.watchers).try_acquire_owned().map_err(|_| {
+        let message = format!(
+            "this node has reached its limit of {} watchers; use another node, or retry later",
+            watchers_max()
+        );
+        ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message)
+    })?;
+    let watched = app.node.watch_entity(&kind, &key, after);
+    let events = stream::unfold(Some((watched, after.is_none(), slot)), move |next| async move {
+        let (mut watched, is_first, slot) = next?;
+        let event = watched.next().await?.and_then(|watched| match watched {
+            Watched::Missed { id } => Ok(Event::default()
+                .event(if is_first { "start" } else { "missed" })
+                .id(id.to_string())
+                .data("{}")),
+            Watched::Event { id, event } => write(&event)
+                .map(|json| Event::default().id(id.to_string()).data(json))
+                .map_err(|why| Error::rejected(format!("this node cannot read the event {id}: {why}"))),
+        });
+        // The client connects again, and continues after the last event that it has.
+        Some(match event {
+            Ok(event) => (event, Some((watched, false, slot))),
+            Err(why) => {
+                let body = json!(ErrorBody::unchanged(why.code(), why.to_string()));
+                (Event::default().event("failed").data(body.to_string()), None)
+            }
+        })
+    });
+    let events =
+        stream::iter([Event::default().retry(RECONNECT_AFTER)]).chain(events).map(Ok::<_, Infallible>);
+    let events = events.take_until(app.stopping.cancelled_owned());
+    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response())
+}

@@ -1,0 +1,64 @@
+//! `/cluster/messages`: the backlog of sent messages, those that fail, and dead letters.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use serde::Deserialize;
+
+use super::app::AppState;
+use super::entities::query;
+use super::error_response::ErrorResponse;
+use super::messages::segment;
+use super::registry::{LIMIT, LIMIT_MAX};
+use super::shapes::UndeliveredMessages;
+use crate::node::MessageBacklog;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct ListQuery {
+    after: String,
+    limit: Option<usize>,
+}
+
+pub(super) async fn backlog(State(app): State<AppState>) -> Result<Json<MessageBacklog>, ErrorResponse> {
+    Ok(Json(app.node.admin().message_backlog().await?))
+}
+
+pub(super) async fn failing(
+    State(app): State<AppState>,
+    uri: Uri,
+) -> Result<Json<UndeliveredMessages>, ErrorResponse> {
+    let (after, limit) = page(&uri)?;
+    Ok(Json(UndeliveredMessages { messages: app.node.admin().failing_messages(&after, limit).await? }))
+}
+
+pub(super) async fn dead(
+    State(app): State<AppState>,
+    uri: Uri,
+) -> Result<Json<UndeliveredMessages>, ErrorResponse> {
+    let (after, limit) = page(&uri)?;
+    Ok(Json(UndeliveredMessages { messages: app.node.admin().dead_letters(&after, limit).await? }))
+}
+
+pub(super) async fn retry(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    app.node.admin().retry_message(&segment(&uri, 2)?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn skip(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    app.node.admin().skip_message(&segment(&uri, 2)?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn discard(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    app.node.admin().drop_message(&segment(&uri, 2)?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn page(uri: &Uri) -> Result<(String, usize), ErrorResponse> {
+    let ListQuery { after, limit } = query(uri)?;
+    match limit.unwrap_or(LIMIT) {
+        limit @ 1..=LIMIT_MAX => Ok((after, limit)),
+        _ => Err(ErrorResponse::bad_request(format!("limit must be a whole number from 1 to {LIMIT_MAX}"))),
+    }
+}

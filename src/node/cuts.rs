@@ -1,0 +1,128 @@
+//! Takes and reads a [cut](CutStep) for a backup, and drops the messages that a restore replaces.
+//!
+//! ```text
+//!  all partitions: Hold ─▶ Copy ─▶ Release          each, while the backup lasts: Read, Keep; at last End
+//! ```
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tumen_actors::clock::random_u64;
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::WORKER_KIND;
+use tumen_core::entities::mail::requests::{BACKLOG, Backlog, CUT, CutPage, CutStep, DROP_ALL, Held};
+use tumen_core::{Kind, PartitionId};
+
+use super::entity_copies::read_part;
+use super::handle::Node;
+use super::letters::CONCURRENCY;
+use crate::error::{Error, Result};
+use crate::worker::backup::{Part, Parts};
+use crate::worker::{decode, encode};
+
+impl Node {
+    /// Takes a cut, and returns its id. `None`: no entity has sent a message, so a backup needs none.
+    pub(crate) async fn take_cut(&self) -> Result<Option<u64>> {
+        let partitions = self.partitions_with_entities()?;
+        if !self.snapshot().is_some_and(|snapshot| snapshot.has_tables()) {
+            return Ok(None);
+        }
+        // This also waits for partitions without a primary, while no message is held up yet.
+        let is_used = |partition| async move {
+            let (reply, _) = self.call_until_served(WORKER_KIND, partition, BACKLOG, Bytes::new()).await?;
+            decode::<Backlog>(&reply, Encoding::Positional)
+                .map(|backlog| backlog.is_used)
+                .map_err(Error::rejected)
+        };
+        let used: Vec<bool> =
+            stream::iter(partitions.clone()).map(is_used).buffered(CONCURRENCY).try_collect().await?;
+        if !used.contains(&true) {
+            return Ok(None);
+        }
+        // JavaScript reads a number of 53 bits exactly.
+        let cut = random_u64() >> 11;
+        let taken = self.copy_while_held(cut).await;
+        if taken.is_err() {
+            self.end_cut(cut).await;
+        }
+        taken.map(|()| Some(cut))
+    }
+
+    async fn copy_while_held(&self, cut: u64) -> Result<()> {
+        let held = self.step_everywhere(cut, |_| CutStep::Hold).await?;
+        let held = held.iter().map(|reply| decode(reply, Encoding::Positional).map_err(Error::rejected));
+        let held: Vec<Held> = held.collect::<Result<_>>()?;
+        let mut accepted = vec![BTreeMap::new(); held.len()];
+        for (target, held) in (0..).zip(&held) {
+            for (source, mark) in &held.accepted {
+                accepted.get_mut(*source as usize).map(|by_target| by_target.insert(target, *mark));
+            }
+        }
+        let copy = |at: usize| CutStep::Copy { token: held[at].token, accepted: accepted[at].clone() };
+        self.step_everywhere(cut, copy).await?;
+        self.step_everywhere(cut, |at| CutStep::Release { token: held[at].token }).await.map(drop)
+    }
+
+    /// Keeps the copies of a cut for five more minutes.
+    pub(crate) async fn keep_cut(&self, cut: u64) {
+        self.tell_everywhere(cut, &CutStep::Keep).await;
+    }
+
+    /// Frees the copies of a cut. Those of primaries that don't answer expire.
+    pub(crate) async fn end_cut(&self, cut: u64) {
+        self.tell_everywhere(cut, &CutStep::End).await;
+    }
+
+    /// As [`Node::read_parts`], for the entities and messages of a cut.
+    pub(crate) async fn read_cut(&self, cut: u64, partition: PartitionId, after: &[u8]) -> Result<Parts> {
+        let from = after.try_into().map_or(0, u64::from_le_bytes);
+        let reply = self.step(cut, partition, CutStep::Read { from }).await?;
+        let CutPage { parts, more } = decode(&reply, Encoding::Positional).map_err(Error::rejected)?;
+        let next = more.then(|| Bytes::copy_from_slice(&(from + parts.len() as u64).to_le_bytes()));
+        let part = |change: Bytes| Ok(Part { key: read_part(&change)?.id().to_owned().into(), change });
+        Ok(Parts { parts: parts.into_iter().map(part).collect::<Result<_>>()?, more, next })
+    }
+
+    /// Drops all waiting, delayed and dead messages. Only a restore that is writing its records may do this.
+    pub(crate) async fn drop_all_messages(&self) -> Result<()> {
+        if !self.snapshot().is_some_and(|snapshot| snapshot.has_tables()) {
+            return Ok(());
+        }
+        let kind = &Kind::new(WORKER_KIND).map_err(Error::rejected)?;
+        let drop_all = |partition| self.write_durably(kind, partition, DROP_ALL, Bytes::new());
+        stream::iter(self.partitions_with_entities()?)
+            .map(drop_all)
+            .buffer_unordered(CONCURRENCY)
+            .try_collect()
+            .await
+    }
+
+    /// Returns the replies in the order of the partitions.
+    async fn step_everywhere(&self, cut: u64, step: impl Fn(usize) -> CutStep) -> Result<Vec<Bytes>> {
+        let steps: Vec<_> =
+            self.partitions_with_entities()?.into_iter().map(|it| (it, step(it.index as usize))).collect();
+        stream::iter(steps)
+            .map(|(partition, step)| self.step(cut, partition, step))
+            .buffered(CONCURRENCY)
+            .try_collect()
+            .await
+    }
+
+    async fn step(&self, cut: u64, partition: PartitionId, step: CutStep) -> Result<Bytes> {
+        let body = encode(&(cut, step), Encoding::Positional).map_err(Error::rejected)?;
+        Ok(self.call_until_served(WORKER_KIND, partition, CUT, body).await?.0)
+    }
+
+    async fn tell_everywhere(&self, cut: u64, step: &CutStep) {
+        let (Ok(partitions), Ok(body)) =
+            (self.partitions_with_entities(), encode(&(cut, step), Encoding::Positional))
+        else {
+            return;
+        };
+        let tell = |partition| {
+            self.runtime().router().call_partition(partition, CUT, body.clone(), self.call_options())
+        };
+        stream::iter(partitions).map(tell).buffer_unordered(CONCURRENCY).count().await;
+    }
+}

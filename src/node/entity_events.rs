@@ -1,0 +1,145 @@
+//! Reads the events of an entity from its primary, page by page, without knowing their type.
+//!
+//! Each request names the last event that its reader has, so it can go to any later primary. Readers on this node that are at
+//! the same event share one request.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, Shared, WeakShared};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, StreamExt};
+use tokio::time::{Instant, sleep};
+use tumen_actors::partitions::router::CallOptions;
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::events::{EventId, EventPage, WATCH, Watch};
+use tumen_core::entities::split_id;
+use tumen_core::partitions::request::CallError;
+
+use super::handle::Node;
+use crate::entity::Watched;
+use crate::error::{Error, Result};
+use crate::worker::{decode, encode};
+
+/// Number of requests of this node that may wait at primaries. They count toward the limit of calls under way. Further
+/// readers ask again after a pause.
+const WAITING_MAX: usize = 4096;
+/// Deadline of a request. It is longer than a primary lets one wait.
+const REQUEST_WITHIN: Duration = Duration::from_secs(6);
+/// Pause after a request that failed, or that couldn't wait.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Time without an answer after which a reader gets an error.
+const SILENT_MAX: Duration = Duration::from_secs(30);
+
+type PageFuture = BoxFuture<'static, Result<Arc<EventPage>, CallError>>;
+
+/// The requests for events that are under way, by entity and last event.
+#[derive(Default)]
+pub(super) struct EventRequests(Mutex<foldhash::HashMap<(String, EventId), WeakShared<PageFuture>>>);
+
+impl EventRequests {
+    fn lock(&self) -> MutexGuard<'_, foldhash::HashMap<(String, EventId), WeakShared<PageFuture>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Removes a request when it has ended, or has no reader left.
+struct Listed(Node, (String, EventId));
+
+impl Drop for Listed {
+    fn drop(&mut self) {
+        self.0.inner.event_requests.lock().remove(&self.1);
+    }
+}
+
+impl Node {
+    /// Returns the id of an entity's last event.
+    pub(crate) async fn last_event(&self, kind: &str, key: &str) -> Result<EventId> {
+        self.check_entity(kind, key)?;
+        self.check_served(|| self.partition_of(key.as_bytes()))?;
+        let watch = Watch { id: format!("{kind}/{key}"), after: None, waits: false };
+        Ok(self.request_events(&watch, self.call_options()).await?.after)
+    }
+
+    /// See [`EntityRef::watch`](crate::EntityRef::watch). Without `after`, the first item is `Missed` with the id of the
+    /// entity's last event.
+    pub(crate) fn watch_entity(
+        &self,
+        kind: &str,
+        key: &str,
+        after: Option<EventId>,
+    ) -> BoxStream<'static, Result<Watched<Bytes>>> {
+        if let Err(why) = self.check_entity(kind, key) {
+            return stream::iter([Err(why)]).boxed();
+        }
+        let pages = stream::unfold(Some((self.clone(), format!("{kind}/{key}"), after)), |next| async move {
+            let (node, id, after) = next?;
+            let page = match node.inner.stopping.run_until_cancelled(node.next_page(&id, after)).await {
+                None => return Some((vec![Err(Error::Stopped)], None)),
+                Some(Err(why)) => return Some((vec![Err(why)], Some((node, id, after)))),
+                Some(Ok(page)) => page,
+            };
+            let missed = (Some(page.after) != after).then_some(Watched::Missed { id: page.after });
+            let events =
+                page.events.iter().map(|(id, event)| Watched::Event { id: *id, event: event.clone() });
+            let last = page.events.last().map_or(page.after, |(id, _)| *id);
+            Some((missed.into_iter().chain(events).map(Ok).collect(), Some((node, id, Some(last)))))
+        });
+        pages.flat_map(stream::iter).boxed()
+    }
+
+    /// Repeats a request until it is answered.
+    async fn next_page(&self, id: &str, after: Option<EventId>) -> Result<Arc<EventPage>> {
+        let begun = Instant::now();
+        loop {
+            let page = match after {
+                Some(after) => self.shared_request(id, after).await,
+                None => {
+                    self.request_events(&Watch { id: id.into(), after, waits: false }, self.call_options())
+                        .await
+                }
+            };
+            match page {
+                Ok(page) => return Ok(page),
+                Err(why) if begun.elapsed() >= SILENT_MAX => {
+                    self.check_served(|| self.partition_of(split_id(id).unwrap_or_default().1.as_bytes()))?;
+                    return Err(why.into());
+                }
+                Err(_) => sleep(PAUSE).await,
+            }
+        }
+    }
+
+    fn shared_request(&self, id: &str, after: EventId) -> Shared<PageFuture> {
+        let (key, mut requests) = ((id.to_owned(), after), self.inner.event_requests.lock());
+        if let Some(request) = requests.get(&key).and_then(WeakShared::upgrade) {
+            return request;
+        }
+        let watch = Watch { id: id.to_owned(), after: Some(after), waits: requests.len() < WAITING_MAX };
+        let listed = Listed(self.clone(), key.clone());
+        let request = async move {
+            let Listed(node, _) = &listed;
+            let page = node
+                .request_events(&watch, CallOptions { within: REQUEST_WITHIN, ..CallOptions::default() })
+                .await?;
+            if !watch.waits && page.events.is_empty() {
+                sleep(PAUSE).await;
+            }
+            Ok(page)
+        };
+        let request = request.boxed().shared();
+        requests.extend(request.downgrade().map(|weak| (key, weak)));
+        request
+    }
+
+    async fn request_events(&self, watch: &Watch, options: CallOptions) -> Result<Arc<EventPage>, CallError> {
+        let key = split_id(&watch.id).unwrap_or_default().1;
+        let router = self.runtime().router();
+        let partition =
+            self.partition_of(key.as_bytes()).map_err(|why| CallError::NoPartition(why.to_string()))?;
+        let body = encode(watch, Encoding::Positional).map_err(CallError::Rejected)?;
+        let reply = router.call_partition(partition, WATCH, body, options).await?;
+        decode(&reply, Encoding::Positional).map(Arc::new).map_err(|why| CallError::Rejected(why.to_string()))
+    }
+}

@@ -1,0 +1,280 @@
+//! Stores messages from outside a handler, and lets operators look after those that fail or are dead.
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tumen_actors::partitions::router::{CallOptions, Target};
+use tumen_core::PartitionId;
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::mail::requests::{
+    BACKLOG, Backlog, LIST, List, Listed, NO_SUCH_LETTER, ORDER, Order, Posted, SEND,
+};
+use tumen_core::entities::mail::{Letter, Number};
+use tumen_core::entities::split_id;
+use tumen_core::partitions::request::{CallError, MessageId};
+use tumen_core::partitions::routing::RouteError;
+
+use super::admin::Admin;
+use super::handle::Node;
+use super::keyed_calls::KeyedContent;
+use super::message_names::{Forms, is_unknown_type};
+use crate::error::{Error, Result, TypedError};
+use crate::json::untyped;
+use crate::worker::{decode, encode};
+
+/// Number of partitions to which requests are sent concurrently.
+pub(super) const CONCURRENCY: usize = 64;
+/// Length of the messages in a list without its last one, in bytes.
+const LIST_LEN: usize = 4 << 20;
+/// Depth of a listed message. A deeper one would keep readers of JSON from parsing the whole list.
+const DEPTH_MAX: usize = 64;
+
+/// The messages of a cluster that were sent and are not handled yet. Partitions are counted at slightly different moments, so
+/// one that is on its way may count twice or not at all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MessageBacklog {
+    /// Number of messages that are on their way or wait for their handler.
+    pub waiting: u64,
+    /// Their length in bytes.
+    pub waiting_bytes: u64,
+    /// Age of the oldest of them, in milliseconds.
+    pub oldest_ms: u64,
+    /// Number of entities whose next message has failed and is tried again.
+    pub failing: u64,
+    /// Number of backlogs that refuse further messages.
+    pub full: u64,
+    /// Number of messages whose delay hasn't ended.
+    pub delayed: u64,
+    /// Number of dead letters.
+    pub dead: u64,
+    /// `true` if messages have been sent in this cluster.
+    pub is_used: bool,
+}
+
+/// A message that has failed, or is a dead letter.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UndeliveredMessage {
+    /// Its id, for orders. A message gets another one when it becomes a dead letter.
+    pub id: String,
+    /// The receiver, as `kind/key`.
+    pub to: String,
+    /// The sender. `None` if it came from outside a handler.
+    pub from: Option<String>,
+    /// Name of its type.
+    pub name: String,
+    /// Time since which it waits or is dead, in milliseconds since 1970.
+    pub since_unix_ms: u64,
+    /// The receiver's last error.
+    pub error: String,
+    /// If it is on its way back: the reason why `from` had rejected it.
+    pub returned: Option<String>,
+    /// Its fields. `null` if they have no JSON form.
+    pub message: serde_json::Value,
+}
+
+impl Admin<'_> {
+    /// Counts the messages that entities have [sent](crate::EntityContext::send) and that are not handled yet.
+    ///
+    /// # Errors
+    /// A partition did not answer: see [`Node::call`].
+    pub async fn message_backlog(&self) -> Result<MessageBacklog> {
+        let all: Backlog = self.node.backlogs().await?.into_iter().sum();
+        let age = all.age(self.node.runtime().lease_guard().clock().unix());
+        let Backlog { waiting, waiting_len: waiting_bytes, failing, full, delayed, dead, is_used, .. } = all;
+        let oldest_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        Ok(MessageBacklog { waiting, waiting_bytes, oldest_ms, failing, full, delayed, dead, is_used })
+    }
+
+    /// Lists up to `limit` messages whose handlers have failed, and that are tried again. Pass `""` for the first page, and the
+    /// last id of a page for the next. Only an empty page is the last.
+    ///
+    /// # Errors
+    /// As [`Self::message_backlog`], or `after` is no id.
+    pub async fn failing_messages(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
+        self.node.list_letters(false, after, limit).await
+    }
+
+    /// As [`Self::failing_messages`], for the messages that nobody took.
+    ///
+    /// # Errors
+    /// As [`Self::failing_messages`].
+    pub async fn dead_letters(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
+        self.node.list_letters(true, after, limit).await
+    }
+
+    /// Delivers a dead letter again, after the messages that wait for its receiver. For a failing message it ends the pause.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`].
+    pub async fn retry_message(&self, id: &str) -> Result<()> {
+        self.node.order_letter(id, Order::Retry).await
+    }
+
+    /// Makes a failing message a dead letter, so that its receiver goes on with the next.
+    ///
+    /// # Errors
+    /// As [`Self::retry_message`].
+    pub async fn skip_message(&self, id: &str) -> Result<()> {
+        self.node.order_letter(id, Order::Skip).await
+    }
+
+    /// Deletes a dead letter for good.
+    ///
+    /// # Errors
+    /// As [`Self::retry_message`].
+    pub async fn drop_message(&self, id: &str) -> Result<()> {
+        self.node.order_letter(id, Order::Discard).await
+    }
+}
+
+impl Node {
+    /// Stores a message in the inbox of its receiver, whose key the caller has checked.
+    pub(crate) async fn post(
+        &self,
+        posted: &Posted<'_>,
+        keyed: Option<Box<KeyedContent>>,
+        options: CallOptions,
+    ) -> Result<()> {
+        let key = split_id(posted.to).unwrap_or_default().1.as_bytes();
+        let body = encode(posted, Encoding::Positional)
+            .map_err(|why| Error::rejected(format!("the message {why}")))?;
+        self.check_served(|| self.partition_of(key))?;
+        let reply = match Forms::of(keyed, None) {
+            None => self.runtime().router().call(key, SEND, body, options).await,
+            Some(forms) => {
+                self.call_in_forms(Target::Key(key), (SEND, body, Encoding::Named), forms, options, None)
+                    .await
+                    .0
+            }
+        };
+        self.check_cause(&reply, || self.partition_of(key))?;
+        match reply {
+            Err(why) if is_unknown_type(&why) => Err(Error::rejected(
+                "the entity's primary runs a version of tumen without sent messages; nothing changed; retry after the deploy",
+            )),
+            reply => Ok(reply.map(drop)?),
+        }
+    }
+
+    /// Number of messages that wait in an entity's inbox.
+    pub(crate) async fn backlog_of(&self, kind: &str, key: &str) -> Result<u64> {
+        let count = self.ask_about_letters(
+            self.partition_of(key.as_bytes())?,
+            BACKLOG,
+            format!("{kind}/{key}").into(),
+        );
+        Ok(count.await?.unwrap_or(0))
+    }
+
+    /// The users' partitions, if this node has entities.
+    pub(super) fn partitions_with_entities(&self) -> Result<Vec<PartitionId>> {
+        let count = self.snapshot().ok_or(RouteError::NoPlan)?.users().spec.partitions;
+        Ok((0..count).filter(|_| !self.entity_kinds().0.is_empty()).map(PartitionId::user).collect())
+    }
+
+    /// The backlog of each partition.
+    async fn backlogs(&self) -> Result<Vec<Backlog>> {
+        let ask = |partition| async move {
+            Ok(self.ask_about_letters::<Backlog>(partition, BACKLOG, Bytes::new()).await?.unwrap_or_default())
+        };
+        stream::iter(self.partitions_with_entities()?).map(ask).buffered(CONCURRENCY).try_collect().await
+    }
+
+    /// `None`: the primary has an older version, which has no letters.
+    async fn ask_about_letters<R: DeserializeOwned>(
+        &self,
+        partition: PartitionId,
+        request: MessageId,
+        body: Bytes,
+    ) -> Result<Option<R>> {
+        self.check_served(|| Ok(partition))?;
+        match self.runtime().router().call_partition(partition, request, body, self.call_options()).await {
+            Err(why) if is_unknown_type(&why) => Ok(None),
+            reply => decode(&reply?, Encoding::Positional).map(Some).map_err(Error::rejected),
+        }
+    }
+
+    async fn list_letters(
+        &self,
+        are_dead: bool,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<UndeliveredMessage>> {
+        let after = (!after.is_empty()).then(|| parse_id(after)).transpose()?;
+        let (mut found, mut len) = (Vec::new(), 0);
+        for (index, backlog) in
+            (0..).zip(self.backlogs().await?).skip(after.map_or(0, |(first, _)| first as usize))
+        {
+            let mut after = after.filter(|(first, _)| *first == index).map(|(_, number)| number);
+            while (if are_dead { backlog.dead } else { backlog.failing }) > 0
+                && found.len() < limit
+                && len < LIST_LEN
+            {
+                let list =
+                    List { are_dead, after, limit: u32::try_from(limit - found.len()).unwrap_or(u32::MAX) };
+                let body = encode(&list, Encoding::Positional).map_err(Error::rejected)?;
+                let page: Vec<Listed> =
+                    self.ask_about_letters(PartitionId::user(index), LIST, body).await?.unwrap_or_default();
+                let Some(last) = page.last() else { break };
+                after = Some(last.number);
+                len += page.iter().map(|listed| listed.letter.len()).sum::<usize>();
+                found.extend(page.iter().filter_map(|listed| undelivered(index, listed)));
+            }
+        }
+        Ok(found)
+    }
+
+    async fn order_letter(&self, id: &str, order: Order) -> Result<()> {
+        let (index, number) = parse_id(id)?;
+        let partition =
+            *self.partitions_with_entities()?.get(index as usize).ok_or_else(|| no_such_letter(id))?;
+        self.check_served(|| Ok(partition))?;
+        let body = encode(&(number, order), Encoding::Positional).map_err(Error::rejected)?;
+        match self.runtime().router().call_partition(partition, ORDER, body, self.call_options()).await {
+            Err(CallError::Rejected(why)) if why == NO_SUCH_LETTER => Err(no_such_letter(id)),
+            reply => Ok(reply.map(drop)?),
+        }
+    }
+}
+
+fn undelivered(partition: u32, Listed { number, letter }: &Listed) -> Option<UndeliveredMessage> {
+    let letter = Letter::decode(letter)?;
+    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    Some(UndeliveredMessage {
+        id: format!("{partition}-{number}"),
+        to: letter.to.to_owned(),
+        from: text(letter.from),
+        name: letter.name.to_owned(),
+        since_unix_ms: letter.since.0,
+        error: TypedError::readable(letter.cause),
+        returned: text(&TypedError::readable(letter.rejection)),
+        message: untyped::to_json(letter.body)
+            .ok()
+            .filter(|json| depth(json) <= DEPTH_MAX)
+            .unwrap_or_default(),
+    })
+}
+
+fn depth(json: &serde_json::Value) -> usize {
+    match json {
+        serde_json::Value::Array(all) => 1 + all.iter().map(depth).max().unwrap_or(0),
+        serde_json::Value::Object(all) => 1 + all.values().map(depth).max().unwrap_or(0),
+        _ => 0,
+    }
+}
+
+fn parse_id(id: &str) -> Result<(u32, Number)> {
+    let parse = |(partition, number): (&str, &str)| {
+        Some((partition.parse().ok()?, Number(u128::from_str_radix(number, 16).ok()?)))
+    };
+    id.split_once('-').and_then(parse).ok_or_else(|| no_such_letter(id))
+}
+
+fn no_such_letter(id: &str) -> Error {
+    Error::NotFound(format!(
+        "no message that this applies to has the id {id:?}; nothing was changed; list the failing messages or the dead letters again"
+    ))
+}
