@@ -2,6 +2,8 @@
 //!
 //! ```text
 //!  constant of Entity, hook ─▶ impl Entity
+//!  method with #[returned] ──▶ Entity::on_returned
+//!  type Event ───────────────▶ impl EntityEvents
 //!  method with a receiver ───▶ struct of its parameters, handler, registration, typed calls
 //!  anything else ────────────▶ stays as it is
 //! ```
@@ -9,22 +11,27 @@
 //! The generated types are inside `const _`, so they add no name to the user's module.
 
 mod calls;
+mod events;
 mod former_name;
 mod function;
 mod hook;
 mod method;
 mod question_marks;
+mod returned;
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, format_ident, quote, quote_spanned};
 use syn::spanned::Spanned;
 use syn::{Error, Ident, ImplItem, ImplItemConst, ItemImpl, LitStr, Result, Type, Visibility};
 
+use self::events::Events;
 use self::method::Method;
+use self::returned::Returns;
 use crate::tokens::{Mistakes, at};
 
-/// The constants of the trait `Entity`, except `KIND`.
-const CONSTANTS: [&str; 4] = ["STATE_VERSION", "IDLE_AFTER", "HANDLE_WITHIN", "CHECKS_READ_BACK"];
+/// The constants of the entity's traits, except `KIND`.
+const CONSTANTS: [&str; 6] =
+    ["STATE_VERSION", "IDLE_AFTER", "HANDLE_WITHIN", "RETRY_MESSAGES_FOR", "CHECKS_READ_BACK", events::KEPT];
 
 /// The entity that the block is for.
 struct Target {
@@ -40,6 +47,8 @@ struct Parts {
     /// Items of `impl Entity`.
     entity_items: Vec<TokenStream>,
     methods: Vec<Method>,
+    returns: Returns,
+    events: Events,
 }
 
 pub(crate) fn expand(kind: TokenStream, input: TokenStream) -> TokenStream {
@@ -96,7 +105,8 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
     for item in std::mem::take(&mut block.items) {
         block.items.extend(parts.add(target, item, mistakes));
     }
-    let Parts { entity_items, methods } = parts;
+    let Parts { entity_items, methods, returns, events } = parts;
+    let (on_returned, (events, events_route)) = (returns.expand(), events.expand(target, mistakes));
     check_wire_names(&methods, mistakes);
     let (Target { kind, ty, .. }, span) = (target, at(target.ty.span()));
     let messages = methods.iter().map(|method| method.message(target));
@@ -107,9 +117,11 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
             const KIND: &'static str = #kind;
 
             #(#entity_items)*
+            #on_returned
 
             fn register_methods(handlers: ::tumen::EntityHandlers<Self>) -> ::tumen::EntityHandlers<Self> {
                 #(#registrations)*
+                #events_route
                 handlers
             }
         }
@@ -120,6 +132,7 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
         #[allow(dead_code, non_camel_case_types, private_interfaces, unreachable_pub, clippy::too_many_arguments)]
         const _: () = {
             #entity
+            #events
             #(#messages)*
             #calls
         };
@@ -138,8 +151,11 @@ impl Parts {
                 None
             }
             ImplItem::Const(constant) if CONSTANTS.iter().any(|name| constant.ident == name) => {
-                self.entity_items
-                    .push(ImplItemConst { vis: Visibility::Inherited, ..constant }.into_token_stream());
+                let constant = ImplItemConst { vis: Visibility::Inherited, ..constant };
+                match constant.ident == events::KEPT {
+                    true => self.events.kept = Some(constant),
+                    false => self.entity_items.push(constant.into_token_stream()),
+                }
                 None
             }
             ImplItem::Const(constant) => {
@@ -149,15 +165,25 @@ impl Parts {
             ImplItem::Fn(mut function) => {
                 let options = function::Options::take(&mut function);
                 if hook::is_hook(&function) {
-                    self.entity_items.extend(mistakes.check(hook::expand(target, &mut function, &options)));
+                    let hook = mistakes.check(hook::expand(target, &mut function, &options));
+                    match function.sig.ident == hook::ON_RETURNED {
+                        true => self.returns.hook = hook,
+                        false => self.entity_items.extend(hook),
+                    }
+                } else if !options.returned.is_empty() {
+                    mistakes.check(self.returns.add(target, &mut function, &options));
                 } else if function.sig.receiver().is_some() {
                     self.methods.extend(mistakes.check(Method::parse(target, &mut function, &options)));
                 } else {
                     mistakes.check(
-                        options.check_unused("only a method with `&self` or `&mut self` is a message"),
+                        options.check_no_message("only a method with `&self` or `&mut self` is a message"),
                     );
                 }
                 Some(ImplItem::Fn(function))
+            }
+            ImplItem::Type(ty) => {
+                mistakes.check(self.events.set_type(ty));
+                None
             }
             other => Some(other),
         }

@@ -7,4 +7,5 @@ pub use crate::entity::methods::errors::{
     error_schema, typed, typed_value,
 };
 pub use crate::entity::methods::message::{IsNoResult, Method, MethodMessage, ReturnType, Returns};
+pub use crate::entity::methods::sending::{Outbox, Sender, not_taken_back, returned_parameters};
 pub use crate::entity::methods::{Replica, WithOptions};

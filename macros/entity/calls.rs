@@ -5,13 +5,14 @@
 //!
 //! ```text
 //!  EntityRef<Account> ─ Deref ─────────────────────▶ dyn __AccountCalls
-//!  with_options, replica, Account::MESSAGES ───────▶ __AccountMethods<V>, with one block of methods for each V
+//!  with_options, send_to, MESSAGES and the like ───▶ __AccountMethods<V>, with one block of methods for each V
 //! ```
 
 use proc_macro2::TokenStream;
-use quote::{quote, quote_spanned};
+use quote::{format_ident, quote, quote_spanned};
 
 use super::Target;
+use super::former_name::Form;
 use super::function::output_span;
 use super::method::{Method, Parameter};
 
@@ -36,6 +37,16 @@ pub(super) fn expand(target: &Target, methods: &[Method]) -> TokenStream {
     });
     let messages =
         all().map(|typed| typed.method(&quote!(&self), &typed.method.message_type(target), &typed.message));
+    let handlers = || all().filter(|typed| !typed.method.is_query);
+    let outbox = handlers().map(|typed| {
+        let message = &typed.message;
+        typed.method(&quote!(self), &quote!(::tumen::Result<()>), &quote!(self.0.send(#message)))
+    });
+    let sender = handlers().map(|typed| {
+        let (message, future) = (&typed.message, future(&quote!(::tumen::Result<()>), &quote!('a)));
+        typed.method(&quote!(&self), &future, &quote!(self.0.send(#message)))
+    });
+    let returned = handlers().map(|typed| returned(target, typed.method));
     quote! {
         /// The typed calls of the entity.
         pub trait #calls: ::core::marker::Send + ::core::marker::Sync {
@@ -78,7 +89,40 @@ pub(super) fn expand(target: &Target, methods: &[Method]) -> TokenStream {
         impl<'a> #via<#private::WithOptions<'a, #ty>> { #(#with_options)* }
         impl<'a> #via<#private::Replica<'a, #ty>> { #(#replica)* }
         impl #via<()> { #(#messages)* }
+        impl<__Sender: ::tumen::Entity> #via<#private::Outbox<'_, __Sender, #ty>> { #(#outbox)* }
+        impl<'a> #via<#private::Sender<'a, #ty>> { #(#sender)* }
+        #(#returned)*
     }
+}
+
+/// Returns a method that finds the parameters of a returned message. They are fields with their names, in any form of message.
+fn returned(target: &Target, method: &Method) -> TokenStream {
+    let (Method { name, visibility, cfg, parameters, .. }, ty) = (method, &target.ty);
+    let (via, sent) = (target.item("Methods"), method.parameters_type());
+    let (mut named, mut declaration) = (sent.clone(), None);
+    let mut body = quote!(::tumen::__private::returned_parameters::<#ty, #sent>(self.0));
+    if method.form == Form::Tuple {
+        named = format_ident!("{sent}_by_name");
+        let fields = parameters.iter().map(|Parameter { name, ty, .. }| quote!(#visibility #name: #ty));
+        declaration = Some(quote!(#(#cfg)* #visibility struct #named { #(#fields),* }));
+        let fields = parameters.iter().map(|Parameter { name, member, .. }| quote!(#name: sent.#member));
+        body.extend(quote!(.map(|sent| #named { #(#fields),* })));
+    }
+    quote! {
+        #declaration
+
+        #(#cfg)*
+        impl #via<&::tumen::Returned> {
+            #[doc(hidden)]
+            #visibility fn #name(&self) -> ::core::option::Option<#named> {
+                #body
+            }
+        }
+    }
+}
+
+fn future(output: &TokenStream, lifetime: &TokenStream) -> TokenStream {
+    quote!(impl ::core::future::Future<Output = #output> + ::core::marker::Send + use<#lifetime>)
 }
 
 /// The parts of one method's typed calls.
@@ -117,9 +161,7 @@ impl<'a> Typed<'a> {
 
     fn future(&self, value: &TokenStream, lifetime: &TokenStream) -> TokenStream {
         let error = &self.error;
-        quote! {
-            impl ::core::future::Future<Output = ::core::result::Result<#value, #error>> + ::core::marker::Send + use<#lifetime>
-        }
+        future(&quote!(::core::result::Result<#value, #error>), lifetime)
     }
 
     fn method(&self, receiver: &TokenStream, output: &TokenStream, body: &TokenStream) -> TokenStream {

@@ -12,6 +12,7 @@ use crate::tokens::{at, take};
 pub(super) struct Options {
     pub(super) http: Vec<Attribute>,
     pub(super) was: Vec<Attribute>,
+    pub(super) returned: Vec<Attribute>,
     /// For each parameter after `self`.
     pub(super) parameters: Vec<ParameterOptions>,
 }
@@ -35,11 +36,16 @@ impl Options {
             FnArg::Receiver(_) => None,
         });
         let (parameters, attributes) = (parameters.collect(), &mut function.attrs);
-        Self { http: take(attributes, "http"), was: take(attributes, "was"), parameters }
+        Self {
+            http: take(attributes, "http"),
+            was: take(attributes, "was"),
+            returned: take(attributes, "returned"),
+            parameters,
+        }
     }
 
     /// Refuses the attributes of a message on a function that is none.
-    pub(super) fn check_unused(&self, why: &str) -> Result<()> {
+    pub(super) fn check_no_message(&self, why: &str) -> Result<()> {
         let of_parameters = self.parameters.iter().flat_map(|it| [&it.default, &it.was, &it.serde]);
         match [&self.http, &self.was].into_iter().chain(of_parameters).flatten().next() {
             Some(attribute) => Err(Error::new_spanned(attribute, format!("{why}; remove this attribute"))),
@@ -72,6 +78,11 @@ pub(super) fn has_type(parameter: &PatType, name: &str) -> bool {
 
 pub(super) fn is_context(parameter: &PatType) -> bool {
     has_type(parameter, "EntityContext")
+}
+
+/// Passes the variable `returned` to a parameter that takes it by value or by reference.
+pub(super) fn returned_argument(parameter: &PatType) -> TokenStream {
+    if matches!(*parameter.ty, Type::Reference(_)) { quote!(&returned) } else { quote!(returned) }
 }
 
 /// Place of the return type, or of the name if there is none.

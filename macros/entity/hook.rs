@@ -10,11 +10,19 @@ use super::{Target, question_marks};
 use crate::tokens::{at, copy};
 
 /// The first two have no receiver.
-pub(super) const NAMES: [&str; 5] = ["create", "migrate", "on_activate", "on_deactivate", "on_reminder"];
+pub(super) const NAMES: [&str; 6] =
+    ["create", "migrate", "on_activate", "on_deactivate", "on_reminder", ON_RETURNED];
+pub(super) const ON_RETURNED: &str = "on_returned";
 
-/// Returns the trait's method, which calls the user's.
+/// Returns the trait's method, which calls the user's. For `on_returned`, returns only the statement that calls it.
 pub(super) fn expand(target: &Target, hook: &mut ImplItemFn, options: &Options) -> Result<TokenStream> {
-    options.check_unused("a hook is no message")?;
+    options.check_no_message("a hook is no message")?;
+    if let Some(returned) = options.returned.first() {
+        return Err(Error::new_spanned(
+            returned,
+            "a hook cannot have #[returned]; give the method another name",
+        ));
+    }
     question_marks::widen(hook);
     let (signature, cfg) = (&hook.sig, copy(&hook.attrs, "cfg"));
     let (name, span) = (&signature.ident, at(signature.ident.span()));
@@ -32,6 +40,10 @@ pub(super) fn expand(target: &Target, hook: &mut ImplItemFn, options: &Options) 
             });
         }
         "on_reminder" => (Some(quote!(name)), quote!(: &str,), "`name: &str` and "),
+        ON_RETURNED => {
+            let parameter = function::parameters(signature).find(|it| !function::is_context(it));
+            (parameter.map(function::returned_argument), quote!(), "`returned: &Returned` and ")
+        }
         _ => (None, quote!(), ""),
     };
     let mistake = |span| {
@@ -49,6 +61,9 @@ pub(super) fn expand(target: &Target, hook: &mut ImplItemFn, options: &Options) 
         true => (quote!(()), function::call(signature, &arguments)),
         false => (quote!(::tumen::Result<()>), function::fallible_call(target, signature, &arguments)),
     };
+    if name == ON_RETURNED {
+        return Ok(quote_spanned!(span=> #(#cfg)* return #call;));
+    }
     Ok(quote_spanned! {span=>
         #(#cfg)*
         #[allow(unused_variables)]

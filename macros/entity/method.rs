@@ -15,7 +15,7 @@ use super::{Target, check_name, check_spelling, hook, question_marks};
 use crate::tokens::{at, at_most_one, copy, doc_text};
 
 /// The methods that Rust finds on an `EntityRef` before it looks at the typed calls.
-const RESERVED: [&str; 21] = [
+const RESERVED: [&str; 23] = [
     "call",
     "call_with",
     "clone",
@@ -23,6 +23,7 @@ const RESERVED: [&str; 21] = [
     "clone_into",
     "into",
     "key",
+    "last_event",
     "query",
     "query_for_watch",
     "query_replica",
@@ -32,6 +33,7 @@ const RESERVED: [&str; 21] = [
     "send_with",
     "sender",
     "sender_after",
+    "sender_with",
     "to_owned",
     "try_into",
     "watch",
@@ -47,7 +49,7 @@ pub(super) struct Method {
     pub(super) doc: Vec<Attribute>,
     pub(super) is_query: bool,
     pub(super) parameters: Vec<Parameter>,
-    form: Form,
+    pub(super) form: Form,
     routes: Vec<String>,
     pub(super) signature: Signature,
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod errors;
 pub(crate) mod message;
+pub(crate) mod sending;
 
 use std::ops::Deref;
 use std::time::Duration;

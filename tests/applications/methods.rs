@@ -4,6 +4,7 @@ mod compile_errors;
 mod deploys;
 mod errors;
 mod resources;
+mod sending;
 
 use std::time::Duration;
 

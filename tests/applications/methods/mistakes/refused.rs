@@ -62,6 +62,16 @@ impl D {
     #[was(shop::Add)] //~ add `{ .. }` for named fields
     fn formless(&mut self, _n: u8) {}
 
+    type Reply = u8; //~ the only type in this block
+    const EVENTS_KEPT: u32 = 1; //~ the entity has no events
+
+    #[returned(add)] //~ name the method that was sent
+    fn bare(&mut self) {}
+
+    #[returned(D::add)]
+    #[returned(Self::add)] //~ names this method too
+    fn twice(&mut self) {}
+
     fn add(&mut self) {}
 
     #[was(add)]

@@ -37,6 +37,18 @@ impl NoDefault {} //~ `NoDefault: Default` is not satisfied
 impl B {
     fn add(&mut self, n: u64) { self.0 += n }
 
+    fn get(&self) -> u64 { self.0 }
+
+    fn tell(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        cx.send_to::<B>("key").get() //~ no method named `get`
+    }
+
+    #[returned(B::add)]
+    fn undo(&mut self, m: u64) { self.0 += m } //~ no field `m`
+
+    #[returned(B::ad)] //~ no method named `ad`
+    fn misspelt(&mut self) {}
+
     async fn local(&mut self) { //~ cannot be sent between threads
         let shared = std::rc::Rc::new(1);
         std::future::ready(()).await;

@@ -1,0 +1,53 @@
+//! `type Event = ..;` and `EVENTS_KEPT` in the block, which make up `impl EntityEvents`.
+
+use proc_macro2::TokenStream;
+use quote::{quote, quote_spanned};
+use syn::spanned::Spanned;
+use syn::{Error, ImplItemConst, ImplItemType, Meta, Result, Visibility};
+
+use super::Target;
+use crate::tokens::{Mistakes, at, copy, take};
+
+pub(super) const KEPT: &str = "EVENTS_KEPT";
+
+#[derive(Default)]
+pub(super) struct Events {
+    ty: Option<ImplItemType>,
+    has_route: bool,
+    pub(super) kept: Option<ImplItemConst>,
+}
+
+impl Events {
+    pub(super) fn set_type(&mut self, mut ty: ImplItemType) -> Result<()> {
+        if ty.ident != "Event" || self.ty.is_some() {
+            return Err(Error::new_spanned(ty.ident, "the only type in this block is `type Event = ..;`"));
+        }
+        let http = take(&mut ty.attrs, "http");
+        (self.ty, self.has_route) =
+            (Some(ImplItemType { vis: Visibility::Inherited, ..ty }), !http.is_empty());
+        match http.iter().find(|http| !matches!(http.meta, Meta::Path(_))) {
+            Some(named) => {
+                Err(Error::new_spanned(named, "the route of events is always `events`; write #[http]"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the implementation, and a statement that adds its route to `handlers`.
+    pub(super) fn expand(self, target: &Target, mistakes: &mut Mistakes) -> (TokenStream, TokenStream) {
+        let (Self { ty, has_route, kept }, entity) = (self, &target.ty);
+        let Some(ty) = ty else {
+            if let Some(kept) = kept {
+                mistakes
+                    .add(Error::new_spanned(kept.ident, "the entity has no events; add `type Event = ..;`"));
+            }
+            return Default::default();
+        };
+        let cfg = copy(&ty.attrs, "cfg");
+        let route = has_route.then(|| quote!(#(#cfg)* let handlers = handlers.events_http();));
+        (
+            quote_spanned!(at(ty.span())=> #(#cfg)* impl ::tumen::EntityEvents for #entity { #ty #kept }),
+            quote!(#route),
+        )
+    }
+}
