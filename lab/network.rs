@@ -66,7 +66,6 @@ impl SimulatedNetwork {
             link_count: 0,
             cuts: BTreeSet::new(),
             calls: Vec::new(),
-            driver_wakes_at: None,
             standstill: None,
             trace_hash: 0,
         };

@@ -29,10 +29,8 @@ pub(super) async fn drive(network: Weak<Inner>, wake: Arc<Notify>) {
                 state.handle_due(at, action);
             }
             if state.calls.is_empty() {
-                state.driver_wakes_at = state.schedule.first_key_value().map(|((at, _), _)| *at);
-                Ok(state.driver_wakes_at)
+                Ok(state.schedule.first_key_value().map(|((at, _), _)| *at))
             } else {
-                state.driver_wakes_at = Some(now);
                 Err(std::mem::take(&mut state.calls))
             }
         };

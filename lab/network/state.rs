@@ -49,17 +49,10 @@ impl Inner {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the state, and wakes the driver if it has work before the end of its sleep.
+    /// Changes the state, and wakes the driver.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.lock();
-        let result = change(&mut state);
-        let next = state.schedule.first_key_value().map(|((at, _), _)| *at);
-        let is_earlier = next.is_some_and(|next| state.driver_wakes_at.is_none_or(|planned| next < planned));
-        let has_work = is_earlier || !state.calls.is_empty();
-        drop(state);
-        if has_work {
-            self.wake.notify_one();
-        }
+        let result = change(&mut self.lock());
+        self.wake.notify_one();
         result
     }
 }
@@ -87,8 +80,6 @@ pub(super) struct State {
     pub(super) cuts: BTreeSet<(NodeName, NodeName)>,
     /// Calls that the driver makes in this order, once it holds no lock.
     pub(super) calls: Vec<Call>,
-    /// Time at which the driver looks at the schedule without being woken.
-    pub(super) driver_wakes_at: Option<Instant>,
     /// Start of the present standstill, and the events that it postpones with their planned times.
     pub(super) standstill: Option<(Instant, Vec<(Instant, ScheduledEvent)>)>,
     pub(super) trace_hash: u64,
