@@ -57,6 +57,7 @@ use crate::partitions::request_counters::BatchCounters;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::partitions::{LeaseGuard, Router};
 use crate::table::Reader;
+use crate::upkeep;
 
 /// Number of messages whose handlers share a lock of the replica. The limits of log and sessions can be exceeded by as many.
 const BATCH_LEN: usize = 64;
@@ -116,6 +117,8 @@ pub(super) struct EntityHost {
     reminders_checked_at: Instant,
     /// The time of the present event, on the clocks of deadlines and of leases.
     now: (Instant, Moment),
+    /// The same for the pauses between attempts to deliver a letter. It continues while the [`upkeep`] stands still.
+    mail_now: Moment,
 }
 
 /// The search for a cycle through one queued call.
@@ -152,6 +155,7 @@ impl EntityHost {
             paused_until: now.0,
             reminders_checked_at: now.0,
             now,
+            mail_now: now.1 + upkeep::skipped(),
         }
     }
 
@@ -339,6 +343,7 @@ impl EntityHost {
 
     fn read_clocks(&mut self) {
         self.now = (Instant::now(), self.services.lease_guard.now());
+        self.mail_now = self.now.1 + upkeep::skipped();
     }
 
     fn unix(&self) -> UnixMillis {

@@ -28,6 +28,7 @@ impl EntityHandler<Add> for Counter {
 impl EntityHandler<Pass> for Counter {
     async fn handle(&mut self, Pass(to): Pass, cx: &mut EntityContext<Self>) -> Result<u64> {
         self.0 += 1;
+        cx.send::<Self>("total", Add(1))?;
         cx.entity::<Self>(to).call(Add(1)).await
     }
 }

@@ -234,7 +234,7 @@ impl EntityHost {
                     let logged =
                         self.mail.log(&mut log, request, (changes, ended.record.as_ref()), (*moves, id));
                     if let (Err(why), Some(Cause::Letter(_))) = (&logged, running) {
-                        self.mail.inboxes.handle_failed(self.now.1, id, why.to_string());
+                        self.mail.inboxes.handle_failed(self.mail_now, id, why.to_string());
                     }
                     logged
                 }

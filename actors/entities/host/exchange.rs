@@ -149,13 +149,13 @@ impl EntityHost {
             self.mail.quorum.poll(&self.services.log, &self.services.lease_guard, &mut self.alarm.context());
         let pause = self.services.lease_guard.restore_pause();
         let stamp = stamp(fence.generation, pause.version());
-        let may_send =
-            !pause.blocks_calls() && !self.is_mail_stale && self.services.lease_guard.is_open_at(self.now.1);
+        let has_lease = self.services.lease_guard.is_open_at(self.now.1);
+        let may_send = !pause.blocks_calls() && !self.is_mail_stale && has_lease;
         let mut outbox = self.mail.outbox.lock();
         if let Some(reached) = reached {
             outbox.handle_replicated(Number::first_at(LogPosition::new(fence.epoch, reached + 1)));
         }
-        for (target, letters) in if may_send { outbox.take_batches(self.now.1) } else { Vec::new() } {
+        for (target, letters) in if may_send { outbox.take_batches(self.mail_now) } else { Vec::new() } {
             let batch = Batch { source: fence.partition.index, stamp, letters };
             self.couriers.under_way.push(Box::pin(carry(self.services.router.clone(), target, batch)));
         }
@@ -167,14 +167,17 @@ impl EntityHost {
             self.mail.report(&self.records.read());
             self.couriers.report_at = Some(now + REPORT_EVERY);
         }
-        let instant = |at: Moment| now + at.since(self.now.1);
+        let instant = |at: Moment| now + at.since(self.mail_now);
         let lanes = self.mail.outbox.lock().next_at().filter(|_| may_send).map(instant);
+        let is_blocked = has_unsent || self.mail.quorum.is_refused() || self.is_mail_stale;
+        if is_blocked && !has_lease {
+            self.alarm.set_for_upkeep(LEASE_CHECK_EVERY);
+        }
         let always = [
             lanes,
             self.couriers.delete_at,
             self.couriers.report_at.filter(|_| self.mail.has_changed),
-            (has_unsent || self.mail.quorum.is_refused() || self.is_mail_stale)
-                .then_some(now + LEASE_CHECK_EVERY),
+            (is_blocked && has_lease).then_some(now + LEASE_CHECK_EVERY),
             (has_receipts || is_waiting_for_log && reached.is_some()).then_some(now),
         ];
         let until =
@@ -196,7 +199,7 @@ impl EntityHost {
         while let Poll::Ready(Some((target, receipt))) =
             couriers.under_way.poll_next_unpin(&mut self.alarm.context())
         {
-            couriers.confirmed.extend(self.mail.outbox.lock().handle_receipt(self.now.1, target, receipt));
+            couriers.confirmed.extend(self.mail.outbox.lock().handle_receipt(self.mail_now, target, receipt));
             (has_ended, self.mail.has_changed) = (true, true);
         }
         if !couriers.confirmed.is_empty() {

@@ -80,7 +80,7 @@ impl EntityHost {
 
     /// Begins the letters of entities that no ending handler will look at.
     pub(super) fn begin_ready_letters(&mut self) {
-        self.mail.inboxes.handle_time(self.now.1);
+        self.mail.inboxes.handle_time(self.mail_now);
         for nth in 1..=self.letters_left {
             let may_begin = self.letters_left > 0 && self.may_begin_letters();
             let Some(id) = may_begin.then(|| self.mail.inboxes.take_ready()).flatten() else { break };
@@ -116,8 +116,8 @@ impl EntityHost {
             Verdict::Failed { why, retry_for } => (why, retry_for),
         };
         self.mail.has_changed = true;
-        let failure = self.mail.inboxes.handle_failed(self.now.1, letter.to, why.clone())?;
-        if self.now.1.since(failure.since) >= retry_for {
+        let failure = self.mail.inboxes.handle_failed(self.mail_now, letter.to, why.clone())?;
+        if self.mail_now.since(failure.since) >= retry_for {
             return self.burying(*number, &letter, &why);
         }
         let (entity, name, failures) = (letter.to, letter.name, failure.count);

@@ -24,6 +24,7 @@ messages! {
     Every(Duration) -> ();
     Timer(Duration) -> ();
     Ring -> ();
+    Letter -> ();
     Panic -> ();
 }
 
@@ -82,6 +83,14 @@ impl EntityHandler<Ring> for Bell {
     }
 }
 
+/// Fails until its eighth attempt.
+impl EntityHandler<Letter> for Bell {
+    async fn handle(&mut self, _: Letter, _: &mut EntityContext<Self>) -> Result<()> {
+        note("letter");
+        if EVENTS.with_borrow(Vec::len) < 8 { Err(Error::failed("not yet")) } else { Ok(()) }
+    }
+}
+
 /// A child that panics after a time, unless that is zero.
 impl Child for Bell {
     const KIND: &'static str = "bell";
@@ -102,7 +111,9 @@ impl Receive<Panic> for Bell {
 async fn start(nodes: usize) -> TestCluster {
     let setup = |node| {
         counters(node)
-            .entity::<Bell>(|e| e.handles::<Remind>().handles::<Every>().handles::<Timer>())
+            .entity::<Bell>(|e| {
+                e.handles::<Remind>().handles::<Every>().handles::<Timer>().handles::<Letter>()
+            })
             .child::<Bell>(|c| c)
     };
     TestCluster::new(nodes).seed(1).disks().start(setup).await
@@ -138,6 +149,15 @@ async fn reminders_timers_deactivations_and_sleeps_happen_at_their_times() {
     assert_eq!(events(begun), expected);
     assert_eq!(cluster.node(1).now().duration_since(wall_clock).unwrap().as_secs(), 900);
     assert_eq!(cluster.node(1).entity::<Counter>("periodic").call(Add(0)).await.unwrap(), 2);
+}
+
+#[tokio::test]
+async fn a_delayed_message_arrives_and_is_retried_at_its_times() {
+    let cluster = start(3).await;
+    let begun = Instant::now();
+    cluster.node(0).entity::<Bell>("a").send_after(10 * MINUTE, Letter).await.unwrap();
+    assert!(cost_of(&cluster, DAY).await < 2 * SECOND);
+    assert_eq!(events(begun), [600, 600, 600, 600, 601, 603, 606, 612].map(|at| format!("letter {at}")));
 }
 
 #[tokio::test]
