@@ -82,7 +82,5 @@ use server::Limits;
 pub(crate) fn serve(node: &Node, listener: TcpListener) -> io::Result<Server> {
     let stopping = CancellationToken::new();
     let routes = routes(node.clone(), stopping.clone());
-    let (idle_within, connections_max) = (node.config().http_idle, node.config().http_connections as usize);
-    let limits = Limits { idle_within, connections_max, ..Limits::default() };
-    Server::start(listener, routes, limits, node.secrets().tls().cloned(), stopping)
+    Server::start(listener, routes, Limits::of(node), node.secrets().tls().cloned(), stopping)
 }

@@ -13,10 +13,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::entities::KEY_LEN_MAX;
+use tumen_core::entities::events::QUERY_FOR_WATCH;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
+use tumen_core::entities::{KEY_LEN_MAX, split_id};
 
-use super::kind::EntityKinds;
+use super::kind::{EntityKind, EntityKinds};
 use crate::partitions::delivery::Delivery;
 
 const COUNTERS: usize = 64;
@@ -40,9 +41,20 @@ pub(super) fn sample(kinds: &EntityKinds, batch: &[Delivery], now: Instant) {
     SAMPLER.set(sampler);
 }
 
+/// Counts a sent message that an entity begins to handle, if it is a sample.
+pub(super) fn sample_letter(kind: &EntityKind, id: &str, now: Instant) {
+    let mut sampler = SAMPLER.get();
+    sampler.pick(1, now, |_, weight| {
+        if let Some((_, key)) = split_id(id) {
+            kind.counters.busy_keys.add(key, weight, now);
+        }
+    });
+    SAMPLER.set(sampler);
+}
+
 #[cold]
 fn count(kinds: &EntityKinds, delivery: &Delivery, weight: u32, now: Instant) {
-    if [CALL, QUERY].contains(&delivery.message)
+    if [CALL, QUERY, QUERY_FOR_WATCH].contains(&delivery.message)
         && let Some(Envelope { kind, key, .. }) = Envelope::decode(&delivery.body)
         && key.len() <= KEY_LEN_MAX
         && let Ok(kind) = kinds.get(kind)

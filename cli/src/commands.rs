@@ -20,6 +20,7 @@ mod demo;
 mod doctor;
 mod draining;
 mod entity;
+mod entity_watch;
 mod exchange;
 mod founding;
 mod health;

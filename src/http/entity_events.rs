@@ -25,13 +25,14 @@ use super::server::Limits;
 use super::shapes::ErrorBody;
 use crate::entity::{EventId, Watched};
 use crate::error::Error;
+use crate::node::Node;
 
 /// Time after which a browser connects again.
 const RECONNECT_AFTER: Duration = Duration::from_millis(500);
 
 /// Maximum number of streams: five eighths of the connections, so that other requests find room.
-pub(super) fn watchers_max() -> usize {
-    Limits::default().connections_allowed() * 5 / 8
+pub(super) fn watchers_max(node: &Node) -> usize {
+    Limits::of(node).connections_allowed() * 5 / 8
 }
 
 /// Adds the header with the id from which a client can watch what it has just read.
@@ -69,7 +70,7 @@ pub(super) async fn watch(
     let slot = Arc::clone(&app.watchers).try_acquire_owned().map_err(|_| {
         let message = format!(
             "this node has reached its limit of {} watchers; use another node, or retry later",
-            watchers_max()
+            watchers_max(&app.node)
         );
         ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message)
     })?;

@@ -70,7 +70,7 @@ pub(crate) fn routes(node: Node, stopping: CancellationToken) -> Router {
 pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Guard) -> Router {
     let durations = Arc::default();
     let listeners = Arc::new(Semaphore::new(LISTENERS_MAX));
-    let watchers = Arc::new(Semaphore::new(entity_events::watchers_max()));
+    let watchers = Arc::new(Semaphore::new(entity_events::watchers_max(&node)));
     let bodies = Arc::new(Semaphore::new(BODIES_KIB_MAX));
     let kv = || get(kv::get).put(kv::put).delete(kv::delete);
     // The guard serves the files. Their routes only keep these paths from the application.

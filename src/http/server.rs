@@ -17,7 +17,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::ConnectInfo;
 use axum::http::header::UPGRADE;
-use axum::http::{Request, StatusCode};
+use axum::http::{Method, Request, StatusCode};
 use axum::response::IntoResponse;
 use futures_util::TryFutureExt;
 use futures_util::future::{Either, ready};
@@ -38,6 +38,7 @@ use super::audit_layer::Encrypted;
 use super::error_response::ErrorResponse;
 use super::head_timer::HeadTimer;
 use super::socket::{Closer, Socket, Stream};
+use crate::node::Node;
 use crate::open_files;
 
 /// Delay before the next connection is accepted after an error, for example if the process has too many open files.
@@ -82,13 +83,20 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Returns the limits that a node's settings give.
+    pub(super) fn of(node: &Node) -> Self {
+        let (idle_within, connections_max) =
+            (node.config().http_idle, node.config().http_connections as usize);
+        Self { idle_within, connections_max, ..Self::default() }
+    }
+
     /// Number of concurrent connections that fit into the limit of open files.
     pub(super) fn connections_allowed(&self) -> usize {
         self.connections_max.min(open_files::http_share().saturating_sub(SURPLUS_MAX).max(CONNECTIONS_MIN))
     }
 
-    /// Number of connections in use above which no WebSocket opens. The rest is for operators and ordinary requests.
-    fn web_sockets_allowed(&self) -> usize {
+    /// Number of connections in use above which no WebSocket opens and no watcher begins. The rest is for operators and ordinary requests.
+    fn lasting_allowed(&self) -> usize {
         let allowed = self.connections_allowed();
         allowed - allowed / 8
     }
@@ -244,8 +252,8 @@ impl Acceptor {
         let routes = TowerToHyperService::new(self.routes);
         let service = service_fn(move |mut request: Request<Incoming>| {
             let is_refused = if has_slot {
-                is_web_socket(&request)
-                    && limits.connections_max - slots.available_permits() > limits.web_sockets_allowed()
+                is_lasting(&request)
+                    && limits.connections_max - slots.available_permits() > limits.lasting_allowed()
             } else {
                 !PROBES.contains(&request.uri().path())
             };
@@ -291,11 +299,11 @@ impl Acceptor {
     }
 }
 
-fn is_web_socket(request: &Request<Incoming>) -> bool {
-    request
-        .headers()
-        .get(UPGRADE)
-        .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+/// Returns whether a client of the application wants to keep the connection: for a WebSocket, or for an entity's events.
+fn is_lasting(request: &Request<Incoming>) -> bool {
+    let (upgrade, path) = (request.headers().get(UPGRADE), request.uri().path());
+    upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+        || (request.method() == Method::GET && path.starts_with("/entities/") && path.ends_with("/events"))
 }
 
 /// Closes the oldest of the connections above the limit, if there are as many as allowed.

@@ -31,6 +31,7 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
         "key": key,
         "partition": partition.as_ref().map(|partition| &partition.name),
         "node": partition.as_ref().map(|partition| &partition.primary_node),
+        "waiting_messages": app.node.backlog_of(kind, key).await.ok(),
         "state_bytes": record.state().len(),
         "item_bytes": item_bytes(&app, &record).await,
         "state_version": record.version(),
@@ -57,7 +58,7 @@ pub(super) async fn delete(State(app): State<AppState>, uri: Uri) -> Result<Stat
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Returns the size of an entity's collections, unless they are too large to read at once.
+/// Returns the size of an entity's collections and events, unless they are too large to read at once.
 async fn item_bytes(app: &AppState, record: &EntityRecord) -> Option<usize> {
     let copy = app.node.copy_entity(record.clone(), READ_LEN_MAX).await.ok()??;
     Some(copy.items.values().flatten().map(|item| item.as_bytes().len()).sum())

@@ -3,9 +3,11 @@
 use std::convert::Infallible;
 use std::io::{BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::stream;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tokio_tungstenite::tungstenite::{self, ClientRequestBuilder, Message as Frame};
 use tumen::axum::Router;
 use tumen::axum::extract::ws::{WebSocket, WebSocketUpgrade};
@@ -14,6 +16,8 @@ use tumen::axum::response::sse::{Event, Sse};
 use tumen::axum::routing::get;
 use tumen::http::Role;
 use tumen::prelude::*;
+use tumen_actors::transport::tls::{provider, read_certificates};
+use tumen_harness::node::bare;
 use tumen_harness::own_process;
 use tumen_harness::raw_http::{PATIENCE, ask, read_answer};
 
@@ -47,7 +51,7 @@ fn connect(to: SocketAddr, path: &str, protocols: &[&str]) -> Result<Client, u16
     }
 }
 
-fn assert_echoes(client: &mut Client) {
+fn assert_echoes(client: &mut tungstenite::WebSocket<impl Read + Write>) {
     client.send(Frame::text("hello")).unwrap();
     assert_eq!(client.read().unwrap(), Frame::text("hello"));
 }
@@ -94,6 +98,7 @@ fn web_sockets_need_their_token_count_as_connections_and_end_with_the_node() {
     clients.iter_mut().for_each(assert_echoes);
     assert_eq!(ask(http, "GET", "/empty", "", b"").status, 409, "other requests still have room");
     assert_eq!(connect(http, "/echo", &token).err(), Some(503));
+    assert_eq!(ask(http, "GET", "/entities/a/b/events", "", b"").status, 503);
     clients.pop();
     clients.push(connect_soon(http, "/ignore", &[]));
 
@@ -106,4 +111,44 @@ fn web_sockets_need_their_token_count_as_connections_and_end_with_the_node() {
     let mut rest = String::new();
     ticks.read_to_string(&mut rest).unwrap();
     assert_eq!(rest, "0\r\n\r\n", "the stream ends in good order");
+}
+
+#[test]
+fn own_routes_are_behind_the_tls_of_the_node() {
+    if own_process::has_passed() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    for line in ["certs init", "certs issue node-1"] {
+        assert!(bare().current_dir(dir.path()).args(line.split(' ')).output().unwrap().status.success());
+    }
+    let [ca, cert, key] =
+        ["ca.crt", "node-1.crt", "node-1.key"].map(|name| dir.path().join("certs").join(name));
+    let routes =
+        Router::new().route("/echo", get(async |upgrade: WebSocketUpgrade| upgrade.on_upgrade(echo)));
+    let builder =
+        Node::builder("web", "node-1").listen("127.0.0.1:0").http("127.0.0.1:0").tls(&ca, cert, key);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let node = runtime.block_on(builder.routes(routes).start()).unwrap();
+    let http = node.http_address().unwrap();
+    for path in ["/", "/echo"] {
+        assert_eq!(ask(http, "GET", path, "", b"").refused(), "tls_required");
+    }
+
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(read_certificates(&ca).unwrap());
+    let config =
+        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
+    let config = Arc::new(config.with_root_certificates(roots).with_no_client_auth());
+    let stream = TcpStream::connect(http).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let stream = StreamOwned::new(ClientConnection::new(config, http.ip().into()).unwrap(), stream);
+    let (mut client, _) = tungstenite::client(format!("wss://{http}/echo"), stream).unwrap();
+    assert_echoes(&mut client);
+    runtime.block_on(node.stop());
+    let end = client.read().unwrap_err();
+    assert!(
+        !matches!(&end, tungstenite::Error::Io(why) if why.kind() == std::io::ErrorKind::WouldBlock),
+        "{end}"
+    );
 }

@@ -85,8 +85,10 @@ async fn a_key_with_much_of_the_traffic_stands_out_among_many_and_is_forgotten_a
     sleep(11 * SECOND).await;
     assert_eq!(busy_keys(&cluster).await, []);
     // At a low rate every message counts.
-    for _ in 0..10 {
+    for _ in 0..5 {
         node.entity::<Page>("quiet").call(Write("a".into())).await.unwrap();
+        sleep(Duration::from_millis(200)).await;
+        node.entity::<Page>("quiet").send(Write("b".into())).await.unwrap();
         sleep(Duration::from_millis(200)).await;
     }
     let busy = busy_keys(&cluster).await;

@@ -105,7 +105,7 @@ test("a node's own page asks for the token, searches, and survives a freeze", as
   await shows(page, "found", /^1 result/);
   await page.locator("#results").getByRole("button", { name: markup }).click();
   await shows(page, "entity", /"supplied": 7/);
-  await shows(page, "entity-facts", /Node\s+node-1\s+Partition\s+partition-\d+\s+Size\s+[1-9]\d* bytes\s+Waiting messages.*Reminders\s+none/s);
+  await shows(page, "entity-facts", /Node\s+node-1\s+Partition\s+partition-\d+\s+Size\s+[1-9]\d* bytes\s+Waiting messages\s+0\s+Reminders\s+none/);
   await eventually(async () => {
     await send("POST", `entities/stock/${encodeURIComponent(markup)}/supply`, '{"count": 1}');
     assert.ok((await page.innerText("#busy tbody tr")).startsWith(markup));

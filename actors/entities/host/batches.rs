@@ -21,6 +21,7 @@ use tumen_core::partitions::request::{CallError, Reply};
 use super::activations::{Activation, Cause, Place};
 use super::letters::Verdict;
 use super::{EntityHost, RUNNING_MAX};
+use crate::entities::busy_keys;
 use crate::entities::handler::{HandlerResult, HandlerRun, Instance, Update};
 use crate::entities::kind::{EntityScope, LiveEntity, Trigger};
 use crate::entities::post::Post;
@@ -128,6 +129,7 @@ impl EntityHost {
                 activation.letters_in_row = 0;
             }
             Cause::Letter(letter) => {
+                busy_keys::sample_letter(&kind, &id, self.now.0);
                 if let Some(trace) = Letter::decode(&letter.1).and_then(|letter| letter.trace_context()) {
                     callers = callers.with_trace(trace);
                 }

@@ -127,8 +127,17 @@ pub(super) struct ParsedResponse<T> {
     pub(super) value: T,
 }
 
-/// The data of the events, until the connection ends.
-pub(super) type Events = Box<dyn Iterator<Item = Result<String, CliError>>>;
+/// A server-sent event.
+#[derive(Debug, Default)]
+pub(super) struct StreamEvent {
+    pub(super) id: Option<String>,
+    /// Empty if it has none.
+    pub(super) name: String,
+    pub(super) data: String,
+}
+
+/// The events of a stream, until the connection ends.
+pub(super) type Events = Box<dyn Iterator<Item = Result<StreamEvent, CliError>>>;
 
 /// Sends requests to one node.
 pub(super) struct Client {
@@ -337,7 +346,7 @@ impl Client {
         self.parse_response(response, true)
     }
 
-    /// Opens a stream of events and returns the `data:` text of each event until the connection ends.
+    /// Opens a stream of events and returns them until the connection ends.
     pub(super) fn events(&self, path: &str) -> Result<Events, CliError> {
         let mut request = self.agent.get(self.url(path)).header("accept", "text/event-stream");
         if let Some(token) = &self.token {
@@ -478,19 +487,18 @@ fn tokens(args: &CommonArgs) -> Result<Vec<String>, CliError> {
     Ok(tokens.map(|token| format!("Bearer {token}")).collect())
 }
 
-/// Iterator over the `data:` of server-sent events.
+/// Iterator over server-sent events.
 struct EventData<R, F> {
     lines: BufReader<R>,
     on_error: F,
 }
 
 impl<R: io::Read, F: Fn(String) -> CliError> Iterator for EventData<R, F> {
-    type Item = Result<String, CliError>;
+    type Item = Result<StreamEvent, CliError>;
 
-    /// Joins the `data:` lines up to the empty line that ends the event. Comments and other fields are skipped, because the
-    /// data also contains the event's name.
+    /// Joins the `data:` lines up to the empty line that ends the event. Comments and unknown fields are skipped.
     fn next(&mut self) -> Option<Self::Item> {
-        let mut data = String::new();
+        let mut event = StreamEvent::default();
         loop {
             let mut line = Vec::new();
             match io::Read::take(&mut self.lines, LINE_LEN_MAX).read_until(b'\n', &mut line) {
@@ -505,17 +513,23 @@ impl<R: io::Read, F: Fn(String) -> CliError> Iterator for EventData<R, F> {
             }
             let line = String::from_utf8_lossy(&line);
             let line = line.trim_end_matches(['\r', '\n']);
-            if line.is_empty() && !data.is_empty() {
-                return Some(Ok(data));
-            }
-            if let Some(text) = line.strip_prefix("data:") {
-                if !data.is_empty() {
-                    data.push('\n');
+            let (field, text) = line.split_once(':').unwrap_or((line, ""));
+            let text = text.strip_prefix(' ').unwrap_or(text);
+            match field {
+                "" if line.is_empty() && !event.data.is_empty() => return Some(Ok(event)),
+                "" if line.is_empty() => event = StreamEvent::default(),
+                "id" => event.id = Some(text.to_owned()),
+                "event" => text.clone_into(&mut event.name),
+                "data" => {
+                    if !event.data.is_empty() {
+                        event.data.push('\n');
+                    }
+                    event.data.push_str(text);
+                    if event.data.len() as u64 > LINE_LEN_MAX {
+                        return Some(Err((self.on_error)("an event is too long".into())));
+                    }
                 }
-                data.push_str(text.strip_prefix(' ').unwrap_or(text));
-                if data.len() as u64 > LINE_LEN_MAX {
-                    return Some(Err((self.on_error)("an event is too long".into())));
-                }
+                _ => {}
             }
         }
     }
@@ -581,8 +595,13 @@ mod tests {
         let sent = ": hello\n\nevent: a\ndata: 1\n\ndata: 2\r\ndata:3\r\nid: 7\r\n\r\n\n\n:\ndata: left out";
         let on_error = |why: String| CliError::NoResponse { url: String::new(), why, order: false };
         let data = EventData { lines: BufReader::new(sent.as_bytes()), on_error };
-        let got: Vec<_> = data.map(|one| one.map_err(|why| why.to_string())).take(3).collect();
-        assert_eq!(got[..2], [Ok("1".to_owned()), Ok("2\n3".to_owned())]);
+        let got: Vec<_> = data
+            .map(|one| {
+                one.map(|it| format!("{:?} {} {}", it.id, it.name, it.data)).map_err(|why| why.to_string())
+            })
+            .take(3)
+            .collect();
+        assert_eq!(got[..2], [Ok("None a 1".to_owned()), Ok("Some(\"7\")  2\n3".to_owned())]);
         assert!(got[2].as_ref().is_err_and(|why| why.contains("truncated")));
         let endless = EventData { lines: BufReader::new(io::repeat(b'x')), on_error };
         assert!(endless.take(1).all(|one| one.is_err()));

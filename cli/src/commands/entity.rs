@@ -1,13 +1,16 @@
-//! `tumen entity`: lists, reads, calls and deletes entities without the application's types.
+//! `tumen entity`: lists, reads, calls, watches and deletes entities without the application's types.
 
 use std::io::{self, BufRead, BufReader};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use tumen::config::Value;
 
 use super::client::{CliError, Client, CommonArgs, encoded};
+use super::entity_watch::{self, WatchArgs};
 use super::output::{print_error, print_line, show, table};
 
 /// Number of keys in one request.
@@ -22,6 +25,10 @@ pub(super) enum EntityCommand {
     Get(EntityArgs),
     /// Send a message or a query to an entity, and print the reply as JSON.
     Call(CallArgs),
+    /// Print the events of an entity until Ctrl-C, each with its id.
+    ///
+    /// If the connection fails, the command tries again for a minute, and continues after the last event that it has printed.
+    Watch(WatchArgs),
     /// List the entities of a kind that the contacted node can't read or export, each with the reason.
     Unreadable {
         /// Kind of entity, such as cart.
@@ -52,7 +59,7 @@ pub(super) struct EntityArgs {
     /// Key of the entity.
     key: String,
     #[command(flatten)]
-    common: CommonArgs,
+    pub(super) common: CommonArgs,
 }
 
 /// Arguments of `tumen entity list`.
@@ -89,6 +96,12 @@ pub(super) struct CallArgs {
     /// A text of your choice. If you repeat the command with the same one, the message takes effect once.
     #[arg(long, value_name = "TEXT", value_parser = header_value)]
     idempotency_key: Option<String>,
+    /// Store the message and don't wait for its handler. The entity handles it once, and nobody gets the reply.
+    #[arg(long)]
+    send: bool,
+    /// With --send: deliver the message after this time, such as 10m.
+    #[arg(long, value_name = "TIME", requires = "send", value_parser = <Duration as Value>::parse)]
+    delay: Option<Duration>,
 }
 
 fn header_value(text: &str) -> Result<String, &'static str> {
@@ -125,7 +138,7 @@ struct ExportLine {
 }
 
 impl EntityArgs {
-    fn path(&self) -> String {
+    pub(super) fn path(&self) -> String {
         format!("/entities/{}/{}", encoded(&self.kind), encoded(&self.key))
     }
 }
@@ -137,6 +150,7 @@ impl EntityCommand {
             Self::Unreadable { common, .. } | Self::List(ListArgs { common, .. }) => common,
             Self::Get(entity)
             | Self::Call(CallArgs { entity, .. })
+            | Self::Watch(WatchArgs { entity, .. })
             | Self::Show(entity)
             | Self::Delete { entity, .. } => &entity.common,
         }
@@ -148,6 +162,7 @@ impl EntityCommand {
             Self::List(args) => list(client, args),
             Self::Get(entity) => show(&client.get::<IgnoredAny>(&entity.path())?, true, |_| String::new()),
             Self::Call(args) => call(client, args),
+            Self::Watch(args) => entity_watch::run(client, args),
             Self::Unreadable { kind, common } => list_unreadable(client, kind, common.json),
             // A state may be nested more deeply than a JSON value can be parsed.
             Self::Show(entity) => show(&client.get::<IgnoredAny>(&path(entity))?, true, |_| String::new()),
@@ -201,9 +216,16 @@ fn call(client: &Client, args: &CallArgs) -> Result<(), CliError> {
         }
         None => args.body.clone().unwrap_or_default().into_bytes(),
     };
-    let path = format!("{}/{}", args.entity.path(), encoded(&args.message));
+    let mut path = format!("{}/{}", args.entity.path(), encoded(&args.message));
+    if args.send {
+        path += &format!("?send=true&delay_ms={}", args.delay.unwrap_or_default().as_millis());
+    }
     let reply = client.post_message(&path, &body, args.idempotency_key.as_deref())?;
-    Ok(print_line(reply)?)
+    Ok(print_line(match (args.send, args.entity.common.json) {
+        (false, _) => &reply,
+        (true, false) => "The message is stored.",
+        (true, true) => r#"{"stored":true}"#,
+    })?)
 }
 
 fn list_unreadable(client: &Client, kind: &str, json: bool) -> Result<(), CliError> {

@@ -126,7 +126,7 @@ pub(super) enum OperatorCommand {
         #[command(subcommand)]
         command: configuration::ConfigCommand,
     },
-    /// List, read, call or delete entities, also those that the application can't read.
+    /// List, read, call, watch or delete entities, also those that the application can't read.
     Entity {
         #[command(subcommand)]
         command: entity::EntityCommand,
@@ -236,7 +236,9 @@ impl OperatorCommand {
             Self::Config { command } => {
                 return ignore_broken_pipe(configuration::run(&client, common.json, command));
             }
-            Self::Entity { command } => command.run(&client),
+            Self::Entity { command } => {
+                return ignore_broken_pipe(command.run(&client).map(|()| ExitCode::SUCCESS));
+            }
             Self::Messages { command } => command.run(&client),
             Self::Topics(_) => exchange::topics(&client, common.json),
             Self::Publish(args) => exchange::publish(&client, args),

@@ -46,8 +46,8 @@ pub(super) fn follow(
                 return Ok(ExitCode::SUCCESS);
             }
             match stream.next() {
-                Some(Ok(data)) => {
-                    let Some(line) = format_event(data) else { continue };
+                Some(Ok(event)) => {
+                    let Some(line) = format_event(event.data) else { continue };
                     print_line(line)?;
                     left = left.map(|left| left - 1);
                 }
@@ -60,7 +60,8 @@ pub(super) fn follow(
     }
 }
 
-fn reconnect(client: &Client, path: &str) -> Result<Events, CliError> {
+/// Opens a stream again, with growing delays.
+pub(super) fn reconnect(client: &Client, path: &str) -> Result<Events, CliError> {
     let begun = Instant::now();
     let mut wait = Duration::from_millis(250);
     loop {

@@ -24,7 +24,7 @@ export function showBusyKeys({ loads, source }) {
 }
 
 function facts({ node, partition, state_bytes, item_bytes, waiting_messages, reminders, unreadable }) {
-  const items = item_bytes === 0 ? "" : `, and ${item_bytes === null ? "uncounted items" : bytes(item_bytes)} in collections`;
+  const items = item_bytes === 0 ? "" : `, and ${item_bytes === null ? "uncounted items" : bytes(item_bytes)} in collections and events`;
   const due = reminders.map(({ name, due_unix_ms }) => element("p", {}, `${name}: ${new Date(due_unix_ms).toLocaleString()}`));
   return [
     ["Node", node ?? "–"],
