@@ -9,6 +9,7 @@
 #![allow(unreachable_pub, reason = "a test is its own crate")]
 
 mod lease;
+mod outbox;
 mod replication;
 #[path = "../logic/storms.rs"]
 mod storms;
