@@ -1,5 +1,5 @@
 //! `bench entities`: messages to 100,000 entities in another process, in turns with the calls of `bench calls` and with
-//! the same messages as methods; activations; and the memory of a million idle entities.
+//! the same messages as methods; sent messages; activations; and the memory of a million idle entities.
 
 pub(super) mod nodes;
 
@@ -7,11 +7,14 @@ use serde::Serialize;
 
 use self::nodes::{KEYS, STATE_LEN};
 use super::load::LoadResult;
-use super::measuring::{median, print_step, ratio, resident_mb};
+use super::measuring::{median, print_step, ratio, resident_mb, round_to_hundredths};
 use super::processes::{ProcessError, ProcessPair};
 use super::protocol::{BenchCommand, Contestant, Operation};
 
 const IDLE_ENTITIES: u64 = 1_000_000;
+/// Number of messages that entities send in one turn, and in one of its chains.
+const SENT: u64 = 100_000;
+const HOPS: u64 = 10;
 /// Duration of one turn, in milliseconds.
 const TURN_MS: u64 = 500;
 
@@ -34,6 +37,15 @@ pub(crate) struct Figures {
     method_queries_ratio: f64,
     /// The same for the calls that change their entity.
     method_writes_ratio: f64,
+    /// Sent messages per second that change their receiver, in chains of ten.
+    messages_per_s: f64,
+    /// Their ratio to the calls that change their entity.
+    messages_ratio: f64,
+    /// Calls per second that each send one such message, until all are handled.
+    transfers_per_s: f64,
+    /// Median time from the end of a handler to that of its message, in milliseconds. This includes the commit on three idle
+    /// nodes with disks in the mode `sync`.
+    message_ms: f64,
     /// New entities per second.
     creations_per_s: f64,
     /// Idle entities per second that are loaded, changed and deactivated again.
@@ -70,6 +82,7 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
     }
     let [mut calls, mut queries, mut writes, mut method_queries, mut method_writes]: [Vec<LoadResult>; 5] =
         Default::default();
+    let (mut messages, mut transfers) = (Vec::new(), Vec::new());
     for round in 0..rounds {
         calls.push(workers.caller.execute(&BenchCommand::Load {
             outstanding: 1024,
@@ -90,7 +103,16 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
         for (operation, runs) in turns {
             runs.push(entities.caller.execute(&BenchCommand::LoadEntities { operation, millis: TURN_MS })?);
         }
+        for (hops, rates) in [(HOPS, &mut messages), (1, &mut transfers)] {
+            rates.push(
+                SENT as f64 / entities.caller.execute::<f64>(&BenchCommand::Send { count: SENT, hops })?,
+            );
+        }
     }
+    drop((workers, entities));
+    print_step("one message at a time, on three nodes");
+    let message_ms = round_to_hundredths(1e3 * super::tables::message_seconds(threads)?);
+    let messages_ratio = median(messages.iter().zip(&writes).map(|(sent, calls)| sent / calls.rate()));
     let rate = |runs: &[LoadResult]| median(runs.iter().map(LoadResult::rate)).round();
     Ok(Figures {
         keys: KEYS,
@@ -101,6 +123,10 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
         writes_ratio: ratio(&writes, &calls, LoadResult::rate),
         method_queries_ratio: ratio(&method_queries, &queries, LoadResult::rate),
         method_writes_ratio: ratio(&method_writes, &writes, LoadResult::rate),
+        messages_per_s: median(messages.iter().copied()).round(),
+        messages_ratio: round_to_hundredths(messages_ratio),
+        transfers_per_s: median(transfers.iter().copied()).round(),
+        message_ms,
         creations_per_s,
         activations_per_s,
         idle_entities: IDLE_ENTITIES,
@@ -124,6 +150,14 @@ impl std::fmt::Display for Figures {
             "the same as methods: queries {} and changes {} of the hand-written ones",
             self.method_queries_ratio, self.method_writes_ratio
         )?;
+        writeln!(
+            f,
+            "sent messages: {:.0} k/s, {} of those calls",
+            self.messages_per_s / 1e3,
+            self.messages_ratio
+        )?;
+        writeln!(f, "calls that each send one: {:.0} k/s", self.transfers_per_s / 1e3)?;
+        writeln!(f, "from a handler to that of its message, three nodes in sync: {} ms", self.message_ms)?;
         writeln!(f, "new entities: {:.0} k/s", self.creations_per_s / 1e3)?;
         writeln!(f, "activations of idle ones: {:.0} k/s", self.activations_per_s / 1e3)?;
         let bytes =

@@ -147,6 +147,8 @@ pub(super) enum BenchCommand {
     WatchHandover,
     /// Measure the topic `control` on an idle cluster.
     WatchAlone,
+    /// Let entities send `count` messages: each call begins a chain of `hops`. Return the seconds until all are handled.
+    Send { count: u64, hops: u64 },
     /// An order for tables only.
     Tables(super::tables::nodes::Order),
 }

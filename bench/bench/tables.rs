@@ -95,6 +95,14 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
     Ok(Figures { appends, keyed_calls_per_s, keys_resident_mb, exit_ms, failover_ms })
 }
 
+/// Returns the median time of a sent message in an idle cluster, in seconds.
+///
+/// # Errors
+/// As [`measure`].
+pub(super) fn message_seconds(threads: usize) -> Result<f64, ProcessError> {
+    Cluster::start(64, threads)?.execute(Order::Relay { hops: 2000 })
+}
+
 impl Cluster {
     fn start(partitions: u32, threads: usize) -> Result<Self, ProcessError> {
         let directory = std::env::temp_dir().join(format!("tumen-bench-tables-{}", std::process::id()));

@@ -1,7 +1,8 @@
 //! The two nodes of `bench entities`. The calling node serves nothing; the other one has all entities.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 use tumen::prelude::*;
@@ -13,6 +14,9 @@ use crate::bench::protocol::{BenchCommand, Operation, reject_commands, write_res
 pub(super) const KEYS: u64 = 100_000;
 /// Length of an encoded state whose total is below 128, in bytes.
 pub(super) const STATE_LEN: usize = 100;
+
+/// Number of sent messages that this process has handled.
+static RELAYED: AtomicU64 = AtomicU64::new(0);
 
 /// An entity that is deactivated after `IDLE_S` seconds.
 #[derive(Serialize, Deserialize)]
@@ -70,6 +74,26 @@ impl Twin {
         self.read(numbers)
     }
 
+    /// Begins a chain of messages through other entities.
+    fn begin(&mut self, cx: &mut EntityContext<Self>, numbers: Numbers, hops: u64) -> Result<()> {
+        self.0.total += 1;
+        let next = Numbers([(numbers.0[0] * 48_271 + 1) % KEYS; 8]);
+        cx.send_to::<Self>(key(next.0[0])).relay(next, hops - 1)
+    }
+
+    fn relay(&mut self, cx: &mut EntityContext<Self>, numbers: Numbers, hops: u64) -> Result<()> {
+        RELAYED.fetch_add(1, Ordering::Relaxed);
+        if hops > 0 {
+            return self.begin(cx, numbers, hops);
+        }
+        self.0.total += 1;
+        Ok(())
+    }
+
+    fn relayed(&self) -> u64 {
+        RELAYED.load(Ordering::Relaxed)
+    }
+
     fn read(&self, mut numbers: Numbers) -> Numbers {
         numbers.0[0] = self.0.total;
         numbers
@@ -99,6 +123,24 @@ impl Caller for Client {
             _ => Err("unexpected reply".into()),
         }
     }
+}
+
+/// Returns the seconds until entities have sent and handled `count` messages.
+async fn send(client: &Client, count: u64, hops: u64) -> Result<f64, String> {
+    let relayed = async || client.twins[0].relayed().await.map_err(|why| why.to_string());
+    let (end, begun) = (relayed().await? + count, Instant::now());
+    let begin = move |client: Client, number: u64| async move {
+        let twin = &client.twins[(number % KEYS) as usize];
+        twin.begin(Numbers([number; 8]), hops).await.map_err(|why| why.to_string())
+    };
+    load::for_each_number(client, 0..count / hops, 1024, begin).await?;
+    while relayed().await? < end {
+        if begun.elapsed() > Duration::from_secs(120) {
+            return Err("sent messages are missing".into());
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    Ok(begun.elapsed().as_secs_f64())
 }
 
 fn key(number: u64) -> String {
@@ -141,6 +183,9 @@ pub(in crate::bench) async fn run_commands(
             BenchCommand::EachEntity { operation, count } => {
                 let call = |client: Client, number| async move { client.call(number).await };
                 write_result(&load::for_each_number(&client(operation), 0..count, 1024, call).await)?;
+            }
+            BenchCommand::Send { count, hops } => {
+                write_result(&send(&client(Operation::Write), count, hops).await)?
             }
             other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
         }

@@ -1,7 +1,7 @@
 //! The nodes of `bench tables`. The calling node serves nothing.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use tokio::sync::mpsc;
 use tumen::collections::List;
@@ -10,6 +10,7 @@ use tumen::prelude::*;
 use tumen::{CallOptions, IdempotencyKey};
 
 use crate::bench::load::for_each_number;
+use crate::bench::measuring::median;
 use crate::bench::protocol::{BenchCommand, reject_commands, write_result};
 
 /// Variable with a node's data directory, whose last part is the node's name.
@@ -32,6 +33,25 @@ pub(in crate::bench) enum Order {
     Create { count: u64 },
     /// Call entities in all partitions at once.
     CallAll,
+    /// Let one message after the other go from entity to entity. The result is the median time of one.
+    Relay { hops: u64 },
+}
+
+/// Passes a message on, and notes how long it took to get here. All nodes have one machine's clock.
+#[derive(Default, Serialize, Deserialize)]
+struct Runner(Option<Duration>);
+
+#[tumen::entity("runner")]
+impl Runner {
+    fn run(&mut self, cx: &mut EntityContext<Self>, sent_at: SystemTime, left: u64) -> Result<()> {
+        self.0 = Some(sent_at.elapsed().unwrap_or_default());
+        let Some(left) = left.checked_sub(1) else { return Ok(()) };
+        cx.send_to::<Self>(left.to_string()).run(SystemTime::now(), left)
+    }
+
+    fn took(&self) -> Option<Duration> {
+        self.0
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -99,7 +119,7 @@ pub(in crate::bench) async fn run_commands(
         .partitions(partitions)
         .mode(Mode::Sync)
         .min_nodes(4);
-    let builder = builder.entity::<Room>(|e| e.handles::<Say>().queries::<Latest>());
+    let builder = builder.entity::<Room>(|e| e.handles::<Say>().queries::<Latest>()).register::<Runner>();
     let node = builder.start().await.map_err(|why| why.to_string())?;
     if to.is_some() {
         return reject_commands(node.address(), commands).await;
@@ -147,6 +167,19 @@ async fn execute(node: &Node, order: Order) -> Result<f64, String> {
                 say(&node, number, 0).await.map(drop)
             })
             .await
+        }
+        Order::Relay { hops } => {
+            let (runner, begun) = (|number: u64| node.entity::<Runner>(number.to_string()), Instant::now());
+            runner(hops).run(SystemTime::now(), hops).await.map_err(|why| why.to_string())?;
+            let mut seconds = Vec::new();
+            while (seconds.len() as u64) < hops {
+                match runner(seconds.len() as u64).took().await.map_err(|why| why.to_string())? {
+                    Some(time) => seconds.push(time.as_secs_f64()),
+                    None => tokio::time::sleep(Duration::from_millis(100)).await,
+                }
+                check(begun.elapsed() < Duration::from_secs(120), "a sent message is missing")?;
+            }
+            Ok(median(seconds.into_iter()))
         }
         Order::CallAll => {
             for_each_number(
