@@ -42,6 +42,11 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "More than 1 % of the calls fail." }
+      - alert: TumenMessagesStuck
+        expr: tumen_messages_oldest_seconds > 300 or tumen_messages_dead > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "Sent messages wait or are dead letters. Run tumen messages status." }
       - alert: TumenDiskSlow
         expr: histogram_quantile(0.99, rate(tumen_fsync_seconds_bucket[5m])) > 0.25
         for: 10m
