@@ -269,7 +269,7 @@ async fn a_failing_receiver_gets_its_messages_again_and_holds_up_nobody() {
     ann.call(pass("ben", ["1", "2", "3", "4"])).await.unwrap();
     ann.call(pass("cat", ["5"])).await.unwrap();
     assert_eq!(notes(&cluster, "cat").await, ["5"]);
-    sleep(30 * SECOND).await;
+    cluster.advance(30 * SECOND).await;
     assert!(health(&cluster).await.contains("messages_stuck"));
     let metrics = http(&cluster, 0, "GET /metrics", &[], "").await.1;
     for line in
@@ -277,7 +277,7 @@ async fn a_failing_receiver_gets_its_messages_again_and_holds_up_nobody() {
     {
         assert!(metrics.contains(line), "{line}: {metrics}");
     }
-    sleep(20 * SECOND).await;
+    cluster.advance(20 * SECOND).await;
     assert_eq!(node.admin().dead_letters("", 9).await.unwrap()[0].message, "1");
 
     let failing = node.admin().failing_messages("", 9).await.unwrap().remove(0);
@@ -302,7 +302,7 @@ async fn a_message_that_its_receiver_does_not_know_waits_for_the_deploy() {
         |node| (0..).map(|nth| format!("k{nth}")).find(|key| cluster.primary_of(key) == node).unwrap();
     let (new, old) = (key_on(0), key_on(1));
     desk(&cluster, &new).call(PassNovelty(old.clone())).await.unwrap();
-    sleep(55 * SECOND).await;
+    cluster.advance(3 * 3600 * SECOND).await;
     assert_eq!((notes(&cluster, &old).await.len(), backlog(&cluster).await.dead), (0, 0));
     cluster.rolling_restart().await;
     assert_eq!(notes(&cluster, &old).await, ["novelty", "after"]);

@@ -163,9 +163,8 @@ async fn the_total_is_exact_after_faults_in_every_mode() {
                 cluster.random_fault().await;
             }
             if mode == Mode::Strong {
-                join_all((0..3).map(|node| cluster.crash(node))).await;
-                join_all((0..3).map(|node| cluster.restart(node))).await;
-                cluster.settle().await;
+                cluster.crash_all().await;
+                cluster.restart_all().await;
             }
         };
         let ((), paid) = pay_during(&cluster, SECOND / 20, faults).await;
