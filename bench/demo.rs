@@ -1,13 +1,15 @@
-//! `tumen demo`: a cluster of child processes that loses a node and recovers, under a stream of requests.
+//! `tumen demo`: a bank on a cluster of child processes that loses a node and recovers, under a stream of transfers.
 //!
 //! ```text
 //! start ─▶ all ready ─▶ requests ─▶ kill -9 a follower ─▶ others take over ─▶ start it again ─▶ balanced
-//!                         └────────── clients send requests all the time ─────────────────────────┘
+//!                         └──────── clients transfer money, and audits count it ──────────────────┘
 //! ```
 //!
 //! These steps use only the command line and the HTTP interface, as an external user would. Afterwards the cluster keeps
 //! running, with a dashboard whose buttons cause further faults.
 
+mod auditor;
+mod bank;
 pub(crate) mod change;
 mod dashboard;
 pub(crate) mod fleet;
@@ -29,10 +31,12 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tumen_core::partitioner::Partitioner;
 
+use self::auditor::Auditor;
+pub use self::bank::with_bank;
 use self::change::{Change, ObservedCluster};
 use self::fleet::Fleet;
 use self::http_client::HttpClient;
-use self::load::LoadGenerator;
+use self::load::{LoadGenerator, Workload};
 use self::playground::Playground;
 use self::probes::Probes;
 use self::screen::Screen;
@@ -167,7 +171,7 @@ struct Demo {
 }
 
 impl Demo {
-    /// Runs all steps. Returns whether no request failed and no replica moved unnecessarily.
+    /// Runs all steps. Returns whether no request failed, no audit found another total, and no replica moved unnecessarily.
     fn run(self) -> Result<bool, DemoError> {
         let Options { nodes, partitions, once, json } = self.options;
         let mut screen = Screen::new(json);
@@ -180,11 +184,12 @@ impl Demo {
         let logs = fleet.dir().to_owned();
         let outcome = fleet.start().and_then(|boot| {
             let fleet = Arc::new(fleet);
-            let summary = self.run_steps(&fleet, boot, &mut screen)?;
+            let auditor = Auditor::start(fleet.nodes().iter().map(|node| node.http.clone()).collect())?;
+            let summary = self.run_steps(&fleet, &auditor, boot, &mut screen)?;
             screen.end();
             print_line(&if json { to_json(&summary)? } else { summary.to_string() })?;
             if !once {
-                self.run_until_interrupted(Arc::into_inner(fleet).expect("the screen has ended"))?;
+                self.run_until_interrupted(Arc::into_inner(fleet).expect("the screen has ended"), auditor)?;
             }
             Ok(summary.is_success())
         });
@@ -197,7 +202,7 @@ impl Demo {
     }
 
     /// Starts three singletons to watch, and serves the dashboard until the demonstration is interrupted.
-    fn run_until_interrupted(&self, fleet: Fleet) -> Result<(), DemoError> {
+    fn run_until_interrupted(&self, fleet: Fleet, auditor: Auditor) -> Result<(), DemoError> {
         let node = fleet.nodes()[0].http.clone();
         for name in ["billing", "mailer", "scheduler"] {
             let singleton = format!(r#"{{"name": "{name}", "kind": "echo"}}"#);
@@ -205,10 +210,11 @@ impl Demo {
                 .order("POST", &node, "/singletons", &singleton)
                 .map_err(DemoError::Unexpected)?;
         }
-        let playground = Arc::new(Mutex::new(Some(Playground::new(fleet))));
+        let playground = Arc::new(Mutex::new(Some(Playground::new(fleet, auditor))));
         let page = dashboard::serve(&self.runtime, Arc::clone(&playground)).map_err(DemoError::Ports)?;
         print_line(&format!(
             "\nthe cluster runs until you press Ctrl-C; try:\n  tumen status --http http://{node}\n  tumen watch --http http://{node}\n  \
+             tumen entity get account account-1 --http http://{node}\n  \
              curl -X PUT -d hello http://{node}/kv/greeting; curl http://{node}/kv/greeting\n\n\
              kill, freeze and add nodes on the dashboard: http://{page}/"
         ))?;
@@ -228,7 +234,8 @@ impl Demo {
             ("--replication", self.replication().to_string()),
             ("--min-nodes", nodes.to_string()),
         ];
-        flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect()
+        let flags = flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]);
+        flags.chain(["--demo-bank".to_owned()]).collect()
     }
 
     fn replication(&self) -> u32 {
@@ -238,6 +245,7 @@ impl Demo {
     fn run_steps(
         &self,
         fleet: &Arc<Fleet>,
+        auditor: &Auditor,
         boot: Duration,
         screen: &mut Screen,
     ) -> Result<Summary, DemoError> {
@@ -252,7 +260,10 @@ impl Demo {
         ));
         summary.add_change(self.change("founded", None, &founded)?);
 
-        let load = Arc::new(LoadGenerator::start(fleet.nodes().iter().map(|node| node.http.clone()))?);
+        let load = Arc::new(LoadGenerator::start(
+            Workload::Transfers,
+            fleet.nodes().iter().map(|node| node.http.clone()),
+        )?);
         screen.watch(fleet, &load);
         fleet.wait(step)?;
 
@@ -269,6 +280,13 @@ impl Demo {
         }
         screen.end();
         summary.add_counts(load.stop());
+        // The audit that runs now may have begun before the last transfer.
+        let audits = auditor.results().audits + 2;
+        summary.bank = fleet.wait_until("the bank is audited", || {
+            Some(auditor.results())
+                .filter(|bank| bank.audits >= audits)
+                .ok_or_else(|| "the audit is unfinished".into())
+        })?;
         Ok(summary)
     }
 

@@ -19,7 +19,7 @@ use super::measuring::print_step;
 use crate::demo::change::ObservedCluster;
 use crate::demo::fleet::Fleet;
 use crate::demo::http_client::HttpClient;
-use crate::demo::load::LoadGenerator;
+use crate::demo::load::{LoadGenerator, Workload};
 use crate::demo::probes::Probes;
 use crate::demo::{DemoError, keys_of, millis};
 
@@ -131,7 +131,7 @@ fn start_cluster(mode: Mode) -> Result<(Fleet, Duration), DemoError> {
 /// Counts the elections while the cluster is healthy and under load.
 fn under_load(fleet: &Fleet, load: Duration, figures: &mut Figures) -> Result<(), DemoError> {
     let before = wait_for_cluster(fleet)?.cluster.term;
-    let clients = LoadGenerator::start(fleet.nodes().iter().map(|node| node.http.clone()))?;
+    let clients = LoadGenerator::start(Workload::Keys, fleet.nodes().iter().map(|node| node.http.clone()))?;
     let begun = Instant::now();
     fleet.wait(load)?;
     figures.load_seconds = (begun.elapsed().as_secs_f64() * 10.0).round() / 10.0;

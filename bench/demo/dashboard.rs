@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  browser ─┬─ files of the page
-//!           ├─ /demo ─▶ Playground
+//!           ├─ /demo, /demo/bank ─▶ Playground
 //!           └─ any other GET ─▶ the first node that can serve
 //! ```
 
@@ -62,6 +62,7 @@ fn respond(playground: &SharedPlayground, method: &Method, uri: &Uri) -> Respons
     let Some(playground) = guard.as_mut() else { return unavailable() };
     let response = match (method, uri.path()) {
         (&Method::GET, "/demo") => Json(playground.state()).into_response(),
+        (&Method::GET, "/demo/bank") => Json(playground.bank()).into_response(),
         (&Method::POST, "/demo") => match Query::try_from_uri(uri) {
             Ok(Query(Order { action, node })) => match playground.act(action, &node) {
                 Ok(()) => Json(playground.state()).into_response(),

@@ -1,4 +1,4 @@
-//! HTTP client for the nodes: reads JSON about the cluster, and reads and writes keys of the built-in `kv`.
+//! HTTP client for the nodes: reads JSON about the cluster, reads and writes keys of the built-in `kv`, and transfers money.
 
 use std::io;
 use std::time::Duration;
@@ -6,6 +6,8 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use tumen::http::shapes::ErrorBody;
 use ureq::Agent;
+
+use super::bank::TOO_LITTLE;
 
 /// Header of a response from `kv` with the epoch of the partition.
 const EPOCH: &str = "x-tumen-epoch";
@@ -36,6 +38,11 @@ pub(crate) enum RequestOutcome {
 impl HttpClient {
     /// Creates a client without connections.
     pub(crate) fn new() -> Self {
+        Self::with_timeout(RESPONSE_WITHIN)
+    }
+
+    /// Creates a client with this timeout for each step of a request.
+    pub(crate) fn with_timeout(timeout: Duration) -> Self {
         let config = Agent::config_builder()
             .http_status_as_error(false)
             // The client contacts local nodes directly, regardless of any proxy for the web.
@@ -43,10 +50,10 @@ impl HttpClient {
             .timeout_connect(Some(CONNECT_WITHIN))
             // With a timeout for the whole request, ureq starts a thread for each one to resolve the address. That would
             // take CPU time from the nodes that are being measured.
-            .timeout_send_request(Some(RESPONSE_WITHIN))
-            .timeout_send_body(Some(RESPONSE_WITHIN))
-            .timeout_recv_response(Some(RESPONSE_WITHIN))
-            .timeout_recv_body(Some(RESPONSE_WITHIN))
+            .timeout_send_request(Some(timeout))
+            .timeout_send_body(Some(timeout))
+            .timeout_recv_response(Some(timeout))
+            .timeout_recv_body(Some(timeout))
             .build();
         Self { agent: Agent::new_with_config(config) }
     }
@@ -80,6 +87,14 @@ impl HttpClient {
     /// # Errors
     /// As [`Self::post`].
     pub(crate) fn order(&self, method: &str, node: &str, path: &str, body: &str) -> Result<(), String> {
+        self.ask(method, node, path, body).map(drop)
+    }
+
+    /// Sends a request, and returns the body of its successful response.
+    ///
+    /// # Errors
+    /// As [`Self::post`].
+    pub(crate) fn ask(&self, method: &str, node: &str, path: &str, body: &str) -> Result<String, String> {
         let url = format!("http://{node}{path}");
         let request =
             ureq::http::Request::builder().method(method).uri(&url).body(body).map_err(ureq::Error::from);
@@ -87,7 +102,16 @@ impl HttpClient {
             request.and_then(|request| self.agent.run(request)).map_err(|error| format!("{url}: {error}"))?;
         let (status, body) = (response.status(), response.body_mut().read_to_string());
         let body = body.map_err(|error| format!("{url}: {error}"))?;
-        if status.is_success() { Ok(()) } else { Err(format!("{url}: {status} {body}")) }
+        if status.is_success() { Ok(body) } else { Err(format!("{url}: {status} {body}")) }
+    }
+
+    /// Transfers money in the demonstration's bank. An account that has too little answers correctly, which counts as success.
+    pub(crate) fn transfer(&self, node: &str, from: &str, to: &str, amount: u64) -> RequestOutcome {
+        let request = self.agent.post(format!("http://{node}/entities/account/{from}/transfer"));
+        match request.send(format!(r#"{{"to": "{to}", "amount": {amount}}}"#)) {
+            Ok(response) => read_outcome(response, |error| error.message.contains(TOO_LITTLE)),
+            Err(error) => error_outcome(&error),
+        }
     }
 
     /// Reads a key. A missing key counts as success.

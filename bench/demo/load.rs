@@ -1,4 +1,4 @@
-//! A stream of requests for keys, from several clients to all nodes, with statistics of the results.
+//! A stream of requests, from several clients to all nodes, with statistics of the results.
 //!
 //! ```text
 //! client ─▶ a node ─▶ done
@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use super::bank::{self, ACCOUNTS};
 use super::http_client::{HttpClient, RequestOutcome};
 
 /// Number of clients.
@@ -24,6 +25,17 @@ const PAUSE: Duration = Duration::from_millis(2);
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 /// Maximum time for a request including its retries.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(20);
+/// Largest amount of a transfer.
+const AMOUNT_MAX: u64 = 100;
+
+/// The requests that the clients send.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Workload {
+    /// Writes and reads of keys.
+    Keys,
+    /// Transfers between the accounts of the [bank].
+    Transfers,
+}
 
 /// Running clients. Dropping it stops them.
 #[derive(Debug)]
@@ -34,6 +46,7 @@ pub(crate) struct LoadGenerator {
 
 #[derive(Debug)]
 struct Shared {
+    workload: Workload,
     /// The nodes' HTTP addresses, and whether each node is assumed to be up.
     nodes: Vec<(String, AtomicBool)>,
     stopping: AtomicBool,
@@ -67,8 +80,12 @@ impl LoadGenerator {
     ///
     /// # Errors
     /// The system cannot start another thread.
-    pub(crate) fn start(nodes: impl IntoIterator<Item = String>) -> std::io::Result<Self> {
+    pub(crate) fn start(
+        workload: Workload,
+        nodes: impl IntoIterator<Item = String>,
+    ) -> std::io::Result<Self> {
         let shared = Arc::new(Shared {
+            workload,
             nodes: nodes.into_iter().map(|node| (node, AtomicBool::new(true))).collect(),
             stopping: AtomicBool::new(false),
             sent: AtomicU64::new(0),
@@ -135,26 +152,36 @@ impl Shared {
         let client = HttpClient::new();
         let mut turn = number;
         while !self.stopping.load(Ordering::Relaxed) {
-            let key = format!("user-{}", (turn * CLIENTS + number) % KEYS);
             self.sent.fetch_add(1, Ordering::Relaxed);
-            self.request(&client, turn, &key);
+            match self.workload {
+                Workload::Keys => {
+                    let key = format!("user-{}", (turn * CLIENTS + number) % KEYS);
+                    self.request(turn, &key, |node| match turn % 2 {
+                        0 => client.put(node, &key, &format!("value {turn} of {key}")),
+                        _ => client.get(node, &key),
+                    });
+                }
+                Workload::Transfers => {
+                    let from = rand::random_range(0..ACCOUNTS);
+                    let (from, to) = (bank::name(from), bank::name(from + rand::random_range(1..ACCOUNTS)));
+                    let amount = rand::random_range(1..=AMOUNT_MAX);
+                    self.request(turn, &from, |node| client.transfer(node, &from, &to, amount));
+                }
+            }
             turn = turn.wrapping_add(1);
             std::thread::sleep(PAUSE);
         }
     }
 
     /// Sends one request and retries until it succeeds or fails for good. A retry at another node is safe even if the first
-    /// node went down during the request, because writing the same bytes twice has the same effect as once.
-    fn request(&self, client: &HttpClient, turn: usize, key: &str) {
+    /// node went down during the request, because writing the same bytes twice has the same effect as once, and a second
+    /// transfer is as good as any other.
+    fn request(&self, turn: usize, key: &str, send: impl Fn(&str) -> RequestOutcome) {
         let since = Instant::now();
         let mut at = self.next_running(turn % self.nodes.len());
         loop {
             let (node, is_up) = &self.nodes[at];
-            let outcome = if turn.is_multiple_of(2) {
-                client.put(node, key, &format!("value {turn} of {key}"))
-            } else {
-                client.get(node, key)
-            };
+            let outcome = send(node);
             let is_late = since.elapsed() > GIVE_UP_AFTER;
             match outcome {
                 RequestOutcome::Done => {

@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::auditor::Auditor;
 use super::fleet::Fleet;
 use super::http_client::HttpClient;
-use super::load::LoadGenerator;
-use super::{DemoError, NODES_MAX};
+use super::load::{LoadGenerator, Workload};
+use super::{DemoError, NODES_MAX, millis};
 
 /// A button.
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -35,11 +36,19 @@ pub(super) struct Playground {
     fleet: Fleet,
     faults: Vec<Option<Fault>>,
     load: Option<LoadGenerator>,
+    auditor: Auditor,
 }
 
 impl Playground {
-    pub(super) fn new(fleet: Fleet) -> Self {
-        Self { faults: vec![None; fleet.nodes().len()], fleet, load: None }
+    pub(super) fn new(fleet: Fleet, auditor: Auditor) -> Self {
+        Self { faults: vec![None; fleet.nodes().len()], fleet, load: None, auditor }
+    }
+
+    /// The results of the audits, and the age of the last one.
+    pub(super) fn bank(&self) -> serde_json::Value {
+        let mut bank = serde_json::json!(self.auditor.results());
+        bank["age_ms"] = millis(self.auditor.age()).into();
+        bank
     }
 
     /// The data from which the page chooses its buttons.
@@ -87,7 +96,10 @@ impl Playground {
             former.stop_without_waiting();
         }
         let sources = self.sources();
-        self.load = (has_load && !sources.is_empty()).then(|| LoadGenerator::start(sources)).transpose()?;
+        self.auditor.use_nodes(sources.clone());
+        self.load = (has_load && !sources.is_empty())
+            .then(|| LoadGenerator::start(Workload::Transfers, sources))
+            .transpose()?;
         Ok(())
     }
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use super::auditor::Audits;
 use super::change::Change;
 use super::load::RequestCounts;
 
@@ -44,6 +45,8 @@ pub(crate) struct Summary {
     pub(crate) lower_bound: u64,
     /// The changes.
     pub(crate) changes: Vec<Change>,
+    /// The audits of the bank, whose transfers the requests are.
+    pub(crate) bank: Audits,
 }
 
 impl Summary {
@@ -65,9 +68,11 @@ impl Summary {
         self.last_failure = last_failure;
     }
 
-    /// Returns whether no request failed and only unavoidable moves were made.
+    /// Returns whether no request failed, the total was always the same, and only unavoidable moves were made.
     pub(crate) fn is_success(&self) -> bool {
-        self.requests_failed == 0 && self.changes.iter().all(Change::is_minimal)
+        self.requests_failed == 0
+            && self.bank.wrong_audits == 0
+            && self.changes.iter().all(Change::is_minimal)
     }
 }
 
@@ -87,6 +92,7 @@ impl fmt::Display for Summary {
             writeln!(f, "it was back and the cluster balanced {back:.0} ms after its restart")?;
         }
         self.changes.iter().try_for_each(|change| writeln!(f, "{change}"))?;
+        writeln!(f, "{}", self.bank)?;
         write!(
             f,
             "{} requests: {} succeeded, {} failed; {} retries at the same node, {} at another node",

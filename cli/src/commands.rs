@@ -64,7 +64,7 @@ struct Cli {
 enum Command {
     /// Run a node with the built-in key-value worker and children of the kind `echo`.
     Node(node::NodeArgs),
-    /// Start a cluster of child processes on this machine, show how it recovers from a kill, and serve its dashboard.
+    /// Start a bank on a cluster of child processes on this machine, show how it recovers from a kill, and serve its dashboard.
     Demo(demo::DemoArgs),
     /// Run a benchmark and compare the result with a reference.
     Bench(bench::BenchArgs),
@@ -83,9 +83,9 @@ enum Command {
 /// made.
 pub fn main(allocations: fn() -> u64) -> ExitCode {
     match Cli::parse().command {
-        Command::Node(args) => match args.apply_early_flags().config(std::env::vars_os()) {
-            Ok(config) => run_async(node::run_node(config)),
-            Err(why) => {
+        Command::Node(args) => match (args.has_bank, args.apply_early_flags().config(std::env::vars_os())) {
+            (has_bank, Ok(config)) => run_async(node::run_node(config, has_bank)),
+            (_, Err(why)) => {
                 print_error(&why);
                 ExitCode::from(2)
             }

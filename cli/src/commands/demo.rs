@@ -1,4 +1,4 @@
-//! `tumen demo`: a cluster of child processes that loses a node and recovers.
+//! `tumen demo`: a bank on a cluster of child processes that loses a node and recovers.
 
 use std::process::ExitCode;
 

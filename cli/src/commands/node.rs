@@ -18,6 +18,8 @@ const HTTP_PRESET: &str = "127.0.0.1:8080";
 
 /// A flag for the program's own child processes, which is not a setting of the node.
 const END_WITH_STDIN: &str = "end_with_stdin";
+/// Another such flag, for the nodes of `tumen demo`.
+const DEMO_BANK: &str = "demo_bank";
 
 /// The flags of `tumen node`. Their values are parsed together with the other sources, so that one message lists all errors.
 #[derive(Clone, Debug)]
@@ -26,6 +28,8 @@ pub(super) struct NodeArgs {
     file: Option<PathBuf>,
     /// End the process when its standard input ends. For a node that another process started for its own use.
     end_with_stdin: bool,
+    /// Run the bank of the demonstration.
+    pub(super) has_bank: bool,
 }
 
 impl NodeArgs {
@@ -62,7 +66,7 @@ pub(super) fn preset() -> Layer {
 }
 
 /// Runs a node until it receives a stop signal.
-pub(super) async fn run_node(config: Config) -> ExitCode {
+pub(super) async fn run_node(config: Config, has_bank: bool) -> ExitCode {
     let receivers = Signals::new().and_then(|signals| Ok((signals, Signals::new()?)));
     let (signals, while_starting) = match receivers {
         Ok(receivers) => receivers,
@@ -82,6 +86,7 @@ pub(super) async fn run_node(config: Config) -> ExitCode {
     // to a key.
     let available = config.consistency.is_available();
     let builder = Node::configured(config).echo();
+    let builder = if has_bank { tumen_bench::demo::with_bank(builder) } else { builder };
     let starting = tokio::spawn(end_while_starting(while_starting));
     let started = if available { builder } else { builder.kv() }.start().await;
     starting.abort();
@@ -165,7 +170,12 @@ impl Args for NodeArgs {
             .action(ArgAction::SetTrue)
             .hide(true)
             .help("End the process when its standard input ends, which happens when the process that started it ends");
-        command.arg(config).args(flags).arg(end_with_stdin).after_help(
+        let bank = Arg::new(DEMO_BANK)
+            .long("demo-bank")
+            .action(ArgAction::SetTrue)
+            .hide(true)
+            .help("Run the bank of `tumen demo`");
+        command.arg(config).args(flags).arg(end_with_stdin).arg(bank).after_help(
             "Flags override environment variables, and these override the file. -h prints a shorter help than --help.",
         )
     }
@@ -208,7 +218,12 @@ impl FromArgMatches for NodeArgs {
             }
         }
         let file = matches.get_one("config").cloned();
-        Ok(Self { flags: Box::new(flags), file, end_with_stdin: matches.get_flag(END_WITH_STDIN) })
+        Ok(Self {
+            flags: Box::new(flags),
+            file,
+            end_with_stdin: matches.get_flag(END_WITH_STDIN),
+            has_bank: matches.get_flag(DEMO_BANK),
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

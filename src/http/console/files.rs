@@ -18,6 +18,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/dashboard", "text/html; charset=utf-8", include_str!("index.html")),
     ("/console/style.css", "text/css; charset=utf-8", include_str!("style.css")),
     script!("api.js"),
+    script!("bank.js"),
     script!("chart.js"),
     script!("dom.js"),
     script!("entity.js"),

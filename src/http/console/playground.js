@@ -1,6 +1,7 @@
 // The buttons of `tumen demo`. A node's own page has none.
 
 import { json } from "./api.js";
+import { openBank } from "./bank.js";
 import { byId, element, show } from "./dom.js";
 
 /** Label of each button of a node, and its effect. */
@@ -33,6 +34,7 @@ function showButtons({ nodes, has_load }) {
 export function openPlayground(reconnect) {
   const showError = (error) => show("action-result", error.message);
   json("demo").then(showButtons, showError);
+  openBank();
   byId("playground").onclick = async ({ target }) => {
     if (!target.matches("button:not([aria-disabled=true])")) return;
     const { name: action, value: node } = target;
