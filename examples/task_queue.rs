@@ -1,10 +1,12 @@
-//! A task queue with leases, retries and dead letters. Each queue is an entity, and each lease is a reminder.
+//! A task queue with leases, retries and dead letters. Each queue is an entity, and each lease is a reminder. A completed task
+//! can send its successor to another queue, which gets it once.
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example task_queue
-//! curl -d '{"payload": "welcome ann"}' http://127.0.0.1:8101/entities/queue/mail/enqueue
-//! curl -d '{"millis": 30000}' http://127.0.0.1:8101/entities/queue/mail/lease
-//! curl -d '{"id": 1, "attempt": 1}' http://127.0.0.1:8101/entities/queue/mail/complete
+//! curl -d '{"payload": "sign up ann"}' http://127.0.0.1:8101/entities/queue/users/enqueue
+//! curl -d '{"millis": 30000}' http://127.0.0.1:8101/entities/queue/users/lease
+//! curl -d '{"id": 1, "attempt": 1, "then": {"queue": "mail", "payload": "welcome ann"}}' \
+//!     http://127.0.0.1:8101/entities/queue/users/complete
 //! curl http://127.0.0.1:8101/entities/queue/mail
 //! ```
 //!
@@ -18,11 +20,11 @@ use tumen::prelude::*;
 
 /// A task whose lease has expired this often becomes a dead letter.
 const ATTEMPTS_MAX: u32 = 3;
-/// Number of tasks in one queue, including dead letters.
+/// Number of tasks in one queue, including dead letters, at which it refuses new ones.
 const TASKS_MAX: usize = 1000;
 
 #[derive(Default, Serialize, Deserialize)]
-struct Queue {
+pub(crate) struct Queue {
     last_id: u64,
     ready: VecDeque<Task>,
     /// By the name of the reminder that ends the lease.
@@ -38,58 +40,18 @@ struct Task {
     attempt: u32,
 }
 
-/// The reply is the task's id.
+/// The task that follows a completed one.
 #[derive(Serialize, Deserialize)]
-struct Enqueue {
+struct Successor {
+    queue: String,
     payload: String,
 }
 
-/// Takes the next task for this time. It returns to the queue unless it is completed by then.
-#[derive(Serialize, Deserialize)]
-struct Lease {
-    millis: u64,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Complete {
-    id: u64,
-    attempt: u32,
-}
-
-/// Removes and returns the dead letters.
-#[derive(Serialize, Deserialize)]
-struct TakeDead;
-
-impl Message for Enqueue {
-    type Reply = u64;
-}
-
-impl Message for Lease {
-    type Reply = Option<Task>;
-}
-
-impl Message for Complete {
-    type Reply = ();
-}
-
-impl Message for TakeDead {
-    type Reply = Vec<Task>;
-}
-
-impl Entity for Queue {
-    const KIND: &'static str = "queue";
-
-    async fn on_reminder(&mut self, lease: &str, _: &mut EntityContext<Self>) -> Result<()> {
-        match self.leased.remove(lease) {
-            Some(task) if task.attempt < ATTEMPTS_MAX => self.ready.push_back(task),
-            task => self.dead.extend(task),
-        }
-        Ok(())
-    }
-}
-
-impl EntityHandler<Enqueue> for Queue {
-    async fn handle(&mut self, Enqueue { payload }: Enqueue, _: &mut EntityContext<Self>) -> Result<u64> {
+#[tumen::entity("queue")]
+impl Queue {
+    /// Adds a task, and returns its id.
+    #[http]
+    fn enqueue(&mut self, payload: String) -> Result<u64> {
         if self.ready.len() + self.leased.len() + self.dead.len() >= TASKS_MAX {
             return Err(Error::rejected("the queue is full"));
         }
@@ -97,14 +59,10 @@ impl EntityHandler<Enqueue> for Queue {
         self.ready.push_back(Task { id: self.last_id, payload, attempt: 0 });
         Ok(self.last_id)
     }
-}
 
-impl EntityHandler<Lease> for Queue {
-    async fn handle(
-        &mut self,
-        Lease { millis }: Lease,
-        cx: &mut EntityContext<Self>,
-    ) -> Result<Option<Task>> {
+    /// Takes the next task for this time. It returns to the queue unless it is completed by then.
+    #[http]
+    fn lease(&mut self, cx: &mut EntityContext<Self>, millis: u64) -> Result<Option<Task>> {
         let Some(mut task) = self.ready.pop_front() else { return Ok(None) };
         task.attempt += 1;
         let lease = lease_name(task.id, task.attempt);
@@ -112,24 +70,40 @@ impl EntityHandler<Lease> for Queue {
         self.leased.insert(lease, task.clone());
         Ok(Some(task))
     }
-}
 
-impl EntityHandler<Complete> for Queue {
-    async fn handle(
+    /// Removes a leased task and sends its successor, both or neither.
+    #[http]
+    fn complete(
         &mut self,
-        Complete { id, attempt }: Complete,
         cx: &mut EntityContext<Self>,
+        id: u64,
+        attempt: u32,
+        then: Option<Successor>,
     ) -> Result<()> {
         let lease = lease_name(id, attempt);
         self.leased.remove(&lease).ok_or_else(|| Error::rejected("this lease has ended"))?;
         cx.cancel_reminder(&lease);
-        Ok(())
+        then.map_or(Ok(()), |Successor { queue, payload }| cx.send_to::<Queue>(queue).enqueue(payload))
     }
-}
 
-impl EntityHandler<TakeDead> for Queue {
-    async fn handle(&mut self, _: TakeDead, _: &mut EntityContext<Self>) -> Result<Vec<Task>> {
-        Ok(std::mem::take(&mut self.dead))
+    /// A successor whose queue is full becomes a dead letter of this one.
+    #[returned(Queue::enqueue)]
+    fn keep_refused(&mut self, payload: String) {
+        self.last_id += 1;
+        self.dead.push(Task { id: self.last_id, payload, attempt: 0 });
+    }
+
+    /// Removes and returns the dead letters.
+    #[http("take-dead")]
+    fn take_dead(&mut self) -> Vec<Task> {
+        std::mem::take(&mut self.dead)
+    }
+
+    fn on_reminder(&mut self, lease: &str) {
+        match self.leased.remove(lease) {
+            Some(task) if task.attempt < ATTEMPTS_MAX => self.ready.push_back(task),
+            task => self.dead.extend(task),
+        }
     }
 }
 
@@ -140,11 +114,6 @@ fn lease_name(id: u64, attempt: u32) -> String {
 #[tokio::main]
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
-    let node = Node::builder("tasks", "node-1").mode(Mode::Sync).env().entity::<Queue>(|e| {
-        e.handles_http::<Enqueue>("enqueue")
-            .handles_http::<Lease>("lease")
-            .handles_http::<Complete>("complete")
-            .handles_http::<TakeDead>("take-dead")
-    });
+    let node = Node::builder("tasks", "node-1").mode(Mode::Sync).env().register::<Queue>();
     node.start().await?.run_until_signal().await
 }

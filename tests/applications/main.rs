@@ -25,6 +25,7 @@ mod deploys;
 mod disks;
 mod entities;
 mod evolution;
+mod examples;
 mod flapping;
 mod format_switch;
 mod full_restart;

@@ -40,8 +40,15 @@ test("the buttons of the demonstration break and heal a cluster, and the page fo
   const url = await eventually(() => demo.output.match(/dashboard: (\S+)\n/)[1]);
   const [page, witness] = [await open(t, url), (await get(`${url}demo`)).nodes[1].http];
   const press = (name) => page.getByRole("button", { name, exact: true }).click();
+  /** Waits for an audit that begins after this moment. It and all earlier ones must have found the opening total. */
+  const audited = async () => {
+    const { audits } = await get(`${url}demo/bank`);
+    await eventually(async () => assert.ok(parseInt(await page.innerText("#bank-audits")) > audits + 1));
+    assert.match(await page.innerText("#bank"), /\s(\d+) of \1 audits found the opening total.*\s100,000 total/s);
+  };
   const healed = async (node) => {
     await matchesApi(page, witness, (led) => assert.ok(led(node) >= 16));
+    await audited();
     await shows(page, "status", /healthy/);
     await shows(page, "legend", /64 primary\s+128 replica\s+0 joining\s+0 moving\s+0 lost/);
   };
@@ -55,10 +62,11 @@ test("the buttons of the demonstration break and heal a cluster, and the page fo
   await shows(page, "reasons", /node-1 is lost\s+Start it again/);
   await shows(page, "timeline", /Failover of \d+ partitions from node-1/);
   await shows(page, "results", /(running\s+node-[23].*){3}/s);
+  await audited();
+  await shows(page, "bank-total", /[1-9][\d,]* under way/);
   await checkViews(page, "3-nodes");
   await press("Heal node-1");
   await healed("node-1");
-  await press("Stop load");
 
   for (const [button, node] of [["Freeze", "node-1"], ["Cut off", "node-3"], ["Drain", "node-3"]]) {
     await press(`${button} ${node}`);
@@ -66,6 +74,7 @@ test("the buttons of the demonstration break and heal a cluster, and the page fo
     await press(`Heal ${node}`);
     await healed(node);
   }
+  await press("Stop load");
   await press("Add node");
   await healed("node-4");
 
@@ -93,7 +102,7 @@ test("a node's own page asks for the token, searches, and survives a freeze", as
     await page.keyboard.press("Enter");
     await shows(page, id, pattern);
   }
-  assert.ok(await page.isHidden("#playground"));
+  assert.ok(await page.isHidden("#playground") && await page.isHidden("#bank"));
   await page.selectOption("#subject", "Configuration");
   await send("PUT", "config/limit", "18446744073709551615");
   await shows(page, "results", /limit\s+18446744073709551615/);
@@ -104,7 +113,7 @@ test("a node's own page asks for the token, searches, and survives a freeze", as
   await page.fill("#prefix", "<img ");
   await shows(page, "found", /^1 result/);
   await page.locator("#results").getByRole("button", { name: markup }).click();
-  await shows(page, "entity", /"supplied": 7/);
+  await shows(page, "entity", /"left": 7/);
   await shows(page, "entity-facts", /Node\s+node-1\s+Partition\s+partition-\d+\s+Size\s+[1-9]\d* bytes\s+Waiting messages\s+0\s+Reminders\s+none/);
   await eventually(async () => {
     await send("POST", `entities/stock/${encodeURIComponent(markup)}/supply`, '{"count": 1}');

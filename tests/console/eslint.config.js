@@ -1,4 +1,4 @@
-// The linter's rules for the dashboard and its tests. `.ci/console` runs it in the checkout's root.
+// The linter's rules for the dashboard, the chat and their tests. `.ci/console` runs it in the checkout's root.
 
 import js from "@eslint/js";
 import globals from "globals";

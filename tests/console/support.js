@@ -1,4 +1,4 @@
-// Processes and pages for the tests of the dashboard. Each ends with its test.
+// Processes and pages for the tests of the dashboard and the chat. Each ends with its test.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";

@@ -11,14 +11,25 @@ use tumen_harness::node::bare;
 use tumen_harness::{Cluster, Http, Options, PATIENCE, check, example, wait_until};
 
 pub(crate) fn start(name: &str, count: usize, disks: bool, envs: &[(&str, &str)]) -> (Cluster, Client) {
-    let mut cluster = Cluster::prepare(count, Options::default().alone());
-    let first = cluster.node(0).listen.clone();
+    start_with(name, count, Options { disks, ..Options::default() }, envs)
+}
+
+pub(crate) fn start_with(
+    name: &str,
+    count: usize,
+    options: Options,
+    envs: &[(&str, &str)],
+) -> (Cluster, Client) {
+    let (disks, proxies) = (options.disks, options.proxies);
+    let mut cluster = Cluster::prepare(count, options.alone());
+    let first = cluster.node(0).advertise.clone();
     for number in 0..count {
         let node = cluster.node_mut(number);
         let data_dir = node.data_dir();
         let mut all =
             vec![("NODE_ID", &*node.name), ("TUMEN_LISTEN", &node.listen), ("HTTP_ADDR", &node.http)];
         all.extend((number > 0).then_some(("TUMEN_JOIN", &*first)));
+        all.extend(proxies.then_some(("TUMEN_ADVERTISE", &*node.advertise)));
         all.extend(disks.then(|| ("TUMEN_DATA_DIR", data_dir.to_str().unwrap())));
         node.envs = all.iter().chain(envs).map(|(name, value)| ((*name).into(), (*value).into())).collect();
         node.program = Some(example(name));
@@ -29,7 +40,7 @@ pub(crate) fn start(name: &str, count: usize, disks: bool, envs: &[(&str, &str)]
     (cluster, Client { http: Http::new(), nodes, sent: AtomicUsize::new(0) })
 }
 
-const FEW_PARTITIONS: &[(&str, &str)] = &[("TUMEN_PARTITIONS", "12")];
+pub(crate) const FEW_PARTITIONS: &[(&str, &str)] = &[("TUMEN_PARTITIONS", "12")];
 
 fn wait_until_whole(cluster: &Cluster) {
     cluster.wait_until_settled();
@@ -108,7 +119,7 @@ fn leader(cluster: &Cluster) -> usize {
     cluster.leader(0)
 }
 
-fn eventually(what: &str, expected: &Json, read: impl Fn() -> Json) {
+pub(crate) fn eventually(what: &str, expected: &Json, read: impl Fn() -> Json) {
     wait_until(what, PATIENCE, || {
         let found = read();
         check(found == *expected, || format!("{found}, not {expected}"))
@@ -120,18 +131,22 @@ fn carts_count_each_item_once_and_their_reminders_survive_a_full_restart() {
     let (mut cluster, client) = start("cart", 3, true, FEW_PARTITIONS);
     client.send("/entities/stock/tea/supply", &json!({ "count": 100_000 }));
     let added = during_faults(&mut cluster, leader, |step| {
-        let total = client
-            .send(&format!("/entities/cart/user:{}/add", step % 10), &json!({ "item": "tea", "count": 1 }));
-        assert_eq!(total, step / 10 + 1);
+        client.send(&format!("/entities/cart/user:{}/add", step % 10), &json!({ "item": "tea", "count": 1 }));
     });
+    let has_tea = |cluster: &Cluster, user: &str, count: u64| {
+        let path = format!("/entities/cart/{user}");
+        eventually(&path, &json!({ "items": { "tea": count } }), || cluster.get(0, &path));
+    };
+    (0..10).for_each(|user| has_tea(&cluster, &format!("user:{user}"), (added + 9 - user) / 10));
     let available = || client.ask("/entities/stock/tea/available", &json!({}));
     assert_eq!(available(), 100_000 - added);
-    client.send("/entities/cart/ann/add", &json!({ "item": "tea", "count": 5, "hold_seconds": 2 }));
+    client.send("/entities/cart/ann/add", &json!({ "item": "tea", "count": 5, "hold_seconds": 5 }));
+    has_tea(&cluster, "ann", 5);
     (0..3).for_each(|number| cluster.kill9(number));
     cluster.start_all();
     let counts = json!({ "kinds": [{ "kind": "cart", "count": 10 }, { "kind": "stock", "count": 1 }] });
     eventually("the abandoned cart is deleted", &counts, || cluster.get(1, "/entities"));
-    assert_eq!(available(), 100_000 - added);
+    eventually("its items are back", &json!(100_000 - added), available);
 }
 
 #[test]
@@ -142,12 +157,13 @@ fn entities_are_read_over_http_and_restored_into_other_partitions() {
     for user in ["a%2Fb", "%22%0A%D0%BA", "c"] {
         client.send(&format!("/entities/cart/{user}/add"), &json!({ "item": "tea", "count": 1 }));
     }
+    eventually("the stock has given three", &json!({ "left": 7 }), || cluster.get(0, "/entities/stock/tea"));
     let long_key = format!("/entities/cart/{}/add", "k".repeat(1025));
     for (path, body, status, text) in [
-        ("/entities/cart/c/add", r#"{"item": "tea", "count": 99}"#, 422, "only 8 of tea"),
-        ("/entities/cart/c/add", "\u{feff}{\"item\": \"tea\", \"count\": 1}\r\n", 200, "2"),
+        ("/entities/cart/c/add", r#"{"item": "tea", "count": 99}"#, 422, "only 7 of tea"),
+        ("/entities/cart/c/add", "\u{feff}{\"item\": \"tea\", \"count\": 1}\r\n", 200, "null"),
         ("/entities/cart/c/add", "", 400, "missing field"),
-        ("/entities/stock/tea/reserve", "{}", 404, "supply"),
+        ("/entities/stock/tea/take", "{}", 404, "supply"),
         ("/entities/cart/%ff/add", "{}", 400, "UTF-8"),
         (&long_key, r#"{"item": "tea", "count": 1}"#, 400, "bad_key"),
     ] {
@@ -158,7 +174,10 @@ fn entities_are_read_over_http_and_restored_into_other_partitions() {
         assert_eq!(client.http.get(node, path).unwrap().status, status, "{path}");
     }
     assert_eq!(cluster.get(0, "/entities/cart?limit=2"), json!({ "keys": ["\"\nк", "a/b"], "more": true }));
-    assert_eq!(cluster.get(0, "/entities/cart/c"), json!({ "items": { "tea": 2 } }));
+    for (user, count) in [("a%2Fb", 1), ("%22%0A%D0%BA", 1), ("c", 2)] {
+        let items = json!({ "items": { "tea": count } });
+        eventually(user, &items, || cluster.get(0, &format!("/entities/cart/{user}")));
+    }
     assert!(client.http.get(node, "/metrics").unwrap().text().contains("tumen_entities{kind=\"cart\"} 3\n"));
     let add = &cluster.get(0, "/openapi.json")["paths"]["/entities/cart/{key}/add"]["post"];
     assert_eq!(
@@ -195,16 +214,25 @@ fn each_task_is_completed_once_or_becomes_a_dead_letter() {
         attempts
             .extend(client.send("/entities/queue/bad/lease", &json!({ "millis": 700 }))["attempt"].as_u64());
     };
-    during_faults(&mut cluster, leader, |step| {
+    let completed = during_faults(&mut cluster, leader, |step| {
         let send = |what: &str, message: &Json| {
             client.send(&format!("/entities/queue/q{}/{what}", step % 5), message)
         };
         assert_eq!(send("enqueue", &json!({ "payload": step.to_string() })), step / 5 + 1);
         let task = send("lease", &json!({ "millis": 600_000 }));
         assert_eq!(task, json!({ "id": step / 5 + 1, "payload": step.to_string(), "attempt": 1 }));
-        send("complete", &task);
+        let then = json!({ "queue": format!("next{}", step % 5), "payload": step.to_string() });
+        send("complete", &json!({ "id": task["id"], "attempt": 1, "then": then }));
         abandon();
     });
+    for queue in 0..5 {
+        let task = |step: u64| json!({ "id": step / 5 + 1, "payload": step.to_string(), "attempt": 0 });
+        eventually(
+            "each successor is there once",
+            &(queue..completed).step_by(5).map(task).collect(),
+            || cluster.get(0, &format!("/entities/queue/next{queue}"))["ready"].take(),
+        );
+    }
     let dead = wait_until("the task is a dead letter", PATIENCE, || {
         abandon();
         Some(client.send("/entities/queue/bad/take-dead", &Json::Null))

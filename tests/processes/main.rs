@@ -29,6 +29,7 @@ mod durability;
 mod events;
 mod evolution;
 mod example_applications;
+mod example_bank;
 mod example_kv_store;
 mod example_singleton;
 mod health;

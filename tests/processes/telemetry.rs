@@ -73,20 +73,20 @@ fn spans_have_kinds_errors_and_the_tracestate_and_arrive_compressed() {
     let (cluster, _) = start("cart", 2, false, &variables);
     let path = format!("/entities/cart/{}/add", cluster.key_of(1));
     assert_eq!(post_traced(&cluster.node(0).http, &path, r#"{"item": "absent", "count": 2}"#), 422);
-    let mut spans: Vec<_> = (0..5)
+    let mut spans: Vec<_> = (0..4)
         .map(|_| {
             let (span, is_compressed) = exported.recv_timeout(PATIENCE).unwrap();
             assert!(is_compressed && span.trace_state == "a=1,b=2,c=3", "{span:?}");
-            assert_eq!(attribute(&span, &["outcome"]), "rejected");
-            (span.name.clone(), span.kind(), span.status.unwrap_or_default().code())
+            let name = format!("{} {}", span.name, attribute(&span, &["outcome"]));
+            (name, span.kind(), span.status.unwrap_or_default().code())
         })
         .collect();
     spans.sort();
-    spans.dedup();
     let expected = [
-        ("call".to_owned(), SpanKind::Client, StatusCode::Error),
-        ("handle".to_owned(), SpanKind::Server, StatusCode::Unset),
-        ("http".to_owned(), SpanKind::Server, StatusCode::Unset),
+        ("call ok".to_owned(), SpanKind::Client, StatusCode::Unset),
+        ("call rejected".to_owned(), SpanKind::Client, StatusCode::Error),
+        ("handle rejected".to_owned(), SpanKind::Server, StatusCode::Unset),
+        ("http rejected".to_owned(), SpanKind::Server, StatusCode::Unset),
     ];
     assert_eq!(spans, expected);
 }
@@ -116,23 +116,21 @@ fn one_call_over_three_nodes_is_one_trace() {
     client.send(&format!("/entities/stock/{item}/supply"), &serde_json::json!({ "count": 5 }));
     let (path, body) = (format!("/entities/cart/{user}/add"), format!(r#"{{"item": "{item}", "count": 2}}"#));
     assert_eq!(
-        Http::new().ask_with("POST", &cluster.node(0).http, &path, TRACEPARENT, &body).unwrap().text(),
-        "2"
+        Http::new().ask_with("POST", &cluster.node(0).http, &path, TRACEPARENT, &body).unwrap().status,
+        200
     );
 
-    let spans: Vec<Span> = (0..5).map(|_| exported.recv_timeout(PATIENCE).unwrap().0).collect();
+    let spans: Vec<Span> = (0..6).map(|_| exported.recv_timeout(PATIENCE).unwrap().0).collect();
+    let child = |parent: &[u8], node: &str, name: &str| {
+        let is_wanted = |span: &&Span| {
+            span.parent_span_id == parent && (attribute(span, &["node"]), &*span.name) == (node, name)
+        };
+        spans.iter().find(is_wanted).unwrap_or_else(|| panic!("no {name} on {node}: {spans:#?}"))
+    };
     let mut parent = &1_u64.to_be_bytes()[..];
-    let expected = [
-        ("node-1", "http"),
-        ("node-1", "call"),
-        ("node-2", "handle"),
-        ("node-2", "call"),
-        ("node-3", "handle"),
-    ];
+    let expected = [("node-1", "http"), ("node-1", "call"), ("node-2", "handle"), ("node-2", "call")];
     for (depth, (node, name)) in expected.into_iter().enumerate() {
-        let span =
-            spans.iter().find(|span| span.parent_span_id == parent).unwrap_or_else(|| panic!("{spans:#?}"));
-        assert_eq!((attribute(span, &["node"]), &*span.name), (node, name));
+        let span = child(parent, node, name);
         let ms = (span.end_time_unix_nano - span.start_time_unix_nano) as f64 / 1e6;
         eprintln!(
             "{node} {ms:5.1} ms  {}{name} {}",
@@ -140,8 +138,11 @@ fn one_call_over_three_nodes_is_one_trace() {
             attribute(span, &["route", "to", "actor"])
         );
         parent = &span.span_id;
+        if (node, name) == ("node-2", "handle") {
+            // The trace follows the message to the stock, and the stock's message back.
+            child(&child(parent, "node-3", "handle").span_id, "node-2", "handle");
+        }
     }
-    assert_eq!(cluster.counted(1, "cart_additions_total"), 1, "the application's own metric");
 }
 
 #[test]

@@ -1,0 +1,116 @@
+//! Events and WebSockets: a chat whose page loses no line when its node fails. Page and socket are on the node's own port.
+//!
+//! ```sh
+//! HTTP_ADDR=127.0.0.1:8101 cargo run --example chat    # then open http://127.0.0.1:8101/?room=lobby
+//! curl -d '{"name": "ann", "text": "hello"}' http://127.0.0.1:8101/entities/room/lobby/say
+//! curl -N 'http://127.0.0.1:8101/entities/room/lobby/events?after=0'    # the same lines as server-sent events
+//! ```
+//!
+//! Each node serves every room. The chat has no login, and needs the feature `ws`.
+
+use futures_util::StreamExt;
+use serde_json::{Value, json};
+use tumen::axum::Router;
+use tumen::axum::extract::ws::{Message as Frame, WebSocket, WebSocketUpgrade};
+use tumen::axum::extract::{Path, Query};
+use tumen::axum::response::{Html, Response};
+use tumen::axum::routing::get;
+use tumen::config::LogFormat;
+use tumen::prelude::*;
+use tumen::{EventId, IdempotencyKey, Watched};
+
+const NAME_LEN_MAX: usize = 40;
+const TEXT_LEN_MAX: usize = 1000;
+/// Length of a frame from a page, in bytes.
+const FRAME_LEN_MAX: usize = 16 << 10;
+
+/// A room has no state but its events, of which it keeps the last 1,024.
+#[derive(Default, Serialize, Deserialize)]
+struct Room {}
+
+#[derive(Serialize, Deserialize)]
+struct Line {
+    name: String,
+    text: String,
+}
+
+#[tumen::entity("room")]
+impl Room {
+    #[http]
+    type Event = Line;
+
+    /// Shows a line to everybody in the room.
+    #[http]
+    fn say(&mut self, cx: &mut EntityContext<Self>, name: String, text: String) -> Result<()> {
+        if name.chars().count() > NAME_LEN_MAX || text.chars().count() > TEXT_LEN_MAX {
+            let limits = format!("a name may have {NAME_LEN_MAX} characters, and a line {TEXT_LEN_MAX}");
+            return Err(Error::rejected(limits));
+        }
+        cx.emit(&Line { name, text })
+    }
+}
+
+/// A line from a page. The page repeats it with the same key until it is answered.
+#[derive(Deserialize)]
+struct Said {
+    key: String,
+    name: String,
+    text: String,
+}
+
+/// The id of the last line that a page has.
+#[derive(Deserialize)]
+struct Resume {
+    after: String,
+}
+
+async fn enter(
+    node: Node,
+    Path(room): Path<String>,
+    Query(Resume { after }): Query<Resume>,
+    upgrade: WebSocketUpgrade,
+) -> Result<Response> {
+    let (room, after) = (node.entity::<Room>(room), after.parse().map_err(Error::rejected)?);
+    Ok(upgrade.max_message_size(FRAME_LEN_MAX).on_upgrade(async move |socket| {
+        talk(socket, room, after).await;
+    }))
+}
+
+/// Passes lines in both directions. Any error closes the socket, and the page continues on a new one.
+async fn talk(mut socket: WebSocket, room: EntityRef<Room>, after: EventId) -> Option<()> {
+    let mut lines = room.watch(after);
+    loop {
+        let reply = tokio::select! {
+            watched = lines.next() => match watched?.ok()? {
+                Watched::Event { id, event } => json!({ "id": id.to_string(), "line": event }),
+                Watched::Missed { id } => json!({ "id": id.to_string(), "missed": true }),
+            },
+            frame = socket.recv() => match frame?.ok()? {
+                Frame::Text(json) => answer(&room, serde_json::from_str(&json).ok()?).await?,
+                _ => continue,
+            },
+        };
+        socket.send(Frame::text(reply.to_string())).await.ok()?;
+    }
+}
+
+/// Returns `None` if the page must repeat the line.
+async fn answer(room: &EntityRef<Room>, Said { key, name, text }: Said) -> Option<Value> {
+    match room.with_idempotency_key(IdempotencyKey::new(&key).ok()?).say(name, text).await {
+        Ok(()) => Some(json!({ "answered": key })),
+        Err(Error::Call(CallError::Rejected(why))) => Some(json!({ "answered": key, "refusal": why })),
+        Err(_) => None,
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
+    let script = ([("content-type", "text/javascript; charset=utf-8")], include_str!("chat/page.js"));
+    let routes = Router::new()
+        .route("/", get(Html(include_str!("chat/page.html"))))
+        .route("/page.js", get(script))
+        .route("/rooms/{room}", get(enter));
+    let node = Node::builder("chat", "node-1").mode(Mode::Sync).env().register::<Room>().routes(routes);
+    node.start().await?.run_until_signal().await
+}
