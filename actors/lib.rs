@@ -26,6 +26,7 @@
 pub mod actor_port;
 mod alarm;
 pub mod call_chain;
+pub mod capacity;
 pub mod clock;
 pub mod cluster;
 pub mod codec;

@@ -22,6 +22,7 @@
 
 mod admission;
 mod assembly;
+mod capacity;
 mod cluster_config;
 mod cluster_identity;
 mod cluster_view;

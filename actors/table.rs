@@ -13,9 +13,11 @@
 //! | `space` | rows of one type, by key and in order |
 //! | `rows` | the committed rows, their indexes, and their state snapshots |
 //! | `overlay` | the rows that are logged and not yet applied |
+//! | `kind_lens` | the size of each kind of entity |
 //! | `reminders` | entities by the times of their reminders |
 //! | `reader` | lookups and scans |
 
+mod kind_lens;
 mod overlay;
 mod reader;
 mod reminders;
@@ -41,6 +43,9 @@ use crate::codec::STATE_LEN_MAX;
 pub const TABLE_LEN_MAX: usize = STATE_LEN_MAX / 8 * 7;
 
 const UNREADABLE: &str = "a row is damaged, or a newer version of tumen wrote it";
+
+/// The sizes of a table by kind, in bytes.
+pub(crate) type Lens = Vec<(Arc<str>, u64)>;
 
 /// A replica's table at one of two positions: the last applied entry, or the end of a primary's log. Cheap to clone.
 #[derive(Clone, Default)]
@@ -75,6 +80,11 @@ impl Table {
     /// The committed rows, without holding the lock. Applying a change while they are borrowed would copy them.
     pub fn committed(&self) -> Arc<Rows> {
         Arc::clone(&self.lock().rows)
+    }
+
+    /// The sizes of the committed rows.
+    pub(crate) fn lens(&self) -> Lens {
+        self.lock().rows.lens()
     }
 
     /// Applies one write to the committed rows.

@@ -36,6 +36,7 @@
 //! topics             publish and subscribe: retained values, order per publisher
 //! ```
 
+pub mod capacity;
 pub mod configuration;
 pub mod control;
 pub mod coordinator;

@@ -32,6 +32,7 @@ mod logic_settings;
 mod rules;
 mod secret_file;
 mod setting;
+mod size;
 mod value;
 mod warning;
 
@@ -41,6 +42,7 @@ use setting::settings_table;
 pub use address::{Address, Http, HttpSeed, Listen, Seed};
 pub use layer::{Layer, Source};
 pub use setting::Setting;
+pub use size::Size;
 pub use tumen_actors::transport::tls::TlsMode;
 pub use value::{HttpTls, LogFormat, Secret, Value};
 pub use warning::Warning;
@@ -154,6 +156,14 @@ settings_table! {
         /// s that orchestrators give a process to stop, so that a stop and a start both fit. It is usually longer than
         /// `rebuild_after`, because the node has announced that it will return.
         plain rejoin_grace: Duration = "60s" [in "0s" to "24h"];
+    }
+    "Limits of disk and memory" {
+        /// Maximum size of the data directory, such as `20GB`. If missing: as much as its disk has free. Near the limit the
+        /// node's partitions refuse writes that need room.
+        maybe disk_limit: Size [in "16MB" to "1000000GB"];
+        /// Maximum memory of the process, such as `2GB`. It lowers the limit that the container, the process or the machine
+        /// has. Near the limit the node's partitions refuse writes that need room.
+        maybe memory_limit: Size [in "16MB" to "1000000GB"];
     }
     "State transfers" {
         /// Maximum number of state snapshots that this node sends concurrently, and that it receives concurrently. Further

@@ -9,6 +9,7 @@ use tumen_actors::names::NameFailure;
 use tumen_actors::names::child::ChildTwice;
 use tumen_actors::node::{ConfigFailure, LeaderRequestError, NotRecovered, StartError};
 use tumen_actors::partitions::worker::KindsError;
+use tumen_core::cluster::capacity::NODE_FULL;
 use tumen_core::cluster::configuration::{Invalid, Refused as NotWritten};
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::restore;
@@ -76,6 +77,10 @@ pub enum Error {
     /// returns this error passes it on to its caller.
     #[error("{0}")]
     BacklogFull(String),
+    /// The write needs room, and a node with a replica of its partition has no disk or memory left. Nothing changed, and an
+    /// idempotency key stays unused. A handler that returns this error passes it on to its caller.
+    #[error("{0}")]
+    NodeFull(String),
     /// A restore has not written all its records yet. Nothing changed.
     #[error(
         "a restore is unfinished, and the cluster handles no calls; nothing was changed; retry later; {}",
@@ -259,7 +264,12 @@ impl Error {
                 waits || failure.is_safe_to_retry()
             }
             Self::Route(why) => matches!(why, RouteError::NoPlan | RouteError::NoPrimary(_)),
-            Self::NoLeader | Self::Lost(_) | Self::KeysFull | Self::BacklogFull(_) | Self::Restoring => true,
+            Self::NoLeader
+            | Self::Lost(_)
+            | Self::KeysFull
+            | Self::BacklogFull(_)
+            | Self::NodeFull(_)
+            | Self::Restoring => true,
             Self::Refused(why) => matches!(
                 why,
                 AskError::NotLeader { .. }
@@ -318,6 +328,7 @@ impl Error {
             Self::NotRecovered(NotRecovered::Slow | NotRecovered::Failed(_)) => "not_recovered",
             Self::Lost(_) => "lost",
             Self::BacklogFull(_) => "backlog_full",
+            Self::NodeFull(_) => "node_full",
             Self::Restoring => "restoring",
             Self::Refused(AskError::NotLost { .. }) => "not_lost",
             Self::Refused(AskError::Unserved(_) | AskError::Unanswered { .. }) => "no_primary",
@@ -350,6 +361,7 @@ impl Error {
             CallError::Rejected(why) if why.starts_with(entities::mail::BACKLOG_FULL) => {
                 Self::BacklogFull(why)
             }
+            CallError::Rejected(why) if why.starts_with(NODE_FULL) => Self::NodeFull(why),
             other => other.into(),
         }
     }

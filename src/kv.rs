@@ -218,6 +218,9 @@ impl Kv {
                 "the key's partition is full; delete keys, or restore a backup into a cluster with more partitions",
             ));
         }
+        if growth > 0 {
+            cx.check_room()?;
+        }
         self.commit(row, Change::Set(key, value), cx)?;
         Ok(Stored { new: former.is_none(), version: self.values.version() })
     }
@@ -258,6 +261,11 @@ impl Replicated for Kv {
             Change::Set(key, value) => self.values.next_row(&key, &value),
             Change::Unset(key) => Row::deletion(&key),
         });
+    }
+
+    /// Only the handler knows the value that a change replaces, so it checks the room itself.
+    fn needs_room(_: &Change) -> bool {
+        false
     }
 
     fn table_values(&mut self) -> Option<&mut Values> {

@@ -79,6 +79,8 @@ struct Shared {
     certificate: Mutex<Option<Reason>>,
     /// The members' stalled disks.
     disks: Mutex<Vec<Reason>>,
+    /// The members that are short of disk or memory.
+    shortages: Mutex<Vec<Reason>>,
     /// True for a development node that has seen no other member.
     is_meant_to_be_alone: AtomicBool,
 }
@@ -99,6 +101,7 @@ impl Health {
                 check_requested,
                 certificate,
                 disks,
+                shortages: Mutex::default(),
                 is_meant_to_be_alone: AtomicBool::new(is_for_development),
             }),
         }
@@ -134,6 +137,17 @@ impl Health {
         }
     }
 
+    /// Sets the members that are short of room, and requests a check if more than their numbers has changed.
+    pub fn report_shortages(&self, problems: Vec<Reason>) {
+        let mut present = self.shared.shortages.lock().unwrap_or_else(PoisonError::into_inner);
+        let subject = |reason: &Reason| (reason.code(), reason.node().cloned());
+        let has_changed = present.iter().map(subject).ne(problems.iter().map(subject));
+        *present = problems;
+        if has_changed {
+            self.request_check();
+        }
+    }
+
     /// Sets the members' stalled disks, and requests a check if they have changed.
     pub fn report_disks(&self, problems: Vec<Reason>) {
         let mut present = self.shared.disks.lock().unwrap_or_else(PoisonError::into_inner);
@@ -149,6 +163,7 @@ impl Health {
         let mut reported = inputs.reported.clone();
         reported.extend(self.shared.certificate.lock().unwrap_or_else(PoisonError::into_inner).clone());
         reported.extend_from_slice(&self.shared.disks.lock().unwrap_or_else(PoisonError::into_inner));
+        reported.extend_from_slice(&self.shared.shortages.lock().unwrap_or_else(PoisonError::into_inner));
         let lone = inputs.snapshot.as_deref().and_then(|snapshot| self.with_one_replica(snapshot));
         let mut monitor = self.shared.monitor.lock().unwrap_or_else(PoisonError::into_inner);
         let (assessment, changes) = monitor.look_with(

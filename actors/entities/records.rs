@@ -18,6 +18,8 @@ use super::unreadable::UnreadableEntities;
 use crate::codec::STATE_LEN_MAX;
 use crate::partitions::StateMachine;
 use crate::partitions::delivery::Delivery;
+use crate::partitions::replication::WorkerLog;
+use crate::partitions::state_machine::DurableLog;
 use crate::table::{Reader, Table};
 
 /// Maximum length of a partition's entities and collections, in bytes. They must fit into a state snapshot beside the other
@@ -25,6 +27,8 @@ use crate::table::{Reader, Table};
 const PARTITION_LEN_MAX: usize = STATE_LEN_MAX / 2;
 /// Upper bound of what the moves of one handler or batch add to an entry besides their letters, in bytes.
 const MOVES_OVERHEAD: usize = 512;
+/// Number of bytes that count as deleted if an entry deletes an entity or items. It may then send a short message.
+const DELETED_LEN: usize = 512;
 /// Number of queries whose records are looked up together.
 const LOOKUPS_TOGETHER: usize = 8;
 
@@ -44,6 +48,9 @@ pub(super) struct EntryChanges<'a> {
     /// Number of bytes by which the partition may still grow.
     room: &'a mut usize,
     changes: Changes,
+    /// Number of bytes that the changes add, and an estimate of those that they delete.
+    added: usize,
+    deleted: usize,
 }
 
 impl Records {
@@ -124,7 +131,7 @@ impl Records {
 
     /// Begins a log entry, which takes its bytes from `room`.
     pub(super) fn begin_entry<'a>(&'a self, room: &'a mut usize) -> EntryChanges<'a> {
-        EntryChanges { kind: &self.kind, room, changes: Changes::default() }
+        EntryChanges { kind: &self.kind, room, changes: Changes::default(), added: 0, deleted: 0 }
     }
 
     /// The log has the change from `former` to `record`.
@@ -165,14 +172,25 @@ impl EntryChanges<'_> {
         let dropped = former.into_iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id));
         collections::clear(dropped).map_or(Ok(()), |change| self.push(change.into(), 0))?;
         let len = if record.is_deletion() { 0 } else { record.as_bytes().len() };
-        self.push(
-            Bytes::from_owner(record.clone()),
-            len.saturating_sub(former.map_or(0, |it| it.as_bytes().len())),
-        )
+        let former_len = former.map_or(0, |it| it.as_bytes().len());
+        self.deleted +=
+            former_len.saturating_sub(len) + if len == 0 && former_len > 0 { DELETED_LEN } else { 0 };
+        self.add(Bytes::from_owner(record.clone()), len.saturating_sub(former_len))
     }
 
-    /// Adds a change by which the partition grows by at most `growth` bytes.
+    /// Adds a change of collections by which the partition grows by at most `growth` bytes. Without growth it only deletes.
     pub(super) fn push(&mut self, change: Bytes, growth: usize) -> Result<(), CallError> {
+        self.deleted += if growth == 0 { DELETED_LEN } else { 0 };
+        self.add(change, growth)
+    }
+
+    /// Refuses the changes if they need room, and a replica of the partition is on a full node.
+    #[inline]
+    pub(super) fn check_room(&self, log: &WorkerLog) -> Result<(), CallError> {
+        if self.added > self.deleted { log.check_room() } else { Ok(()) }
+    }
+
+    fn add(&mut self, change: Bytes, growth: usize) -> Result<(), CallError> {
         self.grow(growth)?;
         self.changes.push(self.kind.clone(), change).map_err(|_| too_long())
     }
@@ -185,6 +203,7 @@ impl EntryChanges<'_> {
     }
 
     fn grow(&mut self, growth: usize) -> Result<(), CallError> {
+        self.added += growth;
         *self.room = self.room.checked_sub(growth).ok_or_else(|| {
             CallError::Rejected(format!(
                 "the entities of this partition have reached {PARTITION_LEN_MAX} bytes, or its table is full; nothing \

@@ -30,9 +30,10 @@ use super::settings::Settings;
 use super::sides::Sides;
 use super::store_rollback::{RollbackDetector, StoreMemory};
 use super::{
-    disk_stalls, environment, format_switch, founding, periodic_checks, raft_events, restores, sessions,
-    side_changes, snapshot_distribution, supervision,
+    capacity, disk_stalls, environment, format_switch, founding, periodic_checks, raft_events, restores,
+    sessions, side_changes, snapshot_distribution, supervision,
 };
+use crate::capacity::Meter;
 use crate::cluster::consensus;
 use crate::cluster::health_monitor::Health;
 use crate::cluster::lease_keeper::Lease;
@@ -87,6 +88,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     let cluster_kinds = ClusterKinds::new(id.clone(), &kinds.users);
     let data_dir = settings.storage();
     let has_disk = data_dir.is_some();
+    let meter = Meter::new(settings.capacity, settings.data_dir.clone(), has_disk);
     let replicas =
         LoadedReplicas::load(data_dir, &settings.name, (&kinds, cluster_kinds.clone()), &config, clock);
     let replicas = replicas.await.map_err(|error| StartError::Store(error.to_string()))?;
@@ -297,6 +299,8 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     parts.lifecycle.set_supervisor(supervisor);
     spawn_background_tasks(&parts, &reports);
     let lifecycle = &parts.lifecycle;
+    lifecycle.spawn_until_stopping(capacity::measure(Arc::clone(&parts), meter));
+    lifecycle.spawn_until_stopping(capacity::follow(Arc::clone(&parts)));
     lifecycle.spawn_until_stopping(periodic_checks::check_invariants(Arc::clone(&parts), rebalance));
     parts.transport.start();
     let former = former.into_iter().map(|member| member.address).collect();

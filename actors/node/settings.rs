@@ -90,6 +90,8 @@ pub struct Settings {
     pub stop_within: Duration,
     /// Minimum time for which an idempotency key is kept.
     pub key_retention: Duration,
+    /// Limits of disk and memory.
+    pub capacity: crate::capacity::Settings,
     /// Limits for the transfer of replicas: how many at a time, and how fast.
     pub pace: Pace,
     /// Creates the user's own assignment strategies.

@@ -344,6 +344,10 @@ impl PartitionWorker {
             };
             context.now = self.lease_guard.now();
             result = finish_replicated(context.now, &mut **worker, request, delivery, handled);
+            if log.must_wait() {
+                Box::pin(log.wait_for_credit()).await;
+                context.now = self.lease_guard.now();
+            }
         }
         self.waiting.fetch_sub(batch.len(), Ordering::Relaxed);
         result

@@ -19,6 +19,7 @@ mod comparison;
 mod completeness;
 mod leadership;
 pub mod phases;
+mod reclaiming;
 mod replica_table;
 mod shared;
 mod stalled_disks;
@@ -113,6 +114,9 @@ impl Replication {
             epoch_releaser: OnceLock::new(),
             departures: RwLock::default(),
             stalled_disks: Mutex::default(),
+            usage: arc_swap::ArcSwap::default(),
+            shortage: tokio::sync::Notify::new(),
+            write_gate: crate::capacity::WriteGate::default(),
             phase_stats: PhaseStats::new(),
             comparisons: Comparisons::default(),
             has_caught_up: false.into(),
@@ -138,6 +142,8 @@ impl Replication {
         let requesting = self.clone();
         let updating = async move { requesting.run_in_sync_updates(update_sender).await };
         task::spawn(stopping.clone().run_until_cancelled_owned(updating));
+        let reclaiming = self.clone();
+        task::spawn(async move { reclaiming.run_reclaiming().await });
         if let Some(disk) = &self.shared.disk {
             let (writing, to) = (self.clone(), Arc::clone(disk));
             task::spawn(async move { writing.run_disk_writer(to).await });

@@ -137,6 +137,14 @@ pub trait DurableLog: Send + Sync + 'static {
         Encoding::Positional
     }
 
+    /// Checks that the partition may grow.
+    ///
+    /// # Errors
+    /// One of its replicas is on a full node.
+    fn check_room(&self) -> Result<(), CallError> {
+        Ok(())
+    }
+
     /// True after the cluster's switch of formats.
     fn has_tables(&self) -> bool {
         false
@@ -165,6 +173,11 @@ impl ChangeBuffer {
     /// True after the cluster's switch of formats.
     pub fn has_tables(&self) -> bool {
         self.log.has_tables()
+    }
+
+    /// See [`DurableLog::check_room`].
+    pub fn check_room(&self) -> Result<(), CallError> {
+        self.log.check_room()
     }
 
     /// Adds one change without field names and calls `apply`.

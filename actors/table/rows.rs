@@ -7,6 +7,8 @@ use tumen_core::partitions::session::key_rows;
 use tumen_core::table::values::ValueRow;
 use tumen_core::table::{CollectionId, Part, Row, Write, collections, put_sized, take_sized};
 
+use super::Lens;
+use super::kind_lens::KindLens;
 use super::reminders::ReminderIndex;
 use super::space::{AnyRow, Space};
 
@@ -24,6 +26,7 @@ pub struct Rows {
     pub(super) counts: BTreeMap<Box<str>, u64>,
     pub(super) collections: foldhash::HashMap<CollectionId, Collection>,
     collections_len: usize,
+    kind_lens: KindLens,
     pub(super) values: Space<Row>,
     /// Newest version of any value.
     version: u64,
@@ -58,6 +61,8 @@ impl Rows {
         let former = self.entities.apply(record.clone());
         former.iter().for_each(|former| self.reminders.remove(former));
         self.reminders.insert(record);
+        let len_of = |id| self.collections.get(&id).map_or(0, |collection| collection.stored_len);
+        self.kind_lens.handle_record(former.as_ref(), record, len_of);
         if former.is_some() == record.is_deletion() {
             let kind = record.kind_and_key().0;
             match self.counts.get_mut(kind) {
@@ -77,6 +82,7 @@ impl Rows {
         let removed = former.as_ref().map_or(0, Row::stored_len);
         collection.stored_len = collection.stored_len + added - removed;
         self.collections_len = self.collections_len + added - removed;
+        self.kind_lens.handle_items(id, added as i64 - removed as i64);
         if collection.items.is_empty() {
             self.collections.remove(&id);
         }
@@ -85,6 +91,7 @@ impl Rows {
     fn clear(&mut self, id: CollectionId) {
         let Some(collection) = self.collections.remove(&id) else { return };
         self.collections_len -= collection.stored_len;
+        self.kind_lens.handle_items(id, -(collection.stored_len as i64));
         if collection.items.len() > FREED_AT_ONCE && tokio::runtime::Handle::try_current().is_ok() {
             crate::task::spawn_blocking(move || drop(collection));
         }
@@ -132,6 +139,22 @@ impl Rows {
             Part::Values => self.values.stored_len() + 11 * self.values.len(),
             Part::Runtime => self.runtime.stored_len(),
         }
+    }
+
+    /// The size of each kind that has rows.
+    pub(super) fn lens(&self) -> Lens {
+        let entities = self.kind_lens.lens.iter().map(|(kind, len)| (kind.clone(), *len));
+        let owned: u64 = self.kind_lens.lens.values().sum();
+        let built_in = [
+            ("kv", self.stored_len(Part::Values) as u64),
+            (
+                "tumen.messages",
+                ((self.entities.stored_len() + self.collections_len) as u64).saturating_sub(owned),
+            ),
+            ("tumen.keys", self.runtime.stored_len() as u64),
+        ];
+        let built_in = built_in.into_iter().filter(|(_, len)| *len > 0).map(|(kind, len)| (kind.into(), len));
+        entities.filter(|(_, len)| *len > 0).chain(built_in).collect()
     }
 
     /// Serialises entities and collections as a list of changes. Equal rows have equal bytes. Without collections this is

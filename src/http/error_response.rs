@@ -124,7 +124,9 @@ fn status_of(error: &Error) -> StatusCode {
             StatusCode::from_u16(typed.status()).unwrap_or(StatusCode::UNPROCESSABLE_ENTITY)
         }
         Error::ClusterConfig(ConfigFailure::Invalid(Invalid::ValueLen(_))) => StatusCode::PAYLOAD_TOO_LARGE,
-        Error::ClusterConfig(ConfigFailure::Refused(NotWritten::Full)) => StatusCode::INSUFFICIENT_STORAGE,
+        Error::ClusterConfig(ConfigFailure::Refused(NotWritten::Full)) | Error::NodeFull(_) => {
+            StatusCode::INSUFFICIENT_STORAGE
+        }
         Error::ClusterConfig(ConfigFailure::Refused(_)) => StatusCode::PRECONDITION_FAILED,
         Error::ClusterConfig(ConfigFailure::NotVisible(_)) => StatusCode::GATEWAY_TIMEOUT,
         Error::Topic(_)

@@ -197,6 +197,8 @@ impl Builder {
         crash_proof(CrashDetection) |proof| proof.show();
         call_deadline(Duration) |time| time.show();
         idempotency_retention(Duration) |time| time.show();
+        disk_limit(u64) |bytes| format!("{bytes}B");
+        memory_limit(u64) |bytes| format!("{bytes}B");
         start_deadline(Duration) |time| time.show();
         stop_deadline(Duration) |time| time.show();
         stop_delay(Duration) |time| time.show();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tumen_core::cluster::capacity::NODE_FULL;
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::requests::{AcceptLossOutcome, ClusterReply, ClusterRequest};
 use tumen_core::entities::mail::BACKLOG_FULL;
@@ -105,6 +106,7 @@ impl Node {
             Err(CallError::Rejected(why)) if why.starts_with(BACKLOG_FULL) => {
                 Err(Error::BacklogFull(why.clone()))
             }
+            Err(CallError::Rejected(why)) if why.starts_with(NODE_FULL) => Err(Error::NodeFull(why.clone())),
             Err(failure) if !failure.maybe_changed() => self.check_served(partition),
             Ok(_) | Err(_) => Ok(()),
         }

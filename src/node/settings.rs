@@ -156,6 +156,11 @@ pub(super) fn settings(
         rejoin_grace: config.rejoin_grace,
         simulated_disk: None,
         stop_within: config.stop_deadline,
+        capacity: tumen_actors::capacity::Settings {
+            disk_limit: config.disk_limit.map(|size| size.0),
+            memory_limit: config.memory_limit.map(|size| size.0),
+            measures_system: true,
+        },
         key_retention: config.idempotency_retention,
         pace: config.pace(),
         strategies: Arc::new(move || {

@@ -34,6 +34,7 @@ impl Simulation {
         let addresses = Addresses { cluster: address, listens_on: loopback, http: None };
         let adapt = move |mut settings: Settings| {
             settings.coordinator.loopback = loopback;
+            settings.capacity.measures_system = false;
             let simulated_disk = (always_uses_disk || settings.data_dir.is_some()).then_some(disk);
             let (data_dir, state_dir, discover) = (None, None, None);
             let (may_found, is_findable, bootstrap_expect) = (true, false, founders);

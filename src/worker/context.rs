@@ -15,7 +15,7 @@ use tumen_core::{Epoch, NodeName, PartitionId};
 use super::handle::Handle;
 use super::message::{Message, decode_message, encode_reply};
 use super::unknown::UnknownData;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::node::{Node, OwnNode};
 use crate::timers::{Schedule, Timers, timer_methods};
 
@@ -36,6 +36,8 @@ pub struct Context<W> {
     pub(super) timers: Timers<RunHandler<W>>,
     /// True once the application's handler has received the present message.
     pub(super) has_handler_begun: bool,
+    /// True while a message is handled. A full node refuses no changes of hooks, timers and merges.
+    pub(super) is_handling_message: bool,
 }
 
 impl<W> Context<W> {
@@ -45,6 +47,7 @@ impl<W> Context<W> {
             changes: None,
             has_committed: false,
             has_handler_begun: false,
+            is_handling_message: false,
             unknown: UnknownData::NONE,
             node,
             timers: Timers::new(),
@@ -58,6 +61,7 @@ impl<W> Context<W> {
             changes: Some(changes),
             has_committed: false,
             has_handler_begun: false,
+            is_handling_message: false,
             unknown: UnknownData::NONE,
             node: OwnNode::default(),
             timers: Timers::new(),
@@ -126,6 +130,8 @@ pub(super) fn run_handler<'a, W: Handle<M>, M: Message>(
         let result = worker.handle(message, cx).await;
         if result.is_err() && !cx.has_committed {
             cx.timers.roll_back(timers);
+            // An idempotency key stays unused, so that the caller can retry with it.
+            cx.has_handler_begun &= !matches!(result, Err(Error::NodeFull(_)));
         }
         encode_reply::<M>(&result.map_err(|error| error.into_call_error())?, encoding)
     })

@@ -78,6 +78,16 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// data.
     fn apply(&mut self, change: Self::Change);
 
+    /// Returns whether a change may make the state larger. Default: `true`.
+    ///
+    /// While a node with a replica of the partition is full, [`Context::commit`] refuses such a change with
+    /// [`Error::NodeFull`], unless the handler has committed another one before. Return `false` for changes that delete, so
+    /// that callers can make room.
+    fn needs_room(change: &Self::Change) -> bool {
+        let _ = change;
+        true
+    }
+
     /// Version of the state's type. Default: 0.
     ///
     /// Fields and variants are identified by their names. For most changes serde's attributes are enough:
@@ -215,8 +225,12 @@ impl<W: Replicated> Context<W> {
     ///
     /// # Errors
     /// The change cannot be encoded or read back, it would overwrite data of another version that this one doesn't know, or
-    /// the message has too many changes. This change was not applied. Earlier ones were.
+    /// the message has too many changes. This change was not applied. Earlier ones were. [`Error::NodeFull`]: see
+    /// [`Replicated::needs_room`].
     pub fn commit(&mut self, worker: &mut W, change: W::Change) -> Result<()> {
+        if !self.has_committed && W::needs_room(&change) {
+            self.check_room()?;
+        }
         let changes = self.changes.as_mut().ok_or_else(|| {
             Error::rejected("this worker is not registered as replicated, so it cannot commit changes")
         })?;
@@ -238,6 +252,12 @@ impl<W: Replicated> Context<W> {
         });
         self.has_committed |= committed.is_ok();
         committed.map_err(|why| Error::rejected(why.to_string()))
+    }
+
+    /// Refuses the present message if a replica of the partition is on a full node.
+    pub(crate) fn check_room(&self) -> Result<()> {
+        let changes = self.changes.as_ref().filter(|_| self.is_handling_message);
+        changes.map_or(Ok(()), ChangeBuffer::check_room).map_err(Error::from_refusal)
     }
 
     /// True if changes may be rows.

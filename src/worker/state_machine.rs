@@ -211,7 +211,7 @@ struct PrimaryWorker<W> {
 
 impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
-        self.running.cx.has_handler_begun = false;
+        (self.running.cx.has_handler_begun, self.running.cx.is_handling_message) = (false, true);
         self.running.handle(message, body)
     }
 
@@ -221,6 +221,7 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
 
     fn change_buffer(&mut self) -> Option<&mut ChangeBuffer> {
         self.running.worker.table_values().into_iter().for_each(Values::handle_taken);
+        self.running.cx.is_handling_message = false;
         self.running.cx.changes.as_mut()
     }
 

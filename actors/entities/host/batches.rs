@@ -181,7 +181,8 @@ impl EntityHost {
             let added = entry
                 .replace(activation.stored.as_ref(), &next)
                 .and_then(|()| items.into_iter().try_for_each(|(change, growth)| entry.push(change, growth)))
-                .and_then(|()| planned.as_deref().map_or(Ok(()), |moves| entry.reserve(moves)));
+                .and_then(|()| planned.as_deref().map_or(Ok(()), |moves| entry.reserve(moves)))
+                .and_then(|()| entry.check_room(&self.services.log));
             match added {
                 Ok(()) => (changes, record, moves) = (entry.finish(), Some(next), planned),
                 Err(why) => (reply, is_refused, refusal) = (Err(why.clone()), true, Some(why)),

@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
+use tumen_core::cluster::capacity::NODE_FULL;
 use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::entities::mail::requests::{Batch, DELIVER, Posted, Receipt, stamp};
 use tumen_core::entities::mail::{Letter, Marks, Moves, Number, Tray};
@@ -71,6 +72,7 @@ impl EntityHost {
             let added = new.iter().map(letter).collect::<Option<_>>().ok_or_else(malformed)?;
             let marks = Marks { accepted: [(batch.source, *last)].into(), ..Marks::default() };
             let moves = Moves { added, marks, ..Moves::default() };
+            self.services.log.check_room()?;
             self.records.begin_entry(&mut self.records.room()).reserve(&moves)?;
             self.log_moves(None, moves, "")?;
             self.letters_left += new.len();
@@ -111,6 +113,7 @@ impl EntityHost {
         let (due, letter) = seal(&posted, "", self.unix(), delivery.callers.trace(), self.records.table())?;
         let moves =
             Moves { added: vec![(due.map_or(Tray::Inbox, Tray::Delayed), letter)], ..Moves::default() };
+        self.services.log.check_room()?;
         self.records.begin_entry(&mut self.records.room()).reserve(&moves)?;
         Ok(moves)
     }
@@ -257,7 +260,7 @@ async fn carry(router: Router, target: u32, batch: Batch) -> (u32, Option<Receip
     };
     match &reply {
         Ok(_) => {}
-        Err(CallError::Rejected(error)) => {
+        Err(CallError::Rejected(error)) if !error.starts_with(NODE_FULL) => {
             tracing::warn!(%source, %partition, error, "partition refuses sent messages, they are offered again later");
         }
         Err(error) => tracing::debug!(%source, %partition, %error, "sent messages not confirmed, retrying"),

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tumen_core::GroupId;
+use tumen_core::cluster::capacity::NODE_FULL;
 use tumen_core::entities::mail::{DEAD_LEN_MAX, Letter, Moves, Number, Tray};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::entry::Changes;
@@ -48,6 +49,7 @@ impl Verdict {
             other => other.to_string(),
         };
         match (is_refused, is_rejected) {
+            _ if why.starts_with(NODE_FULL) => Self::Failed { why, retry_for: Duration::MAX },
             (true, _) => Self::Failed { why, retry_for: retry_for.max(RETRY_REFUSED_FOR) },
             (false, true) => Self::Rejected(why),
             (false, false) => Self::Failed { why, retry_for },

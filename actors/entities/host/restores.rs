@@ -141,6 +141,7 @@ impl EntityHost {
                 }
             }
         }
+        changes.check_room(&self.services.log)?;
         Ok((changes.finish(), replaced))
     }
 }

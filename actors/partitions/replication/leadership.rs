@@ -15,6 +15,7 @@ pub(super) mod local_replica;
 pub(super) mod state;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -103,7 +104,15 @@ impl Replication {
             self.shared.replicas.kinds().of(fence.partition.group).id_of(kind).ok_or(CallError::NotReady)?;
         // Without this version the node may not know that the log has a part of a restore.
         self.shared.lease_guard.restore_pause().wait_for_version(replica.restore_mark(&fence)?).await;
-        Ok(WorkerLog { replication: self.clone(), replica, fence, kind, id, current_request: Arc::default() })
+        Ok(WorkerLog {
+            replication: self.clone(),
+            replica,
+            fence,
+            kind,
+            id,
+            current_request: Arc::default(),
+            must_wait: Arc::default(),
+        })
     }
 
     /// Sends the requested changes of the in-sync replicas of all partitions to the leader.
@@ -273,6 +282,8 @@ pub struct WorkerLog {
     /// Id of that kind in log entries.
     id: KindId,
     current_request: Arc<Mutex<CurrentRequest>>,
+    /// True if the worker has written more than a node with little room allows.
+    must_wait: Arc<AtomicBool>,
 }
 
 /// The request that is being handled.
@@ -315,6 +326,26 @@ impl WorkerLog {
         let identity = delivery.and_then(|delivery| delivery.identity);
         self.set_current_request(CurrentRequest { identity, has_logged_steps: false });
         Ok(RunningRequest { log: self, identity })
+    }
+
+    /// Returns whether the worker has to call [`Self::wait_for_credit`] before it continues.
+    #[inline]
+    pub(crate) fn must_wait(&self) -> bool {
+        self.must_wait.load(Ordering::Relaxed)
+    }
+
+    /// Sends what was logged, and waits until nodes with little room allow further writes.
+    pub(crate) async fn wait_for_credit(&self) {
+        self.must_wait.store(false, Ordering::Relaxed);
+        self.flush();
+        self.replication.write_gate().wait_for_credit().await;
+    }
+
+    #[inline]
+    fn charge(&self, changes: &Changes) {
+        if self.replication.write_gate().charge(self.fence.partition, changes.bytes_len()) {
+            self.must_wait.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Id of the worker's kind in log entries.
@@ -452,6 +483,7 @@ impl LockedLog<'_> {
         record: Option<&EntityRecord>,
     ) -> Result<(), CallError> {
         let (fence, kind) = (&self.log.fence, self.log.kind);
+        self.log.charge(&changes);
         let Some((delivery, reply)) = request else {
             return if changes.is_empty() {
                 Ok(())
@@ -513,6 +545,7 @@ impl RunningRequest<'_> {
         reply: Reply,
     ) -> Result<(), CallError> {
         let log = self.log;
+        log.charge(&changes);
         let has_logged_steps =
             log.current_request.lock().unwrap_or_else(PoisonError::into_inner).has_logged_steps;
         let reply = if has_logged_steps || !changes.is_empty() { mark_changed(reply) } else { reply };
@@ -557,6 +590,7 @@ impl DurableLog for WorkerLog {
     fn make_durable(&self, changes: Changes) -> BoxFuture<'_, Result<(), CallError>> {
         Box::pin(async move {
             if !changes.is_empty() {
+                self.charge(&changes);
                 let identity = self.current_request.lock().unwrap_or_else(PoisonError::into_inner).identity;
                 self.append(&match identity {
                     Some(identity) => Entry::Step { identity, changes },
@@ -576,6 +610,10 @@ impl DurableLog for WorkerLog {
 
     fn encoding(&self) -> Encoding {
         self.replication.encoding()
+    }
+
+    fn check_room(&self) -> Result<(), CallError> {
+        self.replication.write_gate().check_room(self.fence.partition)
     }
 
     fn has_tables(&self) -> bool {

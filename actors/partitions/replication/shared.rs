@@ -33,6 +33,7 @@ use super::state_parts::StateParts;
 use super::store::Disk;
 use super::transfer::peer_queue::PeerQueue;
 use super::transfer::schedule::Transfers;
+use crate::capacity::{Usage, WriteGate};
 use crate::clock::Clock;
 use crate::partitions::ClusterKinds;
 use crate::partitions::delivery::AttemptOutcome;
@@ -70,6 +71,10 @@ pub(super) struct Shared {
     /// Nodes that stop or leave on purpose.
     pub(super) departures: RwLock<Departures>,
     pub(super) stalled_disks: Mutex<StalledDisks>,
+    /// The node's last measurement, and the signal that it shows too little room.
+    pub(super) usage: arc_swap::ArcSwap<Usage>,
+    pub(super) shortage: tokio::sync::Notify,
+    pub(super) write_gate: WriteGate,
     pub(super) phase_stats: PhaseStats,
     pub(super) comparisons: Comparisons,
     /// True once all replicas on this node were complete, until the cluster continues without the node.

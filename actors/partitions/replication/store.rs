@@ -37,7 +37,7 @@ use tumen_core::ids::{ClusterId, PartitionId};
 use self::backlog::{Backlog, Unsynced};
 use self::journal::segments::SyncedWrites;
 use self::journal::{Journal, run_files};
-use self::records::{OlderVersions, RECORD_LEN_MAX, StateRecord};
+use self::records::{OlderVersions, StateRecord};
 use self::trimming::{Limits, Trimming};
 use super::leadership::local_replica::{LocalReplica, ReplicaActions};
 use super::shared::Replication;
@@ -49,6 +49,8 @@ const BATCHES_MAX: usize = 2;
 const LINGER: Duration = Duration::from_millis(50);
 /// Number of bytes of a state that go to the store in one batch.
 const STATE_PART_LEN: usize = 1 << 20;
+/// Number of bytes of a state in one record. redb rounds a record with its head up to a power of two.
+const STATE_CHUNK_LEN: usize = (64 << 10) - 256;
 
 /// Writes to this node's store for replicas.
 pub(crate) struct Disk {
@@ -61,6 +63,8 @@ pub(crate) struct Disk {
     trimming: tokio::sync::Mutex<Option<Trimming>>,
     trim_wake: Notify,
     limits: Limits,
+    /// Number of bytes that the node may use of its disk. It lowers the limits.
+    capacity: AtomicU64,
     /// Mark of the store and its segments when they were opened.
     mark_at_open: Option<StoreMark>,
     queue: Mutex<Queue>,
@@ -128,6 +132,7 @@ impl Disk {
             trimming: tokio::sync::Mutex::new(trimming),
             trim_wake: Notify::new(),
             limits: Limits::default(),
+            capacity: AtomicU64::new(u64::MAX),
             queue: Mutex::default(),
             backlog: Backlog::default(),
             wake: Notify::new(),
@@ -200,7 +205,7 @@ impl Disk {
         while !bytes.is_empty() {
             let mut batch = Batch::new();
             while !bytes.is_empty() && batch.size() < STATE_PART_LEN {
-                let part = bytes.split_to(bytes.len().min(RECORD_LEN_MAX));
+                let part = bytes.split_to(bytes.len().min(STATE_CHUNK_LEN));
                 batch = records::put_chunk(partition, number, chunk, part, batch);
                 chunk += 1;
             }
@@ -234,7 +239,7 @@ impl Disk {
         });
         let dirty = Vec::from(std::mem::take(&mut queue.dirty));
         let writes = self.journal.run(|journal| journal.save(dirty)).await?;
-        if self.journal.present_len() >= self.limits.segment_len {
+        if self.journal.present_len() >= self.limits().segment_len {
             self.trim_wake.notify_one();
         }
         // The replicas of a former cluster are deleted by now, and those of this one have not answered yet.
@@ -444,7 +449,7 @@ impl Replication {
         }
     }
 
-    async fn write_state(&self, disk: &Disk, replica: &Arc<LocalReplica>) {
+    pub(super) async fn write_state(&self, disk: &Disk, replica: &Arc<LocalReplica>) {
         let partition = replica.partition;
         replica.begin_state_write();
         let (position, bytes) = match self.serialise_state(replica, |parts| parts.join()).await {

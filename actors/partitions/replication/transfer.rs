@@ -185,6 +185,9 @@ impl Replication {
         if !replica.would_accept_snapshot(&header) {
             return Admission::Obsolete;
         }
+        if self.is_full() && replica.is_empty() {
+            return Admission::Busy;
+        }
         replica.handle_left_behind();
         self.shared.transfers.admit(self.now(), from, &header)
     }

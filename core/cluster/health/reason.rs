@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Config;
+use crate::cluster::capacity::{ByteSize, Resource};
 use crate::cluster::disk_stalls::Stall;
 use crate::cluster::restore;
 use crate::ids::{NodeName, PartitionId};
@@ -257,6 +258,19 @@ pub enum Reason {
         /// Their number.
         letters: u64,
     },
+    /// A member's disk or memory is full, or almost.
+    ShortOfRoom {
+        /// The member.
+        node: NodeName,
+        /// What it lacks.
+        resource: Resource,
+        /// True if its partitions refuse writes that need room.
+        is_full: bool,
+        /// Number of bytes by which its data may still grow.
+        room: u64,
+        /// Number of bytes that it may use.
+        limit: u64,
+    },
 }
 
 impl Reason {
@@ -287,6 +301,10 @@ impl Reason {
             Self::ZonesShared { .. } => "zones_shared",
             Self::KeysFull(_) => "keys_full",
             Self::DiskStalled { .. } => "disk_stalled",
+            Self::ShortOfRoom { resource: Resource::Disk, is_full: false, .. } => "disk_low",
+            Self::ShortOfRoom { resource: Resource::Disk, is_full: true, .. } => "disk_full",
+            Self::ShortOfRoom { resource: Resource::Memory, is_full: false, .. } => "memory_low",
+            Self::ShortOfRoom { resource: Resource::Memory, is_full: true, .. } => "memory_full",
             Self::RestoreUnfinished { .. } => "restore_unfinished",
             Self::EntitiesUnreadable { .. } => "entities_unreadable",
             Self::MessagesStuck { .. } => "messages_stuck",
@@ -307,6 +325,7 @@ impl Reason {
             | Self::RestoreUnfinished { .. }
             | Self::CertificateExpired { .. }
             | Self::DiskStalled { blocks_writes: true, .. }
+            | Self::ShortOfRoom { is_full: true, .. }
             | Self::WritesRefused(_) => Status::Critical,
             _ => Status::Degraded,
         }
@@ -323,6 +342,7 @@ impl Reason {
             | Self::NodeAway { .. }
             | Self::CertificateExpires { .. }
             | Self::DiskStalled { .. }
+            | Self::ShortOfRoom { .. }
             | Self::CertificateExpired { .. }
             | Self::LinkCut { .. }
             | Self::NodeRestarted { .. }
@@ -351,6 +371,7 @@ impl Reason {
     pub const fn node(&self) -> Option<&NodeName> {
         match self {
             Self::DiskStalled { node, .. }
+            | Self::ShortOfRoom { node, .. }
             | Self::NodeRestarted { node }
             | Self::FailbackPaused(PausedFailback { node, .. })
             | Self::NodeLost { node }
@@ -411,6 +432,7 @@ impl Reason {
             Self::MessagesStuck { messages, seconds, full } => {
                 vec![("full", *full), ("messages", *messages), ("seconds", *seconds)]
             }
+            Self::ShortOfRoom { room, limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", *room)],
             Self::DeadLetters { letters } => vec![("letters", *letters)],
             Self::CertificateExpires { expires_at, .. } | Self::CertificateExpired { expires_at, .. } => {
                 vec![("expires_at", *expires_at)]
@@ -552,6 +574,21 @@ impl fmt::Display for Reason {
             }
             Self::DiskStalled { node, .. } => {
                 write!(f, "the disk of {node} is stalled, and too few disks are left for writes")
+            }
+            Self::ShortOfRoom { node, resource, is_full: true, limit, .. } => {
+                let (what, limit, advice) = (resource.name(), ByteSize(*limit), resource.advice());
+                write!(
+                    f,
+                    "the {what} of {node} is full (limit {limit}), so its partitions refuse writes that need room; {advice}"
+                )
+            }
+            Self::ShortOfRoom { node, resource, room, limit, .. } => {
+                let (what, room, limit) = (resource.name(), ByteSize(*room), ByteSize(*limit));
+                write!(
+                    f,
+                    "the {what} of {node} is almost full, {room} of {limit} are left for data; {}",
+                    resource.advice()
+                )
             }
             Self::KeysFull(one) => {
                 write!(

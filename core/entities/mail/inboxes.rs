@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Fill, Letter, Number};
+use crate::cluster::capacity::NODE_FULL;
 use crate::{Moment, UnixMillis};
 
 /// First pause after a failure. It doubles up to [`PAUSE_MAX`].
@@ -108,6 +109,9 @@ impl Inboxes {
         let inbox = self.by_id.get_mut(id)?;
         let (since, count) =
             inbox.failure.as_ref().map_or((now, 0), |failure| (failure.since, failure.count));
+        // Time in which the message waited for room doesn't count against it.
+        let has_waited = inbox.failure.as_ref().is_some_and(|failure| failure.why.starts_with(NODE_FULL));
+        let since = if has_waited && !why.starts_with(NODE_FULL) { now } else { since };
         let until = now + (PAUSE * (1 << count.min(10))).min(PAUSE_MAX);
         inbox.end_pause(&mut self.pauses);
         inbox.paused_until = Some(until);

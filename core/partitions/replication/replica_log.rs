@@ -219,6 +219,15 @@ impl<E: Payload> ReplicaLog<E> {
         true
     }
 
+    /// Drops the entries that the last cut has kept, except those after `needed_after`.
+    pub fn drop_saved_entries(&mut self, needed_after: u64) {
+        let start = self.snapshot_position.sequence.min(needed_after);
+        if start > self.log.start().sequence {
+            self.log.trim_to(start);
+            self.writes.dirty = true;
+        }
+    }
+
     /// Promises to accept nothing older than `fence`. Returns the newer fence if there is one.
     ///
     /// A replica that is not a member keeps only committed entries. The others count for no quorum, and another primary

@@ -23,6 +23,7 @@ mod entry_buffer;
 mod logged_rows;
 mod persistence;
 mod primary;
+mod sizes;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
@@ -158,6 +159,8 @@ struct Inner {
     published_status: PrimaryStatus,
     /// Memory for received entries.
     entry_buffer: EntryBuffer,
+    /// Last known sizes of the table.
+    table_lens: crate::table::Lens,
 }
 
 /// Position at which a state pauses.
@@ -240,6 +243,7 @@ impl LocalReplica {
             now: Moment::ZERO,
             published_status: PrimaryStatus::default(),
             entry_buffer: EntryBuffer::default(),
+            table_lens: Vec::new(),
         };
         Self { partition, inner: Mutex::new(inner), primary_status: watch::Sender::default() }
     }

@@ -24,6 +24,8 @@ use crate::upkeep;
 const TRIM_EVERY: Duration = Duration::from_secs(1);
 /// Length in bytes from which a log is never rewritten, because its record could be too long.
 const RECORD_LEN_MAX: u64 = 1 << 30;
+/// Length in bytes from which a segment is full on the smallest disk.
+const SEGMENT_LEN_MIN: u64 = 512 << 10;
 
 /// Sizes in bytes.
 #[derive(Clone, Copy)]
@@ -52,6 +54,28 @@ pub(super) struct Trimming {
 }
 
 impl Disk {
+    /// Records the number of bytes that the node may use of its disk.
+    pub(in super::super) fn set_capacity(&self, capacity: u64) {
+        self.capacity.store(capacity, Ordering::Relaxed);
+    }
+
+    /// The limits, scaled down for a small disk.
+    pub(super) fn limits(&self) -> Limits {
+        let segment_len =
+            self.limits.segment_len.min((self.capacity.load(Ordering::Relaxed) / 64).max(SEGMENT_LEN_MIN));
+        Limits { segment_len, spare_len: self.limits.spare_len.min(4 * segment_len), ..self.limits }
+    }
+
+    /// Number of bytes of replaced states that may wait for their deletion.
+    pub(in super::super) fn replaced_len_max(&self) -> u64 {
+        self.limits().segment_len
+    }
+
+    /// Size of all segments in bytes. `None` before the switch of formats.
+    pub(in super::super) fn segments_len(&self) -> Option<u64> {
+        self.has_segments().then(|| self.journal.segment_lens().values().sum())
+    }
+
     /// Continues the journal in the first segment. No batch may be on its way into the store. `false`: no file can be
     /// opened now.
     pub(super) async fn begin_segments(&self) -> Result<bool, StoreError> {
@@ -73,11 +97,20 @@ impl Disk {
         &self,
         replicas: impl FnOnce() -> Vec<Arc<LocalReplica>>,
     ) -> Result<(), StoreError> {
+        self.trim_to(self.limits().spare_len, replicas).await
+    }
+
+    /// As [`Self::trim`], with this in place of [`Limits::spare_len`].
+    async fn trim_to(
+        &self,
+        spare_len: u64,
+        replicas: impl FnOnce() -> Vec<Arc<LocalReplica>>,
+    ) -> Result<(), StoreError> {
         let mut trimming = self.trimming.lock().await;
         let Some(Trimming { manifest: stored, has_damage }) = &mut *trimming else { return Ok(()) };
         // A replica that is created after this line writes only to the present segment.
         let replicas = replicas();
-        self.leave_old_segments(&replicas).await?;
+        self.leave_old_segments(&replicas, spare_len).await?;
         let mut batch = Batch::new();
         for (partition, last_state) in self.with_queue(|queue| std::mem::take(&mut queue.deleted)) {
             batch = records::delete_states(partition, 0..=last_state, batch);
@@ -98,7 +131,7 @@ impl Disk {
         }
         next.records = self.journal.synced();
         let mut file = None;
-        if self.journal.present_len() >= self.limits.segment_len {
+        if self.journal.present_len() >= self.limits().segment_len {
             let number = next.last + 1;
             file = self.journal.run(move |journal| journal.prepare_segment(number)).await?;
             next.last += u64::from(file.is_some());
@@ -127,11 +160,15 @@ impl Disk {
     }
 
     /// Makes the replicas leave the oldest segments, as far as all segments together are too large.
-    async fn leave_old_segments(&self, replicas: &[Arc<LocalReplica>]) -> Result<(), StoreError> {
+    async fn leave_old_segments(
+        &self,
+        replicas: &[Arc<LocalReplica>],
+        spare_len: u64,
+    ) -> Result<(), StoreError> {
         let usages: Vec<_> = replicas.iter().map(|replica| replica.disk_usage()).collect();
-        let is_long = |log_len: u64| log_len > self.limits.rewrite_len;
+        let is_long = |log_len: u64| log_len > self.limits().rewrite_len;
         let costs = usages.iter().map(|it| it.log_len + if is_long(it.log_len) { it.state_len } else { 0 });
-        let mut room = self.limits.spare_len + 2 * costs.sum::<u64>();
+        let mut room = spare_len + 2 * costs.sum::<u64>();
         let mut lens = self.journal.segment_lens().into_iter().rev();
         let mut first = lens.next().map_or(0, |(present, _)| present);
         for (number, len) in lens {
@@ -160,6 +197,23 @@ impl Disk {
 }
 
 impl Replication {
+    /// Deletes the states that later ones have replaced. `frees_segments`: the journal keeps no spare segments either.
+    pub(in super::super) async fn free_space(
+        &self,
+        disk: &Disk,
+        frees_segments: bool,
+    ) -> Result<(), StoreError> {
+        if !disk.has_segments() {
+            // The next copy into the store does it.
+            tokio::time::sleep(2 * super::LINGER).await;
+            return Ok(());
+        }
+        // A state is replaced once the journal names the next one.
+        let replicas = self.replicas();
+        disk.journal.run(move |journal| journal.write_all(&replicas)).await?;
+        disk.trim_to(if frees_segments { 0 } else { disk.limits().spare_len }, || self.replicas()).await
+    }
+
     /// Trims the segments for as long as the node runs. A round is never interrupted.
     pub(in super::super) async fn run_trimming(&self, disk: Arc<Disk>) {
         let due = || upkeep::timeout(TRIM_EVERY, disk.trim_wake.notified());

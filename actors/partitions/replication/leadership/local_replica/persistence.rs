@@ -53,6 +53,8 @@ pub(crate) struct DiskState {
     is_queued: bool,
     /// True if its state is being written, or will be soon.
     is_writing_state: bool,
+    /// True if this run has written its state.
+    has_written_state: bool,
     /// Nothing further is written, because the replica was deleted or the disk failed.
     is_closed: bool,
     /// Set while the disk lags so far that acknowledgements wait for it in every mode: the policy that applies afterwards.
@@ -141,6 +143,13 @@ impl DiskState {
         !self.held_replies.is_empty()
     }
 
+    /// Upper bound of the log since the last state, and the length of that state, in bytes.
+    pub(super) fn lens(&self) -> (u64, u64) {
+        // The count starts again with each run and each state write.
+        let is_counted = self.has_written_state && !self.is_writing_state;
+        (if is_counted { self.log_len } else { u64::MAX }, self.contents.state_len())
+    }
+
     /// Returns whether nothing further is written.
     pub(super) const fn is_closed(&self) -> bool {
         self.is_closed
@@ -181,6 +190,7 @@ impl DiskState {
     ) {
         if is_accepted {
             self.contents.set_state(position, state);
+            self.has_written_state = true;
         } else {
             self.contents.discard_state(state);
         }
@@ -209,6 +219,11 @@ impl LocalReplica {
         let disk_state = inner.disk_state.as_mut()?;
         disk_state.is_queued = false;
         disk_state.unsynced.take()
+    }
+
+    /// Adds the replica's changes to a segment, ahead of the batch for which it is queued.
+    pub(crate) fn write_early(&self, journal: &mut RecordBuffer) {
+        self.lock().write_to_journal(self.partition, journal);
     }
 
     /// Adds the replica's whole log to a segment.

@@ -141,6 +141,13 @@ impl Journal {
         self.sync().map(|()| writes)
     }
 
+    /// Writes the changes of these replicas in every mode. Their next batch confirms the writes to them.
+    pub(in super::super) fn write_all(&self, replicas: &[Arc<LocalReplica>]) -> io::Result<()> {
+        let mut writer = self.lock();
+        replicas.iter().for_each(|replica| replica.write_early(&mut writer.buffer));
+        writer.write()
+    }
+
     /// Writes a replica's whole log, so that it no longer needs earlier segments.
     pub(in super::super) fn rewrite(&self, replica: &LocalReplica) -> io::Result<()> {
         let mut writer = self.lock();

@@ -1,0 +1,73 @@
+//! The room on a node's disk and in its memory. [`tumen_core::cluster::capacity`] has the decisions.
+//!
+//! | File | Job |
+//! |---|---|
+//! | `system` | reads limits and usage from the operating system |
+//! | `meter` | combines them with the sizes of the replicas |
+//! | `write_gate` | refuses and paces the writes of this node's primaries |
+
+mod meter;
+mod system;
+mod write_gate;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tumen_core::cluster::capacity::Budget;
+use tumen_core::ids::PartitionId;
+
+pub(crate) use self::meter::Meter;
+pub(crate) use self::write_gate::WriteGate;
+
+/// The limits that an operator has set, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Settings {
+    /// Limit of the data directory.
+    pub disk_limit: Option<u64>,
+    /// Limit of the process's memory.
+    pub memory_limit: Option<u64>,
+    /// False for a simulated node. It has only these limits, and uses only the bytes of its replicas.
+    pub measures_system: bool,
+}
+
+/// A node's last measurement.
+#[derive(Clone, Debug, Default)]
+pub struct Usage {
+    /// The sizes of its replicas.
+    pub stored: Stored,
+    /// Each resource that has a limit.
+    pub budgets: Vec<Budget>,
+}
+
+/// The sizes of a node's replicas, in bytes.
+#[derive(Clone, Debug, Default)]
+pub struct Stored {
+    /// Each replica's state.
+    pub partitions: BTreeMap<PartitionId, u64>,
+    /// The rows of all tables, by kind.
+    pub kinds: BTreeMap<Arc<str>, u64>,
+    /// All logs.
+    pub logs: u64,
+    /// The entries that no state snapshot on disk has.
+    pub(crate) unsaved: u64,
+    /// The state snapshots on disk.
+    pub(crate) snapshots: u64,
+    /// The journal's segments. `None`: the store has the logs, or there is no disk.
+    pub(crate) segments: Option<u64>,
+}
+
+impl Stored {
+    /// Size of all states.
+    pub fn total(&self) -> u64 {
+        self.partitions.values().sum()
+    }
+
+    /// The largest partitions, in descending order.
+    pub fn largest(&self, count: usize) -> Vec<(PartitionId, u64)> {
+        let mut all: Vec<_> = self.partitions.iter().map(|(partition, len)| (*partition, *len)).collect();
+        all.retain(|(partition, len)| partition.group == tumen_core::GroupId::Users && *len > 0);
+        all.sort_by_key(|(_, len)| std::cmp::Reverse(*len));
+        all.truncate(count);
+        all
+    }
+}

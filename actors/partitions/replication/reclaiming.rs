@@ -1,0 +1,105 @@
+//! Adds up the sizes of this node's replicas, and frees their logs when its disk or memory runs short.
+//!
+//! ```text
+//!  logs too long, or node full ─▶ for each replica: state snapshot, whole log cut ─▶ old states and segments freed
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::cluster::capacity::{CHECK_EVERY, Level, Resource};
+
+use super::leadership::local_replica::ReplicaActions;
+use super::shared::Replication;
+use crate::capacity::{Stored, Usage, WriteGate};
+use crate::store::StoreError;
+
+/// Minimum pause between two rounds that only look for the room that deletions have made.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+
+impl Replication {
+    /// The node's last measurement. It is at most a second old, unless the disk is stalled.
+    pub fn usage(&self) -> Arc<Usage> {
+        self.shared.usage.load_full()
+    }
+
+    pub(crate) fn write_gate(&self) -> &WriteGate {
+        &self.shared.write_gate
+    }
+
+    /// Adds up the counters of the replicas.
+    pub(crate) fn stored(&self) -> Stored {
+        let segments = self.shared.disk.as_ref().and_then(|disk| disk.segments_len());
+        let mut stored = Stored { segments, ..Stored::default() };
+        self.replicas().iter().for_each(|replica| replica.add_to_stored(&mut stored));
+        stored
+    }
+
+    /// Records a measurement.
+    pub(crate) fn handle_usage(&self, usage: Usage) {
+        let on_disk = usage.budgets.iter().find(|budget| budget.resource == Resource::Disk);
+        if let (Some(disk), Some(budget)) = (&self.shared.disk, on_disk) {
+            disk.set_capacity(budget.limit);
+        }
+        let is_short = usage.budgets.iter().any(|it| it.are_logs_too_long || it.level > Level::Enough);
+        self.shared.usage.store(Arc::new(usage));
+        if is_short {
+            self.shared.shortage.notify_one();
+        }
+    }
+
+    /// Returns whether the node is full, and so accepts no replica that it doesn't have yet.
+    pub(super) fn is_full(&self) -> bool {
+        self.shared.usage.load().budgets.iter().any(|budget| budget.level == Level::Full)
+    }
+
+    /// Frees logs for as long as the node runs. A round is never interrupted while it trims.
+    pub(super) async fn run_reclaiming(&self) {
+        let (stopping, mut next) = (&self.shared.stopping, Instant::now());
+        while stopping.run_until_cancelled(self.shared.shortage.notified()).await.is_some() {
+            let (begun, usage) = (Instant::now(), self.usage());
+            let is_urgent = usage.budgets.iter().any(|budget| budget.are_logs_too_long);
+            if !is_urgent && begun < next {
+                continue;
+            }
+            let is_full = usage.budgets.iter().any(|budget| budget.level == Level::Full);
+            if let (Err(error), Some(disk)) = (self.reclaim(is_urgent || is_full).await, &self.shared.disk) {
+                return self.handle_disk_failed(disk, &error);
+            }
+            next = Instant::now() + PAUSE_MIN + 4 * begun.elapsed();
+            // The next round needs a measurement that has seen this one.
+            tokio::time::sleep(2 * CHECK_EVERY).await;
+        }
+    }
+
+    /// Cuts the logs of all replicas, or only of those whose tables have shrunk.
+    async fn reclaim(&self, cuts_all: bool) -> Result<(), StoreError> {
+        let mut replicas = self.replicas();
+        replicas.retain(|replica| cuts_all || replica.has_shrunk());
+        // Replicas that have shrunk make room for the others.
+        replicas.sort_by_cached_key(|replica| !replica.has_shrunk());
+        let (disk, mut replaced_len) = (self.shared.disk.as_ref(), 0);
+        for replica in &replicas {
+            if self.shared.stopping.is_cancelled() {
+                return Ok(());
+            }
+            let usage = replica.disk_usage();
+            if let Some(disk) = disk.filter(|_| usage.can_cut_log && replica.request_state_write()) {
+                self.write_state(disk, replica).await;
+                replaced_len += usage.state_len;
+            }
+            let mut out = ReplicaActions::default();
+            replica.drop_saved_entries(self.now(), &mut out);
+            self.perform(replica, out);
+            if let Some(disk) = disk.filter(|disk| replaced_len >= disk.replaced_len_max()) {
+                self.free_space(disk, false).await?;
+                replaced_len = 0;
+            }
+        }
+        match disk {
+            Some(disk) if !replicas.is_empty() => self.free_space(disk, cuts_all).await,
+            _ => Ok(()),
+        }
+    }
+}
