@@ -27,6 +27,11 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations: { summary: "Writes to the node's disk hang." }
+      - alert: TumenNodeFull
+        expr: tumen_node_full == 1
+        for: 0s
+        labels: { severity: critical }
+        annotations: { summary: "The node's disk or memory is full, and writes that need room are refused." }
       - alert: TumenNodeDown
         expr: up{job="tumen"} == 0
         for: 2m

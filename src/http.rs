@@ -54,6 +54,7 @@ mod settings;
 pub mod shapes;
 mod socket;
 mod state;
+mod storage;
 mod stored_entities;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -53,6 +53,7 @@ mod signals;
 mod simulation;
 mod singletons;
 mod start;
+mod storage;
 mod subscription;
 mod topic;
 mod upgrade;

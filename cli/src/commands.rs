@@ -36,6 +36,7 @@ mod recover;
 mod restore;
 mod settings;
 mod state;
+mod storage;
 mod transfers;
 mod upgrade;
 mod watch;

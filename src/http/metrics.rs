@@ -5,6 +5,7 @@
 //! ```
 
 mod page;
+mod storage;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -49,6 +50,7 @@ fn page(app: &AppState) -> String {
     put_names(&mut page, node);
     put_exchange(&mut page, node);
     put_entities(&mut page, node);
+    storage::put(&mut page, &node.storage());
     put_durations(&mut page, app);
     put_queues(&mut page, node);
     put_round_trips(&mut page, node);

@@ -46,6 +46,7 @@ use super::seeds;
 use super::settings;
 use super::shapes;
 use super::state;
+use super::storage;
 use super::stored_entities;
 use super::transfers;
 use super::upgrade;
@@ -84,6 +85,7 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
         .route("/cluster", get(cluster))
         .route("/cluster/recovery", get(recovery::survey).post(recovery::recover))
         .route("/cluster/seeds", get(seeds::list))
+        .route("/cluster/storage", get(storage::list))
         .route("/cluster/views", get(health::views))
         .route("/cluster/settings", get(settings::list))
         .route("/cluster/settings/{name}", put(settings::put))

@@ -25,6 +25,7 @@ mod process;
 mod recovery;
 mod seeds;
 mod settings;
+mod storage;
 mod views;
 
 /// Response to `POST /children/{name}/echo`, sent by a child of the built-in kind `echo`.
@@ -50,6 +51,7 @@ pub use names::{
 pub use process::{LogLevel, Reloaded, SetLogLevel};
 pub use seeds::{Seeds, UnreachedSeed};
 pub use settings::{ClusterSetting, ClusterSettingChanged, ClusterSettings, SetClusterSetting};
+pub use storage::{ClusterStorage, NodeStorage, ResourceRoom};
 pub use views::{NodeView, NodeViews};
 
 /// Response to `GET /ledger`: the results of all requests that partitions on the answering node have received since it

@@ -91,6 +91,7 @@ impl Node {
             "violations": self.admin().invariants().violations,
             "receiving": receiving.collect::<Vec<_>>(),
             "busy_keys": self.busy_keys(),
+            "storage": self.storage(),
         })
     }
 

@@ -28,6 +28,7 @@ mod evolution;
 mod examples;
 mod flapping;
 mod format_switch;
+mod full_nodes;
 mod full_restart;
 mod histories;
 mod http_bodies;

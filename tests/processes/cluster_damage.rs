@@ -108,6 +108,31 @@ fn replicas_whose_segments_are_missing_are_rebuilt_from_the_others() {
 }
 
 #[test]
+fn a_missing_or_truncated_file_never_opens_as_an_empty_replica() {
+    let mut cluster =
+        Cluster::start(3, Options::default().disks().flags(&["--mode", "strong", "--partitions", "8"]));
+    write_values(&cluster);
+    let truncate =
+        |file: PathBuf, len| std::fs::File::options().write(true).open(file).unwrap().set_len(len).unwrap();
+    let damages: [&dyn Fn(&Cluster); 4] = [
+        &|cluster| segments(cluster, 1).for_each(|file| truncate(file, 3000)),
+        &|cluster| truncate(copies_file(cluster, 1), 8192),
+        &|cluster| truncate(copies_file(cluster, 1), 0),
+        &|cluster| std::fs::remove_file(copies_file(cluster, 1)).unwrap(),
+    ];
+    for (nth, damage) in damages.into_iter().enumerate() {
+        cluster.wait_until_settled();
+        cluster.terminate(1);
+        damage(&cluster);
+        cluster.launch(1);
+        cluster.wait_until_settled();
+        assert!(warned(&cluster, 1, "moved aside") > 0, "damage {nth} was not reported");
+        check_values(&cluster);
+    }
+    serving_log::check(&cluster);
+}
+
+#[test]
 fn an_unreadable_replica_file_is_moved_aside_and_its_replicas_are_rebuilt() {
     let mut cluster = Cluster::start(3, Options::default().disks().flags(&["--mode", "strong"]));
     write_values(&cluster);

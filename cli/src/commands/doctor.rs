@@ -76,6 +76,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     // A cut link is the cause of other problems, so it precedes them.
     found.splice(..0, differences);
     found.splice(..0, stalled_disks(&survey));
+    found.splice(..0, shortages(&survey));
     found.extend(comparison::local_problems(&survey));
     found.extend(violation_finding(&violations(client)?));
     found.extend(settings::differences(client)?.iter().map(|difference| setting_finding(difference)));
@@ -369,6 +370,28 @@ fn stalled_disks(survey: &Survey) -> Vec<Finding> {
         Finding::new("disk_stalled", format!("A write hung for 3 s or more: {message}."), advice).about(node)
     };
     by_node.into_iter().map(finding).collect()
+}
+
+/// Reports each node whose disk or memory is full, or almost.
+fn shortages(survey: &Survey) -> Vec<Finding> {
+    let mut found = std::collections::BTreeMap::new();
+    for reason in survey.views.values().flat_map(|view| &view.reasons) {
+        let codes = ["disk_full", "memory_full", "disk_low", "memory_low"];
+        let (Some(at), Some(node)) = (codes.iter().position(|code| *code == reason.code), &reason.node)
+        else {
+            continue;
+        };
+        let advice = if codes[at].starts_with("disk") {
+            "Delete data, enlarge the disk or --disk-limit, or add nodes. `tumen status` shows what is stored. Writes resume \
+             by themselves once there is room."
+        } else {
+            "Delete data, give the node more memory or raise --memory-limit, or add nodes. `tumen status` shows what is \
+             stored. Writes resume by themselves once there is room."
+        };
+        let what = format!("Room is short: {}.", reason.message.split(';').next().unwrap_or_default());
+        found.insert((at, node), Finding::new(codes[at], what, advice).about(node));
+    }
+    found.into_values().collect()
 }
 
 fn not_ready_finding(why: &str) -> Finding {

@@ -1,5 +1,6 @@
 //! The operator commands. Most of them send one request to any node and print the response as a table.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::process::ExitCode;
 
@@ -13,7 +14,7 @@ use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::upgrade::{data_format, format_text};
 use super::{
     backup, check, cluster, configuration, doctor, draining, entity, exchange, founding, health, messages,
-    names, partition, process, restore, settings, state, transfers, watch,
+    names, partition, process, restore, settings, state, storage, transfers, watch,
 };
 
 /// The operator commands.
@@ -322,6 +323,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         data_format: Option<&'a tumen::http::shapes::ClusterFormat>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         failback_paused: Vec<tumen::http::shapes::HealthReason>,
+        #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+        storage: BTreeMap<String, tumen::http::shapes::NodeStorage>,
     }
     let response = client.get::<Cluster>("/cluster")?;
     let nodes = all_nodes(&response);
@@ -334,6 +337,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let catching_up = transfers::catching_up(client)?;
     let format = data_format(client)?;
     let failback_paused = health::reasons(client, "failback_paused")?;
+    let storage = storage::of_cluster(client)?;
     if json {
         let because = unready.as_deref();
         let lost = lost.iter().map(|partition| &*partition.id).collect();
@@ -348,6 +352,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             catching_up,
             data_format: format.as_ref(),
             failback_paused,
+            storage: storage.nodes,
             lost,
         };
         return Ok(print_line(serde_json::to_string(&status).map_err(io::Error::from)?)?);
@@ -372,6 +377,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     }
     if let Some(format) = format.as_ref().and_then(format_text) {
         print_line(format_args!("{:<12}{format}", "format"))?;
+    }
+    for (label, text) in storage::lines(&storage) {
+        print_line(format_args!("{label:<12}{text}"))?;
     }
     for catch_up in &catching_up {
         print_line(format_args!("{:<12}{}", "copying", transfers::catch_up_text(catch_up)))?;

@@ -2,7 +2,11 @@
 
 import { byId, byName, element, number, showTable } from "./dom.js";
 
-const HEADINGS = ["Node", "State", "Role", "Zone", "Primaries", "Replicas", "Requests/s", "Waiting", "Lag", "CPU %", "Memory MB"];
+const HEADINGS = ["Node", "State", "Role", "Zone", "Primaries", "Replicas", "Requests/s", "Waiting", "Lag", "CPU %", "Memory MB", "Stored MB", "Free disk MB"];
+/** Number of kinds and of partitions in the table of stored data. */
+const LARGEST_SHOWN = 5;
+
+const megabytes = (bytes) => (bytes ?? NaN) / 2 ** 20;
 
 export function showNodes({ cluster, map, loads, rates }) {
   const counts = new Map(cluster.nodes.map(({ name }) => [name, { primary: 0, replica: 0, joining: 0, lost: 0 }]));
@@ -13,9 +17,21 @@ export function showNodes({ cluster, map, loads, rates }) {
   const rows = nodes.map(({ name, state, votes, zone }) => {
     const [{ primary, replica }, load, rate] = [counts.get(name), loads[name], rates.get(name)];
     const role = name === cluster.leader ? "leader" : votes ? "voter" : "member";
-    const memory = (load?.resident_bytes ?? NaN) / 2 ** 20;
-    const figures = [primary, replica, rate?.requests, load?.waiting, load?.lag, 100 * rate?.cpu, memory];
+    const sizes = [load?.resident_bytes, load?.storage?.stored_bytes, load?.storage?.resources.disk?.free_bytes];
+    const figures = [primary, replica, rate?.requests, load?.waiting, load?.lag, 100 * rate?.cpu, ...sizes.map(megabytes)];
     return [name, element("span", { class: state }, state), role, zone, ...figures.map(number)];
   });
   showTable("nodes", HEADINGS, rows);
+  showStored(Object.values(loads).flatMap((load) => load.storage ?? []));
+}
+
+function showStored(storages) {
+  const largest = (field, merge) => {
+    const sizes = new Map();
+    for (const [name, bytes] of storages.flatMap((storage) => Object.entries(storage[field]))) sizes.set(name, merge(sizes.get(name) ?? 0, bytes));
+    return [...sizes].sort((a, b) => b[1] - a[1]).slice(0, LARGEST_SHOWN);
+  };
+  const kinds = largest("kinds", (sum, bytes) => sum + bytes).map(([name, bytes]) => [name, "kind, all replicas", number(bytes / 2 ** 10)]);
+  const partitions = largest("largest_partitions", Math.max).map(([name, bytes]) => [name, "one replica", number(bytes / 2 ** 10)]);
+  showTable("stored", ["Largest", "Counted", "Stored KB"], [...kinds, ...partitions]);
 }

@@ -2,6 +2,7 @@
 
 mod cut_link;
 mod failover;
+mod full_nodes;
 mod hung_disks;
 mod size;
 mod slow_links;

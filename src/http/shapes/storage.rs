@@ -1,0 +1,44 @@
+//! JSON types of `/cluster/storage`. All sizes are in bytes.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// Response to `GET /cluster/storage`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterStorage {
+    /// The nodes that answered, by name. Versions before 0.1.2 are missing.
+    pub nodes: BTreeMap<String, NodeStorage>,
+}
+
+/// What the replicas of one node store, and how much room it has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeStorage {
+    /// Size of all states.
+    pub stored_bytes: u64,
+    /// Size of all logs.
+    pub log_bytes: u64,
+    /// Size of each kind of entity with its collections, of `kv`, of sent messages (`tumen.messages`) and of idempotency keys
+    /// (`tumen.keys`).
+    pub kinds: BTreeMap<String, u64>,
+    /// Size of the 16 largest partitions, by name.
+    pub largest_partitions: BTreeMap<String, u64>,
+    /// `disk` and `memory`, if the node knows their limit.
+    pub resources: BTreeMap<String, ResourceRoom>,
+}
+
+/// The disk or the memory of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ResourceRoom {
+    /// The amount that the node may use.
+    pub limit_bytes: u64,
+    /// The part of it that the node doesn't have.
+    pub free_bytes: u64,
+    /// The amount by which data may grow until writes are refused.
+    pub room_bytes: u64,
+    /// `true` while writes that need room are refused.
+    pub full: bool,
+}

@@ -1,0 +1,15 @@
+//! `GET /cluster/storage`: the stored bytes and the room of each node.
+
+use axum::Json;
+use axum::extract::State;
+
+use super::app::AppState;
+use super::shapes::ClusterStorage;
+
+pub(super) async fn list(State(app): State<AppState>) -> Json<ClusterStorage> {
+    let loads = app.node.loads().await.into_iter();
+    let nodes = loads.filter_map(|(name, mut load)| {
+        Some((name, serde_json::from_value(load.get_mut("storage")?.take()).ok()?))
+    });
+    Json(ClusterStorage { nodes: nodes.collect() })
+}

@@ -1,0 +1,38 @@
+//! The stored bytes and the room of this node, for operators.
+
+use tumen_core::cluster::capacity::{Budget, Level};
+
+use super::handle::Node;
+use crate::http::shapes::{NodeStorage, ResourceRoom};
+
+/// Number of partitions whose size is shown. A cluster can have 65,536.
+const PARTITIONS_SHOWN: usize = 16;
+
+impl Node {
+    /// The last measurement. It takes no lock of a replica.
+    pub(crate) fn storage(&self) -> NodeStorage {
+        let (usage, snapshot) = (self.runtime().replication().usage(), self.snapshot());
+        let named = |(partition, len)| Some((snapshot.as_ref()?.name_of(partition).to_string(), len));
+        let room = |budget: &Budget| {
+            let Budget { resource, level, limit, free, room, .. } = *budget;
+            let full = level == Level::Full;
+            let room_bytes = if full { 0 } else { room };
+            (
+                resource.name().to_owned(),
+                ResourceRoom { limit_bytes: limit, free_bytes: free, room_bytes, full },
+            )
+        };
+        NodeStorage {
+            stored_bytes: usage.stored.total(),
+            log_bytes: usage.stored.logs,
+            kinds: usage.stored.kinds.iter().map(|(kind, len)| (kind.to_string(), *len)).collect(),
+            largest_partitions: usage
+                .stored
+                .largest(PARTITIONS_SHOWN)
+                .into_iter()
+                .filter_map(named)
+                .collect(),
+            resources: usage.budgets.iter().map(room).collect(),
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Nodes whose disks or memory are filled keep running, restart, and accept writes again after deletions.
+
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Resource, Rlimit, setrlimit};
+use tumen_harness::node::bare;
+use tumen_harness::{Cluster, PATIENCE, check, hosts, wait_until};
+
+use super::{options, start};
+
+const LEN: usize = 200_000;
+const WRITERS: usize = 6;
+/// Time for which writes must be refused before the nodes count as filled.
+const REFUSED_FOR: Duration = Duration::from_secs(3);
+
+/// A value that doesn't compress.
+fn value(key: usize) -> Vec<u8> {
+    let mut state = key as u64;
+    let mut next = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state.to_be_bytes()
+    };
+    (0..LEN / 8).flat_map(|_| next()).collect()
+}
+
+/// Runs `act` with each number below `end` on several threads, until it returns false. Returns the results that are true.
+fn in_parallel(end: usize, act: impl Fn(usize) -> bool + Sync) -> Vec<usize> {
+    let next = AtomicUsize::new(0);
+    let run = || {
+        let keys = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        keys.take_while(|key| *key < end && act(*key)).collect::<Vec<_>>()
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..WRITERS).map(|_| scope.spawn(run)).collect();
+        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+    })
+}
+
+fn assert_running(cluster: &Cluster) {
+    for node in (0..3).map(|number| cluster.node(number)) {
+        assert_eq!(node.ended_by_itself(), None, "{}", node.name);
+    }
+}
+
+/// Writes until that is refused, and returns the stored keys.
+fn fill(cluster: &Cluster) -> Vec<usize> {
+    in_parallel(5000, |key| {
+        let (mut refused_since, value) = (None, value(key));
+        wait_until("a write is stored or refused", PATIENCE, || {
+            assert_running(cluster);
+            let answer = cluster.http.put(&cluster.node(key % 3).http, &format!("/kv/{key}"), &value)?;
+            match answer.status {
+                201 | 204 => Ok(true),
+                507 if refused_since.get_or_insert_with(Instant::now).elapsed() > REFUSED_FOR => Ok(false),
+                _ => Err(answer.text()),
+            }
+        })
+    })
+}
+
+fn fills_restarts_and_resumes(mut cluster: Cluster, resource: &str, stored_min: usize) {
+    start(&mut cluster);
+    let keys = fill(&cluster);
+    eprintln!("  {} MB were stored until the {resource} was full", keys.len() * LEN / 1_000_000);
+    assert!(keys.len() * LEN >= stored_min);
+    let token = hosts::authorization().unwrap().replace("Bearer ", "");
+    let run = |command| {
+        let mut tumen = bare();
+        tumen.env("TUMEN_HTTP_TOKEN", &token).args([command, "--http", &cluster.node(0).http]);
+        String::from_utf8(tumen.output().unwrap().stdout).unwrap()
+    };
+    let (doctor, status) = (run("doctor"), run("status"));
+    eprintln!("{doctor}{status}");
+    assert!(
+        doctor.contains(&format!("the {resource} of node-")) && status.contains(&format!("{resource} FULL"))
+    );
+
+    (0..3).for_each(|number| cluster.kill9(number));
+    cluster.start_all();
+    cluster.wait_until_settled();
+    in_parallel(keys.len(), |at| {
+        let (node, path) = (&cluster.node(at % 3).http, format!("/kv/{}", keys[at]));
+        wait_until("a value is read", PATIENCE, || {
+            let answer = cluster.http.get(node, &path)?;
+            check(answer.body == value(keys[at]), || answer.status.to_string())
+        });
+        wait_until("a value is deleted", PATIENCE, || {
+            let answer = cluster.http.delete(node, &path)?;
+            check(matches!(answer.status, 204 | 404), || answer.text())
+        });
+        true
+    });
+    wait_until("the nodes have room", PATIENCE, || {
+        let health = cluster.http.get(&cluster.node(0).http, "/health/cluster")?.text();
+        check(!health.contains("_full") && !health.contains("_low"), || health)
+    });
+    let again = fill(&cluster).len();
+    eprintln!("  {} MB were stored after the deletions", again * LEN / 1_000_000);
+    assert!(again * LEN >= stored_min);
+    assert_running(&cluster);
+}
+
+#[test]
+#[ignore = "needs network namespaces: .ci/full hosts"]
+fn filled_disks_end_no_node() {
+    if hosts::has_passed() {
+        return;
+    }
+    let cluster = Cluster::prepare(3, options());
+    for dir in (0..3).map(|number| cluster.node(number).data_dir()) {
+        std::fs::create_dir_all(&dir).unwrap();
+        // The mount ends with the test's namespace.
+        let mounted =
+            Command::new("mount").args(["-t", "tmpfs", "-o", "size=120000000", "tmpfs"]).arg(dir).status();
+        assert!(mounted.unwrap().success());
+    }
+    fills_restarts_and_resumes(cluster, "disk", 60_000_000);
+}
+
+#[test]
+#[ignore = "needs network namespaces: .ci/full hosts"]
+fn filled_memory_ends_no_node() {
+    if hosts::has_passed() {
+        return;
+    }
+    // The nodes inherit it.
+    setrlimit(Resource::Data, Rlimit { current: Some(500_000_000), maximum: None }).unwrap();
+    fills_restarts_and_resumes(Cluster::prepare(3, options()), "memory", 100_000_000);
+}
