@@ -10,6 +10,8 @@ use crate::store::REPLICAS_FILE_NAME;
 
 /// Address space of a thread's stack. The limits of a process count all of it.
 const STACK_LEN: u64 = 2 << 20;
+/// Address space that an allocator requests at a time, with its overhead. It fails once that no longer fits.
+const ARENA_LEN: u64 = 144 << 20;
 
 /// The space that a data directory takes and has left.
 pub(super) struct Directory {
@@ -43,11 +45,14 @@ pub(super) fn memory_limit() -> Option<u64> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let status = read("/proc/self/status");
     let number = |name| field(&status, name).unwrap_or(0);
-    let (stacks, code) = (number("Threads:") * STACK_LEN, (number("VmExe:") + number("VmLib:")) << 10);
+    let data_overhead = number("Threads:") * STACK_LEN + ARENA_LEN;
+    // Code, and address space that allocators have reserved. They may still use the latter, hence the lower bound.
+    let other_mappings = number("VmSize:").saturating_sub(number("VmData:")) << 10;
+    let usable = |limit: u64, overhead| limit.saturating_sub(overhead).max(limit / 4);
     let limits = [
         container_limit(&read("/proc/self/cgroup"), Path::new("/sys/fs/cgroup")),
-        getrlimit(Resource::Data).current.map(|limit| limit.saturating_sub(stacks)),
-        getrlimit(Resource::As).current.map(|limit| limit.saturating_sub(stacks + code)),
+        getrlimit(Resource::Data).current.map(|limit| usable(limit, data_overhead)),
+        getrlimit(Resource::As).current.map(|limit| usable(limit, data_overhead + other_mappings)),
         field(&read("/proc/meminfo"), "MemTotal:").map(|kib| kib << 10),
     ];
     limits.into_iter().flatten().min()

@@ -22,7 +22,7 @@ const REPORTS_LEN_MAX: usize = 1024;
 pub(super) async fn measure(parts: Arc<NodeParts>, mut meter: Meter) {
     let mut published = Vec::<Report>::new();
     loop {
-        let replication = parts.runtime.replication.clone();
+        let (replication, begun) = (parts.runtime.replication.clone(), tokio::time::Instant::now());
         let measuring = task::spawn_blocking(move || {
             let stored = replication.stored();
             (Usage { budgets: meter.measure(&stored), stored }, meter)
@@ -41,7 +41,9 @@ pub(super) async fn measure(parts: Arc<NodeParts>, mut meter: Meter) {
         }
         let is_ample = usage.budgets.iter().all(|budget| budget.slack > AMPLE);
         parts.runtime.replication.handle_usage(usage);
-        upkeep::sleep(if is_ample { AMPLE_CHECK_EVERY } else { CHECK_EVERY }).await;
+        // With many thousands of replicas, measuring takes at most a third of the time.
+        let short = (2 * begun.elapsed()).clamp(CHECK_EVERY, AMPLE_CHECK_EVERY);
+        upkeep::sleep(if is_ample { AMPLE_CHECK_EVERY } else { short }).await;
     }
 }
 
@@ -87,12 +89,12 @@ fn log_changes(former: &[Budget], present: &[Budget]) {
 }
 
 /// Returns whether the reports were published.
-fn publish(parts: &NodeParts, reports: &Vec<Report>) -> bool {
+fn publish(parts: &NodeParts, reports: &[Report]) -> bool {
     if reports.is_empty() {
         parts.hub.release(&topic());
         return true;
     }
-    let published = parts.hub.retain(&topic(), codec::pack(reports));
+    let published = parts.hub.retain(&topic(), codec::pack(&reports));
     published.inspect_err(|error| tracing::debug!(%error, "capacity report not published, retrying")).is_ok()
 }
 

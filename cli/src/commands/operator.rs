@@ -456,7 +456,7 @@ fn nodes(client: &Client, json: bool) -> Result<(), CliError> {
         return Ok(print_line(all)?);
     }
     let stats = client.get::<PartitionStats>("/partitions/stats")?.value;
-    let of = |counts: &std::collections::BTreeMap<String, u32>, node: &Node| {
+    let of = |counts: &BTreeMap<String, u32>, node: &Node| {
         counts.get(&node.name).map_or_else(String::new, u32::to_string)
     };
     let rows = nodes.iter().map(|node| {
@@ -534,7 +534,7 @@ fn stats_table(stats: &PartitionStats) -> String {
     let mut names: Vec<&String> = primaries.keys().chain(replicas.keys()).collect();
     names.sort_unstable();
     names.dedup();
-    let count = |counts: &std::collections::BTreeMap<_, u32>, name| counts.get(name).copied().unwrap_or(0);
+    let count = |counts: &BTreeMap<_, u32>, name| counts.get(name).copied().unwrap_or(0);
     let rows = names.into_iter().map(|name| {
         let (primary, replica) = (count(primaries, name), count(replicas, name));
         [name.clone(), primary.to_string(), replica.to_string(), (primary + replica).to_string()]
