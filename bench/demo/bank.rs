@@ -15,9 +15,9 @@ use tumen::Builder;
 use tumen::prelude::*;
 
 /// Number of accounts. An audit sends a message for each pair.
-pub(super) const ACCOUNTS: usize = 10;
+pub(super) const ACCOUNTS: usize = 8;
 /// The balance with which each account begins.
-const OPENING: u64 = 10_000;
+const OPENING: u64 = 12_500;
 /// The money of all accounts at their beginning.
 pub(super) const OPENING_TOTAL: u64 = ACCOUNTS as u64 * OPENING;
 /// Refusal of a transfer that exceeds the balance.

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use tumen_actors::partitions::call_durations::BUCKET_BOUNDS_US;
 use tumen_core::PartitionId;
 use tumen_core::cluster::local_view::LocalView;
+use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::wire::stable_hash;
 
 use super::app::AppState;
@@ -37,7 +38,14 @@ const EVENTS_MAX: usize = 4096;
 
 pub(super) async fn stream(State(app): State<AppState>) -> Result<Response, ErrorResponse> {
     let slot = events::reserve_slot(&app)?;
-    let viewer = Viewer { app, last_event: 0, hashes: BTreeMap::new(), map_version: None };
+    let viewer = Viewer {
+        app,
+        last_event: 0,
+        hashes: BTreeMap::new(),
+        map_version: None,
+        counted: None,
+        count_at: Instant::now(),
+    };
     let frames = stream::unfold((viewer, slot), |(mut viewer, slot)| async move {
         let frame = viewer.app.stopping.clone().run_until_cancelled(viewer.next_frame()).await?;
         Some((Ok::<_, Infallible>(Event::default().data(frame)), (viewer, slot)))
@@ -52,6 +60,10 @@ struct Viewer {
     last_event: u64,
     hashes: BTreeMap<&'static str, u64>,
     map_version: Option<(u64, u64, u64)>,
+    /// The node's snapshot with the later changes of the counted replicas, from the leader.
+    counted: Option<Arc<Snapshot>>,
+    /// Earliest time of the next request for that.
+    count_at: Instant,
 }
 
 impl Viewer {
@@ -70,9 +82,15 @@ impl Viewer {
         let mut frame = format!("{{\"now\":{now},\"events\":{}", Value::from_iter(events));
         let known = node.cluster_view();
         let view = known.as_ref().map(|known| known.view());
-        let version = view.map(|view| (view.snapshot().hash, view.snapshot().steps, view.tag()));
+        if let Some(view) = view {
+            self.count_replicas(view).await;
+        }
+        let counted = self.counted.clone();
+        let views = view.map(|view| (view, counted.as_deref().unwrap_or(view.snapshot())));
+        let version = views.map(|(view, counted)| (view.snapshot().hash, counted.steps, view.tag()));
         if std::mem::replace(&mut self.map_version, version) != version {
-            self.add_changed(&mut frame, "map", &json!(view.map(partition_map)).to_string());
+            let map = views.map(|(view, counted)| partition_map(view, counted));
+            self.add_changed(&mut frame, "map", &json!(map).to_string());
         }
         let kinds: Vec<_> = node.json().states.keys().collect();
         for (name, part) in [
@@ -89,6 +107,27 @@ impl Viewer {
         }
         self.add_changed(&mut frame, "loads", &loads);
         frame + "}"
+    }
+
+    /// Asks the leader for the counted replicas while some seem to be joining. A node would learn that they have joined only
+    /// from the next snapshot, which may never come.
+    async fn count_replicas(&mut self, view: LocalView<'_>) {
+        let known = view.snapshot();
+        let continues = |other: &Snapshot| {
+            (other.cluster, other.generation, other.version)
+                == (known.cluster, known.generation, known.version)
+        };
+        self.counted.take_if(|counted| !continues(counted));
+        if Instant::now() < self.count_at || !has_joining(view, self.counted.as_deref().unwrap_or(known)) {
+            return;
+        }
+        if let Ok(Ok(counted)) = tokio::time::timeout(FRAME_EVERY, self.app.node.counted_snapshot()).await
+            && continues(&counted)
+            && counted.steps >= self.counted.as_deref().unwrap_or(known).steps
+        {
+            self.counted = Some(counted);
+        }
+        self.count_at = Instant::now() + FRAME_EVERY;
     }
 
     fn add_changed(&mut self, frame: &mut String, name: &'static str, json: &str) {
@@ -114,10 +153,20 @@ impl Viewer {
     }
 }
 
+/// Returns whether a present node has a replica that doesn't count in `counted`, which has the version of the view.
+fn has_joining(view: LocalView<'_>, counted: &Snapshot) -> bool {
+    let users = counted.users();
+    users.spec.replicated
+        && users.assignments.iter().any(|assignment| {
+            view.replicas(assignment)
+                .any(|member| view.is_present(member) && !assignment.is_in_sync(member.name()))
+        })
+}
+
 /// For each partition: its name, its epoch, and the role of each node that has a replica.
-fn partition_map(view: LocalView<'_>) -> Value {
+fn partition_map(view: LocalView<'_>, counted: &Snapshot) -> Value {
     let snapshot = view.snapshot();
-    let rows = (0..).map(PartitionId::user).zip(&snapshot.users().assignments).map(|(id, assignment)| {
+    let rows = (0..).map(PartitionId::user).zip(&counted.users().assignments).map(|(id, assignment)| {
         let primary = view.primary(assignment).map(|member| (member, "primary"));
         let replicas = view.replicas(assignment).map(|member| {
             let is_in_sync = assignment.members.iter().any(|replica| replica.node == member.id().node);

@@ -65,6 +65,8 @@ test("the buttons of the demonstration break and heal a cluster, and the page fo
   await audited();
   await shows(page, "bank-total", /[1-9][\d,]* under way/);
   await checkViews(page, "3-nodes");
+  // Once the cluster has removed the node, its busy replicas join after the last snapshot.
+  await shows(page, "legend", /\s0 lost/);
   await press("Heal node-1");
   await healed("node-1");
 

@@ -58,7 +58,7 @@ fn a_single_demo_run_ends_by_itself_and_succeeds() {
     let bank = &summary["bank"];
     assert_eq!((&bank["total"], &bank["wrong_audits"]), (&Json::from(100_000), &Json::from(0)), "{bank}");
     assert!(bank["audits"].as_u64() > Some(2), "{bank}");
-    assert!(bank["balances"].as_array().unwrap().iter().any(|balance| balance != 10_000), "{bank}");
+    assert!(bank["balances"].as_array().unwrap().iter().any(|balance| balance != 12_500), "{bank}");
     let changes = summary["changes"].as_array().unwrap();
     assert_eq!(changes.len(), 3, "{summary}");
     for change in changes {
