@@ -105,7 +105,7 @@ impl Mail {
                 }
                 Tray::Inbox => self.inboxes.push(first.plus(nth), &letter),
                 Tray::Delayed(due) => {
-                    self.next_delayed = Some(self.next_delayed.map_or(due, |next| next.min(due)))
+                    self.next_delayed = Some(self.next_delayed.map_or(due, |next| next.min(due)));
                 }
                 Tray::Dead => {}
             }

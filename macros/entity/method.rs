@@ -68,7 +68,7 @@ pub(super) struct Parameter {
 impl Method {
     pub(super) fn parse(target: &Target, method: &mut ImplItemFn, options: &Options) -> Result<Self> {
         question_marks::widen(method);
-        method.attrs.push(parse_quote!(#[allow(clippy::needless_pass_by_value)]));
+        method.attrs.push(parse_quote!(#[allow(clippy::needless_pass_by_value, clippy::unit_arg)]));
         let (signature, name) = (&method.sig, method.sig.ident.unraw().to_string());
         let is_query = check_signature(signature)?;
         let sent: Vec<_> = function::parameters(signature)

@@ -25,7 +25,7 @@ impl Returns {
     pub(super) fn add(&mut self, target: &Target, method: &mut ImplItemFn, options: &Options) -> Result<()> {
         options.check_no_message("a method with #[returned] is no message")?;
         question_marks::widen(method);
-        method.attrs.push(syn::parse_quote!(#[allow(clippy::needless_pass_by_value)]));
+        method.attrs.push(syn::parse_quote!(#[allow(clippy::needless_pass_by_value, clippy::unit_arg)]));
         let (signature, cfg) = (&method.sig, copy(&method.attrs, "cfg"));
         if signature.receiver().is_none() {
             return Err(Error::new_spanned(&signature.ident, "a method with #[returned] takes `&mut self`"));

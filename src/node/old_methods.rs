@@ -152,7 +152,7 @@ impl Node {
 
     #[doc(hidden)]
     pub fn node_up(&self, address: &str) {
-        self.admin().node_up(address)
+        self.admin().node_up(address);
     }
 
     #[doc(hidden)]
@@ -162,7 +162,7 @@ impl Node {
 
     #[doc(hidden)]
     pub fn node_down(&self, node: &NodeName) {
-        self.admin().node_down(node)
+        self.admin().node_down(node);
     }
 
     #[doc(hidden)]

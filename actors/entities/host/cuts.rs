@@ -131,7 +131,7 @@ fn copy(reader: &Reader<'_>, partition: u32, accepted: &BTreeMap<u32, Number>) -
         match tray {
             Tray::Outbox(target) if Some(&number) <= accepted.get(&target) => {}
             Tray::Outbox(_) => {
-                parts.push(Part::Letter(Tray::Inbox, Number::restored(false, partition, nth), letter))
+                parts.push(Part::Letter(Tray::Inbox, Number::restored(false, partition, nth), letter));
             }
             tray => parts.push(Part::Letter(tray, Number::restored(true, partition, nth), letter)),
         }

@@ -185,7 +185,7 @@ pub(in crate::bench) async fn run_commands(
                 write_result(&load::for_each_number(&client(operation), 0..count, 1024, call).await)?;
             }
             BenchCommand::Send { count, hops } => {
-                write_result(&send(&client(Operation::Write), count, hops).await)?
+                write_result(&send(&client(Operation::Write), count, hops).await)?;
             }
             other => write_result::<()>(&Err(format!("this process does not support {other:?}")))?,
         }

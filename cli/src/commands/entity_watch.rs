@@ -54,7 +54,7 @@ pub(super) fn run(client: &Client, args: &WatchArgs) -> Result<(), CliError> {
                     "start" => print_error(&format!("watching the events after {id}")),
                     "missed" if json => print_line(format!(r#"{{"id":"{id}","missed":true}}"#))?,
                     "missed" => {
-                        print_line(format!("{id} missed: the events up to this one are no longer stored"))?
+                        print_line(format!("{id} missed: the events up to this one are no longer stored"))?;
                     }
                     _ => {}
                 }

@@ -142,10 +142,10 @@ impl Page {
         let mut page = Self::default();
         match subject {
             Subject::Worker(kind, partition) => {
-                page.push_parts(node.read_parts(kind, *partition, after, PAGE_LEN).await?)?
+                page.push_parts(node.read_parts(kind, *partition, after, PAGE_LEN).await?)?;
             }
             Subject::Cut(cut, partition) => {
-                page.push_parts(node.read_cut(*cut, *partition, &after).await?)?
+                page.push_parts(node.read_cut(*cut, *partition, &after).await?)?;
             }
             // The whole configuration has at most 4 MiB.
             Subject::Config => {

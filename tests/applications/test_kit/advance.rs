@@ -124,7 +124,7 @@ async fn cost_of(cluster: &TestCluster, duration: Duration) -> Duration {
     let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
     let before = used();
     cluster.advance(duration).await;
-    println!("{duration:?} took {:?}", used() - before);
+    eprintln!("{duration:?} took {:?}", used() - before);
     used() - before
 }
 

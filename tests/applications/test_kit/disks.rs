@@ -32,9 +32,9 @@ async fn only_a_power_cut_loses_what_no_fsync_has_covered() {
         (0..3).for_each(|number| cluster.stall_disk(number));
         add(&cluster, 2).await;
         if is_power_cut {
-            cluster.crash_all().await
+            cluster.crash_all().await;
         } else {
-            cluster.kill_all().await
+            cluster.kill_all().await;
         }
         cluster.restart_all().await;
         assert_eq!(add(&cluster, 0).await, expected);
