@@ -57,6 +57,11 @@ impl Alarm {
         (self.sleep, self.upkeep) = (None, None);
     }
 
+    /// Sends the message now, behind those that are in the mailbox.
+    pub(crate) fn wake(&self) {
+        self.waker.wake_by_ref();
+    }
+
     /// Sends the message when a timer with this due time may run.
     pub(crate) fn set_for_timer(&mut self, due: Option<Instant>, lease_guard: &LeaseGuard) {
         let Some(due) = due else { return };

@@ -7,12 +7,14 @@
 //! ```
 
 mod activations;
+mod arrivals;
 mod batches;
 mod clock_jumps;
 mod cuts;
 mod exchange;
 mod letters;
 mod orders;
+mod queues;
 mod restores;
 mod watches;
 
@@ -23,9 +25,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
@@ -42,13 +44,13 @@ use self::batches::Ended;
 use self::cuts::Cuts;
 use self::exchange::Couriers;
 use self::letters::{LETTERS_AT_ONCE, LETTERS_IN_ROW};
+use self::queues::DeadlockSearch;
 use self::watches::Watches;
-use super::deadlock;
 use super::handler::HandlerResult;
 use super::kind::Trigger;
 use super::mail::Mail;
 use super::records::Records;
-use super::store::{encode_reply, malformed};
+use super::store::malformed;
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::codec;
 use crate::partitions::delivery::{AttemptOutcome, Delivery};
@@ -61,8 +63,6 @@ use crate::upkeep;
 
 /// Number of messages whose handlers share a lock of the replica. The limits of log and sessions can be exceeded by as many.
 const BATCH_LEN: usize = 64;
-/// Number of messages that can wait for one entity. Further ones return `Overloaded`.
-const QUEUE_LEN_MAX: usize = 4096;
 /// Number of handlers of a partition that can wait at the same time. Messages to further entities return `Overloaded`.
 const RUNNING_MAX: usize = 2048;
 /// Reminders and timers are delayed while this many handlers wait, so that they leave room for messages.
@@ -105,6 +105,8 @@ pub(super) struct EntityHost {
     is_mail_stale: bool,
     /// Number of letters that may still begin in the present event.
     letters_left: usize,
+    /// Batches of letters that are not accepted yet.
+    arrived: Vec<Delivery>,
     couriers: Couriers,
     cuts: Cuts,
     watches: Watches,
@@ -119,14 +121,6 @@ pub(super) struct EntityHost {
     now: (Instant, Moment),
     /// The same for the pauses between attempts to deliver a letter. It continues while the [`upkeep`] stands still.
     mail_now: Moment,
-}
-
-/// The search for a cycle through one queued call.
-struct DeadlockSearch {
-    id: Arc<str>,
-    call: u64,
-    /// `None`: the search is due to begin.
-    result: Option<Result<(), CallError>>,
 }
 
 impl EntityHost {
@@ -147,6 +141,7 @@ impl EntityHost {
             mail,
             is_mail_stale: false,
             letters_left: LETTERS_AT_ONCE,
+            arrived: Vec::new(),
             couriers: Couriers::default(),
             cuts: Cuts::default(),
             watches: Watches::default(),
@@ -168,7 +163,8 @@ impl EntityHost {
         if batch.iter().all(|delivery| delivery.message == QUERY && self.admit(delivery).is_ok()) {
             return self.handle_queries(batch, counters);
         }
-        let mut reads = Vec::new();
+        let (mut reads, has_only_letters) =
+            (Vec::new(), batch.iter().all(|delivery| delivery.message == DELIVER));
         for (nth, mut delivery) in (1..).zip(batch) {
             if nth % BATCH_LEN == 0 || [RESTORE, WAITERS, ORDER, DROP_ALL].contains(&delivery.message) {
                 self.run_batch();
@@ -198,6 +194,10 @@ impl EntityHost {
             }
         }
         self.services.log.finish_reads(reads);
+        if has_only_letters && self.services.waiting.load(Ordering::Relaxed) > 0 {
+            // Further batches may follow.
+            return self.alarm.wake();
+        }
         self.end_event();
     }
 
@@ -414,22 +414,6 @@ impl EntityHost {
         Ok(())
     }
 
-    fn enqueue(&mut self, place: Place, delivery: Delivery) {
-        let activation = &mut self.active[place];
-        if activation.queue.len() >= QUEUE_LEN_MAX {
-            return delivery.reply(Err(CallError::Overloaded));
-        }
-        self.queued_count += 1;
-        let call = self.queued_count;
-        if !delivery.callers.actors().is_empty() {
-            let id = Arc::clone(&activation.id);
-            let delay = tokio::time::sleep(deadlock::delay(&id, &delivery.callers));
-            self.searches.push(delay.map(move |()| DeadlockSearch { id, call, result: None }).boxed());
-        }
-        self.services.waiting.fetch_add(1, Ordering::Relaxed);
-        activation.queue.push_back((call, delivery));
-    }
-
     /// Begins or admits the next handler of an entity, if it is free. Due reminders and timers, letters and queued
     /// calls take turns, so that none can block the others.
     fn advance(&mut self, place: Place, allows_timers: bool) {
@@ -515,35 +499,6 @@ impl EntityHost {
             (Ok(()), None) => {}
         }
         logged.is_ok()
-    }
-
-    /// The call chains of the handlers that wait in an entity's queue.
-    fn waiters(&self, id: &[u8]) -> Reply {
-        let activation = std::str::from_utf8(id).ok().and_then(|id| self.active.get(id));
-        let calls = activation.iter().flat_map(|activation| &activation.queue).map(|(_, call)| call);
-        let calls = calls.filter(|call| !call.callers.actors().is_empty() && call.deadline > self.now.0);
-        encode_reply(&calls.map(|call| call.callers.actors()).collect::<Vec<_>>())
-    }
-
-    fn handle_search(&mut self, DeadlockSearch { id, call, result }: DeadlockSearch) {
-        let Some(place) = self.active.find(&id) else { return };
-        let queue = &mut self.active[place].queue;
-        let Ok(at) = queue.binary_search_by_key(&call, |(number, _)| *number) else { return };
-        match result {
-            None => {
-                let (router, callers) = (self.services.router.clone(), queue[at].1.callers.clone());
-                self.searches.push(Box::pin(async move {
-                    let result = Some(deadlock::search(&router, &id, &callers).await.map_or(Ok(()), Err));
-                    DeadlockSearch { id, call, result }
-                }));
-            }
-            Some(Err(cycle)) => {
-                let Some((_, delivery)) = queue.remove(at) else { return };
-                self.services.waiting.fetch_sub(1, Ordering::Relaxed);
-                self.reject(delivery, cycle);
-            }
-            Some(Ok(())) => {}
-        }
     }
 
     /// Rejects a call, unless it repeats one that was carried out.

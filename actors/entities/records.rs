@@ -25,7 +25,7 @@ use crate::table::{Reader, Table};
 /// Maximum length of a partition's entities and collections, in bytes. They must fit into a state snapshot beside the other
 /// workers.
 const PARTITION_LEN_MAX: usize = STATE_LEN_MAX / 2;
-/// Upper bound of what the moves of one handler or batch add to an entry besides their letters, in bytes.
+/// Upper bound of what the moves of one handler add to an entry besides their letters, in bytes.
 const MOVES_OVERHEAD: usize = 512;
 /// Number of bytes that count as deleted if an entry deletes an entity or items. It may then send a short message.
 const DELETED_LEN: usize = 512;

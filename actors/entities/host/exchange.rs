@@ -1,22 +1,18 @@
-//! Carries letters between partitions: sends batches and deletes what was confirmed, and accepts batches and messages from
-//! outside. [`Outbox`](tumen_core::entities::mail::Outbox) decides what to send.
+//! Carries letters to their partitions: releases those that are due, sends batches, and deletes what was confirmed.
+//! [`Outbox`](tumen_core::entities::mail::Outbox) decides what to send.
 
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 use tumen_core::cluster::capacity::NODE_FULL;
-use tumen_core::cluster::format::needs_upgrade;
-use tumen_core::entities::mail::requests::{Batch, DELIVER, Posted, Receipt, stamp};
+use tumen_core::entities::mail::requests::{Batch, DELIVER, Receipt, stamp};
 use tumen_core::entities::mail::{Letter, Marks, Moves, Number, Tray};
-use tumen_core::entities::split_id;
-use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::request::CallError;
 use tumen_core::{Moment, PartitionId, UnixMillis};
 
 use super::letters::LETTERS_AT_ONCE;
@@ -24,17 +20,14 @@ use super::{EntityHost, SLEEP_MAX};
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::codec;
 use crate::entities::mail::letters;
-use crate::entities::post::{backlog_full, seal};
-use crate::entities::store::{encode_reply, malformed};
+use crate::entities::store::encode_reply;
 use crate::partitions::Router;
-use crate::partitions::delivery::Delivery;
 use crate::partitions::router::CallOptions;
-use crate::partitions::state_machine::DurableLog;
 
-/// Number of confirmed or due letters that one entry moves.
-const MOVED_AT_ONCE: usize = 1024;
-/// Length of the due letters in one entry without its last, in bytes.
-const MOVED_LEN: usize = 1 << 20;
+/// Number of letters that one entry moves, without its last batch.
+pub(super) const MOVED_AT_ONCE: usize = 1024;
+/// Their length without the last letter or batch, in bytes.
+pub(super) const MOVED_LEN: usize = 1 << 20;
 /// Time for which the rows of confirmed letters may stay, so that one entry deletes many.
 const DELETE_WITHIN: Duration = Duration::from_millis(100);
 /// Minimum interval between two updates of the node's figures.
@@ -51,73 +44,6 @@ pub(super) struct Couriers {
 }
 
 impl EntityHost {
-    /// Accepts a batch from another partition, or from this one.
-    pub(super) fn handle_delivered(&mut self, mut delivery: Delivery) {
-        match self.accept(&delivery.take_body()) {
-            Ok(receipt) => self.mail.quorum.hold(delivery, Ok(receipt)),
-            Err(why) => delivery.reply(Err(why)),
-        }
-    }
-
-    fn accept(&mut self, body: &[u8]) -> Reply {
-        let batch: Batch = codec::decode_body(body).map_err(|_| malformed())?;
-        let new = batch.new_for(&self.mail.marks).ok_or(CallError::Overloaded)?;
-        if let Some((last, _)) = new.last() {
-            if self.cuts.is_holding(self.now.0) || !self.services.log.has_tables() {
-                return Err(CallError::Overloaded);
-            }
-            self.check_first_entity()?;
-            let letter =
-                |(_, bytes): &(Number, Bytes)| Letter::decode(bytes).map(|_| (Tray::Inbox, bytes.clone()));
-            let added = new.iter().map(letter).collect::<Option<_>>().ok_or_else(malformed)?;
-            let marks = Marks { accepted: [(batch.source, *last)].into(), ..Marks::default() };
-            let moves = Moves { added, marks, ..Moves::default() };
-            self.services.log.check_room()?;
-            self.records.begin_entry(&mut self.records.room()).reserve(&moves)?;
-            self.log_moves(None, moves, "")?;
-            self.letters_left += new.len();
-        }
-        self.mail.is_active = true;
-        encode_reply(&Receipt { full: self.mail.inboxes.full().clone() })
-    }
-
-    /// Stores a message from outside a handler.
-    pub(super) fn handle_posted(&mut self, mut delivery: Delivery) {
-        let moves = match self.posting(&delivery) {
-            Ok(moves) => moves,
-            Err(why) => return self.reject(delivery, why),
-        };
-        drop(delivery.take_body());
-        let mut log = self.services.log.lock(self.now.1);
-        match log.begin(&mut delivery) {
-            Ok(()) => {
-                let request = Some((delivery, Ok(Bytes::new())));
-                // The request has received the error.
-                drop(self.mail.log(&mut log, request, (Changes::default(), None), (moves, "")));
-                self.letters_left += 1;
-            }
-            Err(outcome) => delivery.send_outcome(outcome),
-        }
-    }
-
-    fn posting(&self, delivery: &Delivery) -> Result<Moves, CallError> {
-        let posted: Posted<'_> = codec::decode_borrowed(&delivery.body).map_err(|_| malformed())?;
-        split_id(posted.to).ok_or_else(malformed)?;
-        if !self.services.log.has_tables() {
-            return Err(CallError::Rejected(needs_upgrade("sending a message")));
-        }
-        self.check_first_entity()?;
-        if posted.delay.is_zero() && self.mail.inboxes.full().contains_key(posted.to) {
-            return Err(backlog_full(posted.to));
-        }
-        let (due, letter) = seal(&posted, "", self.unix(), delivery.callers.trace(), self.records.table())?;
-        let moves =
-            Moves { added: vec![(due.map_or(Tray::Inbox, Tray::Delayed), letter)], ..Moves::default() };
-        self.services.log.check_room()?;
-        self.records.begin_entry(&mut self.records.room()).reserve(&moves)?;
-        Ok(moves)
-    }
-
     /// Logs what letters need at the end of an event.
     pub(super) fn move_letters(&mut self) {
         if self.is_mail_stale && !self.services.lease_guard.restore_pause().blocks_calls() {
@@ -126,6 +52,7 @@ impl EntityHost {
         if !self.may_begin_letters() {
             self.mail.lag = self.services.log.lock(self.now.1).lag();
         }
+        self.accept_arrived();
         self.take_receipts();
         self.delete_confirmed();
         self.release_delayed();

@@ -1,0 +1,119 @@
+//! Puts letters into a partition's inboxes: batches from other partitions, and messages from outside a handler.
+//!
+//! Among many partitions most batches have one letter. So those that wait in the mailbox together share one log entry.
+
+use bytes::Bytes;
+use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::entities::mail::requests::{Batch, Posted, Receipt};
+use tumen_core::entities::mail::{Letter, Moves, Tray};
+use tumen_core::entities::split_id;
+use tumen_core::partitions::entry::Changes;
+use tumen_core::partitions::request::{CallError, Reply};
+
+use super::EntityHost;
+use super::exchange::{MOVED_AT_ONCE, MOVED_LEN};
+use crate::codec;
+use crate::entities::post::{backlog_full, seal};
+use crate::entities::store::{encode_reply, malformed};
+use crate::partitions::delivery::Delivery;
+use crate::partitions::state_machine::DurableLog;
+
+impl EntityHost {
+    /// Keeps a batch until the end of the event.
+    pub(super) fn handle_delivered(&mut self, delivery: Delivery) {
+        self.arrived.push(delivery);
+        self.mail.is_active = true;
+    }
+
+    /// Accepts the batches that have arrived.
+    pub(super) fn accept_arrived(&mut self) {
+        let mut arrived = std::mem::take(&mut self.arrived).into_iter().peekable();
+        while arrived.peek().is_some() {
+            let (mut moves, mut senders, mut len) = (Moves::default(), Vec::new(), 0);
+            while moves.added.len() < MOVED_AT_ONCE
+                && len < MOVED_LEN
+                && let Some(mut delivery) = arrived.next()
+            {
+                len += delivery.body.len();
+                match self.add_batch(&delivery.take_body(), &mut moves) {
+                    Ok(()) => senders.push(delivery),
+                    Err(why) => delivery.reply(Err(why)),
+                }
+            }
+            match self.accept(moves) {
+                Ok(receipt) => {
+                    senders.into_iter().for_each(|it| self.mail.quorum.hold(it, Ok(receipt.clone())))
+                }
+                Err(why) => senders.into_iter().for_each(|it| it.reply(Err(why.clone()))),
+            }
+        }
+    }
+
+    /// Adds the letters of a batch that neither the log nor `moves` has, and their mark.
+    fn add_batch(&self, body: &[u8], moves: &mut Moves) -> Result<(), CallError> {
+        let mut batch: Batch = codec::decode_body(body).map_err(|_| malformed())?;
+        for marks in [&self.mail.marks, &moves.marks] {
+            let known = batch.letters.len() - batch.new_for(marks).ok_or(CallError::Overloaded)?.len();
+            batch.letters.drain(..known);
+        }
+        if batch.letters.iter().any(|(_, letter)| Letter::decode(letter).is_none()) {
+            return Err(malformed());
+        }
+        moves.marks.accepted.extend(batch.letters.last().map(|(last, _)| (batch.source, *last)));
+        moves.added.extend(batch.letters.into_iter().map(|(_, letter)| (Tray::Inbox, letter)));
+        Ok(())
+    }
+
+    /// Logs accepted letters, and returns their receipt.
+    fn accept(&mut self, moves: Moves) -> Reply {
+        let count = moves.added.len();
+        if count > 0 {
+            if self.cuts.is_holding(self.now.0) || !self.services.log.has_tables() {
+                return Err(CallError::Overloaded);
+            }
+            self.check_first_entity()?;
+            self.services.log.check_room()?;
+            self.records.begin_entry(&mut self.records.room()).reserve(&moves)?;
+            self.log_moves(None, moves, "")?;
+            self.letters_left += count;
+        }
+        encode_reply(&Receipt { full: self.mail.inboxes.full().clone() })
+    }
+
+    /// Stores a message from outside a handler.
+    pub(super) fn handle_posted(&mut self, mut delivery: Delivery) {
+        let moves = match self.posting(&delivery) {
+            Ok(moves) => moves,
+            Err(why) => return self.reject(delivery, why),
+        };
+        drop(delivery.take_body());
+        let mut log = self.services.log.lock(self.now.1);
+        match log.begin(&mut delivery) {
+            Ok(()) => {
+                let request = Some((delivery, Ok(Bytes::new())));
+                // The request has received the error.
+                drop(self.mail.log(&mut log, request, (Changes::default(), None), (moves, "")));
+                self.letters_left += 1;
+            }
+            Err(outcome) => delivery.send_outcome(outcome),
+        }
+    }
+
+    fn posting(&self, delivery: &Delivery) -> Result<Moves, CallError> {
+        let posted: Posted<'_> = codec::decode_borrowed(&delivery.body).map_err(|_| malformed())?;
+        split_id(posted.to).ok_or_else(malformed)?;
+        if !self.services.log.has_tables() {
+            return Err(CallError::Rejected(needs_upgrade("sending a message")));
+        }
+        self.check_first_entity()?;
+        if posted.delay.is_zero() && self.mail.inboxes.full().contains_key(posted.to) {
+            return Err(backlog_full(posted.to));
+        }
+        let (due, letter) = seal(&posted, "", self.unix(), delivery.callers.trace(), self.records.table())?;
+        let moves =
+            Moves { added: vec![(due.map_or(Tray::Inbox, Tray::Delayed), letter)], ..Moves::default() };
+        self.services.log.check_room()?;
+        self.records.begin_entry(&mut self.records.room()).reserve(&moves)?;
+        Ok(moves)
+    }
+}
