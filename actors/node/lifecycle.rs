@@ -169,7 +169,7 @@ impl Lifecycle {
     /// Kills the actors, so that none of their hooks runs.
     pub(super) fn kill_actors(&self) {
         // ractor would kill the children in a random order, so their callers would fail in another order in each run.
-        let mut actors = Vec::from_iter(self.supervisor.get().map(|supervisor| supervisor.cell()));
+        let mut actors = Vec::from_iter(self.supervisor.get().map(NodeSupervisor::cell));
         while let Some(actor) = actors.pop() {
             actor.kill();
             let mut children = actor.get_children();

@@ -44,10 +44,10 @@ use tumen_core::partitions::replication::{Config, Phase};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use self::comparison::ReplicaRequestHandler;
-pub(crate) use self::leadership::LockedLog;
 use self::leadership::in_sync_updates::InSyncUpdateQueue;
 use self::leadership::local_replica::{Freshness, LocalReplica, ReplicaActions};
-pub use self::leadership::{RunningRequest, WorkerLog};
+pub(crate) use self::leadership::worker_log::LockedLog;
+pub use self::leadership::worker_log::{RunningRequest, WorkerLog};
 use self::phases::{MODES, PhaseStats, ReplicationStats};
 use self::replica_table::ReplicaTable;
 use self::shared::{Comparisons, Shared};
