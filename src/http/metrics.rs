@@ -50,6 +50,7 @@ fn page(app: &AppState) -> String {
     put_names(&mut page, node);
     put_exchange(&mut page, node);
     put_entities(&mut page, node);
+    put_backlogs(&mut page, node);
     storage::put(&mut page, &node.storage());
     put_durations(&mut page, app);
     put_queues(&mut page, node);
@@ -159,6 +160,9 @@ fn put_entities(page: &mut Page, node: &Node) {
     put("tumen_messages_rejected_total", Kind::Counter, help, |of| of.rejected.load(Relaxed));
     let help = "Events that entities have emitted.";
     put("tumen_entity_events_total", Kind::Counter, help, |of| of.events.load(Relaxed));
+}
+
+fn put_backlogs(page: &mut Page, node: &Node) {
     let backlog = node.entity_kinds().1.backlogs.total();
     let help = "Sent messages that wait in the partitions that this node leads.";
     page.gauge("tumen_messages_waiting", help, backlog.waiting);
