@@ -78,7 +78,7 @@ fn log_changes(former: &[Budget], present: &[Budget]) {
                 tracing::error!(resource, %limit, "node is full, writes that need room are refused: {advice}");
             }
             (Level::Enough, Level::Low) => {
-                tracing::warn!(resource, %room, %limit, "node is almost full: {advice}")
+                tracing::warn!(resource, %room, %limit, "node is almost full: {advice}");
             }
             (Level::Full, Level::Enough | Level::Low) | (Level::Low, Level::Enough) => {
                 tracing::info!(resource, %room, %limit, "node has room again");

@@ -12,7 +12,7 @@ impl Node {
     /// The last measurement. It takes no lock of a replica.
     pub(crate) fn storage(&self) -> NodeStorage {
         let (usage, snapshot) = (self.runtime().replication().usage(), self.snapshot());
-        let named = |(partition, len)| Some((snapshot.as_ref()?.name_of(partition).to_string(), len));
+        let named = |(partition, len)| Some((snapshot.as_ref()?.name_of(partition), len));
         let room = |budget: &Budget| {
             let Budget { resource, level, limit, free, room, .. } = *budget;
             let full = level == Level::Full;

@@ -42,7 +42,7 @@ impl EntityHost {
             }
             match self.accept(moves) {
                 Ok(receipt) => {
-                    senders.into_iter().for_each(|it| self.mail.quorum.hold(it, Ok(receipt.clone())))
+                    senders.into_iter().for_each(|it| self.mail.quorum.hold(it, Ok(receipt.clone())));
                 }
                 Err(why) => senders.into_iter().for_each(|it| it.reply(Err(why.clone()))),
             }
