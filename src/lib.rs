@@ -133,7 +133,7 @@ pub use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 pub use tumen_core::assignment;
 pub use tumen_core::cluster::configuration::ExpectedVersion;
 pub use tumen_core::cluster::coordinator::{
-    AskError, CrashDetection, CreatePolicy, Preview, RebalancePolicy,
+    AskError, CrashDetection, CreatePolicy, Move as PlannedMove, Preview, RebalancePolicy,
 };
 /// Result of [`Admin::drain_progress`].
 pub use tumen_core::cluster::drains::{Progress as DrainProgress, Stage as DrainStage};
@@ -141,6 +141,7 @@ pub use tumen_core::cluster::format::Format;
 /// Result of [`Node::health`].
 pub use tumen_core::cluster::health;
 pub use tumen_core::cluster::member::Member;
+pub use tumen_core::cluster::recovery::Lineage;
 pub use tumen_core::cluster::requests::AcceptLossOutcome;
 /// Settings that a running cluster can change. See [`Admin::set_cluster_setting`].
 pub use tumen_core::cluster::settings::{
