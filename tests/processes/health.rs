@@ -81,6 +81,11 @@ fn each_node_reports_the_clusters_health_and_each_change_once() {
     cluster.kill9(victim);
     wait_until_all(&cluster, "degraded", &["copies_missing", "node_lost"]);
     for number in cluster.awake() {
+        // The replicas of a new primary count once they have caught up with it.
+        wait_until(&format!("node {number} counts the surviving replicas"), PATIENCE, || {
+            let shown = cluster.try_get(number, "/health/cluster")?;
+            check(shown["replicas"] == json!({"total": 24, "healthy": 16}), || shown.to_string())
+        });
         let shown = cluster.get(number, "/health/cluster");
         let lost = &shown["reasons"][1];
         assert_eq!((&lost["node"], &lost["status"]), (&json!(name), &json!("degraded")), "{shown}");
@@ -89,7 +94,6 @@ fn each_node_reports_the_clusters_health_and_each_change_once() {
             24 + 16 * 3,
             "names' copies are wanted too: {shown}"
         );
-        assert_eq!(shown["replicas"], json!({"total": 24, "healthy": 16}));
         let nodes = cluster.get(number, "/health/nodes");
         let one = nodes["nodes"].as_array().unwrap().iter().find(|node| node["name"] == *name).unwrap();
         assert_eq!((&one["status"], &one["state"]), (&json!("critical"), &json!("lost")), "{nodes}");
