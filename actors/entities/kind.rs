@@ -70,7 +70,7 @@ pub struct EntityCounters {
 #[derive(Clone, Default)]
 pub struct EntityKinds(pub Arc<[Arc<EntityKind>]>, pub Arc<Hosting>);
 
-/// What the entities of all kinds and partitions share on one node.
+/// State that all entities of one node share.
 #[derive(Debug, Default)]
 pub struct Hosting {
     /// The letters of the partitions that the node leads.

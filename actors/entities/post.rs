@@ -31,7 +31,7 @@ impl SharedOutbox {
     }
 }
 
-/// What a handler has sent and emitted so far.
+/// The messages and events that a handler has produced so far.
 #[derive(Debug)]
 pub struct Post {
     outbox: SharedOutbox,

@@ -35,7 +35,7 @@ pub(super) struct Ended {
     request: Option<(Delivery, Reply)>,
     changes: Changes,
     record: Option<EntityRecord>,
-    /// What it does to letters.
+    /// The letters that the handler adds and removes.
     moves: Option<Box<Moves>>,
     entity: Option<Box<dyn LiveEntity>>,
     has_failed: bool,
