@@ -13,11 +13,12 @@ mod write_gate;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tumen_core::cluster::capacity::Budget;
+use tumen_core::cluster::capacity::{Budget, MemoryBudget};
 use tumen_core::ids::PartitionId;
 
 pub(crate) use self::meter::Meter;
 pub(crate) use self::write_gate::WriteGate;
+use crate::table::FileStats;
 
 /// The limits that an operator has set, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,8 +27,19 @@ pub struct Settings {
     pub disk_limit: Option<u64>,
     /// Limit of the process's memory.
     pub memory_limit: Option<u64>,
+    /// Memory for caches, write buffers, logs and active entities.
+    pub memory_budget: Option<u64>,
     /// False for a simulated node. It has only these limits, and uses only the bytes of its replicas.
     pub measures_system: bool,
+}
+
+impl Settings {
+    /// The budget that was set, or the default for the node's limit of memory.
+    pub(crate) fn budget(&self) -> MemoryBudget {
+        let (own, machine) = if self.measures_system { system::memory_limits() } else { (None, None) };
+        let by_default = || MemoryBudget::by_default(own.into_iter().chain(self.memory_limit).min(), machine);
+        self.memory_budget.map_or_else(by_default, MemoryBudget)
+    }
 }
 
 /// A node's last measurement.
@@ -48,6 +60,13 @@ pub struct Stored {
     pub kinds: BTreeMap<Arc<str>, u64>,
     /// All logs.
     pub logs: u64,
+    /// The files of the tables.
+    pub files: FileStats,
+    /// The part of the states that is in memory, and the largest replica's share of it.
+    pub in_memory: u64,
+    pub(crate) largest_in_memory: u64,
+    /// The replaced and deleted rows in files.
+    pub(crate) garbage: u64,
     /// The entries that no state snapshot on disk has.
     pub(crate) unsaved: u64,
     /// The state snapshots on disk.

@@ -103,6 +103,8 @@ struct JournalRecord {
 const FORMAT: u32 = 1;
 /// Format of a file of replicas whose logs are in segments beside it.
 const SEGMENTS_FORMAT: u32 = 2;
+/// Format of a file of replicas whose states may name the files of tables.
+const TABLE_FILES_FORMAT: u32 = 3;
 const NODE_KEY: &[u8] = b"node";
 const JOURNAL_KEY: &[u8] = b"journal";
 const PROBE_KEY: &[u8] = b"probe";
@@ -372,6 +374,12 @@ impl Store {
         batch.put(Space::Node, NODE_KEY, codec::encode(&self.node_record(false)))
     }
 
+    /// Adds to a batch that states may name the files of tables. Versions without those refuse the file from then on.
+    pub(crate) fn put_table_files_format(&self, batch: Batch) -> Batch {
+        self.inner.format.store(TABLE_FILES_FORMAT, Ordering::SeqCst);
+        batch.put(Space::Node, NODE_KEY, codec::encode(&self.node_record(false)))
+    }
+
     fn node_record(&self, clean: bool) -> NodeRecord {
         NodeRecord { format: self.inner.format.load(Ordering::SeqCst), clean, ..self.inner.node.clone() }
     }
@@ -560,7 +568,7 @@ fn node_batch(record: &NodeRecord) -> Batch {
 fn read_node(path: &Path, bytes: &[u8], node: &NodeName) -> Result<NodeRecord, StoreError> {
     let damaged = |reason: String| StoreError::Damaged { path: path.to_owned(), reason };
     let record: NodeRecord = codec::decode(bytes, 4096).map_err(|e| damaged(format!("node record: {e}")))?;
-    let newest = if path.ends_with(REPLICAS_FILE_NAME) { SEGMENTS_FORMAT } else { FORMAT };
+    let newest = if path.ends_with(REPLICAS_FILE_NAME) { TABLE_FILES_FORMAT } else { FORMAT };
     if !(FORMAT..=newest).contains(&record.format) {
         return Err(StoreError::Format { path: path.to_owned(), ours: newest, theirs: record.format });
     }

@@ -1,51 +1,106 @@
 //! The table of one replica: entities, collections, the key-value store and idempotency keys.
 //!
 //! ```text
-//!  primary    entry is logged ─▶ overlay ─ entry is committed ─▶ rows        its workers read overlay, then rows
-//!  replicas                                entry is committed ─▶ rows        replica reads and snapshots use the rows
+//!  write   logged ─▶ overlay ─ committed ─▶ write buffer ─ checkpoint ─▶ a run of files ─ merge ─▶ fewer runs
+//!  read    overlay ─▶ write buffers ─▶ cache ─▶ runs, the newest first
 //! ```
 //!
-//! The overlay belongs to one epoch and begins almost empty, so a new primary copies no rows. One lock protects both. It is
-//! the innermost lock of a replica, and the application's code never runs under it.
+//! Only a primary has an overlay. It belongs to one epoch and begins almost empty, so a new primary copies no rows. A small
+//! table, and any table on a node without a disk, consists of its write buffer, which state snapshots contain.
 //!
-//! | File | Job |
+//! One lock protects all that is in memory. It is the innermost lock of a replica. Neither the application's code nor the
+//! disk is ever waited for under it.
+//!
+//! | Files | Job |
 //! |---|---|
-//! | `space` | rows of one type, by key and in order |
-//! | `rows` | the committed rows, their indexes, and their state snapshots |
 //! | `overlay` | the rows that are logged and not yet applied |
-//! | `kind_lens` | the size of each kind of entity |
-//! | `reminders` | entities by the times of their reminders |
-//! | `reader` | lookups and scans |
+//! | `rows` | the committed rows, and their state snapshots |
+//! | `buffer`, `space`, `collections`, `kind_lens`, `reminders` | the write buffer, its indexes and its counters |
+//! | `stored`, `run`, `cell` | the rows in files |
+//! | `files`, `engine`, `cache` | a node's files, their format, and the cache of rows |
+//! | `reader`, `layer` | lookups in memory |
+//! | `reads`, `scan` | lookups and scans that may read files |
+//! | `checkpoint`, `merge`, `stream` | writing files, merging them, and copying a table |
 
+mod buffer;
+mod cache;
+mod cell;
+mod checkpoint;
+mod collections;
+mod engine;
+mod error;
+mod files;
 mod kind_lens;
+mod layer;
+mod merge;
 mod overlay;
 mod reader;
+mod reads;
 mod reminders;
 mod rows;
+mod run;
+mod scan;
 mod space;
+mod stored;
+mod stream;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
+use tumen_core::entities::mail::Tray;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::table::{Part, Write};
+use tumen_core::table::{CollectionId, History, Part, Write};
 
+pub use self::error::TableError;
+pub use self::files::FileStats;
+pub(crate) use self::files::TableFiles;
+pub(crate) use self::merge::{Hold, Merge};
 use self::overlay::Overlay;
-pub use self::reader::{Bounds, Reader};
+pub use self::reader::{Lookup, Reader};
+pub(crate) use self::reads::{ReminderOrder, blocking};
 pub use self::rows::Rows;
+pub use self::scan::is_empty;
+pub(crate) use self::stored::Stored;
+pub(crate) use self::stream::{Arriving, Blocks};
 use crate::codec::STATE_LEN_MAX;
 
-/// Length at which a table accepts no further data, in bytes. It must fit into a state snapshot beside sessions and workers.
+/// Length at which a table accepts no further data that has to fit into a state snapshot, in bytes. Sessions and workers need
+/// the rest.
 pub const TABLE_LEN_MAX: usize = STATE_LEN_MAX / 8 * 7;
 
 const UNREADABLE: &str = "a row is damaged, or a newer version of tumen wrote it";
 
 /// The sizes of a table by kind, in bytes.
 pub(crate) type Lens = Vec<(Arc<str>, u64)>;
+
+/// A range of keys.
+pub type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+
+/// The sizes by which a node decides about a table's checkpoints and merges, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sizes {
+    /// Memory of the write buffers.
+    pub(crate) buffered: u64,
+    /// Length of the rows that are in memory.
+    pub(crate) in_memory: u64,
+    /// Length of the replaced and deleted rows in files.
+    pub(crate) garbage: u64,
+    /// Number of runs. `None`: the table has no files.
+    pub(crate) runs: Option<usize>,
+}
+
+impl Sizes {
+    /// Returns whether the write buffer is worth files and streams. A smaller one costs less in a state snapshot.
+    pub(crate) const fn is_large(&self) -> bool {
+        self.buffered >= 256 << 10
+    }
+}
 
 /// A replica's table at one of two positions: the last applied entry, or the end of a primary's log. Cheap to clone.
 #[derive(Clone, Default)]
@@ -57,15 +112,27 @@ pub struct Table {
 
 #[derive(Default)]
 struct Contents {
-    /// Shared while it is serialised, which happens only while nothing is applied.
-    rows: Arc<Rows>,
+    rows: Rows,
     overlay: Overlay,
+    /// Number of its entries in the node's cache, once it has any.
+    cache_number: Option<u64>,
+    /// True if it keeps another table's rows at one moment. It leaves the cache alone.
+    is_copy: bool,
+    /// True while it receives a stream.
+    is_arriving: bool,
+    /// See [`Hold`].
+    holds: Vec<Weak<u64>>,
 }
 
 /// Writes the overlay of one epoch, which ends when this is dropped.
 pub(crate) struct OverlayWriter(Table);
 
 impl Table {
+    /// Creates a table with these rows.
+    pub(crate) fn of(rows: Rows) -> Self {
+        Self { shared: Arc::new(Mutex::new(Contents { rows, ..Contents::default() })), overlay: None }
+    }
+
     /// Locks the table for a few lookups.
     #[inline]
     pub fn read(&self) -> Reader<'_> {
@@ -77,9 +144,41 @@ impl Table {
         self.overlay.is_some()
     }
 
-    /// The committed rows, without holding the lock. Applying a change while they are borrowed would copy them.
-    pub fn committed(&self) -> Arc<Rows> {
-        Arc::clone(&self.lock().rows)
+    /// The committed rows as they are now. Applying a change while they are kept copies the write buffer.
+    pub fn committed(&self) -> Rows {
+        self.lock().rows.clone()
+    }
+
+    pub(crate) fn sizes(&self) -> Sizes {
+        let rows = &self.lock().rows;
+        let buffered = rows.buffers().map(|buffer| buffer.memory_len() as u64).sum();
+        let in_memory =
+            rows.buffers().map(|buffer| buffer.entities_len() + buffer.values_len()).sum::<usize>()
+                + rows.resident_len(Part::Entities)
+                + rows.resident_len(Part::Runtime);
+        let runs = rows.stored.as_ref().map(|stored| &stored.runs);
+        let garbage = runs.into_iter().flatten().map(|run| run.size.garbage).sum();
+        Sizes { buffered, in_memory: in_memory as u64, garbage, runs: runs.map(Vec::len) }
+    }
+
+    /// Returns whether these are its files.
+    pub(crate) fn has_only(&self, stored: &Arc<Stored>) -> bool {
+        self.lock().rows.stored.as_ref().is_some_and(|own| Arc::ptr_eq(own, stored))
+    }
+
+    /// Damage that a read has found in its files.
+    pub(crate) fn damage(&self) -> Option<String> {
+        self.lock().rows.stored.as_ref()?.damage().map(str::to_owned)
+    }
+
+    /// The first entry of an epoch was applied.
+    pub(crate) fn handle_epoch(&self, first: LogPosition) {
+        self.lock().rows.history.handle_epoch(first);
+    }
+
+    /// The table may lack changes up to this position, so no other replica may rely on those before it.
+    pub(crate) fn restart_history(&self, position: LogPosition) {
+        self.lock().rows.history = History::starting_at(position);
     }
 
     /// The sizes of the committed rows.
@@ -89,18 +188,21 @@ impl Table {
 
     /// Applies one write to the committed rows.
     pub fn write(&self, write: Write) {
-        Arc::make_mut(&mut self.lock().rows).apply(write);
+        self.lock().rows.apply(write);
     }
 
-    /// Replaces the key-value store by that of other rows.
+    /// Takes over the key-value store of a table without files. Its own files must have no values.
     pub fn replace_values(&self, other: &Self) {
-        let values = Arc::make_mut(&mut other.lock().rows).take_values();
-        Arc::make_mut(&mut self.lock().rows).set_values(values);
+        let Rows { mut buffer, version, .. } = std::mem::take(&mut other.lock().rows);
+        let rows = &mut self.lock().rows;
+        Arc::make_mut(&mut rows.buffer).values = std::mem::take(&mut Arc::make_mut(&mut buffer).values);
+        rows.version = version;
     }
 
     /// Raises the newest version of the key-value store, which may belong to a deleted key.
     pub fn raise_version(&self, version: u64) {
-        Arc::make_mut(&mut self.lock().rows).raise_version(version);
+        let rows = &mut self.lock().rows;
+        rows.version = rows.version.max(version);
     }
 
     /// Applies the changes of a committed entry, all or none. The primary has their rows in its overlay.
@@ -109,8 +211,7 @@ impl Table {
         position: Option<LogPosition>,
         changes: impl Iterator<Item = (Part, &'a [u8])>,
     ) -> Result<(), String> {
-        let Contents { rows, overlay } = &mut *self.lock();
-        let rows = Arc::make_mut(rows);
+        let Contents { rows, overlay, .. } = &mut *self.lock();
         if position.is_some() && overlay.first_position() == position {
             while overlay.first_position() == position {
                 overlay.pop().into_iter().for_each(|write| rows.apply(write));
@@ -127,12 +228,12 @@ impl Table {
 
     /// Adds the rows of a state snapshot. After an error some of them may be there.
     pub(crate) fn load(&self, part: Part, snapshot: &[u8]) -> Result<(), String> {
-        Arc::make_mut(&mut self.lock().rows).load(part, snapshot).ok_or_else(|| UNREADABLE.to_owned())
+        self.lock().rows.load(part, snapshot).ok_or_else(|| UNREADABLE.to_owned())
     }
 
     /// Begins the overlay of a new epoch.
     pub(crate) fn begin_overlay(&self) -> OverlayWriter {
-        let Contents { rows, overlay } = &mut *self.lock();
+        let Contents { rows, overlay, .. } = &mut *self.lock();
         *overlay = overlay.next(rows);
         OverlayWriter(Self { shared: Arc::clone(&self.shared), overlay: Some(overlay.number) })
     }
@@ -176,7 +277,7 @@ impl OverlayWriter {
 
 impl Drop for OverlayWriter {
     fn drop(&mut self) {
-        let Contents { rows, overlay } = &mut *self.0.lock();
+        let Contents { rows, overlay, .. } = &mut *self.0.lock();
         if Some(overlay.number) == self.0.overlay {
             *overlay = overlay.next(rows);
         }
@@ -186,5 +287,18 @@ impl Drop for OverlayWriter {
 impl fmt::Debug for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Table").field("is_ahead", &self.is_ahead()).finish_non_exhaustive()
+    }
+}
+
+/// Returns whether a collection has letters and can be in files.
+fn is_tray(id: CollectionId) -> bool {
+    [Tray::DELAYED, Tray::DEAD].contains(&id)
+}
+
+/// Counts the write of an entity. `existed`: it had a record before.
+fn recount(counts: &mut BTreeMap<String, u64>, record: &EntityRecord, existed: bool) {
+    if existed == record.is_deletion() {
+        let count = counts.entry(record.kind_and_key().0.to_owned()).or_default();
+        *count = if existed { count.saturating_sub(1) } else { *count + 1 };
     }
 }

@@ -9,6 +9,8 @@
 //! A replica applies a change without reading another row, and without the application's code.
 
 pub mod collections;
+mod history;
+pub mod merging;
 mod row;
 pub mod values;
 
@@ -16,6 +18,7 @@ use std::cmp::Ordering;
 
 use bytes::Buf;
 pub use collections::CollectionId;
+pub use history::History;
 pub use row::Row;
 
 use crate::entities::EntityRecord;
@@ -77,11 +80,11 @@ pub fn take_sized<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 /// Merges two sequences that are sorted in the same direction. Of two equal rows it yields the newer one.
-pub fn merge<'a, R: Ord + 'a>(
-    older: impl Iterator<Item = &'a R>,
-    newer: impl Iterator<Item = &'a R>,
+pub fn merge<R: Ord>(
+    older: impl Iterator<Item = R>,
+    newer: impl Iterator<Item = R>,
     is_descending: bool,
-) -> impl Iterator<Item = &'a R> {
+) -> impl Iterator<Item = R> {
     let (mut older, mut newer) = (older.peekable(), newer.peekable());
     std::iter::from_fn(move || {
         let order = match (older.peek(), newer.peek()) {

@@ -74,8 +74,13 @@ impl StableHasher {
 
     /// Adds a text and its length.
     pub fn write_str(&mut self, text: &str) {
-        self.write_u64(text.len() as u64);
-        self.0.write(text.as_bytes());
+        self.write_bytes(text.as_bytes());
+    }
+
+    /// Adds bytes and their length.
+    pub fn write_bytes(&mut self, bytes: &[u8]) {
+        self.write_u64(bytes.len() as u64);
+        self.0.write(bytes);
     }
 
     /// Adds an optional text. `None` and an empty text give different hashes.

@@ -164,10 +164,13 @@ settings_table! {
         /// Maximum memory of the process, such as `2GB`. It lowers the limit that the container, the process or the machine
         /// has. Near the limit the node's partitions refuse writes that need room.
         maybe memory_limit: Size [in "16MB" to "1000000GB"];
+        /// Memory for caches, write buffers, logs and active entities, such as `1GB`. If missing: a quarter of the limit of
+        /// the container or the process, or of `memory_limit`; without any of them 256 MiB.
+        maybe memory_budget: Size [in "1MB" to "1000000GB"];
     }
     "State transfers" {
         /// Maximum number of state snapshots that this node sends concurrently, and that it receives concurrently. Further
-        /// senders wait. Each state snapshot is in memory during its transfer. The node never sends more than its share of
+        /// senders wait. A replicated worker's state is in memory during its transfer. The node never sends more than its share of
         /// `handover_total`.
         plain handover_max: u32 = "2" [in "1" to "64"];
         /// Maximum number of state snapshots that are transferred concurrently in the whole cluster. Each node limits only

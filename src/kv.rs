@@ -210,7 +210,7 @@ impl Kv {
 
 impl Kv {
     fn set(&mut self, key: Bytes, value: Value, cx: &mut Context<Self>) -> Result<Stored> {
-        let (former, row) = (self.values.get(&key), self.values.next_row(&key, &value));
+        let (former, row) = (self.values.get(&key)?, self.values.next_row(&key, &value));
         let growth =
             row.as_bytes().len().saturating_sub(former.as_ref().map_or(0, |former| former.as_bytes().len()));
         if !self.values.has_room(growth) {
@@ -284,6 +284,10 @@ impl Backup for Kv {
         };
         self.values.after(Some(after)).map(part)
     }
+
+    fn check_parts(&self) -> Result<()> {
+        Ok(self.values.take_failure()?)
+    }
 }
 
 impl Handle<Put> for Kv {
@@ -299,7 +303,7 @@ impl Handle<CompareAndSet> for Kv {
         let CompareAndSet { key, expected, value } = request;
         check_key(&key)?;
         value.as_ref().map_or(Ok(()), Value::check)?;
-        let version = self.values.get(&key).and_then(|row| Some(ValueRow::of(&row)?.version));
+        let version = self.values.get(&key)?.and_then(|row| Some(ValueRow::of(&row)?.version));
         let is_expected = match expected {
             Precondition::Nothing => version.is_none(),
             Precondition::Anything => version.is_some(),
@@ -323,7 +327,7 @@ impl Handle<CompareAndSet> for Kv {
 impl Query<Get> for Kv {
     fn query(&self, get: Get) -> Result<Option<Kept>> {
         check_key(&get.key)?;
-        Ok(self.values.get(&get.key).as_ref().map(kept_in))
+        Ok(self.values.get(&get.key)?.as_ref().map(kept_in))
     }
 }
 
@@ -341,6 +345,7 @@ impl Query<Scan> for Kv {
             room = room.saturating_sub(len);
             page.entries.push((Bytes::copy_from_slice(key), value));
         }
+        self.values.take_failure()?;
         Ok(page)
     }
 }
@@ -348,7 +353,7 @@ impl Query<Scan> for Kv {
 impl Handle<Delete> for Kv {
     async fn handle(&mut self, delete: Delete, cx: &mut Context<Self>) -> Result<bool> {
         check_key(&delete.key)?;
-        let existed = self.values.get(&delete.key).is_some();
+        let existed = self.values.get(&delete.key)?.is_some();
         if existed {
             self.unset(delete.key, cx)?;
         }

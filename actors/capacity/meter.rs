@@ -33,8 +33,7 @@ impl Meter {
     pub(crate) fn measure(&mut self, stored: &Stored) -> Vec<Budget> {
         let largest = stored.partitions.values().copied().max().unwrap_or(0);
         let disk = self.disk_usage(stored, largest).map(|usage| usage.budget(self.levels[0]));
-        let memory =
-            self.memory_usage(stored, largest).map(|usage| self.memory.budget(&usage, self.levels[1]));
+        let memory = self.memory_usage(stored).map(|usage| self.memory.budget(&usage, self.levels[1]));
         self.levels = [disk, memory].map(|budget| budget.map_or(Level::Enough, |budget| budget.level));
         [disk, memory].into_iter().flatten().collect()
     }
@@ -52,17 +51,19 @@ impl Meter {
             None if self.has_disk => (stored.snapshots + logs, 0, None),
             None => return None,
         };
+        let (used, logs) = (used + stored.files.len, logs + stored.garbage.min(stored.files.len));
         let allowed = self.settings.disk_limit.map(|limit| limit.saturating_sub(used));
         let free = free.into_iter().chain(allowed).min()?;
         Some(DiskUsage { used, free, reusable, logs, unsaved: stored.unsaved, largest })
     }
 
-    fn memory_usage(&mut self, stored: &Stored, largest: u64) -> Option<MemoryUsage> {
-        let (states, logs) = (stored.total(), stored.logs);
+    fn memory_usage(&mut self, stored: &Stored) -> Option<MemoryUsage> {
+        let (states, logs, largest) = (stored.in_memory, stored.logs, stored.largest_in_memory);
         let mut resident = None;
         if self.settings.measures_system {
             if self.measurements.is_multiple_of(LIMIT_READ_EVERY) {
-                self.system_limit = system::memory_limit();
+                let (own, machine) = system::memory_limits();
+                self.system_limit = own.or(machine);
             }
             self.measurements = self.measurements.wrapping_add(1);
             resident = system::resident_memory();

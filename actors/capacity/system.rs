@@ -15,6 +15,7 @@ const ARENA_LEN: u64 = 144 << 20;
 
 /// The space that a data directory takes and has left.
 pub(super) struct Directory {
+    /// Without its directories.
     pub(super) used: u64,
     /// The part that is the store of the replicas.
     pub(super) store: u64,
@@ -40,8 +41,8 @@ pub(super) fn resident_memory() -> Option<u64> {
     field(&status, "RssAnon:").or_else(|| field(&status, "VmRSS:")).map(|kib| kib << 10)
 }
 
-/// The lowest of the limits of the container, the process and the machine.
-pub(super) fn memory_limit() -> Option<u64> {
+/// The lower of the limits of the container and the process, and the memory of the machine.
+pub(super) fn memory_limits() -> (Option<u64>, Option<u64>) {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let status = read("/proc/self/status");
     let number = |name| field(&status, name).unwrap_or(0);
@@ -53,9 +54,13 @@ pub(super) fn memory_limit() -> Option<u64> {
         container_limit(&read("/proc/self/cgroup"), Path::new("/sys/fs/cgroup")),
         getrlimit(Resource::Data).current.map(|limit| usable(limit, data_overhead)),
         getrlimit(Resource::As).current.map(|limit| usable(limit, data_overhead + other_mappings)),
-        field(&read("/proc/meminfo"), "MemTotal:").map(|kib| kib << 10),
     ];
-    limits.into_iter().flatten().min()
+    let machine = field(&read("/proc/meminfo"), "MemTotal:").map(|kib| kib << 10);
+    // A control group without a limit may show a huge one.
+    (
+        limits.into_iter().flatten().min().filter(|limit| machine.is_none_or(|machine| *limit < machine)),
+        machine,
+    )
 }
 
 /// The lowest limit of these control groups and their ancestors. A container may see its own group as the root.

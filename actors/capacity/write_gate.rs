@@ -1,12 +1,12 @@
-//! Applies [`WriteLimits`] to the primaries of this node. While no member is short of room, a write costs one load.
+//! Applies [`WriteLimits`] to the primaries of this node. While no member is short of room, a write costs two loads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use tumen_core::cluster::capacity::{CHECK_EVERY, WriteLimits};
-use tumen_core::ids::PartitionId;
+use tumen_core::cluster::capacity::{CHECK_EVERY, Pressure, WriteLimits};
+use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::partitions::request::CallError;
 
 /// Longest wait of a worker after one write. Its reads and a handover wait with it.
@@ -18,6 +18,9 @@ pub(crate) struct WriteGate {
     limits: ArcSwap<WriteLimits>,
     /// Number of bytes that may still be written in this check.
     credit: AtomicI64,
+    /// True from [`Pressure::High`] and from [`Pressure::Critical`] on.
+    is_pressed: AtomicBool,
+    is_critical: AtomicBool,
 }
 
 impl WriteGate {
@@ -27,6 +30,16 @@ impl WriteGate {
         if self.has_limits.swap(has_limits, Ordering::Relaxed) != has_limits {
             self.credit.store(0, Ordering::Relaxed);
         }
+    }
+
+    pub(crate) fn set_pressure(&self, pressure: Pressure) {
+        self.is_pressed.store(pressure >= Pressure::High, Ordering::Relaxed);
+        self.is_critical.store(pressure == Pressure::Critical, Ordering::Relaxed);
+    }
+
+    /// Returns whether the checkpoints lag so far that replicas accept no entries.
+    pub(crate) fn is_critical(&self) -> bool {
+        self.is_critical.load(Ordering::Relaxed)
     }
 
     /// Adds the allowance of one check. Unused credit expires, and so do debts that waiting can't pay.
@@ -51,16 +64,18 @@ impl WriteGate {
     /// Counts written bytes. Returns true if their writer has to [wait](Self::wait_for_credit).
     #[inline]
     pub(crate) fn charge(&self, partition: PartitionId, len: usize) -> bool {
-        self.has_limits.load(Ordering::Relaxed)
+        let is_paced = self.has_limits.load(Ordering::Relaxed)
             && len > 0
             && self.limits.load().partitions.contains_key(&partition)
-            && self.credit.fetch_sub(len as i64, Ordering::Relaxed) < len as i64
+            && self.credit.fetch_sub(len as i64, Ordering::Relaxed) < len as i64;
+        is_paced || len > 0 && self.is_pressed.load(Ordering::Relaxed) && partition.group == GroupId::Users
     }
 
     pub(crate) async fn wait_for_credit(&self) {
         let deadline = tokio::time::Instant::now() + WAIT_MAX;
-        while self.has_limits.load(Ordering::Relaxed)
-            && self.credit.load(Ordering::Relaxed) <= 0
+        let lacks_credit =
+            || self.has_limits.load(Ordering::Relaxed) && self.credit.load(Ordering::Relaxed) <= 0;
+        while (lacks_credit() || self.is_pressed.load(Ordering::Relaxed))
             && tokio::time::Instant::now() < deadline
         {
             tokio::time::sleep(CHECK_EVERY / 4).await;

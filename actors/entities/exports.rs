@@ -1,7 +1,7 @@
 //! Reads entities with their collections, page by page. Each entity is copied at one moment, however many pages it fills.
 
 use std::collections::BTreeMap;
-use std::ops::Bound::Unbounded;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,10 +9,9 @@ use tokio::time::Instant;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::export::{Cursor, Export, ExportPage, ExportPart};
 use tumen_core::partitions::request::{CallError, Reply};
-use tumen_core::table::{CollectionId, Row};
 
 use super::store::{PAGE_LEN_MAX, encode_reply, malformed};
-use crate::table::{Reader, Table};
+use crate::table::Table;
 use crate::{clock, codec};
 
 /// Number of copies that a partition keeps for further pages. One more replaces the one that would expire first.
@@ -24,48 +23,114 @@ const KEPT_AFTER_END: Duration = Duration::from_secs(35);
 /// Length of the items in one part, without its last item.
 pub(super) const PART_LEN: usize = 256 << 10;
 
-/// The copies of large entities, by their marks.
-#[derive(Default)]
-pub(super) struct Exports(BTreeMap<u64, EntityCopy>);
+type Parts = Box<dyn Iterator<Item = Reply> + Send>;
 
-/// An entity at one moment. It shares its bytes with the table.
-struct EntityCopy {
-    record: EntityRecord,
-    items: Vec<(CollectionId, Row)>,
-    expires_at: Instant,
+/// The parts of a copy, which are read from its table when their page is due.
+pub(super) struct Pages {
+    parts: std::iter::Peekable<Parts>,
+    /// The last page, for a repeated request, and the number of parts before it.
+    last: (u64, Vec<Bytes>),
+    /// True after a part could not be read.
+    is_broken: bool,
+}
+
+/// The copies of large entities by their marks, each with the time at which it expires. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Exports(Arc<Mutex<BTreeMap<u64, Kept>>>);
+
+type Kept = (Instant, Arc<Mutex<Pages>>);
+
+impl Pages {
+    pub(super) fn new(parts: impl Iterator<Item = Reply> + Send + 'static) -> Self {
+        Self { parts: (Box::new(parts) as Parts).peekable(), last: (0, Vec::new()), is_broken: false }
+    }
+
+    /// Returns about `len_max` bytes of the parts from this one on, and whether more follow. `None`: that is neither the last
+    /// page nor the next one.
+    pub(super) fn read(
+        &mut self,
+        from: u64,
+        len_max: usize,
+    ) -> Result<Option<(Vec<Bytes>, bool)>, CallError> {
+        if from == self.last.0 + self.last.1.len() as u64 && !self.is_broken {
+            let (mut page, mut len) = (Vec::new(), 0);
+            while let Some(part) = self.parts.next_if(|_| len < len_max) {
+                let part = part.inspect_err(|_| self.is_broken = true)?;
+                len += part.len();
+                page.push(part);
+            }
+            self.last = (from, page);
+        }
+        Ok((from == self.last.0 && !self.is_broken)
+            .then(|| (self.last.1.clone(), self.parts.peek().is_some())))
+    }
+}
+
+/// The parts of an entity: its record, and the items that this table has for it. Returns their mark too.
+pub(super) fn parts_of(
+    table: &Table,
+    record: &EntityRecord,
+) -> (u64, impl Iterator<Item = Reply> + Send + use<>) {
+    let record =
+        if record.has_collections() { record.with_mark(clock::random_u64().max(1)) } else { record.clone() };
+    let (table, owner) = (table.clone(), record.clone());
+    let items = record.collections().collect::<Vec<_>>().into_iter().flat_map(move |id| {
+        let (mut items, owner) = (table.all_items(id), owner.clone());
+        std::iter::from_fn(move || {
+            let (mut rows, mut len) = (Vec::new(), 0);
+            while len < PART_LEN {
+                match items.next() {
+                    Some(Ok(row)) => {
+                        len += row.as_bytes().len();
+                        rows.push(row);
+                    }
+                    Some(Err(error)) => return Some(Err(error.into())),
+                    None => break,
+                }
+            }
+            (!rows.is_empty()).then(|| Ok(ExportPart::of_items(&owner, id, rows.iter())))
+        })
+    });
+    (record.mark(), std::iter::once(Ok(Bytes::from_owner(record))).chain(items))
 }
 
 impl Exports {
-    /// Answers an [`Export`].
-    pub(super) fn handle(&mut self, now: Instant, table: &Table, body: &[u8]) -> Reply {
+    /// Answers an [`Export`]. It may wait for the disk.
+    pub(super) fn handle(&self, now: Instant, table: &Table, body: &[u8]) -> Reply {
         let Export { only, after, len_max } = codec::decode_body(body).map_err(|_| malformed())?;
         let (mut page, mut room) = (ExportPage::default(), PAGE_LEN_MAX.min(len_max as usize));
         if let Some((mark, read)) = after.within {
-            let copy = self.0.get_mut(&mark).ok_or_else(|| {
+            let kept = self.lock().get(&mark).map(|(_, pages)| Arc::clone(pages));
+            let parts = kept
+                .as_ref()
+                .map(|it| it.lock().unwrap_or_else(PoisonError::into_inner).read(read, PAGE_LEN_MAX));
+            let ((parts, has_more), pages) = parts.transpose()?.flatten().zip(kept).ok_or_else(|| {
                 CallError::Rejected(format!(
                     "the large entity {:?} was not read to its end, because its partition moved or too many are read at \
                      once; nothing changed; repeat the command",
                     after.id
                 ))
             })?;
-            let within = copy.read(now, read as usize, &mut page.parts, PAGE_LEN_MAX);
-            page.next = (within.is_some() || only.is_none()).then_some(Cursor { within, ..after });
-            return encode_reply(&page);
+            self.keep(mark, now + if has_more { KEPT_FOR } else { KEPT_AFTER_END }, pages);
+            let within = has_more.then_some((mark, read + parts.len() as u64));
+            let next = (has_more || only.is_none()).then_some(Cursor { within, ..after });
+            return encode_reply(&ExportPage { parts, next });
         }
-        let reader = table.read();
-        let all = only.is_none().then(|| reader.entities("", &after.id)).into_iter().flatten();
-        let mut records = all.chain(only.and_then(|id| reader.entity(&id))).peekable();
-        while let Some(record) = records.next() {
+        let all = only.is_none().then(|| table.entities("", &after.id)).into_iter().flatten();
+        let mut records = all.chain(only.and_then(|id| table.entity(&id).transpose())).peekable();
+        while let Some(record) = records.next().transpose()? {
             let (first, mut within) = (page.parts.len(), None);
-            if record.has_collections() {
-                let mut copy = EntityCopy::of(now, &reader, record);
-                page.parts.push(Bytes::from_owner(copy.record.clone()));
-                within = copy.read(now, 0, &mut page.parts, PAGE_LEN_MAX);
-                if within.is_some() {
-                    self.keep(copy);
-                }
-            } else {
+            if !record.has_collections() {
                 page.parts.push(Bytes::from_owner(record.clone()));
+            } else if let Some((record, items)) = table.entity_with_items(record.id())? {
+                let (mark, parts) = parts_of(&items, &record);
+                let mut pages = Pages::new(parts);
+                let (parts, has_more) = pages.read(0, PAGE_LEN_MAX)?.unwrap_or_default();
+                within = has_more.then_some((mark, parts.len() as u64));
+                page.parts.extend(parts);
+                if has_more {
+                    self.keep(mark, now + KEPT_FOR, Arc::new(Mutex::new(pages)));
+                }
             }
             room = room.saturating_sub(page.parts[first..].iter().map(Bytes::len).sum());
             if within.is_some() || room == 0 && records.peek().is_some() {
@@ -76,49 +141,23 @@ impl Exports {
         encode_reply(&page)
     }
 
-    fn keep(&mut self, copy: EntityCopy) {
-        let first = self.0.iter().min_by_key(|(_, copy)| copy.expires_at).map(|(mark, _)| *mark);
-        if let Some(mark) = first.filter(|_| self.0.len() >= COPIES_MAX) {
-            self.0.remove(&mark);
+    fn keep(&self, mark: u64, until: Instant, pages: Arc<Mutex<Pages>>) {
+        let mut all = self.lock();
+        let first = all.iter().min_by_key(|(_, (until, _))| *until).map(|(mark, _)| *mark);
+        if let Some(first) = first.filter(|_| all.len() >= COPIES_MAX && !all.contains_key(&mark)) {
+            all.remove(&first);
         }
-        self.0.insert(copy.record.mark(), copy);
+        all.insert(mark, (until, pages));
     }
 
     /// Drops the copies that nobody reads. Returns the time at which the next one expires.
-    pub(super) fn expire(&mut self, now: Instant) -> Option<Instant> {
-        self.0.retain(|_, copy| now < copy.expires_at);
-        self.0.values().map(|copy| copy.expires_at).min()
-    }
-}
-
-impl EntityCopy {
-    fn of(now: Instant, reader: &Reader<'_>, record: &EntityRecord) -> Self {
-        let items = |id| reader.items(id, (Unbounded, Unbounded), false).map(move |item| (id, item.clone()));
-        let items = record.collections().flat_map(items).collect();
-        Self { record: record.with_mark(clock::random_u64().max(1)), items, expires_at: now }
+    pub(super) fn expire(&self, now: Instant) -> Option<Instant> {
+        let mut all = self.lock();
+        all.retain(|_, (until, _)| now < *until);
+        all.values().map(|(until, _)| *until).min()
     }
 
-    /// Adds about `room` bytes of the items after the first `read` ones. Returns [`Cursor::within`].
-    fn read(
-        &mut self,
-        now: Instant,
-        mut read: usize,
-        parts: &mut Vec<Bytes>,
-        mut room: usize,
-    ) -> Option<(u64, u64)> {
-        while let Some((collection, _)) = self.items.get(read).filter(|_| room > 0) {
-            let mut len = 0;
-            let items = self.items[read..].iter().take_while(|(owner, item)| {
-                let fits = owner == collection && len < PART_LEN;
-                (len, read) = (len + item.as_bytes().len(), read + usize::from(fits));
-                fits
-            });
-            let part = ExportPart::of_items(&self.record, *collection, items.map(|(_, item)| item));
-            room = room.saturating_sub(part.len());
-            parts.push(part);
-        }
-        let has_more = read < self.items.len();
-        self.expires_at = now + if has_more { KEPT_FOR } else { KEPT_AFTER_END };
-        has_more.then(|| (self.record.mark(), read as u64))
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Kept>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

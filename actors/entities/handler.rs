@@ -19,12 +19,14 @@ use tumen_core::entities::mail::Tray;
 use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::table::CollectionId;
 
 use super::kind::{EncodedState, EntityKind, EntityScope, LiveEntity, Trigger};
 use super::post::Produced;
 use crate::call_chain;
 use crate::partitions::call_durations::Outcome;
 use crate::partitions::worker::panic_text;
+use crate::table::Table;
 use crate::trace::{self, Step};
 
 /// The entity for which a handler runs.
@@ -130,7 +132,17 @@ impl HandlerRun {
         let reply = entity.handle(trigger).await;
         let is_rejected = entity.scope().has_rejected;
         let is_refused = reply.is_err() && !entity.scope().has_handler_begun;
-        let update = match (next_update(&kind, &mut *entity, stored.as_ref()), &reply) {
+        let scope = entity.scope();
+        let mut appended = None;
+        if let Some(produced) =
+            scope.post.produced.as_ref().filter(|it| !it.events.is_empty() && !scope.is_deleted)
+        {
+            let (table, stored) = (scope.table.clone(), stored.clone());
+            let (events, kept) = (produced.events.clone(), produced.events_kept);
+            let append = move |table: &Table| super::events::append(table, stored.as_ref(), &events, kept);
+            appended = Some(Box::pin(table.run(append)).await?);
+        }
+        let update = match (next_update(&kind, &mut *entity, stored.as_ref(), appended), &reply) {
             (Ok(update), Ok(_)) | (Ok(update @ None), Err(_)) => update,
             (_, Err(_)) => {
                 return Ok(HandlerResult { reply, update: None, entity: None, is_refused, is_rejected });
@@ -151,13 +163,14 @@ async fn run_in_vain(kind: &EntityKind, scope: EntityScope, stored: Option<Entit
     }
 }
 
-/// Returns the changes of a live entity, unless it equals the stored one.
+/// Returns the changes of a live entity, unless it equals the stored one. `appended` has its events.
 fn next_update(
     kind: &EntityKind,
     entity: &mut dyn LiveEntity,
     stored: Option<&EntityRecord>,
+    appended: Option<(CollectionId, Bytes)>,
 ) -> Result<Option<Update>, String> {
-    let Produced { letters, events, events_kept, .. } =
+    let Produced { letters, events, .. } =
         entity.scope().post.produced.take().map(|it| *it).unwrap_or_default();
     if entity.scope().is_deleted {
         if !events.is_empty() {
@@ -184,11 +197,10 @@ fn next_update(
     if collections.len() > COLLECTIONS_MAX {
         return Err(format!("an entity has at most {COLLECTIONS_MAX} collections with items"));
     }
-    let EntityScope { id, reminders, table, .. } = entity.scope();
+    let EntityScope { id, reminders, .. } = entity.scope();
     let mut with_events = stored.and_then(collection_of);
-    if !events.is_empty() {
+    if let Some((collection, change)) = appended {
         kind.counters.events.fetch_add(events.len() as u64, Ordering::Relaxed);
-        let (collection, change) = super::events::append(&table.read(), stored, &events, events_kept);
         items.push((change.clone(), change.len()));
         with_events = Some(collection);
     }

@@ -15,7 +15,9 @@ mod exchange;
 mod letters;
 mod orders;
 mod queues;
+mod reads;
 mod restores;
+mod stored_reminders;
 mod watches;
 
 use std::collections::BTreeSet;
@@ -24,7 +26,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -35,8 +36,8 @@ use tumen_core::entities::export::Export;
 use tumen_core::entities::mail::requests::{BACKLOG, CUT, DELIVER, DROP_ALL, LIST, NEEDS_CUT, ORDER, SEND};
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
 use tumen_core::entities::{EntityRecord, Reminders};
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::table::Part;
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::table::{Part, merge};
 use tumen_core::{Moment, UnixMillis};
 
 use self::activations::{Activations, Cause, Place};
@@ -45,6 +46,8 @@ use self::cuts::Cuts;
 use self::exchange::Couriers;
 use self::letters::{LETTERS_AT_ONCE, LETTERS_IN_ROW};
 use self::queues::DeadlockSearch;
+use self::reads::Reads;
+use self::stored_reminders::StoredReminders;
 use self::watches::Watches;
 use super::handler::HandlerResult;
 use super::kind::Trigger;
@@ -58,7 +61,7 @@ use crate::partitions::replication::WorkerLog;
 use crate::partitions::request_counters::BatchCounters;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::partitions::{LeaseGuard, Router};
-use crate::table::Reader;
+use crate::table::{Lookup, Reader};
 use crate::upkeep;
 
 /// Number of messages whose handlers share a lock of the replica. The limits of log and sessions can be exceeded by as many.
@@ -82,6 +85,8 @@ pub(super) struct Services {
     pub(super) slot: Arc<WorkerSlot>,
     pub(super) lease_guard: LeaseGuard,
     pub(super) router: Router,
+    /// Above this memory of the node's active entities, in bytes, one without timers is deactivated after each message.
+    pub(super) active_len_max: u64,
     /// Number of messages in the mailbox and in the queues of all entities.
     pub(super) waiting: Arc<AtomicUsize>,
 }
@@ -110,6 +115,8 @@ pub(super) struct EntityHost {
     couriers: Couriers,
     cuts: Cuts,
     watches: Watches,
+    reads: Reads,
+    stored_reminders: StoredReminders,
     alarm: Alarm,
     /// Number of calls that have entered a queue.
     queued_count: u64,
@@ -127,8 +134,8 @@ impl EntityHost {
     pub(super) fn new(services: Services, records: Records, mut alarm: Alarm) -> Self {
         let now = (Instant::now(), services.lease_guard.now());
         alarm.set(Some(now.0));
-        let mail = Mail::new(&records.read(), &records.kinds().1);
-        Self {
+        let mail = Mail::new(records.table(), &records.kinds().1);
+        let host = Self {
             services,
             room: records.room(),
             records,
@@ -145,13 +152,19 @@ impl EntityHost {
             couriers: Couriers::default(),
             cuts: Cuts::default(),
             watches: Watches::default(),
+            reads: Reads::default(),
+            stored_reminders: StoredReminders::default(),
             alarm,
             queued_count: 0,
             paused_until: now.0,
             reminders_checked_at: now.0,
             now,
             mail_now: now.1 + upkeep::skipped(),
+        };
+        if !host.records.is_counted {
+            host.count_entities();
         }
+        host
     }
 
     /// Handles messages that arrived together.
@@ -165,6 +178,7 @@ impl EntityHost {
         }
         let (mut reads, has_only_letters) =
             (Vec::new(), batch.iter().all(|delivery| delivery.message == DELIVER));
+        let mut for_files = Vec::new();
         for (nth, mut delivery) in (1..).zip(batch) {
             if nth % BATCH_LEN == 0 || [RESTORE, WAITERS, ORDER, DROP_ALL].contains(&delivery.message) {
                 self.run_batch();
@@ -176,8 +190,8 @@ impl EntityHost {
                 (Ok(()), RESTORE) => self.handle_restore(delivery),
                 (Ok(()), DELIVER) => self.handle_delivered(delivery),
                 (Ok(()), SEND) => self.handle_posted(delivery),
-                (Ok(()), WATCH) => self.handle_watch(delivery),
-                (Ok(()), QUERY_FOR_WATCH) => self.handle_query_for_watch(delivery),
+                (Ok(()), WATCH | QUERY_FOR_WATCH) => self.handle_watcher(delivery),
+                (Ok(()), CUT) => self.handle_cut(delivery),
                 (Ok(()), ORDER) => self.handle_order(delivery),
                 (Ok(()), DROP_ALL) => self.handle_drop_all(delivery),
                 (Ok(()), WAITERS) => {
@@ -187,12 +201,13 @@ impl EntityHost {
                 (Ok(()), _) if delivery.is_session_request() => {
                     self.services.log.handle_session_request(delivery);
                 }
-                (Ok(()), message) => {
-                    let reply = self.handle_read(message, delivery.take_body());
-                    reads.push((delivery, reply));
-                }
+                (Ok(()), _) => match self.handle_read(&delivery) {
+                    Some(reply) => reads.push((delivery, reply)),
+                    None => for_files.push(delivery),
+                },
             }
         }
+        self.answer_from_files(for_files);
         self.services.log.finish_reads(reads);
         if has_only_letters && self.services.waiting.load(Ordering::Relaxed) > 0 {
             // Further batches may follow.
@@ -201,13 +216,18 @@ impl EntityHost {
         self.end_event();
     }
 
-    fn handle_read(&mut self, message: MessageId, body: Bytes) -> Reply {
+    /// `None`: the answer may have to read files.
+    fn handle_read(&self, delivery: &Delivery) -> Option<Reply> {
+        let (message, body) = (delivery.message, &delivery.body);
         match message {
-            BACKLOG => self.backlog(&body),
-            LIST => self.list_letters(&body),
-            CUT => self.handle_cut(&body),
-            EXPORT if self.needs_cut(&body) => Err(CallError::Rejected(NEEDS_CUT.into())),
-            _ => self.records.handle_read(self.now.0, message, body),
+            BACKLOG => Some(self.backlog(body)),
+            LIST => Some(self.list_letters(body)),
+            EXPORT if self.needs_cut(body) => Some(Err(CallError::Rejected(NEEDS_CUT.into()))),
+            _ if !self.records.read().has_files() => {
+                Some(self.records.handle_read(self.now.0, message, body.clone()))
+            }
+            QUERY => self.records.query_all(std::slice::from_ref(delivery)).pop()?,
+            _ => None,
         }
     }
 
@@ -215,12 +235,20 @@ impl EntityHost {
     fn needs_cut(&self, export: &[u8]) -> bool {
         let is_backup =
             codec::decode_body(export).is_ok_and(|it: Export| it.only.is_none() && it.len_max > 0);
-        is_backup && self.mail.is_active && self.mail.backlog(&self.records.read()).is_used
+        is_backup && self.mail.is_active && self.mail.backlog(self.records.table()).is_used
     }
 
     /// Answers a batch that only has queries.
     fn handle_queries(&self, mut batch: Vec<Delivery>, mut counters: BatchCounters) {
         let (replies, log) = (self.records.query_all(&batch), &self.services.log);
+        if replies.iter().any(Option::is_none) {
+            let mut is_answered = replies.iter().map(Option::is_some);
+            let mut for_files: Vec<_> = batch.extract_if(.., |_| is_answered.next() == Some(false)).collect();
+            for_files.iter_mut().for_each(|delivery| delivery.count_with(counters.detach_request()));
+            self.answer_from_files(for_files);
+            self.alarm.wake();
+        }
+        let replies = replies.into_iter().flatten();
         let Some(position) = log.confirm_reads() else {
             batch.iter_mut().for_each(|delivery| delivery.count_with(counters.detach_request()));
             log.finish_reads(batch.into_iter().zip(replies).collect());
@@ -296,6 +324,7 @@ impl EntityHost {
 
     /// Continues what can continue, sends what was logged, and sets the alarm.
     fn end_event(&mut self) {
+        self.continue_reads();
         self.run_batch();
         // The limit lets messages in between handlers that always have a successor.
         for round in 1.. {
@@ -319,6 +348,10 @@ impl EntityHost {
         if self.mail.is_active {
             self.move_letters();
         }
+        self.fetch_reminders();
+        if self.continue_reads() {
+            self.alarm.wake();
+        }
         let upkeep = self.correct_reminders().or(self.records.handle_time(self.now.0));
         self.services.log.flush();
         let (now, mut letters) = (self.now.0, None);
@@ -330,7 +363,14 @@ impl EntityHost {
         }
         let until =
             |due: UnixMillis| Duration::from_millis(due.0.saturating_sub(self.unix().0)).min(SLEEP_MAX);
-        let reminder = self.free_reminders(&self.records.read()).next().map(|(due, _)| now + until(*due));
+        let reader = self.records.read();
+        let reminder = self.free_reminders(&reader).next().map(|(due, _)| *due);
+        let reminder = reminder
+            .into_iter()
+            .chain(self.stored_reminders.unfetched(&reader))
+            .min()
+            .map(|due| now + until(due));
+        drop(reader);
         let next = reminder
             .into_iter()
             .chain(upkeep)
@@ -367,10 +407,11 @@ impl EntityHost {
 
     /// The next reminders of the entities without a running handler.
     fn free_reminders<'a>(
-        &self,
+        &'a self,
         reader: &'a Reader<'_>,
     ) -> impl Iterator<Item = &'a (UnixMillis, EntityRecord)> {
-        reader.reminders().filter(|(_, record)| !self.is_busy(record.id()))
+        merge(self.stored_reminders.due(reader), reader.reminders(), false)
+            .filter(|(_, record)| !self.is_busy(record.id()))
     }
 
     /// Finds or creates the activation of an entity.
@@ -381,8 +422,14 @@ impl EntityHost {
         if self.active.len() >= ACTIVE_MAX {
             return Err(CallError::Overloaded);
         }
-        let (kind, stored) =
-            (Arc::clone(self.records.kinds().get(kind)?), self.records.read().entity(id).cloned());
+        let kind = (Arc::clone(self.records.kinds().get(kind)?), Arc::clone(&self.records.kinds().1));
+        let found = self.records.read().entity(id);
+        let Lookup::Found(stored) = found else {
+            let place = self.active.insert(id, kind, None, self.now.0);
+            self.active[place].running = Some(Cause::Loading);
+            self.reads.unloaded.push((place, Arc::clone(&self.active[place].id)));
+            return Ok(place);
+        };
         if stored.is_none() {
             self.check_first_entity()?;
         }
@@ -453,16 +500,18 @@ impl EntityHost {
         if activation.entity.is_none() && timer.is_none() {
             return self.remove(place);
         }
-        if timer.is_none()
-            && (self.active.len() > ACTIVE_KEPT || idle_in.is_zero())
-            && self.may_begin_timers()
-        {
+        if timer.is_none() && (self.has_too_many_active() || idle_in.is_zero()) && self.may_begin_timers() {
             return self.deactivate(place);
         }
         let due = timer.unwrap_or(now + idle_in.min(SLEEP_MAX));
         if activation.check_at.is_none_or(|at| due < at) {
             self.set_check(place, Some(due));
         }
+    }
+
+    fn has_too_many_active(&self) -> bool {
+        self.active.len() > ACTIVE_KEPT
+            || self.records.kinds().1.active_len.load(Ordering::Relaxed) > self.services.active_len_max
     }
 
     fn set_check(&mut self, place: Place, at: Option<Instant>) {
@@ -495,7 +544,7 @@ impl EntityHost {
             .and_then(|changes| self.services.log.lock(self.now.1).finish(None, changes, Some(&record)));
         match (&logged, self.active.find(stored.id())) {
             (Err(_), _) => self.paused_until = self.now.0 + LEASE_CHECK_EVERY,
-            (Ok(()), Some(place)) => self.active[place].stored = Some(record),
+            (Ok(()), Some(place)) => self.active[place].set_stored(Some(record)),
             (Ok(()), None) => {}
         }
         logged.is_ok()

@@ -77,6 +77,8 @@ pub struct Hosting {
     pub backlogs: Backlogs,
     /// True if each handler first runs on a copy whose result is dropped, for a test.
     pub runs_twice: bool,
+    /// Estimate of the memory of the active entities, in bytes.
+    pub active_len: AtomicU64,
 }
 
 impl EntityKinds {

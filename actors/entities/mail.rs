@@ -1,5 +1,6 @@
 //! The letters of a partition in its primary's memory. They follow the end of the log, so no step has to search the table.
 
+use std::ops::Bound::{self, Included, Unbounded};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,14 +10,14 @@ use tumen_core::entities::mail::requests::Backlog;
 use tumen_core::entities::mail::{DELAYED_LEN_MAX, Inboxes, MARKS, Marks, Moves, Number, Outbox, Tray};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
-use tumen_core::table::CollectionId;
+use tumen_core::table::{CollectionId, Row};
 
 use super::kind::Hosting;
 use super::post::SharedOutbox;
 use super::quorum::QuorumWaits;
 use crate::partitions::delivery::Delivery;
 use crate::partitions::replication::LockedLog;
-use crate::table::Reader;
+use crate::table::{Table, TableError};
 
 pub(super) struct Mail {
     pub(super) outbox: SharedOutbox,
@@ -36,7 +37,7 @@ pub(super) struct Mail {
 }
 
 impl Mail {
-    pub(super) fn new(reader: &Reader<'_>, hosting: &Arc<Hosting>) -> Self {
+    pub(super) fn new(table: &Table, hosting: &Arc<Hosting>) -> Self {
         let mut mail = Self {
             outbox: SharedOutbox::default(),
             inboxes: Inboxes::default(),
@@ -48,34 +49,48 @@ impl Mail {
             has_changed: false,
             reports: (Arc::clone(hosting), hosting.backlogs.register()),
         };
-        mail.load(reader);
+        mail.load(table);
         mail
     }
 
     /// Reads everything from the table. No batch may be under way.
-    pub(super) fn load(&mut self, reader: &Reader<'_>) {
+    pub(super) fn load(&mut self, table: &Table) {
         let mut outbox = Outbox::default();
-        for (tray, number, letter) in letters(reader, Tray::OUTBOX) {
+        for (tray, number, letter) in letters(table, Tray::OUTBOX, Unbounded).flatten() {
             if let Tray::Outbox(target) = tray {
                 outbox.push(target, number, letter);
             }
         }
         *self.outbox.lock() = outbox;
         self.inboxes = Inboxes::default();
-        letters(reader, Tray::INBOX).for_each(|(_, number, letter)| self.inboxes.push(number, &letter));
-        self.marks = Marks::of(reader.all_items(MARKS));
-        self.find_next_delayed(reader);
-        if self.backlog(reader).is_used {
+        letters(table, Tray::INBOX, Unbounded)
+            .flatten()
+            .for_each(|(_, number, letter)| self.inboxes.push(number, &letter));
+        self.marks = Marks::of(table.all_items(MARKS).flatten().collect::<Vec<_>>().iter());
+        self.next_delayed = None;
+        self.find_next_delayed(table);
+        if self.backlog(table).is_used {
             self.quorum.want();
             (self.is_active, self.has_changed) = (true, true);
         }
     }
 
-    pub(super) fn find_next_delayed(&mut self, reader: &Reader<'_>) {
-        self.next_delayed = match letters(reader, Tray::DELAYED).next() {
-            Some((Tray::Delayed(due), ..)) => Some(due),
+    pub(super) fn find_next_delayed(&mut self, table: &Table) {
+        let first = self.delayed(table).next();
+        self.next_delayed = match first {
+            Some(Ok((Tray::Delayed(due), ..))) => Some(due),
+            // The next release reads again.
+            Some(Err(_)) => Some(self.next_delayed.unwrap_or(UnixMillis(0))),
             _ => None,
         };
+    }
+
+    /// The delayed letters. The scan begins at the first one, after the deletions of all that were released.
+    pub(super) fn delayed(
+        &self,
+        table: &Table,
+    ) -> impl Iterator<Item = Result<(Tray, Number, Bytes), TableError>> + use<> {
+        letters(table, Tray::DELAYED, Included(&self.next_delayed.map_or(0, |due| due.0).to_be_bytes()))
     }
 
     /// As [`LockedLog::finish`], for an entry that also moves letters. `changes` must have room for them. Letters that leave an
@@ -113,12 +128,16 @@ impl Mail {
         Ok(())
     }
 
-    pub(super) fn backlog(&self, reader: &Reader<'_>) -> Backlog {
+    pub(super) fn backlog(&self, table: &Table) -> Backlog {
         let (outbox, inboxes) = (self.outbox.lock(), &self.inboxes);
         let ((sent, sent_len), (accepted, accepted_len)) = (outbox.size(), inboxes.size());
-        let [delayed, dead] = [Tray::DELAYED, Tray::DEAD].map(|tray| reader.item_count(tray) as u64);
-        let is_delaying_full = reader.committed_len(Tray::DELAYED) >= DELAYED_LEN_MAX;
-        let has_letters = Tray::COLLECTIONS.iter().any(|tray| reader.all_items(*tray).next().is_some());
+        let reader = table.read();
+        let [delayed, dead] = [Tray::DELAYED, Tray::DEAD].map(|tray| reader.letter_count(tray) as u64);
+        let is_delaying_full = reader.letters_len(Tray::DELAYED) >= DELAYED_LEN_MAX;
+        drop(reader);
+        let has_any = |tray| table.all_items(tray).next().is_some();
+        let has_letters =
+            self.next_delayed.is_some() || dead > 0 || [Tray::OUTBOX, Tray::INBOX].into_iter().any(has_any);
         Backlog {
             waiting: (sent + accepted) as u64,
             waiting_len: (sent_len + accepted_len) as u64,
@@ -132,9 +151,9 @@ impl Mail {
     }
 
     /// Updates the node's figures.
-    pub(super) fn report(&mut self, reader: &Reader<'_>) {
+    pub(super) fn report(&mut self, table: &Table) {
         self.has_changed = false;
-        self.reports.0.backlogs.report(self.reports.1, self.backlog(reader));
+        self.reports.0.backlogs.report(self.reports.1, self.backlog(table));
     }
 }
 
@@ -144,14 +163,16 @@ impl Drop for Mail {
     }
 }
 
-/// The letters in one collection, in the order of their keys.
-pub(super) fn letters<'a>(
-    reader: &'a Reader<'_>,
+/// The letters in one collection from this key on, in order. Only delayed and dead ones can be in files, and fail.
+pub(super) fn letters(
+    table: &Table,
     collection: CollectionId,
-) -> impl Iterator<Item = (Tray, Number, Bytes)> + 'a {
-    reader.all_items(collection).filter_map(move |row| {
+    start: Bound<&[u8]>,
+) -> impl Iterator<Item = Result<(Tray, Number, Bytes), TableError>> + Send + use<> {
+    let letter = move |row: Row| {
         let (tray, number) = Tray::of_key(collection, row.key())?;
         let value_at = row.as_bytes().len() - row.value().len();
-        Some((tray, number, Bytes::from_owner(row.clone()).slice(value_at..)))
-    })
+        Some((tray, number, Bytes::from_owner(row).slice(value_at..)))
+    };
+    table.items(collection, (start, Unbounded), false).filter_map(move |row| row.map(letter).transpose())
 }

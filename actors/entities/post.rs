@@ -137,7 +137,7 @@ pub(super) fn seal(
         )));
     }
     let due = (!delay.is_zero()).then(|| after(now, delay));
-    if due.is_some() && table.read().committed_len(Tray::DELAYED) >= DELAYED_LEN_MAX {
+    if due.is_some() && table.read().letters_len(Tray::DELAYED) >= DELAYED_LEN_MAX {
         return Err(CallError::Rejected(format!(
             "{BACKLOG_FULL}: this partition has {DELAYED_LEN_MAX} bytes of delayed ones; nothing changed; retry later"
         )));

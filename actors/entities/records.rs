@@ -20,10 +20,10 @@ use crate::partitions::StateMachine;
 use crate::partitions::delivery::Delivery;
 use crate::partitions::replication::WorkerLog;
 use crate::partitions::state_machine::DurableLog;
-use crate::table::{Reader, Table};
+use crate::table::{Lookup, Reader, Table};
 
-/// Maximum length of a partition's entities and collections, in bytes. They must fit into a state snapshot beside the other
-/// workers.
+/// Maximum length of a partition's entities and collections that have to fit into a state snapshot beside the other workers, in
+/// bytes.
 const PARTITION_LEN_MAX: usize = STATE_LEN_MAX / 2;
 /// Upper bound of what the moves of one handler add to an entry besides their letters, in bytes.
 const MOVES_OVERHEAD: usize = 512;
@@ -33,13 +33,15 @@ const DELETED_LEN: usize = 512;
 const LOOKUPS_TOGETHER: usize = 8;
 
 pub(super) struct Records {
-    store: EntityStore,
+    pub(super) store: EntityStore,
     /// Id of the entities' worker in log entries.
     kind: KindId,
-    unreadable: UnreadableEntities,
-    exports: Exports,
+    pub(super) unreadable: UnreadableEntities,
+    pub(super) exports: Exports,
     /// This partition's share of each kind's counter of stored entities.
     counts: Vec<i64>,
+    /// False if they lack the entities that the table had at the start, because it has files.
+    pub(super) is_counted: bool,
 }
 
 /// Collects the changes of one log entry, within the limits of the entry and of the partition.
@@ -58,8 +60,11 @@ impl Records {
         let (unreadable, counts) =
             (UnreadableEntities::new(store.kinds.clone(), &store.table), vec![0; store.kinds.0.len()]);
         let table = store.table.clone();
-        let mut records = Self { store, kind, unreadable, exports: Exports::default(), counts };
-        table.read().entity_counts().into_iter().for_each(|(kind, count)| records.count(kind, count as i64));
+        let mut records =
+            Self { store, kind, unreadable, exports: Exports::default(), counts, is_counted: false };
+        let counts = table.read().entity_counts();
+        records.is_counted = counts.is_some();
+        counts.into_iter().flatten().for_each(|(kind, count)| records.count(&kind, count as i64));
         records
     }
 
@@ -76,33 +81,34 @@ impl Records {
     }
 
     /// Answers queries. Their lookups run back to back, so that the processor waits for their memory at the same time.
-    pub(super) fn query_all(&self, batch: &[Delivery]) -> Vec<Reply> {
+    /// `None`: the query may have to read files.
+    pub(super) fn query_all(&self, batch: &[Delivery]) -> Vec<Option<Reply>> {
         let mut replies = Vec::with_capacity(batch.len());
         for group in batch.chunks(LOOKUPS_TOGETHER) {
             let queries: [_; LOOKUPS_TOGETHER] =
                 std::array::from_fn(|at| Envelope::decode(&group.get(at)?.body));
             let reader = self.read();
-            let stored = queries
-                .each_ref()
-                .map(|query| reader.entity(query.as_ref()?.id))
-                .map(|stored| stored.cloned());
+            let stored = queries.each_ref().map(|query| {
+                match query.as_ref().map_or(Lookup::Found(None), |query| reader.entity(query.id)) {
+                    Lookup::Found(Some(record)) if record.has_collections() && reader.has_files() => None,
+                    Lookup::Found(stored) => Some(stored),
+                    Lookup::InFiles => None,
+                }
+            });
             drop(reader);
-            let found = queries.iter().zip(stored).take(group.len());
-            replies.extend(
-                found.map(|(query, stored)| {
-                    self.answer(query.as_ref().ok_or_else(malformed)?, stored.as_ref())
-                }),
-            );
+            replies.extend(queries.iter().zip(stored).take(group.len()).map(|(query, stored)| {
+                stored.map(|stored| self.answer(query.as_ref().ok_or_else(malformed)?, stored.as_ref()))
+            }));
         }
         replies
     }
 
     /// Answers a request that only reads.
-    pub(super) fn handle_read(&mut self, now: Instant, message: MessageId, body: Bytes) -> Reply {
+    pub(super) fn handle_read(&self, now: Instant, message: MessageId, body: Bytes) -> Reply {
         match message {
             QUERY => {
                 let query = Envelope::decode(&body).ok_or_else(malformed)?;
-                let stored = self.read().entity(query.id).cloned();
+                let stored = self.table().entity(query.id)?;
                 self.answer(&query, stored.as_ref())
             }
             EXPORT => self.exports.handle(now, &self.store.table, &body),
@@ -142,7 +148,7 @@ impl Records {
         }
     }
 
-    fn count(&mut self, kind: &str, change: i64) {
+    pub(super) fn count(&mut self, kind: &str, change: i64) {
         let mut kinds = self.store.kinds.0.iter().zip(&mut self.counts);
         if let Some((kind, count)) = kinds.find(|(known, _)| known.name == kind) {
             *count += change;

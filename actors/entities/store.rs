@@ -23,7 +23,7 @@ use crate::partitions::worker::panic_text;
 use crate::partitions::{
     ChangeBuffer, Kinds, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind,
 };
-use crate::table::Table;
+use crate::table::{self, Table, TableError};
 
 /// Maximum length of a page without its last entity, in bytes.
 pub(super) const PAGE_LEN_MAX: usize = 1 << 20;
@@ -52,6 +52,7 @@ pub(crate) fn kinds_in(workers: &Kinds) -> EntityKinds {
 }
 
 /// The entities of a partition at one position of its log.
+#[derive(Clone)]
 pub(super) struct EntityStore {
     pub(super) kinds: EntityKinds,
     pub(super) table: Table,
@@ -61,14 +62,28 @@ impl EntityStore {
     /// Runs a query of the application.
     pub(super) fn answer(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
         let code = &self.kinds.get(query.kind)?.code;
-        catch_unwind(AssertUnwindSafe(|| code.query(query, stored, &self.table))).unwrap_or_else(|panic| {
+        let answer = || table::blocking(|| code.query(query, stored, &self.table));
+        catch_unwind(AssertUnwindSafe(answer)).unwrap_or_else(|panic| {
             Err(CallError::WorkerFailed(format!("it panicked: {}", panic_text(&*panic))))
         })
     }
 
-    fn page(&self, scan: &Scan) -> Page {
+    /// As [`StateMachine::query`], while the entities change.
+    pub(super) fn query_beside_handlers(&self, message: MessageId, body: Bytes) -> Reply {
+        if message != QUERY {
+            return self.query(message, body);
+        }
+        let query = Envelope::decode(&body).ok_or_else(malformed)?;
+        match self.table.entity_with_items(query.id)? {
+            Some((record, table)) => Self { kinds: self.kinds.clone(), table }.answer(&query, Some(&record)),
+            None => self.answer(&query, None),
+        }
+    }
+
+    fn page(&self, scan: &Scan) -> Result<Page, TableError> {
         let (mut page, mut len) = (Page::default(), 0);
-        for record in self.table.read().entities(&scan.prefix, &scan.after) {
+        for record in self.table.entities(&scan.prefix, &scan.after) {
+            let record = record?;
             page.more = len > PAGE_LEN_MAX.min(scan.len_max as usize);
             if page.more {
                 break;
@@ -77,14 +92,13 @@ impl EntityStore {
             len += item.len();
             page.items.push(Bytes::copy_from_slice(item));
         }
-        page
+        Ok(page)
     }
 
-    fn count(&self, prefix: &str) -> u64 {
-        let reader = self.table.read();
+    fn count(&self, prefix: &str) -> Result<u64, TableError> {
         match prefix.split_once('/') {
-            Some((kind, "")) => reader.entity_counts().get(kind).copied().unwrap_or(0),
-            _ => reader.entities(prefix, "").count() as u64,
+            Some((kind, "")) => Ok(self.table.entity_counts()?.get(kind).copied().unwrap_or(0)),
+            _ => self.table.entities(prefix, "").try_fold(0, |count, record| record.map(|_| count + 1)),
         }
     }
 }
@@ -104,7 +118,7 @@ impl StateMachine for EntityStore {
     }
 
     fn snapshot(&self) -> Result<Bytes, String> {
-        Ok(self.table.committed().encode_entities().into())
+        Ok(self.table.committed().encode_entities().ok_or("the entities are in files")?.into())
     }
 
     /// Only a new replica reads a snapshot, and it drops its table after an error.
@@ -117,12 +131,12 @@ impl StateMachine for EntityStore {
         match message {
             QUERY => {
                 let query = Envelope::decode(&body).ok_or_else(malformed)?;
-                let stored = self.table.read().entity(query.id).cloned();
+                let stored = self.table.entity(query.id)?;
                 self.answer(&query, stored.as_ref())
             }
-            GET => Ok(self.table.read().entity(text()?).cloned().map(Bytes::from_owner).unwrap_or_default()),
-            SCAN => encode_reply(&self.page(&codec::decode_body(&body).map_err(|_| malformed())?)),
-            COUNT => encode_reply(&self.count(text()?)),
+            GET => Ok(self.table.entity(text()?)?.map(Bytes::from_owner).unwrap_or_default()),
+            SCAN => encode_reply(&self.page(&codec::decode_body(&body).map_err(|_| malformed())?)?),
+            COUNT => encode_reply(&self.count(text()?)?),
             _ => Err(malformed()),
         }
     }

@@ -8,7 +8,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::entities::EntityRecord;
+use tumen_core::entities::{EntityRecord, split_id};
+use tumen_core::wire::stable_hash;
 
 use super::kind::EntityKinds;
 use crate::table::Table;
@@ -21,25 +22,60 @@ const CHECKED_AT_ONCE: usize = 128;
 const CHECKED_LEN_MAX: usize = 128 << 10;
 /// Number of unreadable entities in one partition that are logged.
 const LOGGED_MAX: usize = 3;
+/// Number of unreadable entities in one partition that are counted.
+const FOUND_MAX: usize = 65_536;
 
 pub(super) struct UnreadableEntities {
     kinds: EntityKinds,
     /// Number of places in the table that are left.
     unchecked: usize,
+    /// Once the table has files: the id after which the check continues. It is taken while a reader thread has it.
+    after: Option<String>,
     next_round: Instant,
-    found: Mutex<foldhash::HashSet<EntityRecord>>,
+    /// Their ids, each with a hash of its state.
+    found: Mutex<foldhash::HashMap<Box<str>, u64>>,
 }
 
 impl UnreadableEntities {
     pub(super) fn new(kinds: EntityKinds, table: &Table) -> Self {
-        let (unchecked, next_round) = (table.read().entity_places(), Instant::now() + CHECK_EVERY);
-        Self { kinds, unchecked, next_round, found: Mutex::default() }
+        let (reader, next_round) = (table.read(), Instant::now() + CHECK_EVERY);
+        let unchecked = reader.entity_places().max(reader.has_files().into());
+        Self { kinds, unchecked, after: None, next_round, found: Mutex::default() }
+    }
+
+    /// Returns the id after which the next entities have to be read from a table with files, if a round is due.
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<String> {
+        self.after.take_if(|_| now >= self.next_round)
+    }
+
+    /// Reads the entities of one round.
+    pub(super) fn read_round(table: &Table, after: &str) -> Vec<EntityRecord> {
+        let mut len = 0;
+        let fits = |record: &EntityRecord| {
+            let fits = len < CHECKED_LEN_MAX;
+            len += record.state().len();
+            fits
+        };
+        table.entities("", after).map_while(Result::ok).take(CHECKED_AT_ONCE).take_while(fits).collect()
+    }
+
+    /// Checks those of them that have not changed since.
+    pub(super) fn handle_round(&mut self, table: &Table, now: Instant, records: &[EntityRecord]) {
+        for record in records {
+            if self.error_of(record).is_some() {
+                table.entity(record.id()).into_iter().flatten().for_each(|present| self.check(&present));
+            }
+        }
+        (self.after, self.next_round) = (records.last().map(|last| last.id().to_owned()), now + CHECK_EVERY);
     }
 
     /// Runs a round of checks if one is due. Returns the time of the next one.
     pub(super) fn check_next(&mut self, table: &Table, now: Instant) -> Option<Instant> {
+        if self.unchecked > 0 && table.read().has_files() {
+            (self.unchecked, self.after) = (0, Some(String::new()));
+        }
         if self.unchecked == 0 {
-            return None;
+            return self.after.as_ref().map(|_| self.next_round);
         }
         if now >= self.next_round {
             let mut len = 0;
@@ -61,45 +97,52 @@ impl UnreadableEntities {
     pub(super) fn check(&self, stored: &EntityRecord) {
         let Ok(kind) = self.kinds.get(stored.kind_and_key().0) else { return };
         let mut found = self.found();
-        if found.contains(stored) {
+        if found.contains_key(stored.id()) || found.len() >= FOUND_MAX {
             return;
         }
-        let checked = catch_unwind(AssertUnwindSafe(|| kind.code.check(stored)));
-        let Err(why) = checked.unwrap_or_else(|_| Err("reading it panicked".into())) else { return };
+        let Some(why) = self.error_of(stored) else { return };
         if found.len() < LOGGED_MAX {
             tracing::error!(
                 entity = ?stored.id(), error = why,
                 "entity cannot be read, its calls fail: deploy a version that reads it, or use `tumen entity`"
             );
         }
-        found.insert(stored.clone());
+        found.insert(stored.id().into(), hash_of(stored));
         kind.counters.unreadable.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn error_of(&self, stored: &EntityRecord) -> Option<String> {
+        let kind = self.kinds.get(stored.kind_and_key().0).ok()?;
+        let checked = catch_unwind(AssertUnwindSafe(|| kind.code.check(stored)));
+        checked.unwrap_or_else(|_| Err("reading it panicked".into())).err()
     }
 
     /// An entity was changed or deleted. A change of its reminders alone leaves it unreadable.
     pub(super) fn handle_replaced(&mut self, record: &EntityRecord) {
         let found = self.found.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let is_new =
-            |former: &EntityRecord| (former.version(), former.state()) != (record.version(), record.state());
-        if !found.is_empty() && found.get(record).is_some_and(is_new) {
-            found.remove(record);
-            self.uncount(record);
+        if !found.is_empty() && found.get(record.id()).is_some_and(|former| *former != hash_of(record)) {
+            found.remove(record.id());
+            self.uncount(record.id());
         }
     }
 
-    fn uncount(&self, record: &EntityRecord) {
-        if let Ok(kind) = self.kinds.get(record.kind_and_key().0) {
+    fn uncount(&self, id: &str) {
+        if let Ok(kind) = self.kinds.get(split_id(id).unwrap_or_default().0) {
             kind.counters.unreadable.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    fn found(&self) -> MutexGuard<'_, foldhash::HashSet<EntityRecord>> {
+    fn found(&self) -> MutexGuard<'_, foldhash::HashMap<Box<str>, u64>> {
         self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for UnreadableEntities {
     fn drop(&mut self) {
-        self.found().iter().for_each(|record| self.uncount(record));
+        self.found().keys().for_each(|id| self.uncount(id));
     }
+}
+
+fn hash_of(record: &EntityRecord) -> u64 {
+    stable_hash(record.state()) ^ u64::from(record.version())
 }

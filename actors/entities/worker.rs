@@ -63,6 +63,7 @@ impl Actor for EntityWorker {
                     slot,
                     lease_guard: self.lease_guard.clone(),
                     router: self.router.clone(),
+                    active_len_max: self.replication.memory_budget().active(),
                     waiting: Arc::clone(&self.waiting),
                 };
                 let alarm = Alarm::new(myself, || PartitionWorkerMsg::Alarm);

@@ -69,10 +69,16 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
             .map_err(|error| StartError::Store(error.to_string()))?,
         None => raft_node::open_store(settings.data_dir.as_deref(), &settings.name, &clock, if_damaged)?,
     };
+    let (budget, default) = (settings.capacity.budget(), replication::Config::default());
     let config = replication::Config {
+        // With files, a replica that is further behind receives the rows that changed.
+        catch_up_bytes: match settings.storage() {
+            Some(_) => default.catch_up_bytes.min(budget.kept_logs() as usize / 2),
+            None => default.catch_up_bytes,
+        },
         snapshot_every_entries: TRUNCATE_AFTER_ENTRIES,
         key_retention: settings.key_retention,
-        ..replication::Config::default()
+        ..default
     };
     let id = NodeBoot::new(settings.name.clone(), store.boot());
     let serving_log = ServingLog::new(id.clone(), clock);
@@ -89,8 +95,13 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     let data_dir = settings.storage();
     let has_disk = data_dir.is_some();
     let meter = Meter::new(settings.capacity, settings.data_dir.clone(), has_disk);
-    let replicas =
-        LoadedReplicas::load(data_dir, &settings.name, (&kinds, cluster_kinds.clone()), &config, clock);
+    let replicas = LoadedReplicas::load(
+        data_dir,
+        &settings.name,
+        (&kinds, cluster_kinds.clone()),
+        (&config, budget),
+        clock,
+    );
     let replicas = replicas.await.map_err(|error| StartError::Store(error.to_string()))?;
     let stored_cluster = founding::stored_cluster(&store, &replicas);
     let was_interrupted = stored_cluster.is_none() && consensus::has_raft_state(&store);

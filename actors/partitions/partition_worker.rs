@@ -148,6 +148,10 @@ impl PartitionWorker {
                 let Some(log) = &state.log else {
                     return self.handle_batch(&mut state.worker, slot, &mut batch, &mut context).await;
                 };
+                if let Some(prefetch) = state.worker.prefetch(&batch) {
+                    prefetch.await;
+                    context.now = self.lease_guard.now();
+                }
                 let handled =
                     self.handle_replicated(&mut state.worker, (slot, log), batch, &mut context).await;
                 log.flush();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tumen_core::ids::{Epoch, GroupId, NodeName, PartitionId};
 use tumen_core::partitions::identity::LogPosition;
@@ -36,8 +37,11 @@ pub struct ReplicaReads {
     replication: Replication,
     snapshots: Snapshots,
     transport: Transport,
+    waiting_reads: Arc<Semaphore>,
 }
 
+/// Number of other nodes' reads that can wait for the disk. Further ones are `Overloaded`.
+const WAITING_MAX: usize = 4096;
 const ANSWERED: u8 = 0;
 const FAILED: u8 = 1;
 /// Number of bytes before the message body.
@@ -46,7 +50,8 @@ const HEADER_LEN: usize = 13;
 impl ReplicaReads {
     /// Creates the reader, which serves reads of other nodes immediately.
     pub fn new(replication: Replication, snapshots: Snapshots, transport: Transport) -> Self {
-        let reads = Self { replication, snapshots, transport };
+        let reads =
+            Self { replication, snapshots, transport, waiting_reads: Arc::new(Semaphore::new(WAITING_MAX)) };
         reads.transport.serve(Service::Replica, Arc::new(reads.clone()));
         reads
     }
@@ -69,7 +74,7 @@ impl ReplicaReads {
         let mut last_failure = CallError::NotReady;
         for node in nodes {
             let result = if node == me {
-                self.read_local(partition, message, body.clone())
+                self.read_local(partition, message, body.clone()).await
             } else {
                 self.read_remote(&node, partition, message, &body, deadline).await
             };
@@ -103,7 +108,22 @@ impl ReplicaReads {
         Ok((partition, nodes))
     }
 
-    fn read_local(
+    async fn read_local(
+        &self,
+        partition: PartitionId,
+        message: MessageId,
+        body: Bytes,
+    ) -> Result<ReplicaReply, CallError> {
+        let Some(table) = self.replication.table_with_files(partition) else {
+            return self.read_now(partition, message, body);
+        };
+        let (this, asked_at) = (self.clone(), Instant::now());
+        let reply = table.run(move |_| this.read_now(partition, message, body)).await?;
+        // The data aged until this task continued.
+        Ok(ReplicaReply { age: reply.age + asked_at.elapsed(), ..reply })
+    }
+
+    fn read_now(
         &self,
         partition: PartitionId,
         message: MessageId,
@@ -158,19 +178,31 @@ impl ReplicaReads {
         body.advance(1);
         let partition = PartitionId { group, index: body.get_u32_le() };
         let message = MessageId(body.get_u64_le());
-        let read = self.read_local(partition, message, body);
-        incoming.reply.send_with(|buffer| match read {
-            Ok(reply) => {
-                buffer.put_u8(ANSWERED);
-                buffer.put_u64_le(reply.position.epoch.0);
-                buffer.put_u64_le(reply.position.sequence);
-                buffer.put_u64_le(u64::try_from(reply.age.as_nanos()).unwrap_or(u64::MAX));
-                buffer.put_slice(&reply.body);
-            }
-            Err(failure) => {
-                buffer.put_u8(FAILED);
-                codec::encode_body_into(&failure, buffer).expect("a failure is small and encodable");
-            }
+        let answer = move |read: Result<ReplicaReply, CallError>| {
+            incoming.reply.send_with(|buffer| match read {
+                Ok(reply) => {
+                    buffer.put_u8(ANSWERED);
+                    buffer.put_u64_le(reply.position.epoch.0);
+                    buffer.put_u64_le(reply.position.sequence);
+                    buffer.put_u64_le(u64::try_from(reply.age.as_nanos()).unwrap_or(u64::MAX));
+                    buffer.put_slice(&reply.body);
+                }
+                Err(failure) => {
+                    buffer.put_u8(FAILED);
+                    codec::encode_body_into(&failure, buffer).expect("a failure is small and encodable");
+                }
+            })
+        };
+        if self.replication.table_with_files(partition).is_none() {
+            return answer(self.read_now(partition, message, body));
+        }
+        let Ok(permit) = Arc::clone(&self.waiting_reads).try_acquire_owned() else {
+            return answer(Err(CallError::Overloaded));
+        };
+        let this = self.clone();
+        crate::task::spawn(async move {
+            answer(this.read_local(partition, message, body).await);
+            drop(permit);
         });
     }
 }

@@ -27,6 +27,7 @@ mod state_parts;
 mod store;
 pub(super) mod transfer;
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -35,6 +36,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tumen_core::cluster::departures::Departures;
 use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::mark::Mark;
+use tumen_core::cluster::member::Member;
 use tumen_core::cluster::recovery::{HeldReplica, Lineage};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
@@ -73,7 +76,7 @@ const EXPORT_WITHIN: Duration = Duration::from_secs(30);
 pub struct Status {
     /// State of each replica.
     pub replicas: Vec<ReplicaStatus>,
-    /// Number of replicas that were damaged on disk when the node started. The other replicas restore them.
+    /// Number of replicas that were found damaged on disk since the node started. The other replicas restore them.
     pub replicas_rebuilt: u64,
     /// Reason why the disk accepts no further writes, if that has happened.
     pub disk_failed: Option<String>,
@@ -98,7 +101,7 @@ impl Replication {
         transport: Transport,
         loaded: LoadedReplicas,
     ) -> Self {
-        let LoadedReplicas { disk, replicas, cluster, replicated_kinds } = loaded;
+        let LoadedReplicas { disk, replicas, cluster, replicated_kinds, budget } = loaded;
         let (owner, has_disk) = ((me.clone(), clock), disk.is_some());
         let shared = Shared {
             transfers: Transfers::new(clock.now(), me.clone(), pace),
@@ -114,6 +117,9 @@ impl Replication {
             epoch_releaser: OnceLock::new(),
             departures: RwLock::default(),
             stalled_disks: Mutex::default(),
+            kept_copies: transfer::kept::KeptCopies::default(),
+            budget,
+            newest_snapshot: arc_swap::ArcSwapOption::default(),
             usage: arc_swap::ArcSwap::default(),
             shortage: tokio::sync::Notify::new(),
             write_gate: crate::capacity::WriteGate::default(),
@@ -149,6 +155,17 @@ impl Replication {
             task::spawn(async move { writing.run_disk_writer(to).await });
             let (trimming, of) = (self.clone(), Arc::clone(disk));
             task::spawn(async move { trimming.run_trimming(of).await });
+            let (checkpoints, of) = (self.clone(), Arc::clone(disk));
+            task::spawn(
+                stopping
+                    .clone()
+                    .run_until_cancelled_owned(async move { checkpoints.run_checkpoints(of).await }),
+            );
+            for len_max in [store::SMALL_MERGE_LEN, u64::MAX] {
+                let (merges, of) = (self.clone(), Arc::clone(disk));
+                let merging = async move { merges.run_merges(of, len_max).await };
+                task::spawn(stopping.clone().run_until_cancelled_owned(merging));
+            }
             let (states, to) = (self.clone(), Arc::clone(disk));
             task::spawn(stopping.run_until_cancelled_owned(async move { states.run_state_writer(to).await }));
         }
@@ -157,6 +174,7 @@ impl Replication {
     /// Ends all tasks.
     pub fn stop(&self) {
         self.shared.stopping.cancel();
+        self.shared.disk.iter().for_each(|disk| disk.files.close());
     }
 
     /// Applies a new snapshot to the replicas. This must happen before any other component acts on the snapshot, so
@@ -166,6 +184,14 @@ impl Replication {
         let encoding = if all_read_names { Encoding::Named } else { Encoding::Positional };
         self.shared.replicas.kinds().common_encoding().set(encoding);
         self.shared.replicas.kinds().common_encoding().set_has_tables(snapshot.has_tables());
+        let has_streams = snapshot.has_tables() && snapshot.all_have(Feature::TableFiles);
+        self.shared.replicas.kinds().common_encoding().set_has_streams(has_streams);
+        let has_disk = |member: &Member| member.info.weight == 0 || !member.info.shows(Mark::InMemory);
+        self.shared
+            .disk
+            .iter()
+            .for_each(|disk| disk.files.set_lifts_limit(snapshot.members.iter().all(has_disk)));
+        self.shared.newest_snapshot.store(Some(Arc::clone(snapshot)));
         self.shared.transfers.set_all_read_frames(snapshot.all_have(Feature::StateFrames));
         if !self.has_replicated_kinds() {
             return;
@@ -309,6 +335,12 @@ impl Replication {
         (reply, position, age)
     }
 
+    /// The table of this node's replica, if reading it may wait for the disk.
+    pub(crate) fn table_with_files(&self, partition: PartitionId) -> Option<crate::table::Table> {
+        self.shared.disk.as_ref()?;
+        Some(self.replica(partition)?.table()).filter(|table| table.read().has_files())
+    }
+
     /// All replicas on this node, and the state of its disk.
     pub fn status(&self) -> Status {
         let status = |replica: Arc<LocalReplica>| ReplicaStatus {
@@ -318,7 +350,11 @@ impl Replication {
         let failed = self.shared.disk.as_ref().and_then(|disk| disk.failed());
         Status {
             replicas: self.replicas().into_iter().map(status).collect(),
-            replicas_rebuilt: self.shared.disk.as_ref().map_or(0, |disk| disk.rebuilt),
+            replicas_rebuilt: self
+                .shared
+                .disk
+                .as_ref()
+                .map_or(0, |disk| disk.rebuilt.load(Ordering::Relaxed)),
             disk_failed: failed.map(ToString::to_string),
         }
     }
@@ -434,7 +470,13 @@ impl Replication {
                 self.perform(&replica, out);
             }
             self.delete_unneeded_replicas();
+            self.shared
+                .newest_snapshot
+                .load()
+                .iter()
+                .for_each(|snapshot| self.replace_damaged_replicas(snapshot));
             if expires {
+                self.expire_kept_copies(now);
                 self.drop_unneeded_transfers();
                 expired = now;
             }

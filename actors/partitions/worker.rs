@@ -40,6 +40,12 @@ pub trait RunningWorker: Send + 'static {
     /// Handles one message completely. The runtime never runs two handlers of a worker at the same time.
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply>;
 
+    /// Returns a future that brings the rows of these messages into memory, if some are only in files.
+    fn prefetch(&mut self, batch: &[super::delivery::Delivery]) -> Option<BoxFuture<'static, ()>> {
+        let _ = batch;
+        None
+    }
+
     /// Returns whether the last message failed before the application's handler began.
     fn has_refused(&self) -> bool {
         false

@@ -45,6 +45,11 @@ impl KindLens {
         add(&mut self.lens, kind, growth);
     }
 
+    /// Returns whether one of these records owns a collection.
+    pub(super) fn is_owned(&self, id: CollectionId) -> bool {
+        self.owners.contains_key(&id)
+    }
+
     /// The items of a collection have grown by this many bytes.
     pub(super) fn handle_items(&mut self, id: CollectionId, growth: i64) {
         if let Some(kind) = self.owners.get(&id) {

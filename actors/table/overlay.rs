@@ -13,7 +13,7 @@ use super::space::AnyRow;
 /// Number of writes for which an idle overlay keeps its memory.
 const KEPT_CAPACITY: usize = 256;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Overlay {
     /// Rises whenever an overlay begins or ends.
     pub(super) number: u64,
@@ -33,7 +33,7 @@ pub(super) struct Overlay {
     pub(super) key_time: u64,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct LoggedItems {
     /// Number of writes that delete all items. While there is one, the committed items are hidden.
     pub(super) clears: usize,
@@ -44,7 +44,13 @@ pub(super) struct LoggedItems {
 impl Overlay {
     /// An empty overlay with the next number.
     pub(super) fn next(&self, rows: &Rows) -> Self {
-        Self { number: self.number + 1, version: rows.version(), key_time: rows.key_time, ..Self::default() }
+        Self { number: self.number + 1, version: rows.version(), key_time: rows.keys.time, ..Self::default() }
+    }
+
+    /// An overlay with the same number that has only these collections.
+    pub(super) fn with_only(&self, ids: impl Iterator<Item = CollectionId>) -> Self {
+        let collections = ids.filter_map(|id| Some((id, self.collections.get(&id)?.clone()))).collect();
+        Self { number: self.number, collections, ..Self::default() }
     }
 
     pub(super) fn push(&mut self, position: LogPosition, write: Write) {

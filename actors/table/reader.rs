@@ -1,27 +1,45 @@
-//! Lookups and scans of a locked table: first in the overlay, then in the committed rows.
+//! The part of a table that is in memory, under its lock: first the overlay, then the write buffers and the cache.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, RangeBounds};
-use std::sync::MutexGuard;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
 
 use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
 use tumen_core::table::{CollectionId, Part, Row, merge};
 
+use super::buffer::Buffer;
+use super::cache::Cacheable;
+use super::collections::is_resident;
 use super::overlay::Overlay;
 use super::reminders::{ByTime, ReminderIndex};
+use super::rows::Rows;
 use super::space::{AnyRow, Space};
+use super::stored::Stored;
 use super::{Contents, TABLE_LEN_MAX};
 
-/// A range of keys.
-pub type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
-
-/// A locked table. The replica applies nothing until it is dropped.
+/// A locked table. The replica applies nothing until it is dropped. It never waits for the disk.
 #[allow(missing_debug_implementations, reason = "it has users' data")]
 pub struct Reader<'a> {
-    contents: MutexGuard<'a, Contents>,
+    pub(super) contents: MutexGuard<'a, Contents>,
     /// Number of the overlay that it should read.
     overlay: Option<u64>,
+}
+
+/// The result of a lookup in memory.
+#[derive(Clone, Debug)]
+pub enum Lookup<R> {
+    /// The row, or that there is none.
+    Found(Option<R>),
+    /// Only the files can tell.
+    InFiles,
+}
+
+/// Entities or values.
+pub(super) trait Keyed: Cacheable {
+    fn logged(overlay: &Overlay) -> &foldhash::HashSet<Self>;
+
+    fn buffered(buffer: &Buffer) -> &Space<Self>;
 }
 
 impl<'a> Reader<'a> {
@@ -34,207 +52,220 @@ impl<'a> Reader<'a> {
         self.overlay.is_some() && self.logged().is_none()
     }
 
+    /// True if rows may be in files. That never ends.
+    #[inline]
+    pub fn has_files(&self) -> bool {
+        self.rows().stored.is_some()
+    }
+
+    /// Rises whenever rows move from memory into files.
+    pub(crate) fn checkpoints(&self) -> u64 {
+        self.stored().map_or(0, |stored| stored.checkpoints)
+    }
+
     /// The record of an entity.
     #[inline]
-    pub fn entity(&self, id: &str) -> Option<&EntityRecord> {
-        get(&self.contents.rows.entities, self.logged().map(|it| &it.entities), id.as_bytes())
+    pub fn entity(&self, id: &str) -> Lookup<EntityRecord> {
+        self.find(id.as_bytes())
     }
 
-    /// The entities whose ids begin with `prefix` and are greater than `after`, in order.
-    pub(crate) fn entities<'b>(
-        &'b self,
-        prefix: &'b str,
-        after: &str,
-    ) -> impl Iterator<Item = &'b EntityRecord> + use<'a, 'b> {
-        let start = if after < prefix {
-            Bound::Included(prefix.as_bytes())
-        } else {
-            Bound::Excluded(after.as_bytes())
+    /// Returns whether a key of the key-value store can be looked up without files.
+    pub fn has_value_in_memory(&self, key: &[u8]) -> bool {
+        let is_cached = |stored: &Arc<Stored>| {
+            self.contents
+                .cache_number
+                .is_some_and(|table| stored.files.cache.get::<Row>(table, key).is_some())
         };
-        let records = scan(&self.contents.rows.entities, self.logged().map(|it| &it.entities), start);
-        records.take_while(move |record| record.id().starts_with(prefix))
+        self.unsaved::<Row>(key).is_some() || self.stored().is_none_or(is_cached)
     }
 
-    /// All entities, in no particular order.
-    pub(crate) fn all_entities(&self) -> impl Iterator<Item = &EntityRecord> {
-        let committed = (0..self.entity_places()).filter_map(|place| self.contents.rows.entities.at(place));
-        let mut logged: Vec<_> = self.logged().into_iter().flat_map(|logged| &logged.entities).collect();
-        logged.sort_unstable();
-        committed
-            .filter(|record| !self.is_logged(record))
-            .chain(logged)
-            .filter(|record| !record.is_deletion())
+    #[inline]
+    pub(super) fn find<R: Keyed>(&self, key: &[u8]) -> Lookup<R> {
+        let row = match (self.unsaved::<R>(key), self.stored()) {
+            (Some(row), _) => row.clone(),
+            (None, None) => return Lookup::Found(None),
+            (None, Some(stored)) => {
+                let cached =
+                    self.contents.cache_number.and_then(|table| stored.files.cache.get::<R>(table, key));
+                let Some(row) = cached else { return Lookup::InFiles };
+                stored.files.hits.fetch_add(1, Ordering::Relaxed);
+                row
+            }
+        };
+        Lookup::Found((!row.is_deletion()).then_some(row))
     }
 
-    /// Number of committed entities.
+    /// The row or the deletion that hides the files.
+    #[inline]
+    pub(super) fn unsaved<R: Keyed>(&self, key: &[u8]) -> Option<&R> {
+        let logged = self.logged().and_then(|logged| R::logged(logged).get(key));
+        logged.or_else(|| self.rows().buffers().find_map(|buffer| R::buffered(buffer).find(key)))
+    }
+
+    /// Returns whether an entity has changed since the last checkpoint.
+    pub(crate) fn is_unsaved(&self, id: &str) -> bool {
+        self.unsaved::<EntityRecord>(id.as_bytes()).is_some()
+    }
+
+    /// One item of a collection.
+    pub fn item(&self, id: CollectionId, key: &[u8]) -> Lookup<Row> {
+        let found = self.item_layers(id).find_map(|layer| layer.find(key).map(Option::<&Row>::cloned));
+        match found {
+            None if self.has_items_in_files(id) => Lookup::InFiles,
+            found => Lookup::Found(found.flatten()),
+        }
+    }
+
+    /// Returns whether a scan of a collection has to read files.
+    pub fn has_items_in_files(&self, id: CollectionId) -> bool {
+        let is_empty_tray = |stored: &Stored| super::is_tray(id) && !stored.totals.trays.contains_key(&id.0);
+        self.stored().is_some_and(|stored| !is_resident(id) && !is_empty_tray(stored))
+            && !self.item_layers(id).any(|layer| layer.is_cleared())
+    }
+
+    /// Number of committed entities in a table without files.
     pub(crate) fn entity_places(&self) -> usize {
-        self.contents.rows.entities.len()
+        self.rows().buffer.entities.len()
     }
 
     /// The entity at this place. A cursor that counts down from [`Self::entity_places`] meets all that were committed then.
     pub(crate) fn entity_at(&self, place: usize) -> Option<&EntityRecord> {
-        self.entity(self.contents.rows.entities.at(place)?.id())
+        let id = self.rows().buffer.entities.at(place)?.key();
+        self.unsaved::<EntityRecord>(id).filter(|record| !record.is_deletion())
     }
 
-    /// Number of entities by kind.
-    pub(crate) fn entity_counts(&self) -> BTreeMap<&str, u64> {
-        let rows = &self.contents.rows;
-        let mut counts: BTreeMap<&str, u64> =
-            rows.counts.iter().map(|(kind, count)| (&**kind, *count)).collect();
+    /// Number of entities by kind. `None`: the table has files.
+    pub(crate) fn entity_counts(&self) -> Option<BTreeMap<String, u64>> {
+        let buffer = (!self.has_files()).then_some(&self.rows().buffer)?;
+        let mut counts: BTreeMap<String, u64> =
+            buffer.counts.iter().map(|(kind, count)| (kind.to_string(), *count)).collect();
         for record in self.logged().into_iter().flat_map(|logged| &logged.entities) {
-            let count = counts.entry(record.kind_and_key().0).or_default();
-            *count = *count + u64::from(!record.is_deletion())
-                - u64::from(rows.entities.get(record.key()).is_some());
+            super::recount(&mut counts, record, buffer.entities.get(record.key()).is_some());
         }
-        counts
+        Some(counts)
     }
 
-    /// The entities that have reminders, with the time of their first one, the earliest first.
+    /// The entities in memory that have reminders, with the time of their first one, the earliest first.
     pub(crate) fn reminders(&self) -> impl Iterator<Item = &(UnixMillis, EntityRecord)> {
-        let (committed, logged) = self.by_time(|index| &index.due);
-        merge(
-            committed.iter().filter(|(_, record)| !self.is_logged(record)),
-            logged.into_iter().flatten(),
-            false,
-        )
+        let [logged, buffered, frozen] =
+            self.by_time(|index| &index.due).map(|index| index.into_iter().flatten());
+        let is_newest = |(_, record): &&(UnixMillis, EntityRecord)| self.is_newest(record);
+        merge(merge(frozen.filter(is_newest), buffered.filter(is_newest), false), logged, false)
     }
 
-    /// The entities with a reminder that was scheduled after this time by the wall clock.
+    /// The entities in memory with a reminder that was scheduled after this time by the wall clock.
     pub(crate) fn scheduled_after(&self, time: UnixMillis) -> impl Iterator<Item = &EntityRecord> {
-        let (committed, logged) = self.by_time(|index| &index.scheduled);
-        let is_after = move |(at, _): &&(UnixMillis, EntityRecord)| *at > time;
+        let indexes = self.by_time(|index| &index.scheduled).into_iter().flatten();
+        let late = indexes.flat_map(move |index| index.iter().rev().take_while(move |(at, _)| *at > time));
+        late.map(|(_, record)| record).filter(|record| self.is_newest(record))
+    }
+
+    /// The time of the first reminder in files, and one after which none of them was scheduled.
+    pub(crate) fn stored_reminder_times(&self) -> Option<(UnixMillis, UnixMillis)> {
+        let totals = &self.stored()?.totals;
+        Some((totals.first_due?, totals.scheduled_max.unwrap_or(UnixMillis(0))))
+    }
+
+    fn by_time(&self, order: fn(&ReminderIndex) -> &ByTime) -> [Option<&ByTime>; 3] {
+        let (rows, logged) = (self.rows(), self.logged().map(|logged| &logged.reminders));
+        [logged, Some(&rows.buffer.reminders), rows.frozen.as_ref().map(|it| &it.buffer.reminders)]
+            .map(|index| index.map(order))
+    }
+
+    fn is_newest(&self, record: &EntityRecord) -> bool {
+        self.unsaved::<EntityRecord>(record.key()).is_some_and(|newest| newest.is(record))
+    }
+
+    /// Number of letters in the tray of delayed or dead ones.
+    pub(crate) fn letter_count(&self, tray: CollectionId) -> usize {
+        let logged = self.logged().and_then(|logged| logged.collections.get(&tray));
         let committed =
-            committed.iter().rev().take_while(is_after).filter(|(_, record)| !self.is_logged(record));
-        committed.chain(logged.into_iter().flatten().rev().take_while(is_after)).map(|(_, record)| record)
+            if logged.is_some_and(|it| it.clears > 0) { 0 } else { self.rows().tray_size(tray).0 };
+        let (deleted, added): (Vec<_>, Vec<_>) =
+            logged.into_iter().flat_map(|it| &it.items).partition(|item| item.is_deletion());
+        (committed + added.len()).saturating_sub(deleted.len())
     }
 
-    fn by_time(&self, order: fn(&ReminderIndex) -> &ByTime) -> (&ByTime, Option<&ByTime>) {
-        (order(&self.contents.rows.reminders), self.logged().map(|logged| order(&logged.reminders)))
-    }
-
-    fn is_logged(&self, record: &EntityRecord) -> bool {
-        self.logged().is_some_and(|logged| logged.entities.contains(record))
-    }
-
-    /// The items of a collection in this range, which must not end before its start.
-    pub fn items<'b>(
-        &'b self,
-        id: CollectionId,
-        bounds: Bounds<'_>,
-        is_descending: bool,
-    ) -> Box<dyn Iterator<Item = &'b Row> + 'b> {
-        let logged = self.logged().and_then(|logged| logged.collections.get(&id));
-        let committed =
-            self.contents.rows.collections.get(&id).filter(|_| logged.is_none_or(|it| it.clears == 0));
-        let committed = committed.map(|it| it.items.range::<[u8], _>(bounds)).unwrap_or_default();
-        let logged = logged.map(|it| it.items.range::<[u8], _>(bounds)).unwrap_or_default();
-        match is_descending {
-            true => Box::new(merge(committed.rev(), logged.rev(), true).filter(|item| !item.is_deletion())),
-            false => Box::new(merge(committed, logged, false).filter(|item| !item.is_deletion())),
-        }
-    }
-
-    /// All items of a collection, in order.
-    pub(crate) fn all_items(&self, id: CollectionId) -> impl Iterator<Item = &Row> {
-        self.items(id, (Bound::Unbounded, Bound::Unbounded), false)
-    }
-
-    /// One item of a collection.
-    pub(crate) fn item(&self, id: CollectionId, key: &[u8]) -> Option<&Row> {
-        let logged = self.logged().and_then(|logged| logged.collections.get(&id));
-        match logged.and_then(|logged| logged.items.get(key)) {
-            Some(item) => (!item.is_deletion()).then_some(item),
-            None if logged.is_some_and(|logged| logged.clears > 0) => None,
-            None => self.contents.rows.collections.get(&id)?.items.get(key),
-        }
-    }
-
-    /// Number of items in a collection.
-    pub(crate) fn item_count(&self, id: CollectionId) -> usize {
-        let logged = self.logged().and_then(|logged| logged.collections.get(&id));
-        let committed =
-            self.contents.rows.collections.get(&id).filter(|_| logged.is_none_or(|it| it.clears == 0));
-        let count = committed.map_or(0, |it| it.items.len());
-        logged.into_iter().flat_map(|it| &it.items).fold(count, |count, item| {
-            count + usize::from(!item.is_deletion())
-                - usize::from(committed.is_some_and(|it| it.items.contains(item)))
-        })
-    }
-
-    /// Length of the committed items of a collection, in bytes.
-    pub(crate) fn committed_len(&self, id: CollectionId) -> usize {
-        self.contents.rows.collections.get(&id).map_or(0, |collection| collection.stored_len)
-    }
-
-    /// A row of the key-value store.
-    #[inline]
-    pub fn value(&self, key: &[u8]) -> Option<&Row> {
-        get(&self.contents.rows.values, self.logged().map(|it| &it.values), key)
-    }
-
-    /// The rows of the key-value store from this key on, in order.
-    pub fn values<'b>(&'b self, start: Bound<&[u8]>) -> impl Iterator<Item = &'b Row> + use<'a, 'b> {
-        scan(&self.contents.rows.values, self.logged().map(|it| &it.values), start)
+    /// Length of the committed letters in that tray, in bytes.
+    pub(crate) fn letters_len(&self, tray: CollectionId) -> usize {
+        self.rows().tray_size(tray).1
     }
 
     /// Newest version of any value of the key-value store.
     pub fn version(&self) -> u64 {
-        self.logged().map_or_else(|| self.contents.rows.version(), |logged| logged.version)
+        self.logged().map_or_else(|| self.rows().version(), |logged| logged.version)
     }
 
     /// A row of the runtime.
     pub(crate) fn runtime_row(&self, key: &[u8]) -> Option<&Row> {
-        get(&self.contents.rows.runtime, self.logged().map(|it| &it.runtime), key)
+        let logged = self.logged().and_then(|logged| logged.runtime.get(key));
+        logged.or_else(|| self.rows().keys.rows.get(key)).filter(|row| !row.is_deletion())
     }
 
     /// The committed idempotency keys that no logged entry changes, with their times, the oldest first.
     pub(crate) fn keys_by_time(&self) -> impl Iterator<Item = &(u64, Row)> {
         let is_logged = |row: &Row| self.logged().is_some_and(|logged| logged.runtime.contains(row));
-        self.contents.rows.keys_by_time.iter().filter(move |(_, row)| !is_logged(row))
+        self.rows().keys.by_time.iter().filter(move |(_, row)| !is_logged(row))
     }
 
     /// Newest time of the idempotency keys' clock.
     pub(crate) fn key_time(&self) -> u64 {
-        self.logged().map_or(self.contents.rows.key_time, |logged| logged.key_time)
+        self.logged().map_or(self.rows().keys.time, |logged| logged.key_time)
     }
 
     /// Length of a part in bytes. A row that is logged and replaces another one counts in addition to it.
     pub fn stored_len(&self, part: Part) -> usize {
-        self.contents.rows.stored_len(part) + self.logged().map_or(0, |logged| logged.stored_len(part))
+        self.rows().stored_len(part) + self.logged_len(part)
     }
 
-    /// Number of bytes by which a part may still grow, if it has at most `len_max`.
+    /// Number of bytes by which a part may still grow, if it has at most `len_max`. Where every member has a disk, only the
+    /// rows count that never reach a file.
     pub fn room(&self, part: Part, len_max: usize) -> usize {
-        let all: usize =
-            [Part::Entities, Part::Values, Part::Runtime].map(|part| self.stored_len(part)).iter().sum();
-        len_max.saturating_sub(self.stored_len(part)).min(TABLE_LEN_MAX.saturating_sub(all))
+        let is_lifted = self.stored().is_some_and(|stored| stored.files.lifts_limit());
+        let len = |part| match is_lifted {
+            true => self.rows().resident_len(part) + self.logged_len(part),
+            false => self.stored_len(part),
+        };
+        let all: usize = [Part::Entities, Part::Values, Part::Runtime].map(len).iter().sum();
+        len_max.saturating_sub(len(part)).min(TABLE_LEN_MAX.saturating_sub(all))
+    }
+
+    fn logged_len(&self, part: Part) -> usize {
+        self.logged().map_or(0, |logged| logged.stored_len(part))
     }
 
     #[inline]
-    fn logged(&self) -> Option<&Overlay> {
+    pub(super) fn rows(&self) -> &Rows {
+        &self.contents.rows
+    }
+
+    #[inline]
+    pub(super) fn stored(&self) -> Option<&Arc<Stored>> {
+        self.rows().stored.as_ref()
+    }
+
+    #[inline]
+    pub(super) fn logged(&self) -> Option<&Overlay> {
         Some(&self.contents.overlay).filter(|overlay| Some(overlay.number) == self.overlay)
     }
 }
 
-#[inline]
-fn get<'a, R: AnyRow>(
-    committed: &'a Space<R>,
-    logged: Option<&'a foldhash::HashSet<R>>,
-    key: &[u8],
-) -> Option<&'a R> {
-    match logged.and_then(|logged| logged.get(key)) {
-        Some(row) => (!row.is_deletion()).then_some(row),
-        None => committed.get(key),
+impl Keyed for EntityRecord {
+    fn logged(overlay: &Overlay) -> &foldhash::HashSet<Self> {
+        &overlay.entities
+    }
+
+    fn buffered(buffer: &Buffer) -> &Space<Self> {
+        &buffer.entities
     }
 }
 
-fn scan<'a, R: AnyRow>(
-    committed: &'a Space<R>,
-    logged: Option<&'a foldhash::HashSet<R>>,
-    start: Bound<&[u8]>,
-) -> impl Iterator<Item = &'a R> + use<'a, R> {
-    let is_in_range = |row: &&R| RangeBounds::<[u8]>::contains(&(start, Bound::Unbounded), row.key());
-    let mut logged: Vec<&R> = logged.into_iter().flatten().filter(is_in_range).collect();
-    logged.sort_unstable();
-    merge(committed.from(start), logged.into_iter(), false).filter(|row| !row.is_deletion())
+impl Keyed for Row {
+    fn logged(overlay: &Overlay) -> &foldhash::HashSet<Self> {
+        &overlay.values
+    }
+
+    fn buffered(buffer: &Buffer) -> &Space<Self> {
+        &buffer.values
+    }
 }

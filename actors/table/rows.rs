@@ -1,110 +1,82 @@
-//! The committed rows of a replica, with the indexes and counters that follow from them.
+//! The committed rows of a replica, and their state snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use tumen_core::entities::EntityRecord;
+use tumen_core::entities::mail::Tray;
 use tumen_core::partitions::session::key_rows;
 use tumen_core::table::values::ValueRow;
-use tumen_core::table::{CollectionId, Part, Row, Write, collections, put_sized, take_sized};
+use tumen_core::table::{History, Part, Row, Write, put_sized, take_sized};
 
 use super::Lens;
-use super::kind_lens::KindLens;
-use super::reminders::ReminderIndex;
-use super::space::{AnyRow, Space};
+use super::buffer::Buffer;
+use super::collections::{self, Collections, is_resident};
+use super::space::Space;
+use super::stored::Stored;
 
-/// A deleted collection with more items is freed on another thread.
-const FREED_AT_ONCE: usize = 1024;
-/// Length of a collection in a state snapshot without its items, in bytes.
-const COLLECTION_LEN: usize = 21;
-
-/// The committed rows of a replica. A clone shares their bytes.
+/// The committed rows of a replica. A clone shares each part until that changes.
 #[derive(Clone, Default)]
 pub struct Rows {
-    pub(super) entities: Space<EntityRecord>,
-    pub(super) reminders: ReminderIndex,
-    /// Number of entities by kind.
-    pub(super) counts: BTreeMap<Box<str>, u64>,
-    pub(super) collections: foldhash::HashMap<CollectionId, Collection>,
-    collections_len: usize,
-    kind_lens: KindLens,
-    pub(super) values: Space<Row>,
+    pub(super) buffer: Arc<Buffer>,
+    /// The buffer before it, while a checkpoint writes it.
+    pub(super) frozen: Option<Frozen>,
+    /// `None`: the buffer has all rows.
+    pub(super) stored: Option<Arc<Stored>>,
+    /// The collections that stay in memory.
+    pub(super) resident: Arc<Collections>,
+    pub(super) keys: Arc<Keys>,
     /// Newest version of any value.
-    version: u64,
-    pub(super) runtime: Space<Row>,
-    /// Idempotency keys by the time of their rows.
-    pub(super) keys_by_time: BTreeSet<(u64, Row)>,
-    /// Newest time in the row of a key or of their clock.
-    pub(super) key_time: u64,
+    pub(super) version: u64,
+    pub(super) history: History,
 }
 
+/// A write buffer at the position of its checkpoint.
+#[derive(Clone)]
+pub(super) struct Frozen {
+    pub(super) buffer: Arc<Buffer>,
+    pub(super) sequence: u64,
+    pub(super) version: u64,
+    pub(super) history: History,
+}
+
+/// The rows of the runtime. They stay in memory.
 #[derive(Clone, Default)]
-pub(super) struct Collection {
-    pub(super) items: BTreeSet<Row>,
-    pub(super) stored_len: usize,
+pub(super) struct Keys {
+    pub(super) rows: Space<Row>,
+    /// Idempotency keys by the time of their rows.
+    pub(super) by_time: BTreeSet<(u64, Row)>,
+    /// Newest time in the row of a key or of their clock.
+    pub(super) time: u64,
 }
 
 impl Rows {
+    /// The rows of a table that has only these files.
+    pub(crate) fn of(stored: Arc<Stored>) -> Self {
+        let (version, history) = (stored.totals.version, stored.totals.history.clone());
+        Self { stored: Some(stored), version, history, ..Self::default() }
+    }
+
+    /// Its files, if it has any.
+    pub(crate) const fn stored(&self) -> Option<&Arc<Stored>> {
+        self.stored.as_ref()
+    }
+
     pub(super) fn apply(&mut self, write: Write) {
+        let has_files = self.stored.is_some();
         match write {
-            Write::Entity(record) => self.apply_entity(&record),
-            Write::Item(id, item) => self.apply_item(id, item),
-            Write::Clear(id) => self.clear(id),
+            Write::Entity(record) => Arc::make_mut(&mut self.buffer).apply_entity(&record, has_files),
+            Write::Item(id, item) if is_resident(id) => {
+                _ = Arc::make_mut(&mut self.resident).apply(id, item, false);
+            }
+            Write::Item(id, item) => Arc::make_mut(&mut self.buffer).apply_item(id, item, has_files),
+            Write::Clear(id) if is_resident(id) => _ = Arc::make_mut(&mut self.resident).clear(id, false),
+            Write::Clear(id) => Arc::make_mut(&mut self.buffer).clear(id, has_files),
             Write::Value(row) => {
-                self.raise_version(ValueRow::of(&row).unwrap_or_default().version);
-                self.values.apply(row);
+                self.version = self.version.max(ValueRow::of(&row).unwrap_or_default().version);
+                Arc::make_mut(&mut self.buffer).values.apply(row, has_files);
             }
-            Write::Runtime(row) => self.apply_runtime(row),
+            Write::Runtime(row) => Arc::make_mut(&mut self.keys).apply(row),
         }
-    }
-
-    fn apply_entity(&mut self, record: &EntityRecord) {
-        let former = self.entities.apply(record.clone());
-        former.iter().for_each(|former| self.reminders.remove(former));
-        self.reminders.insert(record);
-        let len_of = |id| self.collections.get(&id).map_or(0, |collection| collection.stored_len);
-        self.kind_lens.handle_record(former.as_ref(), record, len_of);
-        if former.is_some() == record.is_deletion() {
-            let kind = record.kind_and_key().0;
-            match self.counts.get_mut(kind) {
-                Some(count) if record.is_deletion() => *count -= 1,
-                Some(count) => *count += 1,
-                None => drop(self.counts.insert(kind.into(), 1)),
-            }
-        }
-    }
-
-    fn apply_item(&mut self, id: CollectionId, item: Row) {
-        let collection = self.collections.entry(id).or_default();
-        let (added, former) = match item.is_deletion() {
-            true => (0, collection.items.take(&item)),
-            false => (item.stored_len(), collection.items.replace(item)),
-        };
-        let removed = former.as_ref().map_or(0, Row::stored_len);
-        collection.stored_len = collection.stored_len + added - removed;
-        self.collections_len = self.collections_len + added - removed;
-        self.kind_lens.handle_items(id, added as i64 - removed as i64);
-        if collection.items.is_empty() {
-            self.collections.remove(&id);
-        }
-    }
-
-    fn clear(&mut self, id: CollectionId) {
-        let Some(collection) = self.collections.remove(&id) else { return };
-        self.collections_len -= collection.stored_len;
-        self.kind_lens.handle_items(id, -(collection.stored_len as i64));
-        if collection.items.len() > FREED_AT_ONCE && tokio::runtime::Handle::try_current().is_ok() {
-            crate::task::spawn_blocking(move || drop(collection));
-        }
-    }
-
-    fn apply_runtime(&mut self, row: Row) {
-        if let Some(former) = self.runtime.apply(row.clone())
-            && let Some(time) = key_rows::time_of_key(&former)
-        {
-            self.keys_by_time.remove(&(time, former));
-        }
-        self.key_time = self.key_time.max(key_time_in(&row));
-        self.keys_by_time.extend(key_rows::time_of_key(&row).map(|time| (time, row)));
     }
 
     /// Newest version of any value of the key-value store.
@@ -112,68 +84,111 @@ impl Rows {
         self.version
     }
 
-    pub(super) fn raise_version(&mut self, version: u64) {
-        self.version = self.version.max(version);
+    /// The rows of the key-value store, in order. `None`: some may be in files.
+    pub fn sorted_values(&self) -> Option<Vec<&Row>> {
+        self.stored.is_none().then(|| self.buffer.values.to_sorted())
     }
 
-    pub(super) fn take_values(&mut self) -> (Space<Row>, u64) {
-        (std::mem::take(&mut self.values), self.version)
+    /// The write buffers, the newest first.
+    #[inline]
+    pub(super) fn buffers(&self) -> impl Iterator<Item = &Arc<Buffer>> {
+        std::iter::once(&self.buffer).chain(self.frozen.as_ref().map(|frozen| &frozen.buffer))
     }
 
-    pub(super) fn set_values(&mut self, values: (Space<Row>, u64)) {
-        (self.values, self.version) = values;
-    }
-
-    /// The rows of the key-value store, in order.
-    pub fn sorted_values(&self) -> Vec<&Row> {
-        self.values.to_sorted()
-    }
-
-    /// Approximate length of one part in a state snapshot, in bytes.
-    pub(super) fn stored_len(&self, part: Part) -> usize {
-        match part {
+    /// Approximate length of one part in a state snapshot, in bytes. A row in a file that a buffer replaces still counts.
+    pub(crate) fn stored_len(&self, part: Part) -> usize {
+        let totals = self.stored.as_ref().map(|stored| &stored.totals);
+        let movable = match part {
             Part::Entities => {
-                self.entities.stored_len() + self.collections_len + COLLECTION_LEN * self.collections.len()
+                self.buffers().map(|it| it.entities_len()).sum::<usize>()
+                    + totals.map_or(0, |it| it.entities_len as usize)
             }
-            // Their snapshot has longer lengths than their rows.
-            Part::Values => self.values.stored_len() + 11 * self.values.len(),
-            Part::Runtime => self.runtime.stored_len(),
+            Part::Values => {
+                self.buffers().map(|it| it.values_len()).sum::<usize>()
+                    + totals.map_or(0, |it| it.values_len as usize)
+            }
+            Part::Runtime => 0,
+        };
+        movable + self.resident_len(part)
+    }
+
+    /// The share of [`Self::stored_len`] that never reaches a file.
+    pub(super) fn resident_len(&self, part: Part) -> usize {
+        match part {
+            Part::Entities => self.resident.stored_len(),
+            Part::Values => 0,
+            Part::Runtime => self.keys.rows.stored_len(),
         }
     }
 
     /// The size of each kind that has rows.
     pub(super) fn lens(&self) -> Lens {
-        let entities = self.kind_lens.lens.iter().map(|(kind, len)| (kind.clone(), *len));
-        let owned: u64 = self.kind_lens.lens.values().sum();
+        let mut lens = BTreeMap::<Arc<str>, u64>::new();
+        let totals = self.stored.as_ref().map(|stored| &stored.totals);
+        let in_files =
+            totals.iter().flat_map(|it| &it.kind_lens).map(|(kind, len)| (kind.as_str().into(), *len));
+        let buffered =
+            self.buffers().flat_map(|it| &it.kind_lens.lens).map(|(kind, len)| (kind.clone(), *len));
+        in_files.chain(buffered).for_each(|(kind, len)| *lens.entry(kind).or_default() += len);
+        let letters: usize = [Tray::DELAYED, Tray::DEAD].map(|tray| self.tray_size(tray).1).iter().sum();
         let built_in = [
-            ("kv", self.stored_len(Part::Values) as u64),
-            (
-                "tumen.messages",
-                ((self.entities.stored_len() + self.collections_len) as u64).saturating_sub(owned),
-            ),
-            ("tumen.keys", self.runtime.stored_len() as u64),
+            ("kv", self.stored_len(Part::Values)),
+            ("tumen.messages", letters + self.resident.items_len),
+            ("tumen.keys", self.stored_len(Part::Runtime)),
         ];
-        let built_in = built_in.into_iter().filter(|(_, len)| *len > 0).map(|(kind, len)| (kind.into(), len));
-        entities.filter(|(_, len)| *len > 0).chain(built_in).collect()
+        lens.into_iter()
+            .chain(built_in.map(|(kind, len)| (kind.into(), len as u64)))
+            .filter(|(_, len)| *len > 0)
+            .collect()
+    }
+
+    /// Number and length of the letters in a tray that can be in files. There, a deleted letter counts with the average
+    /// length.
+    pub(super) fn tray_size(&self, tray: tumen_core::table::CollectionId) -> (usize, usize) {
+        let in_files = self.stored.as_ref().and_then(|stored| stored.totals.trays.get(&tray.0));
+        let (mut count, mut len) = in_files.map_or((0, 0), |(count, len)| (*count as usize, *len as usize));
+        let oldest_first = self.frozen.iter().map(|frozen| &frozen.buffer).chain([&self.buffer]);
+        for collection in oldest_first.filter_map(|buffer| buffer.collections.by_id.get(&tray)) {
+            let deleted = if collection.is_cleared { count } else { collection.deleted_elsewhere.min(count) };
+            let deleted_len = if deleted == count { len } else { len / count * deleted };
+            (count, len) =
+                (count - deleted + collection.items.len(), len - deleted_len + collection.stored_len);
+        }
+        (count, len)
     }
 
     /// Serialises entities and collections as a list of changes. Equal rows have equal bytes. Without collections this is
-    /// the format of 0.1.1.
-    pub(crate) fn encode_entities(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(self.stored_len(Part::Entities));
-        self.entities.to_sorted().into_iter().for_each(|record| put_sized(&mut bytes, record.as_bytes()));
-        for (id, collection) in self.collections.iter().collect::<BTreeMap<_, _>>() {
-            bytes.extend(((COLLECTION_LEN - 4 + collection.stored_len) as u32).to_le_bytes());
-            collections::put_items(&mut bytes, *id, &collection.items);
+    /// the format of 0.1.1. `None`: some may be in files.
+    pub(crate) fn encode_entities(&self) -> Option<Vec<u8>> {
+        self.stored.is_none().then(|| {
+            let mut bytes = Vec::with_capacity(self.stored_len(Part::Entities));
+            self.buffer
+                .entities
+                .to_sorted()
+                .into_iter()
+                .for_each(|record| put_sized(&mut bytes, record.as_bytes()));
+            collections::encode([&self.buffer.collections, &*self.resident], &mut bytes);
+            bytes
+        })
+    }
+
+    /// As [`Self::encode_entities`], for the rows of a part that never reach a file.
+    pub(crate) fn encode_resident(&self, part: Part) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.resident_len(part));
+        match part {
+            Part::Entities => collections::encode([&*self.resident], &mut bytes),
+            Part::Values => {}
+            Part::Runtime => {
+                self.keys.rows.to_sorted().into_iter().for_each(|row| put_sized(&mut bytes, row.as_bytes()))
+            }
         }
         bytes
     }
 
-    /// As [`Self::encode_entities`], for the rows of the runtime.
-    pub(crate) fn encode_runtime(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(self.stored_len(Part::Runtime));
-        self.runtime.to_sorted().into_iter().for_each(|row| put_sized(&mut bytes, row.as_bytes()));
-        bytes
+    /// The same rows without those of [`Self::encode_resident`].
+    #[must_use]
+    pub(crate) fn without_resident(self) -> Self {
+        Self { resident: Arc::default(), keys: Arc::default(), ..self }
     }
 
     /// Applies a list of changes. `None`: it is damaged, or has a later format.
@@ -183,6 +198,18 @@ impl Rows {
             part.decode(take_sized(&mut bytes)?, &mut version, |write| self.apply(write))?;
         }
         Some(())
+    }
+}
+
+impl Keys {
+    fn apply(&mut self, row: Row) {
+        if let Some(former) = self.rows.apply(row.clone(), false)
+            && let Some(time) = key_rows::time_of_key(&former)
+        {
+            self.by_time.remove(&(time, former));
+        }
+        self.time = self.time.max(key_time_in(&row));
+        self.by_time.extend(key_rows::time_of_key(&row).map(|time| (time, row)));
     }
 }
 

@@ -10,6 +10,9 @@ use indexmap::IndexSet;
 use tumen_core::entities::EntityRecord;
 use tumen_core::table::Row;
 
+/// Memory of a row besides its bytes.
+pub(super) const ROW_OVERHEAD: usize = 56;
+
 /// A row: it borrows as its key, and `as_ref` returns all its bytes.
 pub(super) trait AnyRow: Borrow<[u8]> + AsRef<[u8]> + Clone + Hash + Ord {
     fn is_deletion(&self) -> bool;
@@ -48,17 +51,27 @@ pub(super) struct Space<R> {
     /// The same rows from the first scan on. A tree costs each change about twenty memory accesses.
     sorted: OnceLock<BTreeSet<R>>,
     stored_len: usize,
+    /// The deletions that hide rows in files. They are apart, so that no scan has to pass them.
+    deleted: Deletions<R>,
 }
 
 impl<R> Default for Space<R> {
     fn default() -> Self {
-        Self { rows: IndexSet::default(), sorted: OnceLock::new(), stored_len: 0 }
+        Self {
+            rows: IndexSet::default(),
+            sorted: OnceLock::new(),
+            stored_len: 0,
+            deleted: Deletions::default(),
+        }
     }
 }
 
 impl<R: AnyRow> Space<R> {
-    /// Stores or deletes a row, and returns the former one.
-    pub(super) fn apply(&mut self, row: R) -> Option<R> {
+    /// Stores or deletes a row, and returns the former one. `has_files`: the key may have an older row elsewhere.
+    pub(super) fn apply(&mut self, row: R, has_files: bool) -> Option<R> {
+        if has_files {
+            self.deleted.apply(&row);
+        }
         let former = if row.is_deletion() {
             self.sorted.get_mut().map(|sorted| sorted.remove(row.key()));
             let former = self.rows.swap_take(row.key());
@@ -80,6 +93,22 @@ impl<R: AnyRow> Space<R> {
         self.rows.get(key)
     }
 
+    /// The row of a key, or its deletion.
+    #[inline]
+    pub(super) fn find(&self, key: &[u8]) -> Option<&R> {
+        self.rows.get(key).or_else(|| self.deleted.rows.get(key))
+    }
+
+    /// Estimate of its memory in bytes.
+    pub(super) fn memory_len(&self) -> usize {
+        self.stored_len + ROW_OVERHEAD * self.len() + self.deleted.memory_len
+    }
+
+    /// All rows and deletions, in no particular order.
+    pub(super) fn writes(&self) -> impl Iterator<Item = &R> {
+        self.rows.iter().chain(&self.deleted.rows)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.rows.len()
     }
@@ -99,10 +128,39 @@ impl<R: AnyRow> Space<R> {
         sorted.range::<[u8], _>((start, Bound::Unbounded))
     }
 
-    /// All rows in order, without keeping a tree.
+    /// All rows and deletions in order, without keeping a tree.
     pub(super) fn to_sorted(&self) -> Vec<&R> {
-        let mut rows: Vec<_> = self.rows.iter().collect();
+        let mut rows: Vec<_> = self.writes().collect();
         rows.sort_unstable();
         rows
+    }
+}
+
+/// The keys whose last write is a deletion.
+#[derive(Clone)]
+pub(super) struct Deletions<R> {
+    pub(super) rows: foldhash::HashSet<R>,
+    /// Estimate of their memory in bytes.
+    pub(super) memory_len: usize,
+}
+
+impl<R> Default for Deletions<R> {
+    fn default() -> Self {
+        Self { rows: foldhash::HashSet::default(), memory_len: 0 }
+    }
+}
+
+impl<R: AnyRow> Deletions<R> {
+    #[inline]
+    pub(super) fn apply(&mut self, row: &R) {
+        if row.is_deletion() {
+            if self.rows.insert(row.clone()) {
+                self.memory_len += row.stored_len() + ROW_OVERHEAD;
+            }
+        } else if !self.rows.is_empty()
+            && let Some(former) = self.rows.take(row.key())
+        {
+            self.memory_len -= former.stored_len() + ROW_OVERHEAD;
+        }
     }
 }

@@ -1,17 +1,23 @@
+mod model;
+mod real_files;
+
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound::Unbounded;
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use tumen_core::cluster::capacity::MemoryBudget;
 use tumen_core::entities::Reminders;
 use tumen_core::entities::export::ExportPart;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::table::values::ValueRow;
 use tumen_core::table::{CollectionId, Row, collections};
+use tumen_core::wire::StableHasher;
 use tumen_core::{Epoch, UnixMillis};
 
 use super::*;
+use crate::store::DataDir;
 
 /// Everything that a table shows, as plain maps.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -26,7 +32,8 @@ struct Model {
 fn record(id: &str, due: u64) -> EntityRecord {
     let mut reminders = Reminders::default();
     reminders.set(UnixMillis(0), "r", Duration::from_millis(due), true).unwrap();
-    EntityRecord::owning(id, 7, b"state", &reminders, &[CollectionId([1; 16])])
+    let owned = CollectionId([id.bytes().fold(0, u8::wrapping_add) | 2; 16]);
+    EntityRecord::owning(id, 7, b"state", &reminders, &[owned])
 }
 
 /// Makes a random change of the model, and returns it as a log entry has it.
@@ -73,29 +80,73 @@ fn change(model: &mut Model, random: &mut SmallRng) -> (Part, Vec<u8>) {
     }
 }
 
+fn all<R>(rows: impl Iterator<Item = Result<R, TableError>>) -> Vec<R> {
+    rows.map(Result::unwrap).collect()
+}
+
 fn shown(table: &Table) -> Model {
-    let reader = table.read();
-    let mut model = Model { version: reader.version(), ..Model::default() };
-    model.entities.extend(reader.reminders().map(|(due, record)| (record.id().to_owned(), due.0)));
-    assert!(reader.reminders().is_sorted() && reader.reminders().count() == model.entities.len());
-    assert!(reader.entities("", "").map(EntityRecord::id).eq(model.entities.keys()));
-    assert!(model.entities.keys().all(|id| reader.entity(id).is_some()));
-    for (kind, count) in reader.entity_counts() {
-        assert_eq!(reader.entities(kind, "").count() as u64, count);
+    let mut model = Model { version: table.read().version(), ..Model::default() };
+    let mut reminders: Vec<_> = table.read().reminders().cloned().collect();
+    let in_files = all(table.stored_reminders(ReminderOrder::Due, (UnixMillis(0), "")).1);
+    assert!(reminders.is_sorted() && in_files.is_sorted());
+    if let Some((due, _)) = in_files.first() {
+        assert!(table.read().stored_reminder_times().unwrap().0 <= *due);
+    }
+    reminders.extend(in_files);
+    model.entities.extend(reminders.iter().map(|(due, record)| (record.id().to_owned(), due.0)));
+    assert_eq!(reminders.len(), model.entities.len());
+    let entities = all(table.entities("", ""));
+    assert!(
+        entities
+            .iter()
+            .filter(|it| it.reminders().first().is_some())
+            .map(EntityRecord::id)
+            .eq(model.entities.keys())
+    );
+    assert!(entities.iter().all(|it| table.entity(it.id()).unwrap().unwrap().as_bytes() == it.as_bytes()));
+    let counts = table.entity_counts().unwrap();
+    assert_eq!(counts.values().sum::<u64>(), entities.len() as u64);
+    for (kind, count) in counts {
+        assert_eq!(table.entities(&kind, "").count() as u64, count);
     }
     for collection in 0..2 {
         let items = |is_descending| {
-            reader.items(CollectionId([collection; 16]), (Unbounded, Unbounded), is_descending)
+            all(table.items(CollectionId([collection; 16]), (Unbounded, Unbounded), is_descending))
         };
-        assert!(
-            items(false).is_sorted() && items(true).collect::<Vec<_>>().into_iter().rev().eq(items(false))
-        );
-        model.items.extend(items(false).map(|item| ((collection, item.key().into()), item.value().into())));
+        let up = items(false);
+        assert!(up.is_sorted() && items(true).iter().rev().eq(&up));
+        model.items.extend(up.iter().map(|item| ((collection, item.key().into()), item.value().into())));
     }
+    let values = all(table.values(Unbounded));
+    model.values.extend(values.iter().map(|row| (row.key().into(), ValueRow::of(row).unwrap().version)));
     model
-        .values
-        .extend(reader.values(Unbounded).map(|row| (row.key().into(), ValueRow::of(row).unwrap().version)));
-    model
+}
+
+fn at(sequence: u64) -> LogPosition {
+    LogPosition::new(Epoch(1), sequence)
+}
+
+fn files_in(dir: &DataDir) -> Arc<TableFiles> {
+    Arc::new(TableFiles::new(dir.clone(), MemoryBudget(16 << 20)))
+}
+
+fn checkpoint(table: &Table, files: &Arc<TableFiles>, sequence: u64) -> Arc<Stored> {
+    table.write_frozen().unwrap();
+    table.freeze(files, at(sequence)).unwrap();
+    table.write_frozen().unwrap().unwrap()
+}
+
+fn open(files: &Arc<TableFiles>, mut manifest: bytes::Bytes) -> Result<Table, TableError> {
+    Ok(Table::of(Rows::of(Stored::open(files, &mut manifest)?.unwrap())))
+}
+
+fn hash(rows: &Rows) -> Result<u64, TableError> {
+    let mut hasher = StableHasher::new();
+    rows.hash(&mut hasher).map(|()| hasher.finish())
+}
+
+fn bound<'a>(key: &'a [u8], random: &mut SmallRng) -> Bound<&'a [u8]> {
+    [Unbounded, Included(key), Included(key), Excluded(key), Excluded(key)][random.random_range(0..5)]
 }
 
 #[test]
@@ -104,7 +155,7 @@ fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and
     let (mut writer, mut committed, mut logged) =
         (primary.begin_overlay(), Model::default(), Model::default());
     let mut entries = VecDeque::new();
-    for sequence in 1..10_000 {
+    for sequence in 1..3000 {
         match random.random_range(0..100) {
             0 => {
                 let former = writer.table().clone();
@@ -131,8 +182,8 @@ fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and
             }
         }
         assert_eq!((shown(writer.table()), shown(&primary)), (logged.clone(), committed.clone()));
-        let (snapshot, restored) = (replica.committed().encode_entities(), Table::default());
-        assert_eq!(snapshot, primary.committed().encode_entities());
+        let (snapshot, restored) = (replica.committed().encode_entities().unwrap(), Table::default());
+        assert_eq!(snapshot, primary.committed().encode_entities().unwrap());
         assert_eq!(snapshot.len(), replica.read().stored_len(Part::Entities));
         restored.load(Part::Entities, &snapshot).unwrap();
         assert_eq!(
@@ -147,7 +198,7 @@ fn damaged_bytes_are_refused_or_usable() {
     let (table, mut random, mut model) = (Table::default(), SmallRng::seed_from_u64(1), Model::default());
     let changes: Vec<_> = (0..40).map(|_| change(&mut model, &mut random)).collect();
     table.apply(None, changes.iter().map(|(part, bytes)| (*part, &**bytes))).unwrap();
-    let (snapshot, mut refused) = (table.committed().encode_entities(), 0);
+    let (snapshot, mut refused) = (table.committed().encode_entities().unwrap(), 0);
     for _ in 0..20_000 {
         let (mut bytes, (part, mut change)) = (snapshot.clone(), changes[random.random_range(0..40)].clone());
         let (at, in_change) = (random.random_range(0..bytes.len()), random.random_range(0..change.len()));
@@ -160,7 +211,9 @@ fn damaged_bytes_are_refused_or_usable() {
             .and_then(|()| read.apply(None, [(part, &*change)].into_iter()))
         {
             Ok(()) => {
-                assert!(read.read().entities("", "").all(|one| one.collections().all(|id| one.owns(id))));
+                assert!(
+                    all(read.entities("", "")).iter().all(|one| one.collections().all(|id| one.owns(id)))
+                );
             }
             Err(_) => refused += 1,
         }

@@ -7,6 +7,7 @@
 //! ```
 
 mod budget;
+mod memory_budget;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,6 +17,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::budget::{Budget, DiskUsage, MemoryUsage, MemoryWatch};
+pub use self::memory_budget::{MemoryBudget, Pressure};
 use super::health::Reason;
 use super::snapshot::Snapshot;
 use crate::ids::{GroupId, NodeName, PartitionId};

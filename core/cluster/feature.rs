@@ -40,11 +40,13 @@ pub enum Feature {
     Tables,
     /// The node relays between two others, and accepts relayed sessions.
     Relays,
+    /// The node receives a table as a stream of rows, and hashes tables row by row.
+    TableFiles,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -59,6 +61,7 @@ impl Feature {
         Self::MovableIds,
         Self::Tables,
         Self::Relays,
+        Self::TableFiles,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -78,6 +81,7 @@ impl Feature {
             Self::MovableIds => "movable-ids",
             Self::Tables => "tables",
             Self::Relays => "relays",
+            Self::TableFiles => "table-files",
         }
     }
 

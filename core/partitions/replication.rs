@@ -69,6 +69,8 @@ pub struct Config {
     /// Number of entries that a replica keeps before its newest state snapshot, so that others can catch up from the
     /// log. Default 4,096. A primary without a disk keeps only those that a replica lacks.
     pub keep_entries: u64,
+    /// Number of bytes that a primary's log keeps for a replica that catches up. Default 16 MiB.
+    pub catch_up_bytes: usize,
     /// Number of entries after which the next state snapshot is due. Default 65,536.
     pub snapshot_every_entries: u64,
     /// Minimum time for which a primary keeps an idempotency key. Default 1 h.
@@ -88,6 +90,7 @@ impl Default for Config {
             heartbeat_every: Duration::from_millis(500),
             sends_commit_index_at_once: false,
             keep_entries: 4096,
+            catch_up_bytes: 16 << 20,
             snapshot_every_entries: 65_536,
             key_retention: Duration::from_secs(3600),
         }

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::clock::random_u64;
-use tumen_actors::table::{Bounds, Table};
+use tumen_actors::table::{Bounds, Lookup, Table, TableError, is_empty};
 use tumen_core::encoding::{self, rewrite};
 use tumen_core::partitions::entry::CHANGES_LEN_MAX;
 use tumen_core::partitions::request::CallError;
@@ -117,46 +116,66 @@ impl Items {
         Ok(())
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Row>> {
-        Ok(self.read((Bound::Included(key), Bound::Included(key)), false, 1)?.pop())
+    /// An item of a collection that is not stored yet.
+    pub(super) fn get_unstored(&self, key: &[u8]) -> Option<Row> {
+        self.lock().changes.get(key).cloned()
+    }
+
+    pub(super) async fn get(&self, key: &[u8]) -> Result<Option<Row>> {
+        if let Some(changed) = self.get_unstored(key) {
+            return Ok(Some(changed).filter(|row| !row.is_deletion()));
+        }
+        let Some((id, table)) = self.stored()? else { return Ok(None) };
+        let found = table.read().item(id, key);
+        let item = match found {
+            Lookup::Found(item) => item,
+            Lookup::InFiles => {
+                let key = key.to_vec();
+                table.run(move |table| table.item(id, &key)).await.map_err(CallError::from)?
+            }
+        };
+        check_fence(&table).map(|()| item)
     }
 
     /// The first or the last `limit` items in a range of keys.
-    pub(super) fn read(&self, bounds: Bounds<'_>, is_descending: bool, limit: usize) -> Result<Vec<Row>> {
-        match bounds {
-            (Bound::Included(start), Bound::Included(end)) if start <= end => {}
-            (
-                Bound::Included(start) | Bound::Excluded(start),
-                Bound::Included(end) | Bound::Excluded(end),
-            ) if start >= end => {
-                return Ok(Vec::new());
-            }
-            _ => {}
+    pub(super) async fn read(
+        &self,
+        bounds: Bounds<'_>,
+        is_descending: bool,
+        limit: usize,
+    ) -> Result<Vec<Row>> {
+        if is_empty(bounds) {
+            return Ok(Vec::new());
         }
-        let inner = self.lock();
-        let reader = match (inner.id, &inner.table) {
-            (None, _) => None,
-            (Some(id), Some(table)) => Some((id, table.read())),
-            (Some(_), None) => return Err(Error::rejected(NOT_MOVABLE)),
+        let changes = self.changes_in(bounds, is_descending, limit);
+        let Some((id, table)) = self.stored()? else {
+            return combine(std::iter::empty(), changes, is_descending, limit);
         };
-        if reader.as_ref().is_some_and(|(_, reader)| reader.is_fenced()) {
-            return Err(CallError::Fenced { changed: false }.into());
-        }
-        let stored = reader.iter().flat_map(|(id, reader)| reader.items(*id, bounds, is_descending));
+        let stored = table.items(id, bounds, is_descending);
+        let (read, has_files) =
+            (move || combine(stored, changes, is_descending, limit), table.read().has_items_in_files(id));
+        let rows = if has_files { table.run(|_| read()).await } else { read() };
+        check_fence(&table).and(rows)
+    }
+
+    /// The handler's changes in a range, as far as the first `limit` items can depend on them.
+    fn changes_in(&self, bounds: Bounds<'_>, is_descending: bool, mut limit: usize) -> Vec<Row> {
+        let inner = self.lock();
         let mut changes = inner.changes.range::<[u8], _>(bounds);
         let changes = std::iter::from_fn(|| if is_descending { changes.next_back() } else { changes.next() });
-        let (mut rows, mut len) = (Vec::new(), 0);
-        for row in merge(stored, changes, is_descending).filter(|row| !row.is_deletion()).take(limit) {
-            len += row.as_bytes().len();
-            if len > READ_LEN_MAX {
-                let count = rows.len();
-                return Err(Error::rejected(format!(
-                    "one read of a collection returns at most {READ_LEN_MAX} bytes, which are {count} of these items; read fewer"
-                )));
-            }
-            rows.push(row.clone());
-        }
-        Ok(rows)
+        let counts = |row: &&Row| {
+            limit.checked_sub(usize::from(!row.is_deletion())).map(|left| limit = left).is_some()
+        };
+        changes.take_while(counts).cloned().collect()
+    }
+
+    /// The place of its stored items, if it has any.
+    fn stored(&self) -> Result<Option<(CollectionId, Table)>> {
+        let inner = self.lock();
+        inner
+            .id
+            .map(|id| Ok((id, inner.table.clone().ok_or_else(|| Error::rejected(NOT_MOVABLE))?)))
+            .transpose()
     }
 
     pub(super) fn describe(&self, name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -228,4 +247,32 @@ pub(super) fn decode_item<T: Serialize + DeserializeOwned>(row: &Row) -> Result<
             "an item cannot be read: {why}; it stays stored; deploy a version that reads it, or remove it"
         ))
     })
+}
+
+/// A table whose epoch has ended shows another primary's rows.
+fn check_fence(table: &Table) -> Result<()> {
+    if table.read().is_fenced() { Err(CallError::Fenced { changed: false }.into()) } else { Ok(()) }
+}
+
+/// The first `limit` items after these changes.
+fn combine(
+    stored: impl Iterator<Item = Result<Row, TableError>>,
+    changes: Vec<Row>,
+    is_descending: bool,
+    limit: usize,
+) -> Result<Vec<Row>> {
+    let (mut rows, mut len, mut failure) = (Vec::new(), 0, None);
+    let stored = stored.map_while(|row| row.map_err(|error| failure = Some(error)).ok());
+    for row in merge(stored, changes.into_iter(), is_descending).filter(|row| !row.is_deletion()).take(limit)
+    {
+        len += row.as_bytes().len();
+        if len > READ_LEN_MAX {
+            let count = rows.len();
+            return Err(Error::rejected(format!(
+                "one read of a collection returns at most {READ_LEN_MAX} bytes, which are {count} of these items; read fewer"
+            )));
+        }
+        rows.push(row);
+    }
+    failure.map_or(Ok(rows), |error| Err(CallError::from(error).into()))
 }

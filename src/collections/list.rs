@@ -53,23 +53,23 @@ impl<T: Serialize + DeserializeOwned> List<T> {
     /// Removes the last item and returns it.
     pub async fn pop(&mut self) -> Result<Option<T>> {
         let last = self.len().saturating_sub(1);
-        let item = self.0.get(last)?;
+        let item = self.0.get(last).await?;
         self.truncate(last).map(|()| item)
     }
 
     /// Returns the item with this index, or `None` if the list is shorter.
     pub async fn get(&self, index: usize) -> Result<Option<T>> {
-        self.0.get(index)
+        self.0.get(index).await
     }
 
     /// Replaces the item with this index, which must exist.
     pub async fn set(&mut self, index: usize, item: &T) -> Result<()> {
-        self.0.set(index, item)
+        self.0.set(index, item).await
     }
 
     /// Returns the items in a range of indexes. The range may reach beyond the end.
     pub async fn range(&self, range: impl RangeBounds<usize>) -> Result<Vec<T>> {
-        self.0.range(&range)
+        self.0.range(range).await
     }
 }
 

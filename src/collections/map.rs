@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 use std::fmt;
 use std::marker::PhantomData;
-use std::ops::RangeBounds;
+use std::ops::{Bound, RangeBounds};
 
 use serde::de::{self, DeserializeOwned, MapAccess, Visitor};
 use serde::ser::{self, SerializeMap};
@@ -55,7 +55,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.items.get(&bytes_of(key))?.as_ref().map(decode_item).transpose()
+        self.items.get(&bytes_of(key)).await?.as_ref().map(decode_item).transpose()
     }
 
     /// Returns whether a key has a value.
@@ -63,7 +63,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        Ok(self.items.get(&bytes_of(key))?.is_some())
+        Ok(self.items.get(&bytes_of(key)).await?.is_some())
     }
 
     /// Sets the value of a key. Returns whether the key is new.
@@ -71,7 +71,8 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (row, is_new) = self.row_for(&bytes_of(key), value)?;
+        let key = bytes_of(key);
+        let (row, is_new) = Self::row_for(&key, value, self.items.get(&key).await?.as_ref())?;
         self.items.write(row)?;
         self.items.len += u64::from(is_new);
         Ok(is_new)
@@ -82,7 +83,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Some(former) = self.items.get(&bytes_of(key))? else { return Ok(false) };
+        let Some(former) = self.items.get(&bytes_of(key)).await? else { return Ok(false) };
         self.items.write(Row::deletion(former.key()))?;
         self.items.len -= 1;
         if self.is_empty() {
@@ -93,31 +94,38 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
 
     /// Returns the first `limit` entries in a range of keys, in ascending order.
     pub async fn range(&self, range: impl RangeBounds<K>, limit: usize) -> Result<Vec<(K, V)>> {
-        self.read(&range, false, limit)
+        self.read(bounds_of(&range), false, limit).await
     }
 
     /// Returns the last `limit` entries in a range of keys, in descending order.
     pub async fn range_rev(&self, range: impl RangeBounds<K>, limit: usize) -> Result<Vec<(K, V)>> {
-        self.read(&range, true, limit)
+        self.read(bounds_of(&range), true, limit).await
     }
 
-    fn read(&self, range: &impl RangeBounds<K>, is_descending: bool, limit: usize) -> Result<Vec<(K, V)>> {
-        let (start, end) = (range.start_bound().map(bytes_of), range.end_bound().map(bytes_of));
+    async fn read(
+        &self,
+        [start, end]: [Bound<Vec<u8>>; 2],
+        is_descending: bool,
+        limit: usize,
+    ) -> Result<Vec<(K, V)>> {
         let bounds = (start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice));
-        self.items.read(bounds, is_descending, limit)?.iter().map(decode_entry).collect()
+        self.items.read(bounds, is_descending, limit).await?.iter().map(decode_entry).collect()
     }
 
     /// Returns the row that sets a key, and whether the key is new.
-    fn row_for(&self, key: &[u8], value: &V) -> Result<(Row, bool)> {
+    fn row_for(key: &[u8], value: &V, former: Option<&Row>) -> Result<(Row, bool)> {
         if key.len() > KEY_LEN_MAX {
             return Err(Error::rejected(format!(
                 "the key of a map has at most {KEY_LEN_MAX} bytes, not {}",
                 key.len()
             )));
         }
-        let former = self.items.get(key)?;
-        Ok((encode_item(key, value, former.as_ref())?, former.is_none()))
+        Ok((encode_item(key, value, former)?, former.is_none()))
     }
+}
+
+fn bounds_of<K: Key>(range: &impl RangeBounds<K>) -> [Bound<Vec<u8>>; 2] {
+    [range.start_bound().map(bytes_of), range.end_bound().map(bytes_of)]
 }
 
 fn bytes_of<Q: AsKey + ?Sized>(key: &Q) -> Vec<u8> {
@@ -189,7 +197,9 @@ impl<'de, K: Key + DeserializeOwned, V: Serialize + DeserializeOwned> Visitor<'d
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {
         while let Some((key, value)) = entries.next_entry::<K, V>()? {
-            let (row, is_new) = self.0.row_for(&bytes_of(&key), &value).map_err(de::Error::custom)?;
+            let key = bytes_of(&key);
+            let (row, is_new) = Map::<K, V>::row_for(&key, &value, self.0.items.get_unstored(&key).as_ref())
+                .map_err(de::Error::custom)?;
             self.0.items.write_unchecked(row);
             self.0.items.len += u64::from(is_new);
         }

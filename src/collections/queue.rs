@@ -52,18 +52,18 @@ impl<T: Serialize + DeserializeOwned> Queue<T> {
 
     /// Removes the oldest item and returns it.
     pub async fn pop(&mut self) -> Result<Option<T>> {
-        let item = self.0.get(0)?;
+        let item = self.0.get(0).await?;
         self.discard(1).map(|()| item)
     }
 
     /// Returns the oldest item.
     pub async fn peek(&self) -> Result<Option<T>> {
-        self.0.get(0)
+        self.0.get(0).await
     }
 
     /// Returns the items in a range of places, where 0 is the oldest. The range may reach beyond the end.
     pub async fn range(&self, range: impl RangeBounds<usize>) -> Result<Vec<T>> {
-        self.0.range(&range)
+        self.0.range(range).await
     }
 }
 

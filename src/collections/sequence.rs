@@ -52,18 +52,20 @@ impl<T> Sequence<T> {
     }
 
     /// The rows in a range, as far as it is within the sequence.
-    fn rows(&self, range: &impl RangeBounds<usize>) -> Result<Vec<Row>> {
-        let index = |bound: Bound<&usize>, is_end: bool| match bound {
+    async fn rows(&self, (start, end): (Bound<usize>, Bound<usize>)) -> Result<Vec<Row>> {
+        let index = |bound: Bound<usize>, is_end: bool| match bound {
             Bound::Included(index) => index.saturating_add(is_end.into()).min(self.len()),
             Bound::Excluded(index) => index.saturating_add((!is_end).into()).min(self.len()),
             Bound::Unbounded => self.len() * usize::from(is_end),
         };
-        let Range { start, end } = index(range.start_bound(), false)..index(range.end_bound(), true);
-        let rows = self.items.read(
-            (Bound::Included(&self.key(start)), Bound::Excluded(&self.key(end))),
-            false,
-            usize::MAX,
-        )?;
+        let (start, end) = (index(start, false), index(end, true));
+        let (first, after) = (self.key(start), self.key(end));
+        let rows = match end.saturating_sub(start) {
+            1 => Vec::from_iter(self.items.get(&first).await?),
+            _ => {
+                self.items.read((Bound::Included(&first), Bound::Excluded(&after)), false, usize::MAX).await?
+            }
+        };
         if rows.len() < end.saturating_sub(start) {
             return Err(Error::rejected(
                 "items of this collection are missing, because its restore was not finished; restore the backup again",
@@ -80,19 +82,24 @@ impl<T: Serialize + DeserializeOwned> Sequence<T> {
         Ok(())
     }
 
-    pub(super) fn set(&mut self, index: usize, item: &T) -> Result<()> {
-        let former = self.rows(&(index..=index))?.pop().ok_or_else(|| {
-            Error::rejected(format!("the list has {} items, and none with the index {index}", self.len()))
-        })?;
+    pub(super) async fn set(&mut self, index: usize, item: &T) -> Result<()> {
+        let former =
+            self.rows((Bound::Included(index), Bound::Included(index))).await?.pop().ok_or_else(|| {
+                Error::rejected(format!("the list has {} items, and none with the index {index}", self.len()))
+            })?;
         self.items.write(encode_item(former.key(), item, Some(&former))?)
     }
 
-    pub(super) fn range(&self, range: &impl RangeBounds<usize>) -> Result<Vec<T>> {
-        self.rows(range)?.iter().map(decode_item).collect()
+    pub(super) async fn range(&self, range: impl RangeBounds<usize>) -> Result<Vec<T>> {
+        self.rows((range.start_bound().cloned(), range.end_bound().cloned()))
+            .await?
+            .iter()
+            .map(decode_item)
+            .collect()
     }
 
-    pub(super) fn get(&self, index: usize) -> Result<Option<T>> {
-        Ok(self.range(&(index..=index))?.pop())
+    pub(super) async fn get(&self, index: usize) -> Result<Option<T>> {
+        Ok(self.range(index..=index).await?.pop())
     }
 }
 

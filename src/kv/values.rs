@@ -3,18 +3,25 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use tumen_actors::table::{TABLE_LEN_MAX, Table};
+use tumen_actors::partitions::delivery::Delivery;
+use tumen_actors::table::{Reader, TABLE_LEN_MAX, Table, TableError};
+use tumen_core::encoding::decode_positional;
+use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::table::values::ValueRow;
 use tumen_core::table::{Part, Row, Write, merge};
 
-use super::{Kept, Value};
+use super::{CompareAndSet, Delete, Get, Kept, PAGE_LEN_MAX, Put, Scan, Value};
+use crate::worker::Message;
 
-/// Number of rows that a scan takes from the table at a time.
-const SCANNED_AT_ONCE: usize = 256;
+/// Number of keys that one reader thread looks up.
+const READ_TOGETHER: usize = 16;
 
 /// The state of [`Kv`](super::Kv). Its serialised form is that of 0.1.0: a sorted map, and the newest version.
 #[derive(Default)]
@@ -24,11 +31,12 @@ pub struct Values {
     unlogged: Vec<Row>,
     /// On the primary: the newest version, that of these writes included.
     version: u64,
+    failure: Mutex<Option<TableError>>,
 }
 
 impl Values {
     pub(crate) fn attach_to(&mut self, table: &Table) -> Part {
-        *self = Self { table: table.clone(), unlogged: Vec::new(), version: table.read().version() };
+        *self = Self { table: table.clone(), version: table.read().version(), ..Self::default() };
         Part::Values
     }
 
@@ -47,10 +55,54 @@ impl Values {
         if self.table.is_ahead() { self.version } else { self.table.read().version() }
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<Row> {
+    /// Reads the rows that these messages need from files into the caches, on other threads.
+    pub(crate) fn prefetch(&self, batch: &[Delivery]) -> Option<BoxFuture<'static, ()>> {
+        static IDS: LazyLock<[Vec<MessageId>; 2]> = LazyLock::new(|| {
+            let ids = |names: &[&str]| {
+                names.iter().flat_map(|name| MessageId::all_of(name)).map(|(id, _)| id).collect()
+            };
+            [ids(&[Put::name(), Get::name(), CompareAndSet::name(), Delete::name()]), ids(&[Scan::name()])]
+        });
+        let reader = Some(self.table.read()).filter(Reader::has_files)?;
+        let of_type =
+            |nth: usize| batch.iter().filter(move |it| IDS[nth].contains(&it.message)).map(|it| &it.body);
+        // Each of these messages begins with its key, after the length.
+        let key_of = |body: &Bytes| {
+            let (len, rest) = body.split_first_chunk()?;
+            Some(body.slice_ref(rest.get(..usize::try_from(u64::from_le_bytes(*len)).ok()?)?))
+        };
+        let keys: Vec<_> =
+            of_type(0).filter_map(key_of).filter(|key| !reader.has_value_in_memory(key)).collect();
+        drop(reader);
+        let scans: Vec<Scan> = of_type(1).filter_map(|body| decode_positional(body).ok()).collect();
+        let table = self.table.clone();
+        (!keys.is_empty() || !scans.is_empty()).then(|| {
+            async move {
+                // The handlers meet any error again.
+                let read = |keys: &[Bytes]| {
+                    let keys = keys.to_vec();
+                    table.run(move |table| keys.iter().for_each(|key| drop(table.value(key))))
+                };
+                join_all(keys.chunks(READ_TOGETHER).map(read).collect::<Vec<_>>()).await;
+                for Scan { after } in scans {
+                    table
+                        .run(move |table| {
+                            let rows = table
+                                .values(after.as_deref().map_or(Unbounded, Excluded))
+                                .map_while(Result::ok);
+                            rows.map(|row| row.as_bytes().len()).try_fold(PAGE_LEN_MAX, usize::checked_sub)
+                        })
+                        .await;
+                }
+            }
+            .boxed()
+        })
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Row>, CallError> {
         match self.unlogged.iter().rfind(|row| row.key() == key) {
-            Some(row) => (!row.is_deletion()).then(|| row.clone()),
-            None => self.table.read().value(key).cloned(),
+            Some(row) => Ok((!row.is_deletion()).then(|| row.clone())),
+            None => Ok(self.table.value(key)?),
         }
     }
 
@@ -73,19 +125,24 @@ impl Values {
         }
     }
 
-    /// The rows after this key, in order.
+    /// The rows after this key, in order. They end after an error, which [`Self::take_failure`] then returns.
     pub(super) fn after(&self, key: Option<&[u8]>) -> impl Iterator<Item = Row> + use<'_> {
+        let start = key.map_or(Unbounded, Excluded);
         let unlogged: BTreeMap<_, _> = self.unlogged.iter().map(|row| (row.key(), row)).collect();
-        let mut after = key.map(<[u8]>::to_vec);
-        let next_rows = move || {
-            let (start, reader) = (after.as_deref().map_or(Unbounded, Excluded), self.table.read());
-            let unlogged = unlogged.range::<[u8], _>((start, Unbounded)).map(|(_, row)| *row);
-            let rows: Vec<_> =
-                merge(reader.values(start), unlogged, false).take(SCANNED_AT_ONCE).cloned().collect();
-            after = Some(rows.last()?.key().to_vec());
-            Some(rows)
-        };
-        std::iter::from_fn(next_rows).flatten().filter(|row| !row.is_deletion())
+        let unlogged: Vec<Row> =
+            unlogged.range::<[u8], _>((start, Unbounded)).map(|(_, row)| Row::clone(row)).collect();
+        let stored =
+            self.table.values(start).map_while(|row| row.map_err(|error| *self.failure() = Some(error)).ok());
+        merge(stored, unlogged.into_iter(), false).filter(|row| !row.is_deletion())
+    }
+
+    /// Fails if the rows of [`Self::after`] ended early since the last call.
+    pub(crate) fn take_failure(&self) -> Result<(), CallError> {
+        self.failure().take().map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    fn failure(&self) -> MutexGuard<'_, Option<TableError>> {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -123,11 +180,14 @@ impl Serialize for Values {
             }
         }
 
-        if self.table.is_ahead() {
-            return self.clone().serialize(to);
-        }
-        let (rows, mut fields) = (self.table.committed(), to.serialize_struct("Kv", 2)?);
-        fields.serialize_field("values", &Entries(rows.sorted_values()))?;
+        let rows = self.table.committed();
+        let Some(sorted) = rows.sorted_values().filter(|_| !self.table.is_ahead()) else {
+            let copy = self.clone();
+            self.take_failure().map_err(serde::ser::Error::custom)?;
+            return copy.serialize(to);
+        };
+        let mut fields = to.serialize_struct("Kv", 2)?;
+        fields.serialize_field("values", &Entries(sorted))?;
         fields.serialize_field("version", &rows.version())?;
         fields.end()
     }

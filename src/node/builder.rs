@@ -199,6 +199,7 @@ impl Builder {
         idempotency_retention(Duration) |time| time.show();
         disk_limit(u64) |bytes| format!("{bytes}B");
         memory_limit(u64) |bytes| format!("{bytes}B");
+        memory_budget(u64) |bytes| format!("{bytes}B");
         start_deadline(Duration) |time| time.show();
         stop_deadline(Duration) |time| time.show();
         stop_delay(Duration) |time| time.show();

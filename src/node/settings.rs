@@ -159,6 +159,7 @@ pub(super) fn settings(
         capacity: tumen_actors::capacity::Settings {
             disk_limit: config.disk_limit.map(|size| size.0),
             memory_limit: config.memory_limit.map(|size| size.0),
+            memory_budget: config.memory_budget.map(|size| size.0),
             measures_system: true,
         },
         key_retention: config.idempotency_retention,

@@ -25,6 +25,12 @@ impl Node {
         NodeStorage {
             stored_bytes: usage.stored.total(),
             log_bytes: usage.stored.logs,
+            file_bytes: usage.stored.files.len,
+            cache_bytes: usage.stored.files.cached_len,
+            cache_hits: usage.stored.files.hits,
+            cache_misses: usage.stored.files.misses,
+            memory_bytes: usage.stored.in_memory,
+            memory_budget_bytes: self.runtime().replication().memory_budget().0,
             kinds: usage.stored.kinds.iter().map(|(kind, len)| (kind.to_string(), *len)).collect(),
             largest_partitions: usage
                 .stored

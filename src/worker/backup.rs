@@ -66,6 +66,12 @@ pub trait Backup: Replicated {
     ///
     /// The primary calls the method between two handlers. Other messages to this kind in the partition wait meanwhile.
     fn parts(&self, after: &[u8]) -> impl Iterator<Item = (Vec<u8>, Self::Change)>;
+
+    /// Fails if the last parts ended early, because a file could not be read. Only the built-in key-value store has files.
+    #[doc(hidden)]
+    fn check_parts(&self) -> crate::Result<()> {
+        Ok(())
+    }
 }
 
 /// Requests the parts after a key from a worker.
@@ -147,6 +153,7 @@ pub(super) fn read_parts<W: Backup>(worker: &W, body: Bytes, _: Encoding) -> Rep
         room = room.saturating_sub(len);
         page.parts.push(Part { key: key.into(), change });
     }
+    worker.check_parts().map_err(Error::into_call_error)?;
     encode_backup(&page).map_err(|why| refused(format!("a part {why}")))
 }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
+use tumen_actors::partitions::delivery::Delivery;
 use tumen_actors::partitions::state_machine::{
     ChangeBuffer, Completeness, StateFormat, StateMachine, StoredState as StoredBytes,
 };
@@ -213,6 +214,10 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
         (self.running.cx.has_handler_begun, self.running.cx.is_handling_message) = (false, true);
         self.running.handle(message, body)
+    }
+
+    fn prefetch(&mut self, batch: &[Delivery]) -> Option<BoxFuture<'static, ()>> {
+        self.running.worker.table_values()?.prefetch(batch)
     }
 
     fn has_refused(&self) -> bool {

@@ -38,6 +38,7 @@ mod http_schemas;
 mod idempotency_keys;
 mod kinds;
 mod kinds_on_disk;
+mod large_tables;
 mod lost_nodes;
 mod message_names;
 mod methods;

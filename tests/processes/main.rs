@@ -50,6 +50,7 @@ mod scaling;
 mod security;
 mod signals;
 mod state;
+mod table_files;
 mod telemetry;
 mod views;
 mod watched;

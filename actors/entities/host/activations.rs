@@ -13,9 +13,12 @@ use tokio::time::Instant;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Number;
 
-use crate::entities::kind::{EntityKind, LiveEntity};
+use crate::entities::kind::{EntityKind, Hosting, LiveEntity};
 use crate::entities::timers::TimerCheckpoint;
 use crate::partitions::delivery::Delivery;
+
+/// Memory of an active entity besides its state, in bytes.
+const ACTIVATION_LEN: u64 = 400;
 
 /// The place of an entity while it is active. Another one may get it afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +34,10 @@ pub(super) struct Activations {
 pub(super) struct Activation {
     pub(super) id: Arc<str>,
     pub(super) kind: Arc<EntityKind>,
-    /// Its record at the end of the log.
+    /// Estimate of its memory, as the node's counter has it, in bytes.
+    len: u64,
+    hosting: Arc<Hosting>,
+    /// Its record at the end of the log. Only [`Self::set_stored`] changes it.
     pub(super) stored: Option<EntityRecord>,
     /// `None` while a handler has the object, and before it is loaded.
     pub(super) entity: Option<Box<dyn LiveEntity>>,
@@ -54,6 +60,8 @@ pub(super) struct Activation {
 
 pub(super) enum Cause {
     Call(Box<Delivery>),
+    /// Its record is being read from files.
+    Loading,
     /// A call whose handler has ended.
     Logging,
     /// A letter of its inbox.
@@ -67,7 +75,7 @@ impl Activations {
     pub(super) fn insert(
         &mut self,
         id: &str,
-        kind: Arc<EntityKind>,
+        (kind, hosting): (Arc<EntityKind>, Arc<Hosting>),
         stored: Option<EntityRecord>,
         now: Instant,
     ) -> Place {
@@ -76,7 +84,9 @@ impl Activations {
         let place = Place(self.all.insert(Activation {
             id: Arc::clone(&id),
             kind,
-            stored,
+            len: 0,
+            hosting,
+            stored: None,
             entity: None,
             running: None,
             queue: VecDeque::new(),
@@ -88,6 +98,7 @@ impl Activations {
             stop: None,
         }));
         self.by_id.insert(id, place);
+        self[place].set_stored(stored);
         place
     }
 
@@ -137,6 +148,16 @@ impl IndexMut<Place> for Activations {
 }
 
 impl Activation {
+    pub(super) fn set_stored(&mut self, stored: Option<EntityRecord>) {
+        // The object takes about as much as its record. Rounding spares most writes the shared counter.
+        let len = (ACTIVATION_LEN + 2 * stored.as_ref().map_or(0, |it| it.as_bytes().len()) as u64)
+            .next_multiple_of(128);
+        if len != self.len {
+            self.hosting.active_len.fetch_add(len.wrapping_sub(self.len), Ordering::Relaxed);
+        }
+        (self.stored, self.len) = (stored, len);
+    }
+
     pub(super) fn next_timer(&self) -> Option<Instant> {
         let next = self.entity.as_ref().map_or_else(|| self.timers.next_due(), |entity| entity.next_timer());
         next.filter(|_| self.stop.is_none())
@@ -154,6 +175,7 @@ impl Activation {
 
 impl Drop for Activation {
     fn drop(&mut self) {
+        self.hosting.active_len.fetch_sub(self.len, Ordering::Relaxed);
         self.kind.counters.active.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -140,7 +140,7 @@ impl EntityHost {
                 kind.counters.reminders.fetch_add(1, Ordering::Relaxed);
                 instance.scope().reminders.handle_fired(clock.unix());
             }
-            Cause::Logging | Cause::Timer | Cause::Deactivation => {}
+            Cause::Loading | Cause::Logging | Cause::Timer | Cause::Deactivation => {}
         }
         let is_letter = matches!(cause, Cause::Letter(_));
         let is_message = is_letter || matches!(cause, Cause::Call(_));
@@ -269,7 +269,7 @@ impl EntityHost {
                 activation.entity = entity;
                 if let Some(record) = record {
                     self.records.handle_logged(activation.stored.as_ref(), &record);
-                    activation.stored = Some(record).filter(|record| !record.is_deletion());
+                    activation.set_stored(Some(record).filter(|record| !record.is_deletion()));
                     if self.watches.are_waiting() {
                         let id = Arc::clone(&activation.id);
                         self.wake_watches(&id);

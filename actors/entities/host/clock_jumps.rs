@@ -12,13 +12,17 @@ impl EntityHost {
     pub(super) fn correct_reminders(&mut self) -> Option<Instant> {
         let checked_at = std::mem::replace(&mut self.reminders_checked_at, self.now.0);
         let reader = self.records.read();
-        reader.scheduled_after(UnixMillis(0)).next()?;
+        reader.scheduled_after(UnixMillis(0)).chain(self.stored_reminders.late(&reader)).next()?;
         let now = self.unix();
         // The clock may have jumped at any time since the last check. A period that has ended since then is not skipped.
         let unchecked_ms = u64::try_from((self.now.0 - checked_at).as_millis()).unwrap_or(u64::MAX);
         let since = UnixMillis(now.0.saturating_sub(unchecked_ms));
         // A running handler would overwrite the record. Its entity follows when it has ended.
-        let late = reader.scheduled_after(now).filter(|record| !self.is_busy(record.id()));
+        let late = reader
+            .scheduled_after(now)
+            .chain(self.stored_reminders.late(&reader))
+            .filter(|record| !self.is_busy(record.id()));
+        let late = late.filter(|record| record.reminders().scheduled_at() > Some(now));
         let late: Vec<EntityRecord> = late.take(DUE_AT_ONCE).cloned().collect();
         drop(reader);
         if late.is_empty() {

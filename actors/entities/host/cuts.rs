@@ -2,24 +2,25 @@
 //! letters until a backup has read it. The copy shares its bytes with the table.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::Unbounded;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use tumen_core::entities::EntityRecord;
 use tumen_core::entities::export::ExportPart;
 use tumen_core::entities::mail::requests::{CUT_LOST, CutPage, CutStep, Held};
 use tumen_core::entities::mail::{Number, Tray};
 use tumen_core::partitions::request::{CallError, Reply};
-use tumen_core::table::{CollectionId, Row};
 
 use super::EntityHost;
 use crate::clock::random_u64;
 use crate::codec;
-use crate::entities::exports::{KEPT_FOR, PART_LEN};
+use crate::entities::exports::{KEPT_FOR, PART_LEN, Pages, parts_of};
 use crate::entities::mail::letters;
 use crate::entities::store::{encode_reply, malformed};
-use crate::table::Reader;
+use crate::partitions::delivery::Delivery;
+use crate::table::Table;
 
 /// Number of cuts that a partition keeps. One more replaces the one that would expire first.
 const CUTS_MAX: usize = 4;
@@ -33,7 +34,7 @@ pub(super) struct Cuts(BTreeMap<u64, Cut>);
 struct Cut {
     token: u64,
     stage: Stage,
-    parts: Option<Vec<Part>>,
+    parts: Option<Arc<Mutex<Pages>>>,
     expires_at: Instant,
 }
 
@@ -43,10 +44,10 @@ enum Stage {
     Released,
 }
 
-enum Part {
-    Record(EntityRecord),
-    Items(EntityRecord, CollectionId, Vec<Row>),
-    Letter(Tray, Number, Bytes),
+enum Outcome {
+    Reply(Bytes),
+    /// The page from this part on is still to be read.
+    Page(Arc<Mutex<Pages>>, u64),
 }
 
 impl Cuts {
@@ -72,7 +73,15 @@ impl Cuts {
 
 impl EntityHost {
     /// Answers a [`CutStep`].
-    pub(super) fn handle_cut(&mut self, body: &[u8]) -> Reply {
+    pub(super) fn handle_cut(&mut self, delivery: Delivery) {
+        match self.take_step(&delivery.body) {
+            Ok(Outcome::Page(pages, from)) => self.answer_later(delivery, move |_| page(&pages, from)),
+            Ok(Outcome::Reply(reply)) => self.services.log.finish_reads(vec![(delivery, Ok(reply))]),
+            Err(why) => self.services.log.finish_reads(vec![(delivery, Err(why))]),
+        }
+    }
+
+    fn take_step(&mut self, body: &[u8]) -> Result<Outcome, CallError> {
         let (id, step): (u64, CutStep) = codec::decode_body(body).map_err(|_| malformed())?;
         let now = self.now.0;
         self.cuts.expire(now);
@@ -80,11 +89,14 @@ impl EntityHost {
         match (step, self.cuts.0.get_mut(&id)) {
             (CutStep::Hold, _) => {
                 let token = self.cuts.hold(now, id);
-                return encode_reply(&Held { token, accepted: self.mail.marks.accepted.clone() });
+                return encode_reply(&Held { token, accepted: self.mail.marks.accepted.clone() })
+                    .map(Outcome::Reply);
             }
             (CutStep::Copy { token, accepted }, Some(cut)) if cut.token == token => {
                 let partition = self.services.slot.fence().partition.index;
-                cut.parts.get_or_insert_with(|| copy(&self.records.read(), partition, &accepted));
+                cut.parts.get_or_insert_with(|| {
+                    Arc::new(Mutex::new(parts(self.records.table().copy(), partition, accepted)))
+                });
             }
             (CutStep::Release { token }, Some(cut)) if cut.token == token && cut.parts.is_some() => {
                 (cut.stage, cut.expires_at) = (Stage::Released, now + KEPT_FOR);
@@ -95,63 +107,43 @@ impl EntityHost {
                 Some(Cut { stage: Stage::Released, parts: Some(parts), expires_at, .. }),
             ) => {
                 *expires_at = now + KEPT_FOR;
-                return encode_reply(&page(parts.get(from as usize..).ok_or_else(malformed)?)?);
+                return Ok(Outcome::Page(Arc::clone(parts), from));
             }
             (CutStep::End, _) => drop(self.cuts.0.remove(&id)),
             _ => return Err(CallError::Rejected(CUT_LOST.into())),
         }
-        Ok(Bytes::new())
+        Ok(Outcome::Reply(Bytes::new()))
     }
 }
 
-/// Copies a partition. Letters in its outbox become letters in their receivers' inboxes, unless those have `accepted` them.
-fn copy(reader: &Reader<'_>, partition: u32, accepted: &BTreeMap<u32, Number>) -> Vec<Part> {
-    let mut parts = Vec::new();
-    for record in reader.all_entities() {
-        let record =
-            if record.has_collections() { record.with_mark(random_u64().max(1)) } else { record.clone() };
-        parts.push(Part::Record(record.clone()));
-        for collection in record.collections() {
-            let mut len = PART_LEN;
-            for item in reader.all_items(collection) {
-                if len >= PART_LEN {
-                    parts.push(Part::Items(record.clone(), collection, Vec::new()));
-                    len = 0;
-                }
-                if let Some(Part::Items(_, _, items)) = parts.last_mut() {
-                    items.push(item.clone());
-                    len += item.as_bytes().len();
-                }
-            }
-        }
-    }
-    for (nth, (tray, number, letter)) in
-        (0..).zip(Tray::COLLECTIONS.into_iter().flat_map(|id| letters(reader, id)))
-    {
-        match tray {
-            Tray::Outbox(target) if Some(&number) <= accepted.get(&target) => {}
-            Tray::Outbox(_) => {
-                parts.push(Part::Letter(Tray::Inbox, Number::restored(false, partition, nth), letter));
-            }
-            tray => parts.push(Part::Letter(tray, Number::restored(true, partition, nth), letter)),
-        }
-    }
-    parts
-}
-
-fn page(rest: &[Part]) -> Result<CutPage, CallError> {
-    let (mut parts, mut len) = (Vec::new(), 0);
-    for part in rest {
-        let bytes = match part {
-            _ if len >= PART_LEN => break,
-            Part::Record(record) => Bytes::from_owner(record.clone()),
-            Part::Items(record, collection, items) => ExportPart::of_items(record, *collection, items.iter()),
-            Part::Letter(tray, number, letter) => {
-                ExportPart::of_letter(*tray, *number, letter).ok_or_else(malformed)?
-            }
+/// The parts of a partition's copy. Letters in its outbox become letters in their receivers' inboxes, unless those have
+/// `accepted` them.
+fn parts(copy: Table, partition: u32, accepted: BTreeMap<u32, Number>) -> Pages {
+    let table = copy.clone();
+    let entities = copy.entities("", "").flat_map(move |record| {
+        let (parts, error) =
+            record.map_or_else(|error| (None, Some(error)), |it| (Some(parts_of(&table, &it).1), None));
+        parts.into_iter().flatten().chain(error.map(|error| Err(error.into())))
+    });
+    let all_letters = Tray::COLLECTIONS.into_iter().flat_map(move |id| letters(&copy, id, Unbounded));
+    let part = move |nth, (tray, number, letter): (Tray, Number, Bytes)| {
+        let (tray, number) = match tray {
+            Tray::Outbox(target) if Some(&number) <= accepted.get(&target) => return None,
+            Tray::Outbox(_) => (Tray::Inbox, Number::restored(false, partition, nth)),
+            tray => (tray, Number::restored(true, partition, nth)),
         };
-        len += bytes.len();
-        parts.push(bytes);
-    }
-    Ok(CutPage { more: parts.len() < rest.len(), parts })
+        Some(ExportPart::of_letter(tray, number, &letter).ok_or_else(malformed))
+    };
+    let all_letters = (0..).zip(all_letters).filter_map(move |(nth, letter)| match letter {
+        Ok(letter) => part(nth, letter),
+        Err(error) => Some(Err(error.into())),
+    });
+    Pages::new(entities.chain(all_letters))
+}
+
+/// Answers a [`CutStep::Read`]. It may wait for the disk.
+fn page(pages: &Mutex<Pages>, from: u64) -> Reply {
+    let page = pages.lock().unwrap_or_else(PoisonError::into_inner).read(from, PART_LEN)?;
+    let (parts, more) = page.ok_or_else(|| CallError::Rejected(CUT_LOST.into()))?;
+    encode_reply(&CutPage { parts, more })
 }

@@ -19,7 +19,6 @@ use super::letters::LETTERS_AT_ONCE;
 use super::{EntityHost, SLEEP_MAX};
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::codec;
-use crate::entities::mail::letters;
 use crate::entities::store::encode_reply;
 use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
@@ -63,7 +62,7 @@ impl EntityHost {
     /// Reads the letters from the table again. Receipts for the batches under way are ignored.
     pub(super) fn reload_mail(&mut self) {
         (self.couriers, self.is_mail_stale) = (Couriers::default(), false);
-        self.mail.load(&self.records.read());
+        self.mail.load(self.records.table());
         self.mail.has_changed = true;
     }
 
@@ -94,7 +93,7 @@ impl EntityHost {
         // This sends the new batches. A receipt that arrives here may leave letters behind.
         let has_receipts = self.take_receipts();
         if self.mail.has_changed && self.couriers.report_at.is_none_or(|at| at <= now) {
-            self.mail.report(&self.records.read());
+            self.mail.report(self.records.table());
             self.couriers.report_at = Some(now + REPORT_EVERY);
         }
         let instant = |at: Moment| now + at.since(self.mail_now);
@@ -157,8 +156,12 @@ impl EntityHost {
         if self.mail.next_delayed > Some(now) || !self.may_begin_letters() {
             return;
         }
-        let (mut moves, mut len, reader) = (Moves::default(), 0, self.records.read());
-        for (tray, number, bytes) in letters(&reader, Tray::DELAYED).take(MOVED_AT_ONCE) {
+        let (mut moves, mut len) = (Moves::default(), 0);
+        for letter in self.mail.delayed(self.records.table()).take(MOVED_AT_ONCE) {
+            let Ok((tray, number, bytes)) = letter else {
+                self.paused_until = self.now.0 + LEASE_CHECK_EVERY;
+                break;
+            };
             if len >= MOVED_LEN || matches!(tray, Tray::Delayed(due) if due > now) {
                 break;
             }
@@ -170,11 +173,10 @@ impl EntityHost {
                 Err(cause) => (Tray::Dead, Letter { cause: &cause, ..letter }.encode()),
             }));
         }
-        drop(reader);
         if !moves.removed.is_empty() && self.log_moves(None, moves, "").is_err() {
             self.paused_until = self.now.0 + LEASE_CHECK_EVERY;
         }
-        self.mail.find_next_delayed(&self.records.read());
+        self.mail.find_next_delayed(self.records.table());
     }
 }
 

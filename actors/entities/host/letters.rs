@@ -141,7 +141,7 @@ impl EntityHost {
 
     /// Makes a letter of an inbox a dead letter. `None`: there is no room for it.
     pub(super) fn burying(&self, number: Number, letter: &Letter<'_>, cause: &str) -> Option<Moves> {
-        (self.records.read().committed_len(Tray::DEAD) < DEAD_LEN_MAX).then(|| {
+        (self.records.read().letters_len(Tray::DEAD) < DEAD_LEN_MAX).then(|| {
             let (entity, name) = (letter.to, letter.name);
             tracing::error!(
                 ?entity,

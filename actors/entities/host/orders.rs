@@ -11,6 +11,7 @@ use tumen_core::partitions::request::{CallError, Reply};
 use super::EntityHost;
 use super::activations::Cause;
 use crate::codec;
+use crate::entities::mail::letters;
 use crate::entities::store::{PAGE_LEN_MAX, encode_reply, malformed};
 use crate::partitions::delivery::Delivery;
 
@@ -18,7 +19,7 @@ impl EntityHost {
     /// Answers a request for the backlog of the partition, or of one entity.
     pub(super) fn backlog(&self, id: &[u8]) -> Reply {
         match std::str::from_utf8(id).map_err(|_| malformed())? {
-            "" => encode_reply(&self.mail.backlog(&self.records.read())),
+            "" => encode_reply(&self.mail.backlog(self.records.table())),
             id => encode_reply(&(self.mail.inboxes.count_of(id) as u64)),
         }
     }
@@ -36,13 +37,11 @@ impl EntityHost {
             encode_reply(&fitting.collect::<Vec<_>>())
         };
         if are_dead {
-            let (reader, key) = (self.records.read(), after.map(|after| Tray::Dead.key(after)));
-            let rows =
-                reader.items(Tray::DEAD, (key.as_deref().map_or(Unbounded, Excluded), Unbounded), false);
-            return page(&mut rows.filter_map(|row| {
-                let (_, number) = Tray::of_key(Tray::DEAD, row.key())?;
-                Some(Listed { number, letter: Bytes::copy_from_slice(row.value()) })
-            }));
+            let (key, mut failure) = (after.map(|after| Tray::Dead.key(after)), None);
+            let dead = letters(self.records.table(), Tray::DEAD, key.as_deref().map_or(Unbounded, Excluded));
+            let dead = dead.map_while(|letter| letter.map_err(|error| failure = Some(error)).ok());
+            let reply = page(&mut dead.map(|(_, number, letter)| Listed { number, letter }));
+            return failure.map_or(reply, |error| Err(error.into()));
         }
         let mut failing: Vec<_> =
             self.mail.inboxes.failing().filter(|((number, _), _)| Some(*number) > after).collect();
@@ -75,7 +74,7 @@ impl EntityHost {
 
     /// Returns the moves for an order, and the letter's receiver. `None`: the order is for no such letter.
     fn plan_order(&self, number: Number, order: Order) -> Result<Option<(Moves, String)>, CallError> {
-        let dead = self.records.read().item(Tray::DEAD, &Tray::Dead.key(number)).cloned();
+        let dead = self.records.table().item(Tray::DEAD, &Tray::Dead.key(number))?;
         if let Some(letter) = dead.as_ref().and_then(|row| Letter::decode(row.value())) {
             let mut moves = Moves { removed: [(Tray::Dead, number)].into(), ..Moves::default() };
             match order {

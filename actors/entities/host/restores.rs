@@ -106,7 +106,7 @@ impl EntityHost {
             if self.is_busy(part.id()) {
                 return Err(CallError::Overloaded);
             }
-            let stored = self.records.read().entity(part.id()).cloned();
+            let stored = self.records.table().entity(part.id())?;
             let present = replaced.get(part.id()).map(|(_, record)| record).or(stored.as_ref());
             match part {
                 ExportPart::Record(record) => {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::entities::events::{EventId, EventPage, Watch};
+use tumen_core::entities::events::{EventId, EventPage, WATCH, Watch};
 use tumen_core::entities::requests::{Envelope, QUERY};
 use tumen_core::partitions::request::CallError;
 
@@ -14,6 +14,7 @@ use crate::codec;
 use crate::entities::events;
 use crate::entities::store::{encode_reply, malformed};
 use crate::partitions::delivery::Delivery;
+use crate::table::Table;
 
 /// Number of requests that can wait in a partition. Further ones are `Overloaded`, and their readers ask again after a pause.
 const PARKED_MAX: usize = 4096;
@@ -56,13 +57,32 @@ impl Watches {
 }
 
 impl EntityHost {
+    /// Handles a request of a watcher, once a reader thread has brought its rows into the caches.
+    pub(super) fn handle_watcher(&mut self, delivery: Delivery) {
+        let handle =
+            if delivery.message == WATCH { Self::handle_watch } else { Self::handle_query_for_watch };
+        if !self.records.read().has_files() {
+            return handle(self, delivery);
+        }
+        let (body, is_watch, store) =
+            (delivery.body.clone(), delivery.message == WATCH, self.records.store.clone());
+        let read = move |table: &Table| match codec::decode_body::<Watch>(&body) {
+            Ok(Watch { id, after, .. }) if is_watch => drop(events::page(table, &id, after)),
+            _ => drop(store.query_beside_handlers(QUERY, body)),
+        };
+        self.read_for(delivery, read, move |host, delivery, ()| handle(host, delivery));
+    }
+
     /// Answers a [`Watch`], or lets it wait.
-    pub(super) fn handle_watch(&mut self, mut delivery: Delivery) {
+    fn handle_watch(&mut self, mut delivery: Delivery) {
         let Ok(Watch { id, after, waits }) = codec::decode_body(&delivery.take_body()) else {
             return delivery.reply(Err(malformed()));
         };
         self.mail.is_active = true;
-        let page = events::page(&self.records.read(), &id, after);
+        let page = match events::page(self.records.table(), &id, after) {
+            Ok(page) => page,
+            Err(error) => return delivery.reply(Err(error.into())),
+        };
         match after.filter(|after| waits && page.after == *after && page.events.is_empty()) {
             None => self.mail.quorum.hold(delivery, encode_reply(&page)),
             Some(_) if self.watches.count >= PARKED_MAX => delivery.reply(Err(CallError::Overloaded)),
@@ -77,7 +97,8 @@ impl EntityHost {
     pub(super) fn wake_watches(&mut self, id: &str) {
         // All requests of an entity wait for the same event.
         let Some(first) = self.watches.by_id.get(id).and_then(|all| all.first()) else { return };
-        let page = events::page(&self.records.read(), id, Some(first.after));
+        // After an error the requests expire, and their readers ask again.
+        let Ok(page) = events::page(self.records.table(), id, Some(first.after)) else { return };
         if page.after != first.after || !page.events.is_empty() {
             let reply = encode_reply(&page);
             for parked in self.watches.by_id.remove(id).unwrap_or_default() {
@@ -88,14 +109,17 @@ impl EntityHost {
     }
 
     /// Answers a query, and adds the id of the entity's last event. No handler can be logged between the two.
-    pub(super) fn handle_query_for_watch(&mut self, mut delivery: Delivery) {
+    fn handle_query_for_watch(&mut self, mut delivery: Delivery) {
         let body = delivery.take_body();
         let last = Envelope::decode(&body).map(|query| {
-            let reader = self.records.read();
-            events::last_id(&reader, reader.entity(query.id))
+            let table = self.records.table();
+            events::last_id(table, table.entity(query.id)?.as_ref())
         });
         let reply = self.records.handle_read(self.now.0, QUERY, body);
         self.mail.is_active = true;
-        self.mail.quorum.hold(delivery, reply.map(|reply| last.unwrap_or_default().append_to(&reply)));
+        self.mail.quorum.hold(
+            delivery,
+            reply.and_then(|reply| Ok(last.transpose()?.unwrap_or_default().append_to(&reply))),
+        );
     }
 }

@@ -38,6 +38,8 @@ const POLL_EVERY: Duration = Duration::from_millis(5);
 const REQUEST_WITHIN: Duration = Duration::from_secs(3);
 /// Maximum wait for another node's report about all partitions that it leads.
 const REPORT_WITHIN: Duration = Duration::from_secs(600);
+/// The waits for a hash and for a report are a second longer for this many bytes that have to be read.
+const HASHED_PER_SECOND: u64 = 4 << 20;
 /// Number of times that a partition is compared if a replica was past the position.
 const TRIES_MAX: u32 = 3;
 /// Number of comparisons that may run or wait. Further ones are refused.
@@ -72,12 +74,14 @@ impl Replication {
         nodes: &[NodeName],
         only: Option<PartitionId>,
     ) -> (Report, Vec<NodeName>) {
+        // Other nodes store about as much as this one.
+        let within = REPORT_WITHIN + Duration::from_secs(self.usage().stored.total() / HASHED_PER_SECOND);
         let reports = nodes.iter().map(|node| async move {
             if *node == self.shared.me {
                 return (node, self.full_sync(only).await);
             }
             let request = only.map_or(ReplicaRequest::FullSync, ReplicaRequest::SyncPartition);
-            match self.request_replica(node, request, REPORT_WITHIN).await {
+            match self.request_replica(node, request, within).await {
                 Ok(ReplicaRequestReply::Report(report)) => (node, Some(report)),
                 Ok(_) | Err(_) => (node, None),
             }
@@ -155,6 +159,8 @@ impl Replication {
         let mut out = ReplicaActions::default();
         self.run_replica_timers(self.now(), &replica, self.check_disk_lag(), &mut out);
         self.perform(&replica, out);
+        let len: u64 = replica.table().lens().iter().map(|(_, len)| len).sum();
+        let within = REQUEST_WITHIN + Duration::from_secs(len / HASHED_PER_SECOND);
         let hash_requests = nodes.iter().map(|node| async move {
             if !self.is_connected(node) {
                 return None;
@@ -162,7 +168,7 @@ impl Replication {
             if let Some(acked) = is_late(node) {
                 return Some(Found::Behind(LogPosition::new(at.epoch, acked)));
             }
-            match self.request_replica(node, ReplicaRequest::Hash { partition, at }, REQUEST_WITHIN).await {
+            match self.request_replica(node, ReplicaRequest::Hash { partition, at }, within).await {
                 Ok(ReplicaRequestReply::StateHash(found)) => Some(found),
                 Ok(_) | Err(_) => None,
             }
@@ -217,6 +223,7 @@ impl Replication {
             ReplicaRequest::Admit(header) => ReplicaRequestReply::Admission(self.admit(from, header)),
             ReplicaRequest::ListTransfers => ReplicaRequestReply::Transfers(self.local_transfers()),
             ReplicaRequest::ListOutgoing => ReplicaRequestReply::Outgoing(self.local_outgoing()),
+            ReplicaRequest::HeldRows(partition) => ReplicaRequestReply::Held(self.held_rows(partition).await),
             ReplicaRequest::PauseApply(partition) => {
                 ReplicaRequestReply::AppliedThrough(self.hold_local_state(partition, HOLD_FOR))
             }

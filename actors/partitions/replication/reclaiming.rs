@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::cluster::capacity::{CHECK_EVERY, Level, Resource};
+use tumen_core::cluster::capacity::{Budget, CHECK_EVERY, Level, MemoryBudget, Resource};
 
 use super::leadership::local_replica::ReplicaActions;
 use super::shared::Replication;
@@ -24,6 +24,11 @@ impl Replication {
         self.shared.usage.load_full()
     }
 
+    /// The node's memory for caches, write buffers, logs and active entities.
+    pub fn memory_budget(&self) -> MemoryBudget {
+        self.shared.budget
+    }
+
     pub(crate) fn write_gate(&self) -> &WriteGate {
         &self.shared.write_gate
     }
@@ -31,7 +36,8 @@ impl Replication {
     /// Adds up the counters of the replicas.
     pub(crate) fn stored(&self) -> Stored {
         let segments = self.shared.disk.as_ref().and_then(|disk| disk.segments_len());
-        let mut stored = Stored { segments, ..Stored::default() };
+        let files = self.shared.disk.as_ref().map(|disk| disk.files.stats()).unwrap_or_default();
+        let mut stored = Stored { segments, files, ..Stored::default() };
         self.replicas().iter().for_each(|replica| replica.add_to_stored(&mut stored));
         stored
     }
@@ -52,6 +58,23 @@ impl Replication {
     /// Returns whether the node is full, and so accepts no replica that it doesn't have yet.
     pub(super) fn is_full(&self) -> bool {
         self.shared.usage.load().budgets.iter().any(|budget| budget.level == Level::Full)
+    }
+
+    /// Returns whether a table may continue to arrive. It may take the reserve, because it can replace a larger one.
+    pub(super) fn has_room_for_copy(&self) -> bool {
+        self.shared
+            .usage
+            .load()
+            .budgets
+            .iter()
+            .all(|budget| budget.room_for_files() > budget.limit.min(1 << 30) / 32)
+    }
+
+    /// Number of bytes that new files may take without endangering the journal.
+    pub(super) fn room_for_files(&self) -> u64 {
+        let usage = self.shared.usage.load();
+        let on_disk = usage.budgets.iter().find(|budget| budget.resource == Resource::Disk);
+        on_disk.map_or(u64::MAX, Budget::room_for_files)
     }
 
     /// Frees logs for as long as the node runs. A round is never interrupted while it trims.
@@ -90,7 +113,7 @@ impl Replication {
                 replaced_len += usage.state_len;
             }
             let mut out = ReplicaActions::default();
-            replica.drop_saved_entries(self.now(), &mut out);
+            replica.drop_saved_entries(self.now(), 0, &mut out);
             self.perform(replica, out);
             if let Some(disk) = disk.filter(|disk| replaced_len >= disk.replaced_len_max()) {
                 self.free_space(disk, false).await?;

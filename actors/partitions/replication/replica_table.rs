@@ -78,6 +78,10 @@ impl ReplicaTable {
         self.replicas.read().unwrap_or_else(PoisonError::into_inner).get(&partition).cloned()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.replicas.read().unwrap_or_else(PoisonError::into_inner).len()
+    }
+
     pub(super) fn all(&self) -> Vec<Arc<LocalReplica>> {
         let mut all: Vec<_> =
             self.replicas.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();

@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
+use tumen_core::cluster::capacity::MemoryBudget;
 use tumen_core::cluster::control::InSyncUpdate;
 use tumen_core::cluster::departures::Departures;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::{Epoch, GroupId, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
-use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_set::Record;
 use tumen_core::partitions::request::CallError;
 use tumen_core::time::Moment;
@@ -29,8 +29,8 @@ use super::leadership::state::StateError;
 use super::phases::PhaseStats;
 use super::replica_table::ReplicaTable;
 use super::stalled_disks::StalledDisks;
-use super::state_parts::StateParts;
 use super::store::Disk;
+use super::transfer::kept::KeptCopies;
 use super::transfer::peer_queue::PeerQueue;
 use super::transfer::schedule::Transfers;
 use crate::capacity::{Usage, WriteGate};
@@ -71,6 +71,10 @@ pub(super) struct Shared {
     /// Nodes that stop or leave on purpose.
     pub(super) departures: RwLock<Departures>,
     pub(super) stalled_disks: Mutex<StalledDisks>,
+    /// Copies of tables that may resume.
+    pub(super) kept_copies: KeptCopies,
+    pub(super) budget: MemoryBudget,
+    pub(super) newest_snapshot: arc_swap::ArcSwapOption<tumen_core::cluster::snapshot::Snapshot>,
     /// The node's last measurement, and the signal that it shows too little room.
     pub(super) usage: arc_swap::ArcSwap<Usage>,
     pub(super) shortage: tokio::sync::Notify,
@@ -235,18 +239,16 @@ impl Replication {
         Arc::clone(peer_queues.entry(node).or_insert_with_key(new))
     }
 
-    /// Serialises a replica's state and returns its position. A large state takes long, so this runs on a blocking
-    /// thread. The replica's log continues meanwhile. `finish` runs on that thread too, without the state's lock.
+    /// Serialises a replica's state on a blocking thread, because a large one takes long.
     pub(super) async fn serialise_state<T: Send + 'static>(
         &self,
         replica: &Arc<LocalReplica>,
-        finish: fn(StateParts) -> T,
-    ) -> Result<(LogPosition, T), StateError> {
+        serialise: impl FnOnce(&LocalReplica, &mut ReplicaActions) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, StateError> {
         let moved_replica = Arc::clone(replica);
         let serialising = task::spawn_blocking(move || {
             let mut out = ReplicaActions::default();
-            let state = moved_replica.serialise_state(&mut out);
-            (state.map(|(position, parts)| (position, finish(parts))), out)
+            (serialise(&moved_replica, &mut out), out)
         });
         let (state, out) = serialising.await.map_err(|why| StateError::Unwritable(why.to_string()))?;
         self.perform(replica, out);
@@ -274,11 +276,17 @@ impl Replication {
             %partition, epoch = %fence.epoch,
             "replica has entries that were given up when the loss was accepted: it is deleted and starts empty"
         );
-        replica.step_down(fence, &mut ReplicaActions::default());
+        self.renew_replica(replica, Some(*fence));
+    }
+
+    /// Deletes a replica, and releases the epoch under which it is primary.
+    pub(super) fn renew_replica(&self, replica: &Arc<LocalReplica>, fence: Option<Fence>) {
+        let partition = replica.partition;
+        fence.iter().for_each(|fence| replica.step_down(fence, &mut ReplicaActions::default()));
         if self.replica(partition).is_some_and(|present| Arc::ptr_eq(&present, replica)) {
             self.delete_replica(partition);
         }
-        self.release_epoch(partition, fence.epoch);
+        fence.iter().for_each(|fence| self.release_epoch(partition, fence.epoch));
     }
 
     pub(super) fn release_epoch(&self, partition: PartitionId, epoch: Epoch) {

@@ -4,28 +4,31 @@
 //!  partition 3 ─ dirty ─┐
 //!  partition 7 ─ dirty ─┼─▶ one append to the journal ─▶ one fsync ─▶ handle_written ─▶ answers that waited for it leave
 //!  partition 9 ─ dirty ─┘
-//!  partition 3 ─ log is long ─▶ state, in chunks, to copies.redb ─▶ the next write names it, and the log is cut
+//!  partition 3 ─ log is long ─▶ rows to files, the rest to copies.redb ─▶ the next write names it, and the log is cut
 //! ```
 //!
-//! [`records`] has the format, [`journal`] the files, and [`trimming`] frees them. Before the switch of formats,
-//! [`copying`] takes the place of the fsync. [`loading`] reads both formats when the node starts.
+//! [`records`] has the format, [`journal`] the files, and [`trimming`] frees them. [`states`] writes state
+//! snapshots, and [`tables`] decides about checkpoints and merges. Before the switch of formats, [`copying`] takes the place
+//! of the fsync. [`loading`] reads both formats when the node starts.
 
 mod backlog;
 mod copying;
 mod journal;
 pub(super) mod loading;
 pub(super) mod records;
+mod states;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod trimming;
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::{Notify, Semaphore};
 use tumen_core::cluster::disk_stalls::Writes;
 use tumen_core::cluster::feature::Feature;
@@ -37,25 +40,29 @@ use tumen_core::ids::{ClusterId, PartitionId};
 use self::backlog::{Backlog, Unsynced};
 use self::journal::segments::SyncedWrites;
 use self::journal::{Journal, run_files};
-use self::records::{OlderVersions, StateRecord};
+use self::records::OlderVersions;
+use self::states::NamedFiles;
+pub(super) use self::tables::SMALL_MERGE_LEN;
 use self::trimming::{Limits, Trimming};
 use super::leadership::local_replica::{LocalReplica, ReplicaActions};
 use super::shared::Replication;
 use crate::store::{Batch, DataDir, Store, StoreError};
+use crate::table::TableFiles;
 
 /// Maximum number of batches that are on their way into `copies.redb`. While one is being written, the next one fills.
 const BATCHES_MAX: usize = 2;
 /// Maximum delay of changes for which no answer waits, so that they share a batch.
 const LINGER: Duration = Duration::from_millis(50);
-/// Number of bytes of a state that go to the store in one batch.
-const STATE_PART_LEN: usize = 1 << 20;
-/// Number of bytes of a state in one record. redb rounds a record with its head up to a power of two.
-const STATE_CHUNK_LEN: usize = (64 << 10) - 256;
 
 /// Writes to this node's store for replicas.
 pub(crate) struct Disk {
     store: Store,
     journal: Arc<Journal>,
+    pub(super) files: Arc<TableFiles>,
+    named_files: NamedFiles,
+    /// Signals that the journal has grown, and that a table has another run.
+    checkpoint_wake: Notify,
+    merge_wake: Notify,
     /// True once the cluster has switched its formats, and once the journal is in segments.
     wants_segments: AtomicBool,
     has_segments: AtomicBool,
@@ -78,8 +85,8 @@ pub(crate) struct Disk {
     write_lock: tokio::sync::Mutex<()>,
     /// Number of the last written state.
     last_state_number: AtomicU64,
-    /// Number of replicas that were damaged when the node started.
-    pub(super) rebuilt: u64,
+    /// Number of replicas that were found damaged since the node started.
+    pub(super) rebuilt: AtomicU64,
     failed: OnceLock<StoreError>,
     /// The store is older than other nodes remember. Nothing that depends on it may leave this node.
     is_distrusted: AtomicBool,
@@ -92,8 +99,8 @@ struct Queue {
     dirty: VecDeque<Arc<LocalReplica>>,
     /// Time of the first of these changes.
     since: Option<Unsynced>,
-    /// Deleted replicas, each with the highest number that its states can have.
-    deleted: Vec<(PartitionId, u64)>,
+    /// The states of deleted replicas, by their numbers.
+    deleted: Vec<(PartitionId, RangeInclusive<u64>)>,
     /// Cluster of the replicas, if the store doesn't have it yet.
     cluster: Option<ClusterId>,
     /// The newest snapshot, if the store doesn't have it yet.
@@ -122,11 +129,21 @@ impl Queue {
 
 impl Disk {
     /// `newest` must be at least the number of every state in the store.
-    fn new(store: Store, journal: Journal, trimming: Option<Trimming>, newest: u64, rebuilt: u64) -> Self {
+    fn new(
+        store: Store,
+        (journal, trimming): (Journal, Option<Trimming>),
+        (files, named_files): (Arc<TableFiles>, NamedFiles),
+        newest: u64,
+        rebuilt: u64,
+    ) -> Self {
         Self {
             mark_at_open: store.mark_at_open().map(|mark| with_records(mark, &journal)),
             store,
             journal: Arc::new(journal),
+            files,
+            named_files,
+            checkpoint_wake: Notify::new(),
+            merge_wake: Notify::new(),
             wants_segments: AtomicBool::new(false),
             has_segments: AtomicBool::new(trimming.is_some()),
             trimming: tokio::sync::Mutex::new(trimming),
@@ -142,7 +159,7 @@ impl Disk {
             batches: Arc::new(Semaphore::new(BATCHES_MAX)),
             write_lock: tokio::sync::Mutex::default(),
             last_state_number: AtomicU64::new(newest),
-            rebuilt,
+            rebuilt: rebuilt.into(),
             failed: OnceLock::new(),
             is_distrusted: AtomicBool::new(false),
             failure_signal: Notify::new(),
@@ -170,7 +187,7 @@ impl Disk {
     pub(super) fn queue_deletion(&self, partition: PartitionId) {
         self.journal.add_deletion(partition);
         self.with_queue(|queue| {
-            queue.deleted.push((partition, self.last_state_number.load(Ordering::SeqCst)));
+            queue.deleted.push((partition, 0..=self.last_state_number.load(Ordering::SeqCst)));
         });
         self.wake.notify_one();
     }
@@ -181,45 +198,12 @@ impl Disk {
         self.wake.notify_one();
     }
 
-    /// Queues a replica whose log has become so long that its state must be written.
-    pub(super) fn queue_state_write(&self, replica: &Arc<LocalReplica>) {
-        self.state_queue.lock().unwrap_or_else(PoisonError::into_inner).push_back(Arc::clone(replica));
-        self.state_wake.notify_one();
-    }
-
     /// Reason why the disk accepts no further writes, if that has happened.
     pub(super) fn failed(&self) -> Option<&StoreError> {
         self.failed.get()
     }
 
-    /// Writes the bytes of a state. They are used once the replica's record names them.
-    pub(super) async fn write_state(
-        &self,
-        partition: PartitionId,
-        mut bytes: Bytes,
-    ) -> Result<StateRecord, StoreError> {
-        let number = self.last_state_number.fetch_add(1, Ordering::SeqCst) + 1;
-        let state = StateRecord { number, len: bytes.len() as u64 };
-        let mut chunk = 0;
-        let mut written = None;
-        while !bytes.is_empty() {
-            let mut batch = Batch::new();
-            while !bytes.is_empty() && batch.size() < STATE_PART_LEN {
-                let part = bytes.split_to(bytes.len().min(STATE_CHUNK_LEN));
-                batch = records::put_chunk(partition, number, chunk, part, batch);
-                chunk += 1;
-            }
-            // Each part is a batch of its own, so that other writes can go in between.
-            written = Some(self.store.write(batch).await);
-            if let Some(Err(error)) = written {
-                return Err(error);
-            }
-        }
-        drop(written);
-        Ok(state)
-    }
-
-    fn has_segments(&self) -> bool {
+    pub(super) fn has_segments(&self) -> bool {
         self.has_segments.load(Ordering::SeqCst)
     }
 
@@ -242,6 +226,7 @@ impl Disk {
         if self.journal.present_len() >= self.limits().segment_len {
             self.trim_wake.notify_one();
         }
+        self.checkpoint_wake.notify_one();
         // The replicas of a former cluster are deleted by now, and those of this one have not answered yet.
         let batch = queue.put_cluster(Batch::new());
         if !batch.is_empty() {
@@ -429,46 +414,12 @@ impl Replication {
         if self.shared.stopping.is_cancelled() || disk.failed.set(error.clone()).is_err() {
             return;
         }
+        disk.files.close();
         tracing::error!(%error, "replica store failed, it accepts no further writes");
         for replica in self.replicas() {
             replica.end_writes();
         }
         disk.failure_signal.notify_waiters();
-    }
-
-    /// Writes the states of replicas whose logs have become long. It writes one at a time, so that only one is in
-    /// memory.
-    pub(super) async fn run_state_writer(&self, disk: Arc<Disk>) {
-        loop {
-            let next = disk.state_queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
-            let Some(replica) = next else {
-                disk.state_wake.notified().await;
-                continue;
-            };
-            self.write_state(&disk, &replica).await;
-        }
-    }
-
-    pub(super) async fn write_state(&self, disk: &Disk, replica: &Arc<LocalReplica>) {
-        let partition = replica.partition;
-        replica.begin_state_write();
-        let (position, bytes) = match self.serialise_state(replica, |parts| parts.join()).await {
-            Ok(state) => state,
-            Err(why) => {
-                tracing::error!(%partition, error = %why, "replica state cannot be serialised");
-                return replica.handle_state_failed();
-            }
-        };
-        let len = bytes.len();
-        match disk.write_state(partition, bytes).await {
-            Ok(state) => {
-                tracing::debug!(%partition, %position, len, "state snapshot written to disk");
-                let mut out = ReplicaActions::default();
-                replica.handle_state_written(self.now(), position, state, &mut out);
-                self.perform(replica, out);
-            }
-            Err(error) => self.handle_disk_failed(disk, &error),
-        }
     }
 
     /// Writes all queued changes and copies the store's files into `dir`. No other write runs meanwhile.
@@ -479,7 +430,7 @@ impl Replication {
         let Some(disk) = self.shared.disk.clone() else { return Ok(()) };
         // A writer holds a permit from the moment at which it takes changes. With all permits taken, no write is in
         // progress.
-        let _permits = disk.batches.acquire_many(BATCHES_MAX as u32).await;
+        let permits = disk.batches.acquire_many(BATCHES_MAX as u32).await;
         self.save_all(&disk).await?;
         let trimming = disk.trimming.lock().await;
         if trimming.is_some() {
@@ -487,8 +438,16 @@ impl Replication {
             disk.journal.run(move |journal| journal.copy_segments(&to)).await?;
         }
         // The store comes last, so that it has each state that the copied records name.
-        let (store, dir) = (disk.store.clone(), dir.to_owned());
-        tokio::task::spawn_blocking(move || store.copy_to(&dir)).await.unwrap_or(Err(StoreError::Closed))
+        let (store, to) = (disk.store.clone(), dir.to_owned());
+        tokio::task::spawn_blocking(move || store.copy_to(&to)).await.unwrap_or(Err(StoreError::Closed))?;
+        let (tables, to) = (disk.named_files.all(), dir.to_owned());
+        drop((permits, trimming));
+        let copying =
+            tokio::task::spawn_blocking(move || tables.iter().try_for_each(|stored| stored.copy_to(&to)));
+        copying.await.map_err(|_| StoreError::Closed)?.map_err(|error| StoreError::Failed {
+            path: dir.to_owned(),
+            reason: format!("the files of the tables cannot be copied there: {error}"),
+        })
     }
 
     async fn save_all(&self, disk: &Disk) -> Result<(), StoreError> {
@@ -513,7 +472,9 @@ impl Replication {
             disk.trim(|| self.replicas()).await?;
             disk.store.close().await
         };
-        match closing.await {
+        let closed = closing.await;
+        disk.files.close();
+        match closed {
             Ok(()) => run_files::remove_except(&disk.journal.dir, None),
             // The next run sees a crash, and that is correct.
             Err(error) => {

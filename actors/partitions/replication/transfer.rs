@@ -12,27 +12,28 @@
 //!
 //! [`Transfers`](schedule::Transfers) decides when a state may be sent. A new primary that fetches the newest log doesn't
 //! queue, because its partition isn't served until it has the log. All states and backlogs leave in bursts that
-//! [`pacing`] fits to the link.
+//! [`pacing`] fits to the link. [`sending`] and [`receiving`] carry a state, and [`kept`] lets a copy resume.
 
 pub(in crate::partitions) mod compress;
 pub(super) mod frames;
+pub(super) mod kept;
 mod listing;
 mod pacing;
 pub(super) mod peer_queue;
+mod receiving;
 pub(super) mod schedule;
+mod sending;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use tokio::sync::{broadcast, oneshot};
-use tokio::time::Instant;
-use tumen_core::ids::NodeName;
+use bytes::BytesMut;
+use tokio::sync::broadcast;
+use tumen_core::ids::{GroupId, NodeName};
 use tumen_core::partitions::fence::Fence;
-use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapshotHeader};
+use tumen_core::partitions::replication::wire::{Request, StateSnapshotHeader};
+use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{Admission, ReplicaRequest, ReplicaRequestReply};
-use tumen_core::partitions::transfers::window::BurstWindow;
-use tumen_core::partitions::transfers::{Allowance, Handover};
 
 use self::compress::CompressionStats;
 use self::frames::{ReplyFrame, ReplySlot};
@@ -40,12 +41,8 @@ use self::schedule::TransferEvent;
 use super::leadership::local_replica::{LocalReplica, ReplicaActions};
 use super::leadership::state::StateError;
 use super::shared::Replication;
-use super::state_parts::StateParts;
-use crate::codec::{self, STATE_LEN_MAX};
-use crate::task;
-use crate::transport::{
-    BulkStream, CHUNK_LEN_MAX, DATA_LEN_MAX, IncomingRequest, LaneError, Serve, ServeBulk, Service,
-};
+use crate::transport::{DATA_LEN_MAX, IncomingRequest, LaneError, Serve, Service};
+use crate::{codec, task};
 
 /// Header of a transfer: its destination, the number of bytes that follow, and, if they are compressed, the
 /// uncompressed length.
@@ -79,6 +76,14 @@ impl Serve for Replication {
             for request in requests {
                 if !self.shared.replicas.is_of_this_side(request.fence()) {
                     // The primary repeats its request, and both may be on the same side by then.
+                    continue;
+                }
+                let has_entries = matches!(&request, Request::Append { entries, .. } if !entries.is_empty());
+                if has_entries
+                    && request.fence().partition.group == GroupId::Users
+                    && self.shared.write_gate.is_critical()
+                {
+                    // The primary repeats them, and the checkpoints catch up meanwhile.
                     continue;
                 }
                 let replica = self.shared.replicas.get_or_create(request.fence().partition);
@@ -125,6 +130,10 @@ enum TransferError {
     Lane(#[from] LaneError),
     #[error("the receiver sent an invalid answer")]
     InvalidReply,
+    #[error(
+        "its table is in files, and the receiver runs a version that cannot receive those; upgrade that node"
+    )]
+    OlderReceiver,
 }
 
 /// Reason why a state is sent.
@@ -252,161 +261,6 @@ impl Replication {
             _ => Err(TransferError::InvalidReply),
         }
     }
-
-    /// Serialises a state and sends it.
-    async fn send_state(
-        &self,
-        replica: &Arc<LocalReplica>,
-        handover: &Handover,
-        mut header: StateSnapshotHeader,
-        purpose: Purpose,
-    ) -> Result<Option<CopyReply<Bytes>>, TransferError> {
-        purpose.check_needed(replica, &header.fence, &handover.to)?;
-        // The log may be cut as soon as the state is serialised.
-        replica.keep_log_for(&header.fence, &handover.to, None);
-        let (position, state) = self.serialise_state(replica, |parts| parts).await?;
-        replica.keep_log_for(&header.fence, &handover.to, Some((position, state.len())));
-        // This state is newer than the last saved one, and it is committed too.
-        header.position = position;
-        let len = state.len() as u64;
-        let started_at = Instant::now();
-        self.shared.transfers.publish(TransferEvent::Started { handover: handover.clone(), bytes: len });
-        let mut done = 0;
-        let sent = self.send_chunks(replica, handover, header, state, purpose, &mut done).await;
-        let failure = sent.as_ref().err().map(ToString::to_string);
-        let took = started_at.elapsed();
-        self.shared.transfers.publish(TransferEvent::Finished {
-            handover: handover.clone(),
-            bytes: done,
-            took,
-            failed: failure,
-        });
-        sent
-    }
-
-    async fn send_chunks(
-        &self,
-        replica: &Arc<LocalReplica>,
-        handover: &Handover,
-        header: StateSnapshotHeader,
-        state: StateParts,
-        purpose: Purpose,
-        done: &mut u64,
-    ) -> Result<Option<CopyReply<Bytes>>, TransferError> {
-        let transfers = &self.shared.transfers;
-        let (parts, uncompressed_len) =
-            compress::pack_parts(state, transfers.layout(), &transfers.compression).await;
-        let len = parts.len() as u64;
-        let transfer_header: TransferHeader = (header, len, uncompressed_len);
-        let opening =
-            self.shared.transport.open_bulk(&handover.to, Service::Handover, codec::encode(&transfer_header));
-        let mut sink = opening.await?;
-        transfers.handle_send_progress(handover, 0, len);
-        transfers.meters().handle_state(self.now(), &handover.to, len);
-        let mut window = BurstWindow::default();
-        let mut burst_left = window.burst_len();
-        for mut bytes in parts.0 {
-            while !bytes.is_empty() {
-                if burst_left == 0 {
-                    self.finish_burst(&handover.to, &mut window).await;
-                    burst_left = window.burst_len();
-                }
-                let mut chunk_len = bytes.len().min(CHUNK_LEN_MAX).min(burst_left);
-                if purpose == Purpose::CatchUp {
-                    chunk_len = chunk_len.min(self.wait_for_bandwidth(chunk_len).await);
-                }
-                purpose.check_needed(replica, &header.fence, &handover.to)?;
-                sink.send(bytes.split_to(chunk_len)).await?;
-                burst_left -= chunk_len;
-                *done += chunk_len as u64;
-                transfers.handle_send_progress(handover, *done, len);
-                transfers.meters().handle_sent(self.now(), &handover.to, chunk_len as u64);
-            }
-        }
-        let reply = sink.finish().await?;
-        codec::decode_body(&reply).map_err(|_| TransferError::InvalidReply)
-    }
-
-    /// Waits until the bandwidth limit allows further bytes. Returns how many of `wanted` may leave.
-    async fn wait_for_bandwidth(&self, wanted: usize) -> usize {
-        loop {
-            let now = self.now();
-            match self.shared.transfers.take_bandwidth(now, wanted) {
-                Allowance::Now(bytes) => return usize::try_from(bytes).unwrap_or(wanted).max(1),
-                Allowance::At(at) => tokio::time::sleep(at.since(now)).await,
-            }
-        }
-    }
-
-    /// Receives a state snapshot and answers the sender.
-    async fn receive_state_snapshot(&self, mut stream: BulkStream) -> Result<(), String> {
-        let (header, len, uncompressed_len): TransferHeader =
-            codec::decode(stream.header(), CHUNK_LEN_MAX).map_err(|error| error.to_string())?;
-        if len > STATE_LEN_MAX as u64 {
-            return Err(format!("it has {len} bytes, at most {STATE_LEN_MAX} are accepted"));
-        }
-        if !self.shared.replicas.is_of_this_side(&header.fence) {
-            return Err("it belongs to another side of the cluster".to_owned());
-        }
-        let (partition, from) = (header.fence.partition, stream.from().node.clone());
-        let handover = Handover { partition, from, to: self.shared.me.clone() };
-        let mut incoming = IncomingTransfer::begin(self, handover, len);
-        let mut bytes = BytesMut::with_capacity(len as usize);
-        while let Some(chunk) = stream.next().await {
-            let chunk = chunk.map_err(|error| error.to_string())?;
-            if bytes.len() + chunk.len() > len as usize {
-                return Err("it is longer than announced".to_owned());
-            }
-            bytes.extend_from_slice(&chunk);
-            incoming.record_progress(bytes.len() as u64);
-        }
-        if bytes.len() as u64 != len {
-            return Err(format!("only {} of {len} bytes arrived", bytes.len()));
-        }
-        let state = compress::unpack(bytes.freeze(), uncompressed_len).await?;
-        let answer = self.install_state_snapshot(header, state).await?;
-        incoming.failure = None;
-        let mut reply = BytesMut::new();
-        codec::encode_body_into(&answer, &mut reply).map_err(|error| error.to_string())?;
-        stream.reply(reply.freeze());
-        Ok(())
-    }
-
-    /// Installs a complete state snapshot and returns the answer. With a disk, the state is written first.
-    async fn install_state_snapshot(
-        &self,
-        header: StateSnapshotHeader,
-        bytes: Bytes,
-    ) -> Result<Option<CopyReply<Bytes>>, String> {
-        let partition = header.fence.partition;
-        if !self.shared.replicas.is_confirmed() {
-            return Err("this node does not know its cluster yet".to_owned());
-        }
-        let record = match &self.shared.disk {
-            Some(disk) => {
-                let written = disk.write_state(partition, bytes.clone()).await;
-                Some(written.map_err(|error| error.to_string())?)
-            }
-            None => None,
-        };
-        let replica = self.shared.replicas.get_or_create(partition);
-        let (now, moved_replica) = (self.now(), Arc::clone(&replica));
-        // Decoding a large state takes long.
-        let installing = task::spawn_blocking(move || {
-            let mut out = ReplicaActions::default();
-            let answer = moved_replica.handle_state_snapshot(now, header, bytes, record, &mut out);
-            (answer, out)
-        });
-        let (answer, out) = installing.await.map_err(|why| why.to_string())?;
-        self.perform(&replica, out);
-        let Some(answer) = answer.map_err(|why| why.to_string())? else { return Ok(None) };
-        let Some(after) = answer.after else { return Ok(Some(answer.reply)) };
-        let (slot, written) = oneshot::channel();
-        match replica.hold_reply(after, ReplySlot::Single(slot), answer.reply) {
-            Some((_, reply)) => Ok(Some(reply)),
-            None => written.await.map(Some).map_err(|_| "the disk failed".to_owned()),
-        }
-    }
 }
 
 /// One transfer that may run. If it is dropped before its end, it has failed. That includes a panic in the worker's own
@@ -445,6 +299,10 @@ impl OutgoingTransfer {
                 this.perform(&replica, out);
             }
             Ok(None) => tracing::debug!(%partition, %to, "state snapshot sent, the receiver did not reply"),
+            Err(why @ TransferError::OlderReceiver) => {
+                tracing::error!(%partition, %to, error = %why, "state snapshot not sent");
+                tokio::time::sleep(ADMIT_WITHIN).await;
+            }
             Err(why @ TransferError::Unwritable(_)) => {
                 tracing::error!(
                     %partition, %to, error = %why,
@@ -487,56 +345,5 @@ impl Drop for OutgoingTransfer {
             replica.handle_state_snapshot_failed(self.replication.now(), fence, to, &mut out);
             self.replication.perform(&replica, out);
         }
-    }
-}
-
-/// One incoming transfer. Dropping it records its end, successful or not.
-struct IncomingTransfer<'a> {
-    replication: &'a Replication,
-    handover: Handover,
-    len: u64,
-    done: u64,
-    started_at: Instant,
-    failure: Option<&'static str>,
-}
-
-impl<'a> IncomingTransfer<'a> {
-    fn begin(replication: &'a Replication, handover: Handover, len: u64) -> Self {
-        let transfers = &replication.shared.transfers;
-        transfers.handle_receive_started(replication.now(), &handover);
-        transfers.handle_receive_progress(&handover, 0, len);
-        transfers.publish(TransferEvent::Started { handover: handover.clone(), bytes: len });
-        let failure = Some("it did not arrive completely, or was rejected");
-        Self { replication, handover, len, done: 0, started_at: Instant::now(), failure }
-    }
-
-    fn record_progress(&mut self, done: u64) {
-        self.done = done;
-        self.replication.shared.transfers.handle_receive_progress(&self.handover, done, self.len);
-    }
-}
-
-impl Drop for IncomingTransfer<'_> {
-    fn drop(&mut self) {
-        let transfers = &self.replication.shared.transfers;
-        transfers.handle_receive_ended(self.replication.now(), &self.handover);
-        transfers.publish(TransferEvent::Finished {
-            handover: self.handover.clone(),
-            bytes: self.done,
-            took: self.started_at.elapsed(),
-            failed: self.failure.map(str::to_owned),
-        });
-    }
-}
-
-impl ServeBulk for Replication {
-    fn serve_bulk(&self, stream: BulkStream) {
-        let this = self.clone();
-        task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
-            let from = stream.from().clone();
-            if let Err(why) = this.receive_state_snapshot(stream).await {
-                tracing::warn!(%from, error = why, "received state snapshot rejected");
-            }
-        }));
     }
 }

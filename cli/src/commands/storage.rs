@@ -43,6 +43,14 @@ pub(super) fn lines(storage: &ClusterStorage) -> Vec<(&'static str, String)> {
             format!("{total} in all replicas{kinds}; the largest is {partition} with {}", ByteSize(*len)),
         ));
     }
+    let files = ByteSize(nodes().map(|node| node.file_bytes).sum());
+    if files.0 > 0 {
+        let hits: u64 = nodes().map(|node| node.cache_hits).sum();
+        let lookups = hits + nodes().map(|node| node.cache_misses).sum::<u64>();
+        let rate = (100 * hits).checked_div(lookups).map(|rate| format!("; {rate}% cache hits"));
+        let cached = ByteSize(nodes().map(|node| node.cache_bytes).sum());
+        lines.push(("files", format!("{files} on all nodes, {cached} cached{}", rate.unwrap_or_default())));
+    }
     let mut by_room = Vec::from_iter(&storage.nodes);
     by_room.sort_by_key(|(_, node)| node.resources.values().map(|resource| resource.room_bytes).min());
     for (name, node) in by_room.into_iter().filter(|(_, node)| node.stored_bytes > 0).take(NAMED_MAX) {

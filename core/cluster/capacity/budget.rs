@@ -24,7 +24,7 @@ pub struct DiskUsage {
     pub free: u64,
     /// Free pages in the store of states. The journal can't use them.
     pub reusable: u64,
-    /// Space that logs take.
+    /// Space that logs take, and replaced or deleted rows in the tables' files.
     pub logs: u64,
     /// Upper bound of the growth of the states if all logs are cut.
     pub unsaved: u64,
@@ -39,11 +39,11 @@ pub struct MemoryUsage {
     pub limit: u64,
     /// The amount that it has, without cached files.
     pub resident: u64,
-    /// Size of the replicas' states.
+    /// Size of the replicas' states, as far as they are in memory.
     pub states: u64,
     /// Size of their logs.
     pub logs: u64,
-    /// Size of the largest replica's state.
+    /// The same for the largest replica.
     pub largest: u64,
 }
 
@@ -120,6 +120,11 @@ impl Budget {
             Level::Enough
         };
         Self { resource, level, limit, free, room, slack, are_logs_too_long: logs > slack.max(reserve / 8) }
+    }
+
+    /// The amount that a merge, a copy or a table's first files may take. The rest is left to the journal.
+    pub fn room_for_files(&self) -> u64 {
+        self.free.saturating_sub((self.limit / 4).clamp(RESERVE_MIN, DISK_RESERVE_MAX) / 8)
     }
 
     /// The part that other nodes need.

@@ -240,7 +240,7 @@ impl<E: Payload> Primary<E> {
                 if !was_streaming {
                     peer.find_backlog(now, log, self.quorum_index);
                 }
-                peer.record_answer();
+                peer.record_answer(self.config.catch_up_bytes);
                 peer.retry_timer = Some(now);
             }
             Reply::Behind { prev, last, commit_position, .. } if is_known => {
@@ -443,7 +443,7 @@ impl<E: Payload> Primary<E> {
         }
         if peer.stream_from(&self.own.log) {
             peer.find_backlog(now, &self.own.log, self.quorum_index);
-            return peer.record_answer();
+            return peer.record_answer(self.config.catch_up_bytes);
         }
         (peer.backlog, peer.keep_len_max) = (None, 0);
         let (position, Some(id)) = (self.own.snapshot_position(), &peer.id) else { return };

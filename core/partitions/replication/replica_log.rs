@@ -219,9 +219,9 @@ impl<E: Payload> ReplicaLog<E> {
         true
     }
 
-    /// Drops the entries that the last cut has kept, except those after `needed_after`.
-    pub fn drop_saved_entries(&mut self, needed_after: u64) {
-        let start = self.snapshot_position.sequence.min(needed_after);
+    /// Drops the entries that the last cut has kept, except the last `kept_len` bytes and those after `needed_after`.
+    pub fn drop_saved_entries(&mut self, kept_len: usize, needed_after: u64) {
+        let start = self.log.start_of_last_bytes(self.snapshot_position, kept_len).min(needed_after);
         if start > self.log.start().sequence {
             self.log.trim_to(start);
             self.writes.dirty = true;

@@ -36,6 +36,9 @@ pub enum ReplicaRequest {
     /// Requests the progress of the copies that the receiver sends. It needs
     /// [`Feature::CatchUp`](crate::cluster::feature::Feature::CatchUp). The reply is [`ReplicaRequestReply::Outgoing`].
     ListOutgoing,
+    /// Asks which rows of this partition's table the receiver has. It needs
+    /// [`Feature::TableFiles`](crate::cluster::feature::Feature::TableFiles). The reply is [`ReplicaRequestReply::Held`].
+    HeldRows(PartitionId),
 }
 
 /// A reply to a [`ReplicaRequest`].
@@ -55,6 +58,34 @@ pub enum ReplicaRequestReply {
     Busy,
     /// Progress of the copies that the replying node sends, by receiver.
     Outgoing(Vec<(NodeName, Outgoing)>),
+    /// The rows that the replying node has.
+    Held(HeldRows),
+}
+
+/// The rows of a table that a node need not receive.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldRows {
+    /// Position of its own table. `None`: changes can't be added to that one.
+    pub applied: Option<LogPosition>,
+    /// A copy that was interrupted: its id, and the last key that has arrived.
+    pub interrupted: Option<(u64, Vec<u8>)>,
+}
+
+/// Opens the transfer of a state snapshot whose table is a stream of rows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowsHeader {
+    /// Destination and position.
+    pub snapshot: StateSnapshotHeader,
+    /// Random id of the copy. It stays when the copy resumes.
+    pub copy: u64,
+    /// The rows are the changes since this position. `None`: they are the whole table.
+    pub since: Option<LogPosition>,
+    /// The rows up to this key have arrived in an earlier transfer.
+    pub after: Option<Vec<u8>>,
+    /// Newest version of the key-value store.
+    pub version: u64,
+    /// Estimated length of what follows, before compression, in bytes.
+    pub len: u64,
 }
 
 /// Decision about a state snapshot.

@@ -2,7 +2,7 @@
 
 import { byId, byName, element, number, showTable } from "./dom.js";
 
-const HEADINGS = ["Node", "State", "Role", "Zone", "Primaries", "Replicas", "Requests/s", "Waiting", "Lag", "CPU %", "Memory MB", "Stored MB", "Free disk MB"];
+const HEADINGS = ["Node", "State", "Role", "Zone", "Primaries", "Replicas", "Requests/s", "Waiting", "Lag", "CPU %", "Memory MB", "Stored MB", "Files MB", "Free disk MB", "Cache hits %"];
 /** Number of kinds and of partitions in the table of stored data. */
 const LARGEST_SHOWN = 5;
 
@@ -17,8 +17,9 @@ export function showNodes({ cluster, map, loads, rates }) {
   const rows = nodes.map(({ name, state, votes, zone }) => {
     const [{ primary, replica }, load, rate] = [counts.get(name), loads[name], rates.get(name)];
     const role = name === cluster.leader ? "leader" : votes ? "voter" : "member";
-    const sizes = [load?.resident_bytes, load?.storage?.stored_bytes, load?.storage?.resources.disk?.free_bytes];
-    const figures = [primary, replica, rate?.requests, load?.waiting, load?.lag, 100 * rate?.cpu, ...sizes.map(megabytes)];
+    const sizes = [load?.resident_bytes, load?.storage?.stored_bytes, load?.storage?.file_bytes, load?.storage?.resources.disk?.free_bytes];
+    const hitRate = load?.storage?.cache_hits / (load?.storage?.cache_hits + load?.storage?.cache_misses);
+    const figures = [primary, replica, rate?.requests, load?.waiting, load?.lag, 100 * rate?.cpu, ...sizes.map(megabytes), 100 * hitRate];
     return [name, element("span", { class: state }, state), role, zone, ...figures.map(number)];
   });
   showTable("nodes", HEADINGS, rows);

@@ -20,6 +20,24 @@ pub struct NodeStorage {
     pub stored_bytes: u64,
     /// Size of all logs.
     pub log_bytes: u64,
+    /// Size of the tables' files.
+    #[serde(default)]
+    pub file_bytes: u64,
+    /// Size of the cached rows.
+    #[serde(default)]
+    pub cache_bytes: u64,
+    /// Lookups in tables with files that memory answered.
+    #[serde(default)]
+    pub cache_hits: u64,
+    /// Lookups that went to the files.
+    #[serde(default)]
+    pub cache_misses: u64,
+    /// The part of the states that is in memory.
+    #[serde(default)]
+    pub memory_bytes: u64,
+    /// Memory for caches, write buffers, logs and active entities.
+    #[serde(default)]
+    pub memory_budget_bytes: u64,
     /// Size of each kind of entity with its collections, of `kv`, of sent messages (`tumen.messages`) and of idempotency keys
     /// (`tumen.keys`).
     pub kinds: BTreeMap<String, u64>,

@@ -4,6 +4,7 @@ mod cut_link;
 mod failover;
 mod full_nodes;
 mod hung_disks;
+mod large_data;
 mod size;
 mod slow_links;
 mod writer;

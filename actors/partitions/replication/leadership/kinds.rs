@@ -39,6 +39,8 @@ pub(crate) struct CommonEncoding {
     is_positional: Arc<AtomicBool>,
     /// True after the cluster's switch of formats.
     has_tables: Arc<AtomicBool>,
+    /// True after the switch while every member reads tables as streams of rows.
+    has_streams: Arc<AtomicBool>,
 }
 
 impl CommonEncoding {
@@ -52,6 +54,14 @@ impl CommonEncoding {
 
     pub(crate) fn set_has_tables(&self, has_tables: bool) {
         self.has_tables.store(has_tables, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_streams(&self) -> bool {
+        self.has_streams.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_has_streams(&self, has_streams: bool) {
+        self.has_streams.store(has_streams, Ordering::Relaxed);
     }
 
     pub(crate) fn set(&self, encoding: Encoding) {
@@ -123,6 +133,11 @@ impl ReplicatedKinds {
     /// True after the cluster's switch of formats.
     pub(super) fn has_tables(&self) -> bool {
         self.common_encoding.has_tables()
+    }
+
+    /// True while every member reads tables as streams of rows.
+    pub(super) fn has_streams(&self) -> bool {
+        self.common_encoding.has_streams()
     }
 
     /// The numbering of the group's data, if this node knows it.

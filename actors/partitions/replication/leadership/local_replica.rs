@@ -8,22 +8,15 @@
 //!
 //! One lock protects all of it, and no task waits for anything while it holds that lock. The effects are collected in
 //! [`ReplicaActions`] and carried out afterwards.
-//!
-//! To compare it with other replicas, a state can be held at one log position:
-//!
-//! ```text
-//!  applying ─ hold ─▶ stops where it is ─ hash_at ─▶ applies up to there ─▶ hash taken ─▶ applying
-//!                          └──────────── nobody came back in time ──────────────────────────▲
-//! ```
-//!
-//! Only the state pauses. The log, its acknowledgements and the primary's workers continue.
 
 mod catching_up;
+mod comparing;
 mod entry_buffer;
 mod logged_rows;
 mod persistence;
 mod primary;
 mod sizes;
+mod snapshots;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
@@ -37,7 +30,6 @@ use tumen_core::cluster::snapshot::{Mode, Snapshot};
 use tumen_core::ids::{Epoch, Generation, GroupId, Life, NodeBoot, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::replica_check::Found;
 use tumen_core::partitions::replica_set::Record;
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
@@ -46,7 +38,6 @@ use tumen_core::partitions::replication::{
 };
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::time::Moment;
-use tumen_core::wire::stable_hash;
 
 use self::catching_up::Lag;
 pub(crate) use self::catching_up::NextBatch;
@@ -54,13 +45,17 @@ use self::entry_buffer::EntryBuffer;
 pub(crate) use self::persistence::DiskState;
 pub(crate) use self::primary::LockedPrimary;
 use self::primary::{HeldReply, PrimaryState};
+pub(crate) use self::sizes::TableUsage;
+pub(crate) use self::snapshots::StateCopy;
 use super::in_sync_updates::RequestedUpdate;
 use super::kinds::ReplicatedKinds;
 use super::state::{State, StateError};
 use crate::partitions::replication::phases::{MODES, Phases, ReplicationStats};
+use crate::partitions::replication::state_parts::StateImage;
 use crate::partitions::replication::store::records::{StateRecord, StoredContents};
 use crate::partitions::replication::transfer::frames::ReplySlot;
 use crate::restore_pause::RestorePause;
+use crate::table::Table;
 use crate::watch;
 
 /// Effects to carry out after the lock is released.
@@ -159,8 +154,8 @@ struct Inner {
     published_status: PrimaryStatus,
     /// Memory for received entries.
     entry_buffer: EntryBuffer,
-    /// Last known sizes of the table.
-    table_lens: crate::table::Lens,
+    /// The state's table, which needs no lock of the state.
+    table: Table,
 }
 
 /// Position at which a state pauses.
@@ -205,8 +200,8 @@ impl LocalReplica {
         kinds: ReplicatedKinds,
         state_error: Option<StateError>,
     ) -> Self {
-        let replica =
-            Self::build(partition, replica_log, state, Some(DiskState::of(contents)), config, kinds);
+        let disk_state = DiskState::of(contents, &replica_log);
+        let replica = Self::build(partition, replica_log, state, Some(disk_state), config, kinds);
         let mut inner = replica.lock();
         inner.state_error = state_error.or(inner.state_error.take());
         inner.begin_state();
@@ -225,7 +220,7 @@ impl LocalReplica {
     ) -> Self {
         let (applied, role) = (state.applied(), Role::Secondary(Box::new(replica_log)));
         let state_error = (!state.is_numbered()).then_some(StateError::Unnumbered);
-        let state = Arc::new(Mutex::new(state));
+        let (table, state) = (state.table().clone(), Arc::new(Mutex::new(state)));
         let inner = Inner {
             role,
             state,
@@ -243,7 +238,7 @@ impl LocalReplica {
             now: Moment::ZERO,
             published_status: PrimaryStatus::default(),
             entry_buffer: EntryBuffer::default(),
-            table_lens: Vec::new(),
+            table,
         };
         Self { partition, inner: Mutex::new(inner), primary_status: watch::Sender::default() }
     }
@@ -366,20 +361,25 @@ impl LocalReplica {
         &self,
         now: Moment,
         header: StateSnapshotHeader,
-        bytes: Bytes,
+        image: StateImage,
         record: Option<StateRecord>,
         out: &mut ReplicaActions,
     ) -> Result<Option<DeferredReply<Bytes>>, StateError> {
         let kinds = self.lock().kinds.clone();
-        let (state, state_error) = match State::restore(kinds.clone(), self.partition, bytes.clone()) {
+        let (state, state_error) = match State::restore(kinds.clone(), self.partition, image.clone()) {
             Ok(state) if state.applied() != header.position => {
                 let why = format!("it is at position {}, expected {}", state.applied(), header.position);
                 return Err(StateError::Snapshot(why));
             }
             Ok(state) => (state, None),
             // Another version of the application wrote it. This replica keeps the bytes as safely as any other.
-            Err(why) => (State::unreadable(kinds, self.partition, header.position, bytes), Some(why)),
+            Err(why) => (State::unreadable(kinds, self.partition, header.position, image.clone()), Some(why)),
         };
+        if image.rows.is_some_and(|rows| rows.stored().is_none()) && !state.has_kinds_of_all_rows() {
+            let why =
+                "this node has no data directory, and so cannot keep rows that its program does not read";
+            return Err(StateError::Snapshot(why.into()));
+        }
         self.with(out, |inner, effects, out| {
             let (installed, answer) = match &mut inner.role {
                 Role::Secondary(replica_log) => {
@@ -687,52 +687,6 @@ impl LocalReplica {
         }
     }
 
-    /// Applies all committed entries and then holds the state for `within`. Returns its position. `None`: the state is
-    /// unusable.
-    pub(crate) fn hold_state(
-        &self,
-        now: Moment,
-        within: Duration,
-        out: &mut ReplicaActions,
-    ) -> Option<LogPosition> {
-        self.with(out, |inner, _, _| {
-            inner.hold = None;
-            inner.apply_committed();
-            let (last_sequence, expires_at) = (inner.applied.sequence, now + within);
-            inner.hold = Some(Hold { last_sequence, since: now, expires_at });
-            inner.state_error.is_none().then_some(inner.applied)
-        })
-    }
-
-    /// Applies the log up to `at` and returns the state's hash there. The state must be held at `at` or before it.
-    /// [`Found::Behind`]: the entries up to `at` are not committed here yet.
-    pub(crate) fn hash_at(&self, now: Moment, at: LogPosition, out: &mut ReplicaActions) -> Found {
-        let mut inner = self.lock();
-        if inner.state_error.is_some() {
-            return Found::Missing;
-        }
-        let active = inner.hold.filter(|hold| now < hold.expires_at && inner.applied.sequence <= at.sequence);
-        let Some(hold) = active else { return Found::Passed(inner.applied) };
-        inner.hold = Some(Hold { last_sequence: at.sequence, ..hold });
-        inner.apply_committed();
-        if inner.applied != at {
-            let here = inner.applied;
-            // The same sequence under another epoch belongs to a different log.
-            return if here.sequence < at.sequence { Found::Behind(here) } else { Found::Passed(here) };
-        }
-        let shared = Arc::clone(&inner.state);
-        drop(inner);
-        let state = shared.lock().unwrap_or_else(PoisonError::into_inner);
-        let (applied, bytes) = (state.applied(), state.snapshot_for_comparison());
-        drop(state);
-        self.with(out, |inner, _, _| inner.hold = None);
-        match bytes {
-            Ok(bytes) if applied == at => Found::Hash(stable_hash(&bytes.join())),
-            Ok(_) => Found::Passed(applied),
-            Err(_) => Found::Missing,
-        }
-    }
-
     /// Returns the progress of the replicas if this node is the primary and serves.
     pub(crate) fn replication_progress(&self) -> Option<ReplicationProgress> {
         let inner = self.lock();
@@ -847,7 +801,7 @@ impl Inner {
     /// The state was replaced: informs its machines of their position.
     fn begin_state(&mut self) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        self.is_partial = state.take_partial();
+        (self.is_partial, self.table) = (state.take_partial(), state.table().clone());
         if self.state_error.is_none() {
             state.notify_state_machines();
         }

@@ -10,6 +10,7 @@
 //! both, and a program that has the kind applies them.
 
 mod format;
+mod snapshots;
 mod table_kinds;
 
 use std::collections::BTreeMap;
@@ -17,25 +18,22 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use tumen_core::cluster::kinds::Numbering;
-use tumen_core::encoding::Encoding;
-use tumen_core::entities;
 use tumen_core::ids::{Kind, PartitionId};
-use tumen_core::partitions::entry::{Change, Entry, KindId, KindIndex};
+use tumen_core::partitions::entry::{Change, Entry, KindIndex};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::session::Sessions;
-use tumen_core::table::{Part, RUNTIME_KIND};
+use tumen_core::table::Part;
 
 use self::format::KindData;
+pub(crate) use self::snapshots::WithRows;
 pub(crate) use self::table_kinds::TableKinds;
 use super::kinds::ReplicatedKinds;
 use crate::codec;
-use crate::partitions::replication::state_parts::StateParts;
-use crate::partitions::state_machine::{Completeness, StateMachine, StoredState};
+use crate::partitions::replication::state_parts::StateImage;
+use crate::partitions::state_machine::{Completeness, StateMachine};
 use crate::partitions::worker::panic_text;
-use crate::table::Table;
-
-type WriteState = fn(&(dyn StateMachine + 'static), Encoding) -> Result<StoredState, String>;
+use crate::table::{Rows, Table, TableError};
 
 /// Maximum length of the changes that a replica keeps for one kind that this program lacks, in bytes. It is half of what a
 /// state snapshot may have.
@@ -61,6 +59,9 @@ pub(crate) enum StateError {
     /// The state waits until this node knows which kind each number stands for.
     #[error("this node does not know the kinds in its cluster's data yet")]
     Unnumbered,
+    /// The table's files failed. The state stays usable.
+    #[error(transparent)]
+    Files(#[from] TableError),
 }
 
 /// Serialised state of one worker, or the reason why there is none.
@@ -76,6 +77,8 @@ pub(crate) struct State {
     state_machines: Vec<Box<dyn StateMachine>>,
     table: Table,
     table_kinds: TableKinds,
+    /// For each machine, the part of the table that is its state.
+    table_parts: Vec<Option<Part>>,
     /// For each machine, whether it has read a state or a change.
     has_data: Vec<bool>,
     /// Data of the kinds that this program lacks.
@@ -84,26 +87,32 @@ pub(crate) struct State {
     applied: LogPosition,
     /// True if fields of another program version were skipped since the last [`Self::take_partial`].
     is_partial: bool,
-    /// The received bytes, if this program can't read them. Other nodes may be able to.
-    unread_bytes: Option<Bytes>,
+    /// The received snapshot, if this program can't read it. Other nodes may be able to.
+    unread: Option<StateImage>,
 }
 
 impl State {
     /// Creates the state of a partition before its first entry.
     pub(crate) fn new(kinds: ReplicatedKinds, partition: PartitionId) -> Self {
-        let (table, numbering, mut parts) = (Table::default(), kinds.numbering(), Vec::new());
-        let mut state_machines = Vec::new();
+        Self::with_rows(kinds, partition, Rows::default())
+    }
+
+    fn with_rows(kinds: ReplicatedKinds, partition: PartitionId, rows: Rows) -> Self {
+        let (table, numbering) = (Table::of(rows), kinds.numbering());
+        let (mut state_machines, mut table_parts) = (Vec::new(), Vec::new());
         for kind in kinds.iter() {
             let mut machine = (kind.factory)();
             machine.attach_to_replica(partition);
-            parts.extend(machine.attach_to_table(&table).map(|part| (&kind.name, part)));
+            table_parts.push(machine.attach_to_table(&table));
             state_machines.push(machine);
         }
-        let table_kinds = numbering.as_ref().map(|numbering| TableKinds::new(numbering, parts.into_iter()));
+        let parts = kinds.iter().zip(&table_parts).filter_map(|(kind, part)| Some((&kind.name, (*part)?)));
+        let table_kinds = numbering.as_ref().map(|numbering| TableKinds::new(numbering, parts));
         Self {
             numbering,
             table,
             table_kinds: table_kinds.unwrap_or_default(),
+            table_parts,
             kinds,
             partition,
             has_data: vec![false; state_machines.len()],
@@ -112,7 +121,7 @@ impl State {
             sessions: Sessions::default(),
             applied: LogPosition::ZERO,
             is_partial: false,
-            unread_bytes: None,
+            unread: None,
         }
     }
 
@@ -122,9 +131,10 @@ impl State {
         kinds: ReplicatedKinds,
         partition: PartitionId,
         applied: LogPosition,
-        bytes: Bytes,
+        image: StateImage,
     ) -> Self {
-        Self { applied, unread_bytes: Some(bytes), ..Self::new(kinds, partition) }
+        let rows = image.rows.clone().unwrap_or_default();
+        Self { applied, unread: Some(image), ..Self::with_rows(kinds, partition, rows) }
     }
 
     /// Returns whether the state was created with the cluster's numbering.
@@ -135,8 +145,8 @@ impl State {
     /// Reads the bytes that waited for the cluster's numbering.
     pub(crate) fn read_again(&mut self) -> Result<(), StateError> {
         let (kinds, partition) = (self.kinds.clone(), self.partition);
-        *self = match self.unread_bytes.clone() {
-            Some(bytes) => Self::restore(kinds, partition, bytes)?,
+        *self = match self.unread.clone() {
+            Some(image) => Self::restore(kinds, partition, image)?,
             None => Self::new(kinds, partition),
         };
         if self.is_numbered() { Ok(()) } else { Err(StateError::Unnumbered) }
@@ -162,6 +172,19 @@ impl State {
         &self.table
     }
 
+    /// Returns whether the table has all changes up to [`Self::applied`]. Those of a kind that this program lacks are kept
+    /// beside it.
+    pub(crate) fn is_table_complete(&self) -> bool {
+        self.unread.is_none() && self.unregistered.is_empty()
+    }
+
+    /// Returns whether [`Self::snapshot`] would have all rows of the table.
+    pub(crate) fn has_kinds_of_all_rows(&self) -> bool {
+        let is_written =
+            |part| self.table_parts.contains(&Some(part)) || self.table.read().stored_len(part) == 0;
+        self.unread.is_none() && [Part::Entities, Part::Values].into_iter().all(is_written)
+    }
+
     pub(crate) const fn table_kinds(&self) -> &TableKinds {
         &self.table_kinds
     }
@@ -179,6 +202,9 @@ impl State {
                 self.table.apply(Some(position), rows).map_err(state_error)?;
             }
             self.sessions.apply(position, &entry);
+        }
+        if position.epoch != self.applied.epoch {
+            self.table.handle_epoch(position);
         }
         self.applied = position;
         self.notify_state_machines();
@@ -241,47 +267,6 @@ impl State {
         }
     }
 
-    /// Serialises everything: position, sessions, and each worker's state.
-    pub(crate) fn snapshot(&self) -> Result<StateParts, StateError> {
-        self.serialise(<dyn StateMachine>::write_state)
-    }
-
-    /// As [`Self::snapshot`], without the data that the workers only keep for another version.
-    pub(crate) fn snapshot_for_comparison(&self) -> Result<StateParts, StateError> {
-        self.serialise(<dyn StateMachine>::write_known_state)
-    }
-
-    fn serialise(&self, write: WriteState) -> Result<StateParts, StateError> {
-        if let Some(bytes) = &self.unread_bytes {
-            return Ok(bytes.clone().into());
-        }
-        let unwritable = |why: String| StateError::Unwritable(why);
-        let sessions = codec::encode_state(&(self.applied, &self.sessions));
-        let sessions = sessions.map_err(|why| unwritable(why.to_string()))?;
-        // A state without a numbering is empty, and so equals that of a cluster whose kinds all came later.
-        let numbering = self.numbering.clone().unwrap_or_else(|| Numbering::new([]));
-        let mut kinds = self.unregistered.clone();
-        for ((kind, machine), has_data) in self.kinds.iter().zip(&self.state_machines).zip(&self.has_data) {
-            // Until they have data, older versions can read a snapshot of a program with further kinds.
-            if !has_data && !numbering.workers().contains(&kind.name) {
-                continue;
-            }
-            let state = write(&**machine, self.kinds.encoding());
-            let state = state.map_err(|why| unwritable(format!("{}: {why}", kind.name)))?;
-            if !(state.bytes.is_empty() && kind.name.as_str() == entities::WORKER_KIND) {
-                kinds.insert(kind.name.clone(), KindData::of(state));
-            }
-        }
-        let bytes = Bytes::from(self.table.committed().encode_runtime());
-        if !bytes.is_empty() {
-            let name = Kind::new(RUNTIME_KIND).expect("the name is valid");
-            kinds.insert(name, KindData::of(StoredState { format: None, bytes }));
-        }
-        let mut parts = vec![Bytes::copy_from_slice(&(sessions.len() as u64).to_le_bytes()), sessions];
-        format::write(&numbering, kinds, &mut parts);
-        Ok(StateParts(parts))
-    }
-
     /// Serialises the state of each worker that merges, unless it equals that of a new worker. If that fails, the entry
     /// has the reason.
     pub(crate) fn export(&self) -> Vec<SerialisedState> {
@@ -298,53 +283,5 @@ impl State {
         });
         let lacking = |kind: &Kind| (kind.clone(), Err("this program lacks the kind".to_owned()));
         serialised.chain(self.unregistered.keys().map(lacking)).collect()
-    }
-
-    /// Reads the state that [`Self::snapshot`] wrote.
-    pub(crate) fn restore(
-        kinds: ReplicatedKinds,
-        partition: PartitionId,
-        mut bytes: Bytes,
-    ) -> Result<Self, StateError> {
-        let truncated = || StateError::Snapshot("it is truncated".into());
-        let unreadable = |why: String| StateError::Snapshot(why);
-        let mut state = Self::new(kinds, partition);
-        let numbering = state.numbering.clone().ok_or(StateError::Unnumbered)?;
-        let sessions = format::take_part(&mut bytes).ok_or_else(truncated)?;
-        (state.applied, state.sessions) =
-            codec::read_state(&sessions).map_err(|why| unreadable(why.to_string()))?;
-        if state.applied == LogPosition::ZERO {
-            return Ok(state);
-        }
-        for (kind, data) in format::read(&numbering, bytes).map_err(unreadable)? {
-            state.restore_kind(&kind, data).map_err(|why| unreadable(format!("{kind}: {why}")))?;
-        }
-        Ok(state)
-    }
-
-    /// Reads the data of one kind, or keeps it if this program lacks the kind.
-    fn restore_kind(&mut self, kind: &Kind, data: KindData) -> Result<(), String> {
-        if kind.as_str() == RUNTIME_KIND {
-            let (stored, _) = data.into_parts(KindId::Name(kind.clone()));
-            return stored.map_or(Ok(()), |stored| self.table.load(Part::Runtime, &stored.bytes));
-        }
-        let Some(index) = self.kinds.index_of(kind) else {
-            self.kinds.record_unregistered(kind);
-            self.unregistered.insert(kind.clone(), data.detached());
-            return Ok(());
-        };
-        let (stored, changes) = data.into_parts(KindId::Name(kind.clone()));
-        if let Some(stored) = stored {
-            self.is_partial |= self.state_machines[index].read_state(&stored)? == Completeness::Partial;
-            self.has_data[index] = true;
-        }
-        for change in changes {
-            let change = change.ok_or("its changes are truncated")?;
-            if let Some(part) = self.table_kinds.part_of(&change.kind) {
-                self.table.apply(None, std::iter::once((part, &*change.bytes)))?;
-            }
-            self.apply_changes(&[change])?;
-        }
-        Ok(())
     }
 }

@@ -27,8 +27,8 @@ impl Disk {
         let (ahead_of_store, rotation) =
             self.journal.rotate(&queue.dirty).map_err(|error| self.journal.error(&error))?;
         let mut batch = queue.put_cluster(Batch::new());
-        for (partition, last_state) in queue.deleted {
-            batch = records::delete_states(partition, 0..=last_state, records::delete_log(partition, batch));
+        for (partition, states) in queue.deleted {
+            batch = records::delete_states(partition, states, records::delete_log(partition, batch));
         }
         let mut writes = Vec::with_capacity(queue.dirty.len());
         for replica in ahead_of_store.into_iter().chain(queue.dirty) {

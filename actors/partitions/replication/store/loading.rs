@@ -12,7 +12,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use tumen_core::cluster::capacity::MemoryBudget;
 use tumen_core::ids::{ClusterId, GroupId, NodeName, PartitionId};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{AckPolicy, Config, ReplicaLog};
@@ -24,6 +24,7 @@ use super::journal::replay::{self, Found, Replayed};
 use super::journal::run_files::{self, MissingWrites};
 use super::journal::segments::{self, Manifest};
 use super::records::{self, CLUSTER_KEY, DISTRUSTED_KEY, Damage, ReadError, StoredContents, StoredReplica};
+use super::states::NamedFiles;
 use super::trimming::Trimming;
 use crate::clock::{self, Clock};
 use crate::codec;
@@ -31,10 +32,12 @@ use crate::partitions::ClusterKinds;
 use crate::partitions::replication::leadership::kinds::{ReplicatedKinds, ReplicatedKindsByGroup};
 use crate::partitions::replication::leadership::local_replica::{LocalReplica, ReplicaActions};
 use crate::partitions::replication::leadership::state::{State, StateError};
+use crate::partitions::replication::state_parts::StateImage;
 use crate::partitions::worker::KindsByGroup;
 use crate::store::{
     self, Batch, DataDir, JournalPosition, PreviousExit, REPLICAS_FILE_NAME, Space, Store, StoreError,
 };
+use crate::table::{Rows, Stored, TableError, TableFiles};
 use crate::task;
 
 /// Input of [`Replication::new`](crate::partitions::Replication::new).
@@ -45,6 +48,7 @@ pub struct LoadedReplicas {
     pub(crate) cluster: Option<ClusterId>,
     /// The node's replicated kinds.
     pub(crate) replicated_kinds: ReplicatedKindsByGroup,
+    pub(crate) budget: MemoryBudget,
 }
 
 impl std::fmt::Debug for LoadedReplicas {
@@ -68,27 +72,34 @@ impl LoadedReplicas {
         data_dir: Option<DataDir>,
         node: &NodeName,
         (kinds, cluster_kinds): (&KindsByGroup, ClusterKinds),
-        config: &Config,
+        (config, budget): (&Config, MemoryBudget),
         clock: Clock,
     ) -> Result<Self, LoadError> {
         let replicated_kinds = ReplicatedKindsByGroup::new(kinds, cluster_kinds);
         let Some(data_dir) = data_dir.filter(|_| !replicated_kinds.is_empty()) else {
-            return Ok(Self { disk: None, replicas: BTreeMap::new(), cluster: None, replicated_kinds });
+            return Ok(Self {
+                disk: None,
+                replicas: BTreeMap::new(),
+                cluster: None,
+                replicated_kinds,
+                budget,
+            });
         };
-        let why = match open(&data_dir, node, &replicated_kinds, config, clock).await {
+        let why = match open(&data_dir, node, &replicated_kinds, (config, budget), clock).await {
             Ok(loaded) => return Ok(loaded),
             Err(LoadFailure::Fatal(why)) => return Err(LoadError(why)),
             Err(LoadFailure::Damaged(why)) => why,
         };
         let DataDir::Real(path) = &data_dir else { return Err(LoadError(why)) };
         set_aside(path, &why)?;
-        let mut loaded = open(&data_dir, node, &replicated_kinds, config, clock).await.map_err(
-            |failure| match failure {
-                LoadFailure::Fatal(why) | LoadFailure::Damaged(why) => LoadError(why),
-            },
-        )?;
+        let mut loaded =
+            open(&data_dir, node, &replicated_kinds, (config, budget), clock).await.map_err(|failure| {
+                match failure {
+                    LoadFailure::Fatal(why) | LoadFailure::Damaged(why) => LoadError(why),
+                }
+            })?;
         if let Some(disk) = &mut loaded.disk {
-            disk.rebuilt = 1;
+            disk.rebuilt = 1.into();
         }
         Ok(loaded)
     }
@@ -141,12 +152,12 @@ pub(super) async fn open(
     dir: &DataDir,
     node: &NodeName,
     kinds: &ReplicatedKindsByGroup,
-    config: &Config,
+    (config, budget): (&Config, MemoryBudget),
     clock: Clock,
 ) -> Result<LoadedReplicas, LoadFailure> {
     let is_simulated = matches!(dir, DataDir::Simulated(_));
     let (dir, node, replicated_kinds, config) = (dir.clone(), node.clone(), kinds.clone(), config.clone());
-    let read = move || Reader::open(dir, &node, clock)?.read(&replicated_kinds, &config, clock);
+    let read = move || Reader::open(dir, &node, budget, clock)?.read(&replicated_kinds, &config, clock);
     let Contents { disk, replicas, cluster, cleanup } = if is_simulated {
         read()?
     } else {
@@ -159,9 +170,11 @@ pub(super) async fn open(
         if !cleanup.is_empty() {
             disk.store.write(cleanup).await?;
         }
+        // The disk has the records that name the open files.
+        disk.files.remove_unopened()?;
         disk.trim(|| replicas.values().cloned().collect()).await?;
     }
-    Ok(LoadedReplicas { disk: Some(disk), replicas, cluster, replicated_kinds: kinds.clone() })
+    Ok(LoadedReplicas { disk: Some(disk), replicas, cluster, replicated_kinds: kinds.clone(), budget })
 }
 
 /// The replicas of a data directory.
@@ -177,6 +190,8 @@ struct Contents {
 struct Reader {
     dir: DataDir,
     store: Store,
+    files: Arc<TableFiles>,
+    named_files: NamedFiles,
     /// `None` before the switch of formats.
     manifest: Option<Manifest>,
     segments: Replayed,
@@ -187,12 +202,20 @@ struct Reader {
 }
 
 impl Reader {
-    fn open(dir: DataDir, node: &NodeName, clock: Clock) -> Result<Self, LoadFailure> {
+    fn open(dir: DataDir, node: &NodeName, budget: MemoryBudget, clock: Clock) -> Result<Self, LoadFailure> {
         let store = Store::open_replicas_in(&dir, node, &clock)?;
         let manifest = Manifest::read(&store)?;
         let segments = manifest.as_ref().map(|manifest| replay::replay(&dir, manifest)).transpose()?;
+        let files = Arc::new(TableFiles::new(dir.clone(), budget));
+        if manifest.is_none()
+            && let Some(aside) = files.set_aside()?
+        {
+            tracing::warn!(aside = %aside.display(), "replica store does not know the tables beside it, which are moved aside");
+        }
         let mut reader = Self {
             dir,
+            files,
+            named_files: NamedFiles::default(),
             store,
             manifest,
             segments: segments.unwrap_or_default(),
@@ -293,6 +316,25 @@ impl Reader {
         }
     }
 
+    /// Takes the state out of a replica, and opens the files that it names.
+    fn open_state(
+        &self,
+        partition: PartitionId,
+        found: &mut StoredReplica,
+    ) -> Result<Option<StateImage>, ReadError> {
+        let Some(mut bytes) = found.state.take() else { return Ok(None) };
+        let stored = Stored::open(&self.files, &mut bytes).map_err(|error| match error {
+            TableError::Damaged(why) => ReadError::Damaged(Damage::File(why)),
+            TableError::Postponed(reason) | TableError::Failed(reason) => {
+                StoreError::Failed { path: self.dir.path_of(""), reason }.into()
+            }
+        })?;
+        if let Some((stored, number)) = stored.clone().zip(found.contents.state_number()) {
+            self.named_files.insert(partition, number, stored);
+        }
+        Ok(Some(StateImage { bytes, rows: stored.map(Rows::of) }))
+    }
+
     fn read(
         mut self,
         kinds: &ReplicatedKindsByGroup,
@@ -309,12 +351,16 @@ impl Reader {
         let (mut replicas, mut newest, mut damaged, mut cleanup) =
             (BTreeMap::new(), 0, Vec::new(), Batch::new());
         for partition in all {
-            match self.read_replica(partition) {
-                Ok(Some(found)) => {
+            let found = self.read_replica(partition).and_then(|found| {
+                found.map(|mut found| Ok((self.open_state(partition, &mut found)?, found))).transpose()
+            });
+            match found {
+                Ok(Some((state, found))) => {
                     newest = newest.max(found.contents.newest_state_number());
                     let (trust, new_store_id) =
                         ((self.is_rolled_back, self.is_whole), clock::new_store_id(&clock));
-                    let replica = restore_replica(partition, found, trust, new_store_id, kinds, config);
+                    let replica =
+                        restore_replica(partition, (found, state), trust, new_store_id, kinds, config);
                     replicas.insert(partition, Arc::new(replica));
                     continue;
                 }
@@ -345,7 +391,8 @@ impl Reader {
         damaged.iter().for_each(|partition| journal.add_deletion(*partition));
         let (rebuilt, previous, is_whole) = (damaged.len() as u64, self.store.previous(), self.is_whole);
         tracing::info!(replicas = replicas.len(), rebuilt, ?previous, is_whole, "replicas loaded from disk");
-        let mut disk = Disk::new(self.store, journal, trimming, newest, rebuilt);
+        let mut disk =
+            Disk::new(self.store, (journal, trimming), (self.files, self.named_files), newest, rebuilt);
         // The missing records explain a newer mark at a peer, and no replica relies on them.
         disk.mark_at_open.take_if(|_| self.segments.has_gap);
         Ok(Contents { disk, replicas, cluster, cleanup })
@@ -430,16 +477,16 @@ fn unreadable_message(partition: PartitionId, why: &str) -> String {
 
 fn restore_replica(
     partition: PartitionId,
-    found: StoredReplica,
+    (found, state): (StoredReplica, Option<StateImage>),
     (is_rolled_back, is_whole): (bool, bool),
     new_store_id: tumen_core::ids::Life,
     kinds: &ReplicatedKindsByGroup,
     config: &Config,
 ) -> LocalReplica {
-    let StoredReplica { saved, acks, contents, state } = found;
+    let StoredReplica { saved, acks, contents, .. } = found;
     let kinds = kinds.of(partition.group);
     let (state, state_error) = match state {
-        Some(bytes) => read_state(kinds, partition, saved.snapshot_position, bytes),
+        Some(image) => read_state(kinds, partition, saved.snapshot_position, image),
         None => (State::new(kinds.clone(), partition), None),
     };
     // The rolled-back part may have had entries that this store id acknowledged.
@@ -455,14 +502,14 @@ fn read_state(
     kinds: &ReplicatedKinds,
     partition: PartitionId,
     position: LogPosition,
-    bytes: Bytes,
+    image: StateImage,
 ) -> (State, Option<StateError>) {
-    let why = match State::restore(kinds.clone(), partition, bytes.clone()) {
+    let why = match State::restore(kinds.clone(), partition, image.clone()) {
         Ok(state) if state.applied() == position => return (state, None),
         Ok(state) => {
             StateError::Snapshot(format!("it is at position {}, expected {position}", state.applied()))
         }
         Err(why) => why,
     };
-    (State::unreadable(kinds.clone(), partition, position, bytes), Some(why))
+    (State::unreadable(kinds.clone(), partition, position, image), Some(why))
 }

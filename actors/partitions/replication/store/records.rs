@@ -38,6 +38,8 @@ pub(super) const RECORD_HEADER_LEN: usize = 12;
 const READ_LEN: usize = 4 << 20;
 /// Maximum number of bytes of a replica's record.
 const REPLICA_RECORD_LEN_MAX: usize = 64 << 10;
+/// Maximum number of bytes that precede a state whose table has files.
+const MANIFEST_LEN_MAX: usize = 64 << 20;
 /// Marks an opening entry, in place of the length.
 const OPENING: u32 = u32::MAX;
 
@@ -111,6 +113,9 @@ pub(super) enum Damage {
     /// A part is missing.
     #[error("part of its {0} is missing")]
     Missing(&'static str),
+    /// A file of its table is missing or changed.
+    #[error("{0}")]
+    File(String),
 }
 
 /// Reason why a replica could not be read.
@@ -204,6 +209,11 @@ impl StoredContents {
     pub(super) fn newest_state_number(&self) -> u64 {
         let named = self.state.map(|(_, state)| state.number);
         self.stale_states.iter().copied().chain(named).max().unwrap_or(0)
+    }
+
+    /// Number of the state that the replica's record names.
+    pub(super) fn state_number(&self) -> Option<u64> {
+        self.state.map(|(_, state)| state.number)
     }
 
     /// Length of the last state.
@@ -566,7 +576,7 @@ fn read_log(
 
 fn read_state(store: &Store, partition: PartitionId, state: StateRecord) -> Result<Bytes, ReadError> {
     let len = usize::try_from(state.len).unwrap_or(usize::MAX);
-    if len > codec::STATE_LEN_MAX {
+    if len > codec::STATE_LEN_MAX + MANIFEST_LEN_MAX {
         return Err(ReadError::Foreign(partition, format!("a state of {len} bytes")));
     }
     let mut bytes = BytesMut::with_capacity(len);

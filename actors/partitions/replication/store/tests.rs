@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use tumen_core::Moment;
+use tumen_core::cluster::capacity::MemoryBudget;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::{Boot, Epoch, Generation, Life, NodeBoot, NodeName};
 use tumen_core::partitions::fence::Fence;
@@ -85,7 +87,14 @@ impl World {
     }
 
     async fn load(&mut self) -> Result<(), LoadFailure> {
-        let loaded = loading::open(&self.dir(), &name(), &self.kinds, &Config::default(), self.clock).await?;
+        let loaded = loading::open(
+            &self.dir(),
+            &name(),
+            &self.kinds,
+            (&Config::default(), MemoryBudget::default()),
+            self.clock,
+        )
+        .await?;
         (self.disk, self.replicas) =
             (loaded.disk.map(|disk| Disk { limits: LIMITS, ..disk }), loaded.replicas);
         for (partition, replica) in &self.replicas {
@@ -181,14 +190,14 @@ impl World {
         let replica = self.replica(partition);
         let (log, out) = (replica.log(), &mut ReplicaActions::default());
         let bytes = Bytes::from(vec![7; 1 + random(1000) as usize]);
-        let record = self.disk().write_state(partition, bytes.clone()).await?;
+        let record = self.disk().write_state(partition, bytes.clone().into(), None).await?;
         if random(2) == 0 || log.sealed_fence().epoch == Epoch::ZERO {
             replica.handle_state_written(Moment::ZERO, log.commit_position(), record, out);
         } else {
             let (fence, store_id) = (*log.sealed_fence(), log.id().life);
             let position = LogPosition::new(fence.epoch, log.last().sequence + 1 + random(3));
             let header = StateSnapshotHeader { fence, store_id, in_sync_store_id: Some(store_id), position };
-            replica.handle_state_snapshot(Moment::ZERO, header, bytes, Some(record), out).unwrap();
+            replica.handle_state_snapshot(Moment::ZERO, header, bytes.into(), Some(record), out).unwrap();
         }
         self.record_change(partition);
         Ok(())

@@ -41,7 +41,7 @@ pub(super) struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { segment_len: 16 << 20, spare_len: 64 << 20, rewrite_len: 8 << 20 }
+        Self { segment_len: 8 << 20, spare_len: 32 << 20, rewrite_len: 8 << 20 }
     }
 }
 
@@ -97,7 +97,9 @@ impl Disk {
         &self,
         replicas: impl FnOnce() -> Vec<Arc<LocalReplica>>,
     ) -> Result<(), StoreError> {
-        self.trim_to(self.limits().spare_len, replicas).await
+        self.trim_to(self.limits().spare_len, replicas).await?;
+        self.remove_unused_files().await;
+        Ok(())
     }
 
     /// As [`Self::trim`], with this in place of [`Limits::spare_len`].
@@ -111,17 +113,18 @@ impl Disk {
         // A replica that is created after this line writes only to the present segment.
         let replicas = replicas();
         self.leave_old_segments(&replicas, spare_len).await?;
-        let mut batch = Batch::new();
-        for (partition, last_state) in self.with_queue(|queue| std::mem::take(&mut queue.deleted)) {
-            batch = records::delete_states(partition, 0..=last_state, batch);
-        }
+        let mut stale = self.with_queue(|queue| std::mem::take(&mut queue.deleted));
         let machine_boot = self.journal.machine_boot.clone();
         let mut next = Manifest { first: stored.last, machine_boot, is_migrating: false, ..*stored };
         for replica in &replicas {
             next.first = next.first.min(replica.disk_usage().oldest_segment.unwrap_or(u64::MAX));
-            for number in replica.take_stale_states() {
-                batch = records::delete_states(replica.partition, number..=number, batch);
-            }
+            stale.extend(
+                replica.take_stale_states().into_iter().map(|number| (replica.partition, number..=number)),
+            );
+        }
+        let mut batch = Batch::new();
+        for (partition, numbers) in &stale {
+            batch = records::delete_states(*partition, numbers.clone(), batch);
         }
         // After a failure replicas write nothing, so a log may be in no segment.
         self.failed().cloned().map_or(Ok(()), Err)?;
@@ -143,6 +146,7 @@ impl Disk {
             batch = self.store.put_journal_position(None, records::delete_all_logs(batch));
         }
         self.store.write(next.put(batch)).await?;
+        stale.into_iter().for_each(|(partition, numbers)| self.named_files.release(partition, numbers));
         let (former, first) = (std::mem::replace(stored, next), stored.first);
         if let Some(file) = file {
             self.journal.continue_in(stored, file).map_err(|error| self.journal.error(&error))?;
@@ -211,7 +215,9 @@ impl Replication {
         // A state is replaced once the journal names the next one.
         let replicas = self.replicas();
         disk.journal.run(move |journal| journal.write_all(&replicas)).await?;
-        disk.trim_to(if frees_segments { 0 } else { disk.limits().spare_len }, || self.replicas()).await
+        disk.trim_to(if frees_segments { 0 } else { disk.limits().spare_len }, || self.replicas()).await?;
+        disk.remove_unused_files().await;
+        Ok(())
     }
 
     /// Trims the segments for as long as the node runs. A round is never interrupted.

@@ -59,6 +59,11 @@ pub(in crate::partitions) struct CompressionCounters {
 impl CompressionCounters {
     fn record(&self, uncompressed: usize, sent: usize) {
         self.states.fetch_add(1, Ordering::Relaxed);
+        self.record_bytes(uncompressed, sent);
+    }
+
+    /// Counts a part of a state.
+    pub(super) fn record_bytes(&self, uncompressed: usize, sent: usize) {
         self.uncompressed.fetch_add(uncompressed as u64, Ordering::Relaxed);
         self.sent.fetch_add(sent as u64, Ordering::Relaxed);
     }
@@ -99,6 +104,11 @@ pub(in crate::partitions) async fn pack(
 ) -> (Bytes, Option<u64>) {
     let (parts, len) = pack_parts(state.into(), Layout::Block, counters).await;
     (parts.join(), len)
+}
+
+/// Compresses a block of rows on this thread, if that pays.
+pub(super) fn pack_block(rows: &[u8]) -> Option<Vec<u8>> {
+    Some(block::compress(rows)).filter(|packed| packed.len() <= rows.len() - rows.len() / 8)
 }
 
 /// `None`: the result would not be small enough.

@@ -16,9 +16,6 @@ use crate::time::Moment;
 
 /// A replica that lacks at most this many committed bytes has no backlog.
 const BACKLOG_LEN_MIN: usize = 4 << 10;
-/// Number of bytes that the log keeps for a replica that catches up. During and after a state snapshot it keeps as many as
-/// that has, if those are more. Beyond that a new state snapshot is the shorter way.
-const KEEP_LEN: usize = 16 << 20;
 
 /// An answer that a primary waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,13 +44,13 @@ pub struct BacklogProgress {
 
 impl<E: Payload> Primary<E> {
     /// The state snapshot for the replica on this node is at `position` or later, and has `len` bytes as far as known. The
-    /// log keeps the entries that follow it.
+    /// log keeps as many bytes of the entries that follow it, and at least [`Config::catch_up_bytes`](super::Config).
     pub fn handle_state_snapshot_started(&mut self, node: &NodeName, position: LogPosition, len: usize) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.node == *node)
             && let Stage::StateSnapshot(at) = &mut peer.stage
         {
             *at = position.max(*at);
-            peer.keep_len_max = len.max(KEEP_LEN);
+            peer.keep_len_max = len.max(self.config.catch_up_bytes);
         }
     }
 
@@ -101,9 +98,9 @@ impl Peer {
     }
 
     /// The replica has answered. The log is kept for it until it has acknowledged its backlog.
-    pub(super) fn record_answer(&mut self) {
+    pub(super) fn record_answer(&mut self, keep_len: usize) {
         self.backlog.take_if(|backlog| backlog.end <= self.acked);
-        self.keep_len_max = if self.backlog.is_some() { self.keep_len_max.max(KEEP_LEN) } else { 0 };
+        self.keep_len_max = if self.backlog.is_some() { self.keep_len_max.max(keep_len) } else { 0 };
     }
 
     /// A batch that began at `first` was sent.

@@ -119,18 +119,24 @@ impl<E: Payload> Primary<E> {
         Ok(self.handle_timer_with(now, |_, _| true))
     }
 
-    /// The node is short of room. Drops the entries that the last cut has kept, except those that a replica is about to
+    /// Drops the entries that the last cut has kept, except the last `kept_len` bytes and those that a replica is about to
     /// receive.
-    pub fn drop_saved_entries(&mut self, now: Moment) -> Vec<Effect<E>> {
+    pub fn drop_saved_entries(&mut self, now: Moment, kept_len: usize) -> Vec<Effect<E>> {
         let start = self.own.log.start().sequence;
         let following =
             self.progress().filter(|(node, acked)| *acked >= start && !self.gone_nodes.contains(node));
         let needed_after = following.map(|(_, acked)| acked).min().unwrap_or(u64::MAX);
-        self.own.drop_saved_entries(needed_after.min(self.needed_after(self.own.snapshot_position())));
+        self.own
+            .drop_saved_entries(kept_len, needed_after.min(self.needed_after(self.own.snapshot_position())));
         if self.own.log.start().sequence == start {
             return Vec::new();
         }
         self.handle_timer_with(now, |_, _| true)
+    }
+
+    /// See [`ReplicaLog::request_write`](crate::partitions::replication::ReplicaLog::request_write).
+    pub const fn request_write(&mut self) {
+        self.own.request_write();
     }
 
     /// A state snapshot could not be sent to this node, or received no answer. The primary determines again what the

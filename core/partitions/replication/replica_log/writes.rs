@@ -101,6 +101,11 @@ impl<E: Payload> ReplicaLog<E> {
         (self.writes.collected, self.writes.dirty) = (0, true);
     }
 
+    /// Makes sure that there is a next write, because the state snapshot was saved again at the same position.
+    pub const fn request_write(&mut self) {
+        self.writes.dirty = true;
+    }
+
     /// Size of the log's entries in bytes.
     pub const fn wire_len(&self) -> usize {
         self.log.wire_len()

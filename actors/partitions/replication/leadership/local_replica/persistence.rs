@@ -1,19 +1,17 @@
 //! Writes one replica to disk, and continues what waited for that.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::Reply as CopyReply;
-use tumen_core::partitions::replication::{AckPolicy, DiskWrite, Phase, WriteNumber};
+use tumen_core::partitions::replication::{AckPolicy, DiskWrite, Entry, Phase, ReplicaLog, WriteNumber};
 use tumen_core::time::Moment;
 
 use super::{Inner, LocalReplica, ReplicaActions, Role, acks_of};
-use crate::partitions::replication::leadership::state::{SerialisedState, StateError};
-use crate::partitions::replication::state_parts::StateParts;
+use crate::partitions::replication::leadership::state::StateError;
 use crate::partitions::replication::store::records::{self, RecordBuffer, StateRecord, StoredContents};
 use crate::partitions::replication::transfer::frames::ReplySlot;
 use crate::store::Batch;
@@ -66,8 +64,10 @@ pub(crate) struct DiskState {
 }
 
 impl DiskState {
-    pub(super) fn of(contents: StoredContents) -> Self {
-        Self { contents, ..Self::default() }
+    /// Continues with a log that was read from the disk.
+    pub(super) fn of(contents: StoredContents, log: &ReplicaLog<Bytes>) -> Self {
+        let saved = log.snapshot_position().sequence.saturating_sub(log.start().sequence) as usize;
+        Self { contents, log_len: len_of(log.entries().skip(saved)), ..Self::default() }
     }
 
     /// Adds a write to the journal. Returns whether the store has to receive it, and lacked no earlier one.
@@ -81,7 +81,7 @@ impl DiskState {
         journal.add(|bytes| records::encode_write(bytes, partition, &write, state));
         if let Some(segment) = journal.segment {
             self.contents.spans.add(segment, &write);
-            self.log_len += len_of(&write);
+            self.log_len += len_of(&write.entries);
             (self.unsaved, self.unsynced) = (None, Some(write.number));
             return false;
         }
@@ -106,7 +106,7 @@ impl DiskState {
     ) -> (Batch, Option<WriteNumber>) {
         let Some(write) = self.unsaved.take() else { return (batch, None) };
         let ticket = write.number;
-        self.log_len += len_of(&write);
+        self.log_len += len_of(&write.entries);
         (self.contents.put(partition, &write, batch), Some(ticket))
     }
 
@@ -148,6 +148,11 @@ impl DiskState {
         // The count starts again with each run and each state write.
         let is_counted = self.has_written_state && !self.is_writing_state;
         (if is_counted { self.log_len } else { u64::MAX }, self.contents.state_len())
+    }
+
+    /// Length of the log since the last state in bytes, and whether the next state is on its way.
+    pub(super) const fn unsaved(&self) -> (u64, bool) {
+        (self.log_len, self.is_writing_state)
     }
 
     /// Returns whether nothing further is written.
@@ -197,8 +202,8 @@ impl DiskState {
     }
 }
 
-fn len_of(write: &DiskWrite<Bytes>) -> u64 {
-    write.entries.iter().map(|entry| entry.wire_len() as u64 + ENTRY_HEAD_LEN).sum()
+fn len_of<'a>(entries: impl IntoIterator<Item = &'a Entry<Bytes>>) -> u64 {
+    entries.into_iter().map(|entry| entry.wire_len() as u64 + ENTRY_HEAD_LEN).sum()
 }
 
 impl LocalReplica {
@@ -266,7 +271,7 @@ impl LocalReplica {
 
     /// A copy of the replica's log.
     #[cfg(test)]
-    pub(crate) fn log(&self) -> tumen_core::partitions::replication::ReplicaLog<Bytes> {
+    pub(crate) fn log(&self) -> ReplicaLog<Bytes> {
         self.lock().replica_log().clone()
     }
 
@@ -315,56 +320,11 @@ impl LocalReplica {
         self.lock().disk_state.as_mut()?.hold_reply(after, slot, reply)
     }
 
-    /// Serialises the state and returns its position. The log continues meanwhile.
-    pub(crate) fn serialise_state(
-        &self,
-        out: &mut ReplicaActions,
-    ) -> Result<(LogPosition, StateParts), StateError> {
-        let mut inner = self.lock();
-        inner.apply_committed();
-        // If this program can't read a state or an entry, it still passes the last bytes on, because the receiver may
-        // be able to.
-        if let Some(why @ StateError::Unwritable(_)) = &inner.state_error {
-            return Err(why.clone());
-        }
-        let shared = Arc::clone(&inner.state);
-        drop(inner);
-        let state = shared.lock().unwrap_or_else(PoisonError::into_inner);
-        let (applied, bytes) = (state.applied(), state.snapshot());
-        drop(state);
-        self.with(out, |inner, _, _| {
-            let bytes = bytes.inspect_err(|why| inner.state_error = Some(why.clone()))?;
-            Ok((applied, bytes))
-        })
-    }
-
-    /// Serialises the state of each kind that merges, with all committed entries applied. If that fails for a kind, its
-    /// entry has the reason. This may take long and must run on a blocking thread.
-    pub(crate) fn export_states(&self) -> Result<Vec<SerialisedState>, StateError> {
-        loop {
-            let mut inner = self.lock();
-            // A running comparison notices that the state has moved on, and starts again.
-            inner.hold = None;
-            inner.apply_committed();
-            if let Some(why) = &inner.state_error {
-                return Err(why.clone());
-            }
-            let is_behind = inner.applied.sequence < inner.replica_log().commit_position().sequence;
-            let shared = Arc::clone(&inner.state);
-            drop(inner);
-            let state = shared.lock().unwrap_or_else(PoisonError::into_inner);
-            if !is_behind {
-                return Ok(state.export());
-            }
-            // Another task was reading the state, and has released it by now.
-        }
-    }
-
     /// Reason why this program can't read the replica's data, if it can't.
     pub(crate) fn unreadable(&self) -> Option<String> {
         match &self.lock().state_error {
             Some(why @ (StateError::Entry { .. } | StateError::Snapshot(_))) => Some(why.to_string()),
-            Some(StateError::Unwritable(_) | StateError::Unnumbered) | None => None,
+            Some(StateError::Unwritable(_) | StateError::Unnumbered | StateError::Files(_)) | None => None,
         }
     }
 
@@ -375,17 +335,28 @@ impl LocalReplica {
         }
     }
 
-    /// The disk has the whole state of this position.
+    /// The disk has the whole state of this position. `false`: the replica was deleted, and will never free that state.
     pub(crate) fn handle_state_written(
         &self,
         now: Moment,
         position: LogPosition,
         state: StateRecord,
         out: &mut ReplicaActions,
-    ) {
+    ) -> bool {
         self.with(out, |inner, effects, _| {
             let keep = inner.config.keep_entries;
+            // The same state may have other files than before.
+            let is_same =
+                position == inner.replica_log().snapshot_position() && position != LogPosition::ZERO;
             let is_accepted = match &mut inner.role {
+                Role::Secondary(replica_log) if is_same => {
+                    replica_log.request_write();
+                    true
+                }
+                Role::Primary(primary) if is_same => {
+                    primary.logic.request_write();
+                    true
+                }
                 Role::Secondary(replica_log) => replica_log.handle_state_snapshot_saved(position, keep),
                 Role::Primary(primary) => match primary.logic.handle_state_snapshot_saved(now, position) {
                     Ok(more) => {
@@ -401,7 +372,8 @@ impl LocalReplica {
                 disk_state.handle_state_written(position, state, is_accepted);
             }
             inner.is_partial &= !is_accepted;
-        });
+            inner.disk_state.as_ref().is_some_and(|disk_state| !disk_state.is_closed)
+        })
     }
 
     /// Writing the state failed. The replica tries again when its log has grown further.

@@ -1,0 +1,162 @@
+//! The next reminders of the entities that are only in files. A reader thread fetches a few at a time.
+
+use std::collections::VecDeque;
+
+use tumen_core::UnixMillis;
+use tumen_core::entities::EntityRecord;
+
+use super::EntityHost;
+use crate::alarm::LEASE_CHECK_EVERY;
+use crate::table::{Reader, ReminderOrder, Table, TableError};
+
+/// Number of entities that are fetched at a time, and their length without the last one in bytes.
+const FETCHED_MAX: usize = 256;
+const FETCHED_LEN_MAX: usize = 512 << 10;
+/// A fetch ends with the first reminder that is due later than this, in milliseconds.
+const AHEAD_MS: u64 = 1000;
+
+#[derive(Default)]
+pub(super) struct StoredReminders {
+    /// By the time of their first reminder.
+    due: Window,
+    /// Those that a clock scheduled that was ahead of this one.
+    late: Window,
+}
+
+#[derive(Default)]
+struct Window {
+    /// Its entities count while the table has this many checkpoints, and no newer record of them.
+    checkpoints: u64,
+    records: VecDeque<(UnixMillis, EntityRecord)>,
+    /// Time and id of the last one that was fetched.
+    last: Option<(UnixMillis, String)>,
+    is_complete: bool,
+    is_fetching: bool,
+}
+
+impl StoredReminders {
+    pub(super) fn due<'a>(
+        &'a self,
+        reader: &'a Reader<'_>,
+    ) -> impl Iterator<Item = &'a (UnixMillis, EntityRecord)> {
+        self.due.valid(reader)
+    }
+
+    pub(super) fn late<'a>(&'a self, reader: &'a Reader<'_>) -> impl Iterator<Item = &'a EntityRecord> {
+        self.late.valid(reader).map(|(_, record)| record)
+    }
+
+    /// The time of the first reminder in files, if a checkpoint has come since the last look and no fetch is under way.
+    pub(super) fn unfetched(&self, reader: &Reader<'_>) -> Option<UnixMillis> {
+        let (first, _) = reader.stored_reminder_times()?;
+        let is_unknown = self.due.checkpoints != reader.checkpoints()
+            || self.due.records.is_empty() && !self.due.is_complete;
+        (is_unknown && !self.due.is_fetching).then_some(first)
+    }
+
+    fn window(&mut self, order: ReminderOrder) -> &mut Window {
+        if order == ReminderOrder::Due { &mut self.due } else { &mut self.late }
+    }
+}
+
+impl Window {
+    fn valid<'a>(&'a self, reader: &'a Reader<'_>) -> impl Iterator<Item = &'a (UnixMillis, EntityRecord)> {
+        let records = self.records.iter().take_while(|_| self.checkpoints == reader.checkpoints());
+        records.filter(|(_, record)| !reader.is_unsaved(record.id()))
+    }
+
+    /// Drops what no longer counts.
+    fn refresh(&mut self, reader: &Reader<'_>) {
+        if self.checkpoints != reader.checkpoints() {
+            *self =
+                Self { checkpoints: reader.checkpoints(), is_fetching: self.is_fetching, ..Self::default() };
+        }
+        while self.records.pop_front_if(|(_, record)| reader.is_unsaved(record.id())).is_some() {}
+    }
+}
+
+impl EntityHost {
+    /// Fetches further reminders if all that were fetched have fired, or belong to busy entities.
+    pub(super) fn fetch_reminders(&mut self) {
+        let table = self.records.table().clone();
+        let reader = table.read();
+        let Some((first_due, scheduled_max)) = reader.stored_reminder_times() else { return };
+        let now = self.unix();
+        for (order, first) in
+            [(ReminderOrder::Due, first_due), (ReminderOrder::Scheduled, UnixMillis(now.0 + 1))]
+        {
+            let window = self.stored_reminders.window(order);
+            window.refresh(&reader);
+            let is_wanted = order == ReminderOrder::Due || scheduled_max > now;
+            if !is_wanted && window.last.is_some() | window.is_complete {
+                // The clock may be set back again.
+                *window = Window {
+                    checkpoints: window.checkpoints,
+                    is_fetching: window.is_fetching,
+                    ..Window::default()
+                };
+            }
+            if !is_wanted || window.is_complete || window.is_fetching || self.now.0 < self.paused_until {
+                continue;
+            }
+            let window = if order == ReminderOrder::Due {
+                &self.stored_reminders.due
+            } else {
+                &self.stored_reminders.late
+            };
+            if window.valid(&reader).any(|(_, record)| !self.is_busy(record.id())) {
+                continue;
+            }
+            let (checkpoints, after) =
+                (window.checkpoints, window.last.clone().unwrap_or((first, String::new())));
+            let until = UnixMillis(if order == ReminderOrder::Due { now.0 + AHEAD_MS } else { u64::MAX });
+            self.stored_reminders.window(order).is_fetching = true;
+            self.read_then(
+                move |table| fetch(table, order, &after, until),
+                move |host, fetched| host.handle_fetched(order, checkpoints, fetched),
+            );
+        }
+    }
+
+    fn handle_fetched(
+        &mut self,
+        order: ReminderOrder,
+        checkpoints: u64,
+        fetched: Result<Window, TableError>,
+    ) {
+        let window = self.stored_reminders.window(order);
+        window.is_fetching = false;
+        match fetched {
+            Ok(fetched) if fetched.checkpoints == checkpoints && window.checkpoints == checkpoints => {
+                window.records.extend(fetched.records);
+                (window.last, window.is_complete) = (fetched.last, fetched.is_complete);
+            }
+            Ok(_) => {}
+            Err(_) => {
+                self.paused_until = self.now.0 + LEASE_CHECK_EVERY;
+                self.alarm.set(Some(self.paused_until));
+            }
+        }
+    }
+}
+
+fn fetch(
+    table: &Table,
+    order: ReminderOrder,
+    after: &(UnixMillis, String),
+    until: UnixMillis,
+) -> Result<Window, TableError> {
+    let (checkpoints, records) = table.stored_reminders(order, (after.0, &after.1));
+    let (mut window, mut len) = (Window { checkpoints, is_complete: true, ..Window::default() }, 0);
+    for found in records {
+        let (time, record) = found?;
+        len += record.as_bytes().len();
+        window.last = Some((time, record.id().to_owned()));
+        window.records.push_back((time, record));
+        if time > until || len >= FETCHED_LEN_MAX || window.records.len() >= FETCHED_MAX {
+            window.is_complete = false;
+            break;
+        }
+    }
+    Ok(window)
+}

@@ -1,0 +1,59 @@
+//! Failures of a table's files.
+
+use std::io;
+
+use rustix::io::Errno;
+use tumen_core::partitions::request::CallError;
+
+/// Reason why a table could not be read or written.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TableError {
+    /// The disk has changed or lost a part of a file.
+    #[error("{0}")]
+    Damaged(String),
+    /// The node lacks room, memory or file descriptors for now, or it stops.
+    #[error("{0}")]
+    Postponed(String),
+    /// The disk refuses the operation.
+    #[error("{0}")]
+    Failed(String),
+}
+
+pub(super) type Result<T> = std::result::Result<T, TableError>;
+
+impl TableError {
+    pub(super) fn of_read(file: impl std::fmt::Display, error: &io::Error) -> Self {
+        let why = format!("the table file {file} cannot be read: {error}");
+        match error.kind() {
+            _ if is_shortage(error) => Self::Postponed(why),
+            io::ErrorKind::PermissionDenied => Self::Failed(why),
+            _ => Self::Damaged(why),
+        }
+    }
+
+    pub(super) fn of_write(file: impl std::fmt::Display, error: &io::Error) -> Self {
+        let why = format!("the table file {file} cannot be written: {error}");
+        if is_shortage(error) { Self::Postponed(why) } else { Self::Failed(why) }
+    }
+
+    pub(super) fn closed() -> Self {
+        Self::Postponed("the node stops".into())
+    }
+
+    pub(super) fn unreadable() -> Self {
+        Self::Damaged(super::UNREADABLE.into())
+    }
+}
+
+fn is_shortage(error: &io::Error) -> bool {
+    let shortages = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOSPC, Errno::DQUOT, Errno::INTR];
+    Errno::from_io_error(error).is_some_and(|errno| shortages.contains(&errno))
+}
+
+/// The caller retries. After damage another replica takes over meanwhile.
+impl From<TableError> for CallError {
+    fn from(error: TableError) -> Self {
+        tracing::debug!(%error, "table not read");
+        Self::NotReady
+    }
+}

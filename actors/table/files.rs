@@ -1,0 +1,283 @@
+//! The files of all tables on one node, their caches, and the threads that read them.
+//!
+//! A file is removed once nothing holds it: no table, no reader, and no state snapshot in the store.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use tokio::sync::Semaphore;
+use tumen_core::cluster::capacity::MemoryBudget;
+
+use super::cache::RowCache;
+use super::cell::{Cell, Cells};
+use super::engine::{DIR_NAME, Engine, LsmEngine, SimulatedEngine, SortedFile, file_name};
+use super::error::{Result, TableError};
+use crate::store::DataDir;
+use crate::{clock, private_files, task};
+
+/// Number of threads that read files for requests.
+const READERS: usize = 8;
+/// Length of the cells after which a run continues in another file. A file's index is in memory while it is written.
+const FILE_LEN: u64 = 64 << 20;
+/// Memory that a cell takes in the writer of its file, as a length of cells.
+const CELL_LEN_MIN: u64 = 64;
+
+/// The files of all tables on one node.
+pub(crate) struct TableFiles {
+    dir: DataDir,
+    engine: Box<dyn Engine>,
+    pub(super) cache: RowCache,
+    open: Mutex<BTreeMap<u64, Arc<File>>>,
+    readers: Arc<Semaphore>,
+    /// Length of all open files in bytes.
+    len: AtomicU64,
+    /// True if every member has a disk, so that a partition may outgrow a state snapshot.
+    lifts_limit: AtomicBool,
+    is_closed: AtomicBool,
+    /// True once any file was found damaged.
+    has_damage: Arc<AtomicBool>,
+    /// Lookups in tables with files that memory could and could not answer.
+    pub(super) hits: AtomicU64,
+    pub(super) misses: AtomicU64,
+}
+
+/// Figures about the files of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FileStats {
+    /// Length of all files in bytes.
+    pub len: u64,
+    /// Memory of the cached rows in bytes.
+    pub cached_len: u64,
+    /// Number of lookups that the cache of rows answered.
+    pub hits: u64,
+    /// Number of lookups that went to the files.
+    pub misses: u64,
+}
+
+/// One open file.
+pub(super) struct File {
+    pub(super) id: u64,
+    /// In bytes.
+    pub(super) len: u64,
+    sorted: Box<dyn SortedFile>,
+    /// The first damage that a read found.
+    pub(super) damage: OnceLock<String>,
+    any_damage: Arc<AtomicBool>,
+}
+
+impl TableFiles {
+    pub(crate) fn new(dir: DataDir, budget: MemoryBudget) -> Self {
+        let engine: Box<dyn Engine> = match &dir {
+            DataDir::Real(path) => Box::new(LsmEngine::new(path.join(DIR_NAME), budget.blocks())),
+            DataDir::Simulated(_) => Box::new(SimulatedEngine(dir.clone())),
+        };
+        Self {
+            dir,
+            engine,
+            cache: RowCache::new(budget.rows()),
+            open: Mutex::default(),
+            readers: Arc::new(Semaphore::new(READERS)),
+            len: AtomicU64::new(0),
+            lifts_limit: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
+            has_damage: Arc::default(),
+            hits: AtomicU64::new(0),
+            misses: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn stats(&self) -> FileStats {
+        let [len, hits, misses] =
+            [&self.len, &self.hits, &self.misses].map(|count| count.load(Ordering::Relaxed));
+        FileStats { len, cached_len: self.cache.len(), hits, misses }
+    }
+
+    /// Records whether every member has a disk.
+    pub(crate) fn set_lifts_limit(&self, lifts_limit: bool) {
+        self.lifts_limit.store(lifts_limit, Ordering::Relaxed);
+    }
+
+    pub(super) fn lifts_limit(&self) -> bool {
+        self.lifts_limit.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether any file was ever found damaged.
+    pub(crate) fn has_damage(&self) -> bool {
+        self.has_damage.load(Ordering::Relaxed)
+    }
+
+    /// Ends all writing, and the removal of files: the next run may need them.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn check_open(&self) -> Result<()> {
+        if self.is_closed.load(Ordering::SeqCst) { Err(TableError::closed()) } else { Ok(()) }
+    }
+
+    /// Runs a job that reads for a request.
+    pub(super) async fn read<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
+        let permit = Arc::clone(&self.readers).acquire_owned().await;
+        let reading = task::spawn_blocking(move || {
+            let _permit = permit;
+            job()
+        });
+        match reading.await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(result) => result,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime ends.
+            Err(Err(_)) => std::future::pending().await,
+        }
+    }
+
+    /// Runs a job that writes files, without blocking the runtime.
+    pub(crate) async fn write<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.wait_for_disk().await;
+        task::spawn_blocking(job).await.unwrap_or_else(|ended| match ended.is_panic() {
+            true => Err(TableError::Failed(format!("a table file cannot be written: {ended}"))),
+            false => Err(TableError::closed()),
+        })
+    }
+
+    /// Waits for the end of a simulated disk's stall.
+    pub(crate) async fn wait_for_disk(&self) {
+        if let DataDir::Simulated(disk) = &self.dir {
+            disk.working().await;
+        }
+    }
+
+    pub(super) fn open(&self, id: u64, len: u64) -> Result<Arc<File>> {
+        let (sorted, any_damage) = (self.engine.open(id, len)?, Arc::clone(&self.has_damage));
+        let file = Arc::new(File { id, len, sorted, damage: OnceLock::new(), any_damage });
+        self.len.fetch_add(len, Ordering::Relaxed);
+        self.lock().insert(id, Arc::clone(&file));
+        Ok(file)
+    }
+
+    /// Writes sorted cells into new files. After an error they are removed.
+    pub(super) fn create(&self, cells: impl Iterator<Item = Result<Cell>>) -> Result<Vec<Arc<File>>> {
+        let (mut cells, mut files) = (cells.peekable(), Vec::new());
+        while cells.peek().is_some() {
+            // A random id never meets a file of an earlier run, or of a directory that was put back.
+            let id = clock::random_u64();
+            let file = self.create_file(id, &mut cells).and_then(|len| {
+                // The table's own files are intact, whatever this one is.
+                self.open(id, len).map_err(|error| match error {
+                    TableError::Damaged(why) => TableError::Failed(why),
+                    other => other,
+                })
+            });
+            files.push(file.inspect_err(|_| drop(self.engine.remove(id)))?);
+        }
+        Ok(files)
+    }
+
+    fn create_file(&self, id: u64, cells: &mut impl Iterator<Item = Result<Cell>>) -> Result<u64> {
+        self.check_open()?;
+        let (mut writer, mut len) = (self.engine.create(id)?, 0);
+        while len < FILE_LEN
+            && let Some(cell) = cells.next().transpose()?
+        {
+            self.check_open()?;
+            len += cell.len().max(CELL_LEN_MIN);
+            writer.add(cell)?;
+        }
+        writer.finish()
+    }
+
+    /// Returns whether [`Self::remove_unused`] has anything to do.
+    pub(crate) fn has_unused(&self) -> bool {
+        self.lock().values().any(|file| Arc::strong_count(file) == 1)
+    }
+
+    /// Removes the files that nothing holds.
+    pub(crate) fn remove_unused(&self) {
+        let mut open = self.lock();
+        // Files that the next run needs lose their holders only after the node has closed.
+        let is_unused =
+            |_: &u64, file: &mut Arc<File>| Arc::get_mut(file).is_some() && self.check_open().is_ok();
+        let unused: Vec<_> = open.extract_if(.., is_unused).collect();
+        drop(open);
+        for (id, file) in unused {
+            file.sorted.release();
+            self.remove(id);
+            self.len.fetch_sub(file.len, Ordering::Relaxed);
+        }
+    }
+
+    /// Removes the files that a crash has left. All states must be open, and nothing may be written yet.
+    pub(crate) fn remove_unopened(&self) -> io::Result<()> {
+        let open = self.lock();
+        self.engine.ids()?.into_iter().filter(|id| !open.contains_key(id)).for_each(|id| self.remove(id));
+        Ok(())
+    }
+
+    /// Keeps all files under another name, for an operator. Returns that name if there were any.
+    pub(crate) fn set_aside(&self) -> io::Result<Option<std::path::PathBuf>> {
+        let dir = self.dir.path_of(DIR_NAME);
+        if matches!(self.dir, DataDir::Simulated(_)) || self.engine.ids()?.is_empty() {
+            return Ok(None);
+        }
+        drop(std::fs::remove_dir_all(dir.with_extension("damaged")));
+        crate::store::set_aside(&dir).map(Some)
+    }
+
+    /// Links or copies the files of a table into another data directory.
+    pub(super) fn copy_to<'a>(
+        &self,
+        files: impl Iterator<Item = &'a Arc<File>>,
+        data_dir: &Path,
+    ) -> io::Result<()> {
+        let (from, to) = (self.dir.path_of(DIR_NAME), data_dir.join(DIR_NAME));
+        private_files::create_dir_all(&to)?;
+        for name in files.map(|file| file_name(file.id)) {
+            let (from, to) = (from.join(&name), to.join(&name));
+            if !to.try_exists()? && std::fs::hard_link(&from, &to).is_err() {
+                std::fs::copy(&from, &to)?;
+                std::fs::File::open(&to)?.sync_all()?;
+            }
+        }
+        [&to, data_dir].into_iter().try_for_each(|dir| std::fs::File::open(dir)?.sync_all())
+    }
+
+    fn remove(&self, id: u64) {
+        if let Err(error) = self.engine.remove(id) {
+            // The next run tries again.
+            tracing::debug!(file = file_name(id), %error, "old table file not removed");
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<File>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl File {
+    /// See [`SortedFile::key_range`].
+    pub(super) fn key_range(&self) -> (&[u8], &[u8]) {
+        self.sorted.key_range()
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Cell>> {
+        self.sorted.get(key).inspect_err(|error| self.record(error))
+    }
+
+    /// See [`SortedFile::from`], and without `start` [`SortedFile::all`].
+    pub(super) fn cells(self: Arc<Self>, start: Option<&[u8]>, is_descending: bool) -> Cells {
+        let cells = start.map_or_else(|| self.sorted.all(), |start| self.sorted.from(start, is_descending));
+        Box::new(cells.map(move |cell| cell.inspect_err(|error| self.record(error))))
+    }
+
+    fn record(&self, error: &TableError) {
+        if let TableError::Damaged(why) = error {
+            self.damage.get_or_init(|| why.clone());
+            self.any_damage.store(true, Ordering::Relaxed);
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! Reads that may wait for the disk. They never hold the table's lock meanwhile. [`Table::run`] takes them off the runtime.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use tumen_core::UnixMillis;
+use tumen_core::entities::{EntityRecord, split_id};
+use tumen_core::table::{CollectionId, Row};
+
+use super::buffer::Buffer;
+use super::error::{Result, TableError};
+use super::reader::{Keyed, Lookup, Reader};
+use super::rows::Rows;
+use super::scan::{Entities, Scan, Values};
+use super::space::AnyRow;
+use super::stored::{self, Stored};
+use super::{Bounds, Contents, Table, cell};
+
+thread_local! {
+    /// True while the caller can't await a reader thread.
+    static MAY_BLOCK: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs code that polls its futures only once. [`Table::run`] reads on this thread meanwhile.
+#[inline]
+pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
+    struct Restore(bool);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            MAY_BLOCK.set(self.0);
+        }
+    }
+
+    let _former = Restore(MAY_BLOCK.replace(true));
+    work()
+}
+
+/// An order of the entities with reminders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReminderOrder {
+    /// By the time of their first reminder.
+    Due,
+    /// By the time at which they were scheduled.
+    Scheduled,
+}
+
+impl Table {
+    /// Runs a job on a reader thread if the table has files, and otherwise immediately.
+    pub async fn run<T: Send + 'static>(&self, job: impl FnOnce(&Self) -> T + Send + 'static) -> T {
+        let files = self.read().stored().filter(|_| !MAY_BLOCK.get()).map(|stored| Arc::clone(&stored.files));
+        let (Some(files), table) = (files, self.clone()) else { return job(self) };
+        files.read(move || job(&table)).await
+    }
+
+    /// The record of an entity.
+    #[inline]
+    pub fn entity(&self, id: &str) -> Result<Option<EntityRecord>> {
+        self.find_entity(id, |_, record| record)
+    }
+
+    /// A row of the key-value store.
+    #[inline]
+    pub fn value(&self, key: &[u8]) -> Result<Option<Row>> {
+        let read = |stored: &Stored| {
+            let value = stored.get(&cell::key(&[cell::VALUE], key))?;
+            Ok(value.map_or_else(|| Row::deletion(key), |value| Row::put(key, &[&value])))
+        };
+        self.find(key, read, |_, row| row)
+    }
+
+    /// An entity, and a table that keeps the items of its collections as they are at that moment.
+    pub(crate) fn entity_with_items(&self, id: &str) -> Result<Option<(EntityRecord, Self)>> {
+        self.find_entity(id, |reader, record| {
+            let record = record?;
+            let items = if record.has_collections() { self.items_of(reader, &record) } else { self.clone() };
+            Some((record, items))
+        })
+    }
+
+    #[inline]
+    fn find_entity<T>(
+        &self,
+        id: &str,
+        then: impl FnOnce(&Reader<'_>, Option<EntityRecord>) -> T,
+    ) -> Result<T> {
+        if id.len() > usize::from(u16::MAX) || split_id(id).is_none() {
+            return Ok(then(&self.read(), None));
+        }
+        let read =
+            |stored: &Stored| Ok(stored.entity(id.as_bytes())?.unwrap_or_else(|| EntityRecord::deletion(id)));
+        self.find(id.as_bytes(), read, then)
+    }
+
+    /// Passes a row to `then` under the lock, at a moment at which it is the present one. `read` returns the row in the
+    /// files, or its deletion.
+    #[inline]
+    fn find<R: Keyed, T>(
+        &self,
+        key: &[u8],
+        read: impl Fn(&Stored) -> Result<R>,
+        then: impl FnOnce(&Reader<'_>, Option<R>) -> T,
+    ) -> Result<T> {
+        let mut in_files: Option<(u64, R)> = None;
+        loop {
+            let mut reader = self.read();
+            let stored = match (reader.find(key), reader.stored()) {
+                (Lookup::InFiles, Some(stored)) => Arc::clone(stored),
+                (Lookup::InFiles, None) => return Ok(then(&reader, None)),
+                (Lookup::Found(row), _) => return Ok(then(&reader, row)),
+            };
+            if let Some((_, row)) = in_files.take_if(|(checkpoints, _)| *checkpoints == stored.checkpoints) {
+                // No buffer has the key, so no checkpoint is about to change it.
+                if !reader.contents.is_copy {
+                    let cache = &stored.files.cache;
+                    cache.insert(
+                        *reader.contents.cache_number.get_or_insert_with(|| cache.new_table()),
+                        row.clone(),
+                    );
+                }
+                return Ok(then(&reader, (!row.is_deletion()).then_some(row)));
+            }
+            drop(reader);
+            stored.files.misses.fetch_add(1, Ordering::Relaxed);
+            in_files = Some((stored.checkpoints, read(&stored)?));
+        }
+    }
+
+    /// One item of a collection.
+    pub fn item(&self, id: CollectionId, key: &[u8]) -> Result<Option<Row>> {
+        let reader = self.read();
+        let stored = match (reader.item(id, key), reader.stored()) {
+            (Lookup::InFiles, Some(stored)) => Arc::clone(stored),
+            (Lookup::InFiles, None) => return Ok(None),
+            (Lookup::Found(item), _) => return Ok(item),
+        };
+        drop(reader);
+        let value = stored::newest(stored.runs_of(id)?, &cell::key(&cell::items_prefix(id), key))?;
+        Ok(value.map(|value| Row::put(key, &[&value])))
+    }
+
+    /// The items of a collection in a range.
+    pub fn items(
+        &self,
+        id: CollectionId,
+        bounds: Bounds<'_>,
+        is_descending: bool,
+    ) -> impl Iterator<Item = Result<Row>> + Send + use<> {
+        Scan::new(self, id, bounds, is_descending)
+    }
+
+    /// All items of a collection, in order.
+    pub(crate) fn all_items(&self, id: CollectionId) -> impl Iterator<Item = Result<Row>> + Send + use<> {
+        self.items(id, (Unbounded, Unbounded), false)
+    }
+
+    /// The entities whose ids begin with `prefix` and are greater than `after`, in order.
+    pub(crate) fn entities(
+        &self,
+        prefix: &str,
+        after: &str,
+    ) -> impl Iterator<Item = Result<EntityRecord>> + Send + use<> {
+        let start = if after < prefix { Included(prefix.as_bytes()) } else { Excluded(after.as_bytes()) };
+        // No text has the byte 255.
+        let end = cell::key(prefix.as_bytes(), &[u8::MAX]);
+        Scan::new(self, Entities, (start, Excluded(&end)), false)
+    }
+
+    /// The rows of the key-value store from this key on, in order.
+    pub fn values(&self, start: Bound<&[u8]>) -> impl Iterator<Item = Result<Row>> + Send + use<> {
+        Scan::new(self, Values, (start, Unbounded), false)
+    }
+
+    /// Number of entities by kind. With files it looks up each entity that has changed since the last checkpoint.
+    pub(crate) fn entity_counts(&self) -> Result<BTreeMap<String, u64>> {
+        let reader = self.read();
+        let Some(stored) = reader.stored().cloned() else {
+            return Ok(reader.entity_counts().unwrap_or_default());
+        };
+        let logged = reader.logged().into_iter().flat_map(|logged| &logged.entities);
+        let mut unsaved: Vec<_> = logged
+            .chain(reader.rows().buffers().flat_map(|buffer| buffer.entities.writes()))
+            .cloned()
+            .collect();
+        drop(reader);
+        // The newest write of an entity stays in front of the others.
+        unsaved.sort();
+        unsaved.dedup();
+        let mut counts = stored.totals.counts.clone();
+        for record in &unsaved {
+            super::recount(
+                &mut counts,
+                record,
+                stored.get(&cell::key(&[cell::ENTITY], record.key()))?.is_some(),
+            );
+        }
+        Ok(counts)
+    }
+
+    /// The entities with reminders as the files have them, in this order, after this time and id. The first result is the
+    /// number of checkpoints for which they are valid.
+    pub(crate) fn stored_reminders(
+        &self,
+        order: ReminderOrder,
+        (time, id): (UnixMillis, &str),
+    ) -> (u64, impl Iterator<Item = Result<(UnixMillis, EntityRecord)>> + use<>) {
+        let (stored, table) = (self.read().stored().cloned(), self.clone());
+        let checkpoints = stored.as_ref().map_or(0, |stored| stored.checkpoints);
+        let tag = if order == ReminderOrder::Due { cell::DUE } else { cell::SCHEDULED };
+        let cells = stored.as_ref().map(|stored| {
+            stored.range(
+                &stored.runs,
+                &[tag],
+                (Excluded(&cell::time_key(tag, time, id)[1..]), Unbounded),
+                false,
+            )
+        });
+        let read = move |cell: cell::Cell| {
+            let (time, id) = cell::time_and_id(&cell.key).ok_or_else(TableError::unreadable)?;
+            if table.read().is_unsaved(id) {
+                return Ok(None);
+            }
+            Ok(table.entity(id)?.map(|record| (time, record)))
+        };
+        (checkpoints, cells.into_iter().flatten().filter_map(move |cell| cell.and_then(&read).transpose()))
+    }
+
+    /// A table that keeps the rows as they are now, without the idempotency keys. The next write copies the write buffer.
+    #[must_use]
+    pub(crate) fn copy(&self) -> Self {
+        let reader = self.read();
+        let rows = Rows { keys: Arc::default(), ..reader.rows().clone() };
+        self.detached(Contents { rows, overlay: reader.contents.overlay.clone(), ..Contents::default() })
+    }
+
+    fn items_of(&self, reader: &Reader<'_>, record: &EntityRecord) -> Self {
+        let (mut buffer, rows) = (Buffer::default(), reader.rows());
+        let shared = |id| Some((id, Arc::clone(rows.buffer.collections.by_id.get(&id)?)));
+        buffer.collections.by_id.extend(record.collections().filter_map(shared));
+        let (frozen, stored) = (rows.frozen.clone(), rows.stored.clone());
+        let rows = Rows { buffer: Arc::new(buffer), frozen, stored, ..Rows::default() };
+        let overlay = reader.contents.overlay.with_only(record.collections());
+        self.detached(Contents { rows, overlay, ..Contents::default() })
+    }
+
+    fn detached(&self, contents: Contents) -> Self {
+        Self { shared: Arc::new(Mutex::new(Contents { is_copy: true, ..contents })), overlay: self.overlay }
+    }
+}

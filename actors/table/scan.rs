@@ -1,0 +1,217 @@
+//! Reads rows in order, in steps of growing size. A step reads the files without the lock, and then merges memory under it.
+//!
+//! So each step shows one moment. A scan of rows that nobody changes meanwhile is exact.
+
+use std::collections::VecDeque;
+use std::ops::Bound::{self, Excluded, Included};
+use std::sync::Arc;
+
+use tumen_core::entities::EntityRecord;
+use tumen_core::table::{CollectionId, Row};
+
+use super::cell::{self, Cell, Cells, Key};
+use super::error::{Result, TableError};
+use super::layer::{self, Layers};
+use super::reader::Reader;
+use super::space::AnyRow;
+use super::stored::Stored;
+use super::{Bounds, Table};
+
+/// Number of rows in the largest step.
+const STEP_MAX: usize = 1024;
+/// Length of the rows after which a step reads no further one from the files, in bytes.
+const STEP_LEN: usize = 256 << 10;
+
+/// The rows that a scan reads.
+pub(super) trait Keyspace: Copy + Send + 'static {
+    type Row: AnyRow + Send;
+
+    fn prefix(self) -> Key;
+
+    fn layers<'a>(self, reader: &'a Reader<'_>) -> Layers<'a, Self::Row>;
+
+    fn row_of(key: &[u8], value: &[u8]) -> Option<Self::Row>;
+
+    fn collection(self) -> Option<CollectionId> {
+        None
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Entities;
+
+#[derive(Clone, Copy)]
+pub(super) struct Values;
+
+/// It ends after an error.
+pub(super) struct Scan<K: Keyspace> {
+    table: Table,
+    space: K,
+    /// The keys that are left. `None`: there are none.
+    bounds: Option<(Bound<Key>, Bound<Key>)>,
+    is_descending: bool,
+    step: usize,
+    ready: std::vec::IntoIter<K::Row>,
+    in_files: Option<InFiles<K::Row>>,
+}
+
+/// The rows that are left in the files.
+struct InFiles<R> {
+    /// They are valid while the table has this many checkpoints.
+    checkpoints: u64,
+    read: VecDeque<R>,
+    /// `None` once all are read.
+    unread: Option<Cells>,
+}
+
+impl<K: Keyspace> Scan<K> {
+    pub(super) fn new(table: &Table, space: K, (low, high): Bounds<'_>, is_descending: bool) -> Self {
+        let bounds = Some((low.map(Key::from_slice), high.map(Key::from_slice)));
+        let (table, ready) = (table.clone(), Vec::new().into_iter());
+        Self { table, space, bounds, is_descending, step: 1, ready, in_files: None }
+    }
+
+    fn run_step(&mut self) -> Result<()> {
+        let Some((low, high)) = self.bounds.take() else { return Ok(()) };
+        let bounds = (low.as_ref().map(|key| &**key), high.as_ref().map(|key| &**key));
+        if is_empty(bounds) {
+            return Ok(());
+        }
+        let table = self.table.clone();
+        let reader = loop {
+            let reader = table.read();
+            let stored = reader
+                .stored()
+                .filter(|_| self.space.collection().is_none_or(|id| reader.has_items_in_files(id)));
+            self.in_files
+                .take_if(|known| stored.is_none_or(|stored| stored.checkpoints != known.checkpoints));
+            let is_read = self.in_files.as_ref().is_some_and(|it| !it.read.is_empty() || it.unread.is_none());
+            let Some(stored) = stored.filter(|_| !is_read).cloned() else { break reader };
+            drop(reader);
+            self.read_files(&stored, bounds)?;
+        };
+        let read = self.in_files.iter().flat_map(|in_files| &in_files.read);
+        // Memory may have rows beyond it, but the files may have others before those.
+        let last_read = self.in_files.as_ref().filter(|it| it.unread.is_some()).and_then(|it| it.read.back());
+        let known = match last_read.map(|row| Included(row.key())) {
+            Some(last) if self.is_descending => (last, bounds.1),
+            Some(last) => (bounds.0, last),
+            None => bounds,
+        };
+        let rows = layer::visible(&self.space.layers(&reader), Box::new(read), known, self.is_descending);
+        let rows: Vec<_> = rows.take(self.step).cloned().collect();
+        drop(reader);
+        if let Some(last) =
+            rows.last().filter(|_| rows.len() == self.step).or(last_read).map(|row| Key::from(row.key()))
+        {
+            let is_left = |row: &mut K::Row| cell::is_reached(row.key(), Excluded(&last), self.is_descending);
+            while self.in_files.as_mut().and_then(|it| it.read.pop_front_if(|row| !is_left(row))).is_some() {}
+            self.bounds =
+                Some(if self.is_descending { (low, Excluded(last)) } else { (Excluded(last), high) });
+        }
+        (self.ready, self.step) = (rows.into_iter(), STEP_MAX.min(8 * self.step));
+        Ok(())
+    }
+
+    fn read_files(&mut self, stored: &Arc<Stored>, bounds: Bounds<'_>) -> Result<()> {
+        let prefix = self.space.prefix();
+        let in_files = match &mut self.in_files {
+            Some(in_files) => in_files,
+            none => {
+                let runs = self.space.collection().map_or(Ok(&*stored.runs), |id| stored.runs_of(id))?;
+                let unread = Some(stored.range(runs, &prefix, bounds, self.is_descending));
+                none.insert(InFiles { checkpoints: stored.checkpoints, read: VecDeque::new(), unread })
+            }
+        };
+        let mut len = 0;
+        while in_files.read.len() < self.step && len < STEP_LEN {
+            let Some(Cell { key, value }) = in_files.unread.as_mut().and_then(Iterator::next).transpose()?
+            else {
+                in_files.unread = None;
+                break;
+            };
+            let row = K::row_of(&key[prefix.len()..], &value.unwrap_or_default())
+                .ok_or_else(TableError::unreadable)?;
+            len += row.stored_len();
+            in_files.read.push_back(row);
+        }
+        Ok(())
+    }
+}
+
+impl<K: Keyspace> Iterator for Scan<K> {
+    type Item = Result<K::Row>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some(row) = self.ready.next() {
+                return Some(Ok(row));
+            }
+            self.bounds.as_ref()?;
+            if let Err(error) = self.run_step() {
+                return Some(Err(error));
+            }
+        }
+    }
+}
+
+/// Returns whether no key can be in a range. `BTreeSet::range` panics for some of those.
+pub fn is_empty(bounds: Bounds<'_>) -> bool {
+    match bounds {
+        (Included(low), Included(high)) => low > high,
+        (Included(low) | Excluded(low), Included(high) | Excluded(high)) => low >= high,
+        _ => false,
+    }
+}
+
+impl Keyspace for Entities {
+    type Row = EntityRecord;
+
+    fn prefix(self) -> Key {
+        Key::from_slice(&[cell::ENTITY])
+    }
+
+    fn layers<'a>(self, reader: &'a Reader<'_>) -> Layers<'a, EntityRecord> {
+        reader.layers()
+    }
+
+    fn row_of(_: &[u8], value: &[u8]) -> Option<EntityRecord> {
+        EntityRecord::decode(value)
+    }
+}
+
+impl Keyspace for Values {
+    type Row = Row;
+
+    fn prefix(self) -> Key {
+        Key::from_slice(&[cell::VALUE])
+    }
+
+    fn layers<'a>(self, reader: &'a Reader<'_>) -> Layers<'a, Row> {
+        reader.layers()
+    }
+
+    fn row_of(key: &[u8], value: &[u8]) -> Option<Row> {
+        Some(Row::put(key, &[value]))
+    }
+}
+
+impl Keyspace for CollectionId {
+    type Row = Row;
+
+    fn prefix(self) -> Key {
+        cell::items_prefix(self)
+    }
+
+    fn layers<'a>(self, reader: &'a Reader<'_>) -> Layers<'a, Row> {
+        reader.item_layers(self).collect()
+    }
+
+    fn row_of(key: &[u8], value: &[u8]) -> Option<Row> {
+        Some(Row::put(key, &[value]))
+    }
+
+    fn collection(self) -> Option<CollectionId> {
+        Some(self)
+    }
+}
