@@ -191,7 +191,7 @@ impl ReplicaReads {
                     buffer.put_u8(FAILED);
                     codec::encode_body_into(&failure, buffer).expect("a failure is small and encodable");
                 }
-            })
+            });
         };
         if self.replication.table_with_files(partition).is_none() {
             return answer(self.read_now(partition, message, body));

@@ -179,7 +179,7 @@ impl Rows {
             Part::Entities => collections::encode([&*self.resident], &mut bytes),
             Part::Values => {}
             Part::Runtime => {
-                self.keys.rows.to_sorted().into_iter().for_each(|row| put_sized(&mut bytes, row.as_bytes()))
+                self.keys.rows.to_sorted().into_iter().for_each(|row| put_sized(&mut bytes, row.as_bytes()));
             }
         }
         bytes

@@ -155,7 +155,7 @@ fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and
     let (mut writer, mut committed, mut logged) =
         (primary.begin_overlay(), Model::default(), Model::default());
     let mut entries = VecDeque::new();
-    for sequence in 1..3000 {
+    for sequence in 1..10_000 {
         match random.random_range(0..100) {
             0 => {
                 let former = writer.table().clone();

@@ -242,7 +242,7 @@ async fn fault(cluster: &TestCluster, nodes: usize, cuts_all: bool) {
 
 async fn run(seed: u64) {
     let (is_strong, is_old) = (seed % 2 == 1, seed % 4 >= 2);
-    println!("seed {seed}: strong {is_strong}, old format {is_old}");
+    eprintln!("seed {seed}: strong {is_strong}, old format {is_old}");
     let builder = TestCluster::new(3).seed(seed).disks();
     let builder = if is_old { builder.old_format() } else { builder };
     let mode = if is_strong { Mode::Strong } else { Mode::Sync };

@@ -65,7 +65,7 @@ impl EntityHost {
         job: impl FnOnce(&Table) -> Reply + Send + 'static,
     ) {
         self.read_for(delivery, job, |host, delivery, reply| {
-            host.services.log.finish_reads(vec![(delivery, reply)])
+            host.services.log.finish_reads(vec![(delivery, reply)]);
         });
     }
 
@@ -123,7 +123,7 @@ impl EntityHost {
             self.read_then(
                 move |table| group.into_iter().map(|(place, id)| (place, table.entity(&id))).collect(),
                 |host, loaded: Vec<_>| {
-                    loaded.into_iter().for_each(|(place, stored)| host.handle_loaded(place, stored))
+                    loaded.into_iter().for_each(|(place, stored)| host.handle_loaded(place, stored));
                 },
             );
         }

@@ -123,7 +123,7 @@ impl Replication {
             });
             match block {
                 Ok((ROWS, block)) => {
-                    arriving = self.write_rows(move || arriving.add(&block).map(|()| arriving)).await?
+                    arriving = self.write_rows(move || arriving.add(&block).map(|()| arriving)).await?;
                 }
                 Ok((_, bytes)) => {
                     let version = header.version;

@@ -128,7 +128,7 @@ impl Sender<'_> {
                 Ok(ReplicaRequestReply::Held(held)) => held,
                 other => {
                     kept.into_iter().for_each(|it| {
-                        this.shared.kept_copies.handle_sent(this.now(), self.handover, it, false)
+                        this.shared.kept_copies.handle_sent(this.now(), self.handover, it, false);
                     });
                     return Err(other.map_or_else(TransferError::from, |_| TransferError::InvalidReply));
                 }
