@@ -127,5 +127,7 @@ fn filled_memory_ends_no_node() {
     }
     // The nodes inherit it.
     setrlimit(Resource::Data, Rlimit { current: Some(500_000_000), maximum: None }).unwrap();
-    fills_restarts_and_resumes(Cluster::prepare(3, options()), "memory", 100_000_000);
+    // In this format all values stay in memory.
+    let options = options().flags(&["--initial-format", "2"]);
+    fills_restarts_and_resumes(Cluster::prepare(3, options), "memory", 100_000_000);
 }
