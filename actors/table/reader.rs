@@ -218,8 +218,8 @@ impl<'a> Reader<'a> {
         self.rows().stored_len(part) + self.logged_len(part)
     }
 
-    /// Number of bytes by which a part may still grow, if it has at most `len_max`. Where every member has a disk, only the
-    /// rows count that never reach a file.
+    /// Number of bytes by which a part may still grow, if it has at most `len_max`. If every member has a disk, rows that can
+    /// move into files do not count.
     pub fn room(&self, part: Part, len_max: usize) -> usize {
         let is_lifted = self.stored().is_some_and(|stored| stored.files.lifts_limit());
         let len = |part| match is_lifted {

@@ -53,7 +53,7 @@ impl State {
         let mut kinds = self.unregistered.clone();
         for (index, (kind, machine)) in self.kinds.iter().zip(&self.state_machines).enumerate() {
             if let Some(part) = self.table_parts[index].filter(|_| with_rows == WithRows::Resident) {
-                // Even without bytes, the entry tells a program that lacks the kind that it has data.
+                // The entry is written even without bytes. A program that lacks the kind then knows of it.
                 let bytes = Bytes::from(rows.encode_resident(part));
                 let data = (!bytes.is_empty()).then(|| KindData::of(StoredState { format: None, bytes }));
                 kinds.insert(kind.name.clone(), data.unwrap_or_default());
