@@ -44,7 +44,7 @@ mod simulated;
 pub use self::data_dir::DataDir;
 pub(crate) use self::data_dir::DataFile;
 pub use self::disk::COMMIT_DURATIONS;
-pub use self::simulated::SimulatedDisk;
+pub use self::simulated::{SimulatedDisk, TableWork};
 use disk::CommitMode;
 pub use error::StoreError;
 pub use record::{Batch, ScannedRecord, Space};

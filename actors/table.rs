@@ -19,7 +19,7 @@
 //! | `stored`, `run`, `cell` | the rows in files |
 //! | `files`, `engine`, `cache` | a node's files, their format, and the cache of rows |
 //! | `reader`, `layer` | lookups in memory |
-//! | `reads`, `scan` | lookups and scans that may read files |
+//! | `reads`, `scan`, `waiting` | lookups and scans that may read files, and the threads on which they do |
 //! | `checkpoint`, `merge`, `stream` | writing files, merging them, and copying a table |
 
 mod buffer;
@@ -45,6 +45,7 @@ mod stored;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -63,11 +64,13 @@ pub(crate) use self::files::TableFiles;
 pub(crate) use self::merge::{Hold, Merge};
 use self::overlay::Overlay;
 pub use self::reader::{Lookup, Reader};
-pub(crate) use self::reads::{ReminderOrder, blocking};
+pub(crate) use self::reads::ReminderOrder;
 pub use self::rows::Rows;
 pub use self::scan::is_empty;
 pub(crate) use self::stored::Stored;
 pub(crate) use self::stream::{Arriving, Blocks};
+pub(crate) use self::waiting::blocking;
+pub use self::waiting::from_caches;
 use crate::codec::STATE_LEN_MAX;
 
 /// Length at which a table accepts no further data that has to fit into a state snapshot, in bytes. Sessions and workers need
@@ -166,7 +169,7 @@ impl Table {
         self.lock().rows.stored.as_ref().is_some_and(|own| Arc::ptr_eq(own, stored))
     }
 
-    /// Damage that a read has found in its files.
+    /// Damage that was found in its files.
     pub(crate) fn damage(&self) -> Option<String> {
         self.lock().rows.stored.as_ref()?.damage().map(str::to_owned)
     }

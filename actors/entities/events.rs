@@ -18,8 +18,11 @@ const TRIMMED_AT_ONCE: usize = 1024;
 
 /// Id of an entity's last event.
 pub(super) fn last_id(table: &Table, stored: Option<&EntityRecord>) -> Result<EventId, TableError> {
-    let last =
-        stored.and_then(collection_of).and_then(|id| table.items(id, (Unbounded, Unbounded), true).next());
+    let last = stored.and_then(collection_of).and_then(|id| {
+        // Events are only appended, so the files have no later one.
+        let in_memory = table.read().last_item_in_memory(id);
+        in_memory.map(Ok).or_else(|| table.items(id, (Unbounded, Unbounded), true).next())
+    });
     Ok(last.transpose()?.as_ref().and_then(StoredEvent::of).map_or(EventId::START, |event| event.id))
 }
 

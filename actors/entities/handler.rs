@@ -140,7 +140,7 @@ impl HandlerRun {
             let (table, stored) = (scope.table.clone(), stored.clone());
             let (events, kept) = (produced.events.clone(), produced.events_kept);
             let append = move |table: &Table| super::events::append(table, stored.as_ref(), &events, kept);
-            appended = Some(Box::pin(table.run(append)).await?);
+            appended = Some(Box::pin(table.fetch(append)).await?);
         }
         let update = match (next_update(&kind, &mut *entity, stored.as_ref(), appended), &reply) {
             (Ok(update), Ok(_)) | (Ok(update @ None), Err(_)) => update,

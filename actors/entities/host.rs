@@ -61,7 +61,7 @@ use crate::partitions::replication::WorkerLog;
 use crate::partitions::request_counters::BatchCounters;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::partitions::{LeaseGuard, Router};
-use crate::table::{Lookup, Reader};
+use crate::table::{Lookup, Reader, from_caches};
 use crate::upkeep;
 
 /// Number of messages whose handlers share a lock of the replica. The limits of log and sessions can be exceeded by as many.
@@ -193,6 +193,7 @@ impl EntityHost {
                 (Ok(()), WATCH | QUERY_FOR_WATCH) => self.handle_watcher(delivery),
                 (Ok(()), CUT) => self.handle_cut(delivery),
                 (Ok(()), ORDER) => self.handle_order(delivery),
+                (Ok(()), LIST) => self.handle_list(delivery),
                 (Ok(()), DROP_ALL) => self.handle_drop_all(delivery),
                 (Ok(()), WAITERS) => {
                     let reply = self.waiters(&delivery.body);
@@ -221,7 +222,6 @@ impl EntityHost {
         let (message, body) = (delivery.message, &delivery.body);
         match message {
             BACKLOG => Some(self.backlog(body)),
-            LIST => Some(self.list_letters(body)),
             EXPORT if self.needs_cut(body) => Some(Err(CallError::Rejected(NEEDS_CUT.into()))),
             _ if !self.records.read().has_files() => {
                 Some(self.records.handle_read(self.now.0, message, body.clone()))
@@ -424,7 +424,11 @@ impl EntityHost {
         }
         let kind = (Arc::clone(self.records.kinds().get(kind)?), Arc::clone(&self.records.kinds().1));
         let found = self.records.read().entity(id);
-        let Lookup::Found(stored) = found else {
+        let found = match found {
+            Lookup::Found(stored) => Some(stored),
+            Lookup::InFiles => from_caches(|| self.records.table().entity(id)).and_then(Result::ok),
+        };
+        let Some(stored) = found else {
             let place = self.active.insert(id, kind, None, self.now.0);
             self.active[place].running = Some(Cause::Loading);
             self.reads.unloaded.push((place, Arc::clone(&self.active[place].id)));

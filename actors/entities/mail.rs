@@ -23,7 +23,7 @@ pub(super) struct Mail {
     pub(super) outbox: SharedOutbox,
     pub(super) inboxes: Inboxes,
     pub(super) marks: Marks,
-    /// Due time of the first delayed letter.
+    /// No delayed letter is due before this time. `None`: there is none.
     pub(super) next_delayed: Option<UnixMillis>,
     pub(super) quorum: QuorumWaits,
     /// Number of entries that no write quorum had when the log was last locked.
@@ -67,8 +67,11 @@ impl Mail {
             .flatten()
             .for_each(|(_, number, letter)| self.inboxes.push(number, &letter));
         self.marks = Marks::of(table.all_items(MARKS).flatten().collect::<Vec<_>>().iter());
-        self.next_delayed = None;
-        self.find_next_delayed(table);
+        // With files, the first release finds the time.
+        self.next_delayed = Some(UnixMillis(0));
+        if !table.read().has_items_in_files(Tray::DELAYED) {
+            self.find_next_delayed(table);
+        }
         if self.backlog(table).is_used {
             self.quorum.want();
             (self.is_active, self.has_changed) = (true, true);

@@ -20,7 +20,7 @@ use crate::partitions::StateMachine;
 use crate::partitions::delivery::Delivery;
 use crate::partitions::replication::WorkerLog;
 use crate::partitions::state_machine::DurableLog;
-use crate::table::{Lookup, Reader, Table};
+use crate::table::{Lookup, Reader, Table, from_caches};
 
 /// Maximum length of a partition's entities and collections that have to fit into a state snapshot beside the other workers, in
 /// bytes.
@@ -81,7 +81,7 @@ impl Records {
     }
 
     /// Answers queries. Their lookups run back to back, so that the processor waits for their memory at the same time.
-    /// `None`: the query may have to read files.
+    /// `None`: the query has to wait for the disk.
     pub(super) fn query_all(&self, batch: &[Delivery]) -> Vec<Option<Reply>> {
         let mut replies = Vec::with_capacity(batch.len());
         for group in batch.chunks(LOOKUPS_TOGETHER) {
@@ -97,10 +97,20 @@ impl Records {
             });
             drop(reader);
             replies.extend(queries.iter().zip(stored).take(group.len()).map(|(query, stored)| {
-                stored.map(|stored| self.answer(query.as_ref().ok_or_else(malformed)?, stored.as_ref()))
+                let Some(query) = query else { return Some(Err(malformed())) };
+                match stored {
+                    Some(stored) => Some(self.answer(query, stored.as_ref())),
+                    None => self.answer_from_caches(query),
+                }
             }));
         }
         replies
+    }
+
+    fn answer_from_caches(&self, query: &Envelope<'_>) -> Option<Reply> {
+        let stored = from_caches(|| self.table().entity(query.id))?.ok()?;
+        let reply = from_caches(|| self.store.answer(query, stored.as_ref()))?;
+        Some(reply.inspect_err(|_| self.check_readable(stored.as_ref())))
     }
 
     /// Answers a request that only reads.

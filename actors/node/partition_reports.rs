@@ -300,7 +300,9 @@ impl PartitionReports {
 
     /// Logs and reports a change of the unreadable replicas on this node.
     fn report_unreadable(&self, before: &BTreeMap<PartitionId, String>, now: &BTreeMap<PartitionId, String>) {
-        let new: Vec<_> = now.iter().filter(|(partition, _)| !before.contains_key(partition)).collect();
+        let mut new: Vec<_> = now.iter().filter(|(partition, _)| !before.contains_key(partition)).collect();
+        // Damage has a message of its own.
+        new.retain(|(partition, _)| !self.replication.is_damaged(**partition));
         if let Some((partition, why)) = new.first() {
             tracing::error!(
                 %partition, error = why, replicas = new.len(),

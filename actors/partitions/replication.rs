@@ -17,6 +17,7 @@
 
 mod comparison;
 mod completeness;
+mod damage;
 mod leadership;
 pub mod phases;
 mod reclaiming;
@@ -166,6 +167,10 @@ impl Replication {
                 let merging = async move { merges.run_merges(of, len_max).await };
                 task::spawn(stopping.clone().run_until_cancelled_owned(merging));
             }
+            let repairs = self.clone();
+            task::spawn(
+                stopping.clone().run_until_cancelled_owned(async move { repairs.run_repairs().await }),
+            );
             let (states, to) = (self.clone(), Arc::clone(disk));
             task::spawn(stopping.run_until_cancelled_owned(async move { states.run_state_writer(to).await }));
         }
@@ -470,11 +475,6 @@ impl Replication {
                 self.perform(&replica, out);
             }
             self.delete_unneeded_replicas();
-            self.shared
-                .newest_snapshot
-                .load()
-                .iter()
-                .for_each(|snapshot| self.replace_damaged_replicas(snapshot));
             if expires {
                 self.expire_kept_copies(now);
                 self.drop_unneeded_transfers();

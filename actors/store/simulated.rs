@@ -16,6 +16,8 @@ use crate::watch;
 pub struct SimulatedDisk {
     state: Arc<Mutex<State>>,
     is_stalled: watch::Sender<bool>,
+    /// Number of processes that have ended in the middle of an operation.
+    interruptions: watch::Sender<u64>,
     /// The process through which this handle uses the disk. `None`: any.
     process: Option<u64>,
 }
@@ -29,6 +31,21 @@ struct State {
     machine_boot: u64,
     /// Number of operations on files until the process is killed.
     operations_left: Option<u64>,
+    /// The work at whose start that count begins.
+    interrupted_work: Option<(TableWork, u64)>,
+}
+
+/// A reason for which a table's files are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TableWork {
+    /// A table moves from its state snapshot into its first files.
+    Migration,
+    /// The write buffer of a table with files is saved.
+    Checkpoint,
+    /// Runs are merged.
+    Merge,
+    /// A part of a table that arrives from another node is saved.
+    Copy,
 }
 
 /// An open file of a simulated disk.
@@ -78,6 +95,23 @@ impl SimulatedDisk {
         self.lock().operations_left = Some(operations);
     }
 
+    /// Ends the process in the middle of an operation on a file, this many after the next start of `work`. Returns once it has.
+    pub async fn interrupt(&self, work: TableWork, operations: u64) {
+        let mut interruptions = self.interruptions.subscribe();
+        let before = *interruptions.borrow();
+        self.lock().interrupted_work = Some((work, operations));
+        drop(interruptions.wait_for(|count| *count > before).await);
+    }
+
+    pub(crate) fn handle_work(&self, work: TableWork) {
+        let mut state = self.lock();
+        if self.process.is_none_or(|process| process == state.process)
+            && let Some((_, operations)) = state.interrupted_work.take_if(|(awaited, _)| *awaited == work)
+        {
+            state.operations_left = Some(operations);
+        }
+    }
+
     /// Waits for the end of a stall.
     pub(crate) async fn working(&self) {
         drop(self.is_stalled.subscribe().wait_for(|is_stalled| !is_stalled).await);
@@ -117,6 +151,8 @@ impl SimulatedDisk {
         state.operations_left = state.operations_left.and_then(|left| left.checked_sub(1));
         if is_interrupted {
             state.end_process();
+            let count = *self.interruptions.borrow();
+            self.interruptions.send_replace(count + 1);
         }
         act(&mut state.files, is_interrupted)
     }

@@ -25,6 +25,7 @@ use super::run::Run;
 use super::space::AnyRow;
 use super::stored::{self, Stored, Totals};
 use super::{Contents, Table};
+use crate::store::TableWork;
 
 /// Number of bytes by which a row is longer in a state snapshot than its key and value.
 const ROW_OVERHEAD: usize = 9;
@@ -53,8 +54,14 @@ impl Table {
         let contents = self.lock();
         let (frozen, stored, cache_number) =
             (contents.rows.frozen.clone(), contents.rows.stored.clone(), contents.cache_number);
+        let work = match &stored {
+            _ if contents.is_arriving => TableWork::Copy,
+            Some(stored) if stored.runs.is_empty() => TableWork::Migration,
+            _ => TableWork::Checkpoint,
+        };
         drop(contents);
         let (Some(frozen), Some(below)) = (frozen, &stored) else { return Ok(stored) };
+        below.files.announce(work);
         let (run, totals) = Checkpoint::write(below, &frozen)?;
         if let Some(table) = cache_number {
             frozen.buffer.entities.writes().for_each(|record| below.files.cache.replace(table, record));

@@ -1,11 +1,13 @@
 //! The format of a table's files. A file has sorted cells, and never changes once it is written.
 
 mod lsm;
+mod refused;
 mod simulated;
 
 use std::io;
 
 pub(super) use self::lsm::LsmEngine;
+pub(super) use self::refused::RefusedFile;
 pub(super) use self::simulated::SimulatedEngine;
 use super::cell::{Cell, Cells};
 use super::error::Result;
@@ -26,6 +28,12 @@ pub(super) trait Engine: Send + Sync {
     fn ids(&self) -> io::Result<Vec<u64>>;
 
     fn remove(&self, id: u64) -> io::Result<()>;
+
+    /// Memory of the cached blocks in bytes, those of removed files included.
+    fn cached_len(&self) -> u64;
+
+    /// Begins an empty cache. The former one is freed once each file is [reopened](SortedFile::reopen).
+    fn renew_cache(&self);
 }
 
 pub(super) trait FileWriter {
@@ -36,7 +44,7 @@ pub(super) trait FileWriter {
     fn finish(self: Box<Self>) -> Result<u64>;
 }
 
-/// Each read checks what it takes from the disk.
+/// Each read checks what it takes from the disk. [`Self::get`] and [`Self::from`] heed [`from_caches`](super::from_caches).
 pub(super) trait SortedFile: Send + Sync {
     /// The [indexed](indexed) parts of the first and the last key.
     fn key_range(&self) -> (&[u8], &[u8]);
@@ -49,8 +57,8 @@ pub(super) trait SortedFile: Send + Sync {
     /// All cells, read from the disk and past the cache.
     fn all(&self) -> Cells;
 
-    /// The file is about to be removed.
-    fn release(&self);
+    /// Continues with the engine's present cache.
+    fn reopen(&self);
 }
 
 /// The part of a key by which a file is indexed.

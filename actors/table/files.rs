@@ -13,9 +13,9 @@ use tumen_core::cluster::capacity::MemoryBudget;
 
 use super::cache::RowCache;
 use super::cell::{Cell, Cells};
-use super::engine::{DIR_NAME, Engine, LsmEngine, SimulatedEngine, SortedFile, file_name};
+use super::engine::{DIR_NAME, Engine, LsmEngine, RefusedFile, SimulatedEngine, SortedFile, file_name};
 use super::error::{Result, TableError};
-use crate::store::DataDir;
+use crate::store::{DataDir, TableWork};
 use crate::{clock, private_files, task};
 
 /// Number of threads that read files for requests.
@@ -24,6 +24,8 @@ const READERS: usize = 8;
 const FILE_LEN: u64 = 64 << 20;
 /// Memory that a cell takes in the writer of its file, as a length of cells.
 const CELL_LEN_MIN: u64 = 64;
+/// Fewer bytes of removed files stay in the cache.
+const STALE_LEN_MIN: u64 = 1 << 20;
 
 /// The files of all tables on one node.
 pub(crate) struct TableFiles {
@@ -49,7 +51,7 @@ pub(crate) struct TableFiles {
 pub struct FileStats {
     /// Length of all files in bytes.
     pub len: u64,
-    /// Memory of the cached rows in bytes.
+    /// Memory of the cached rows and blocks in bytes.
     pub cached_len: u64,
     /// Number of lookups that the cache of rows answered.
     pub hits: u64,
@@ -63,7 +65,9 @@ pub(super) struct File {
     /// In bytes.
     pub(super) len: u64,
     sorted: Box<dyn SortedFile>,
-    /// The first damage that a read found.
+    /// True if it did not open.
+    pub(super) is_refused: bool,
+    /// The first damage that was found.
     pub(super) damage: OnceLock<String>,
     any_damage: Arc<AtomicBool>,
 }
@@ -92,7 +96,7 @@ impl TableFiles {
     pub(crate) fn stats(&self) -> FileStats {
         let [len, hits, misses] =
             [&self.len, &self.hits, &self.misses].map(|count| count.load(Ordering::Relaxed));
-        FileStats { len, cached_len: self.cache.len(), hits, misses }
+        FileStats { len, cached_len: self.cache.len() + self.engine.cached_len(), hits, misses }
     }
 
     /// Records whether every member has a disk.
@@ -152,12 +156,31 @@ impl TableFiles {
         }
     }
 
-    pub(super) fn open(&self, id: u64, len: u64) -> Result<Arc<File>> {
-        let (sorted, any_damage) = (self.engine.open(id, len)?, Arc::clone(&self.has_damage));
-        let file = Arc::new(File { id, len, sorted, damage: OnceLock::new(), any_damage });
+    /// Opens a file that a state names. A damaged one keeps its place, and so the other files of its table.
+    pub(super) fn open_named(&self, id: u64, len: u64) -> Result<Arc<File>> {
+        match self.engine.open(id, len) {
+            Err(damage @ TableError::Damaged(_)) => {
+                let file = self.add((id, len), Box::new(RefusedFile(damage.clone())), true);
+                file.record(&damage);
+                Ok(file)
+            }
+            opened => Ok(self.add((id, len), opened?, false)),
+        }
+    }
+
+    fn add(&self, (id, len): (u64, u64), sorted: Box<dyn SortedFile>, is_refused: bool) -> Arc<File> {
+        let any_damage = Arc::clone(&self.has_damage);
+        let file = Arc::new(File { id, len, sorted, is_refused, damage: OnceLock::new(), any_damage });
         self.len.fetch_add(len, Ordering::Relaxed);
         self.lock().insert(id, Arc::clone(&file));
-        Ok(file)
+        file
+    }
+
+    /// Tells a simulated disk which work begins, so that a test can interrupt it.
+    pub(super) fn announce(&self, work: TableWork) {
+        if let DataDir::Simulated(disk) = &self.dir {
+            disk.handle_work(work);
+        }
     }
 
     /// Writes sorted cells into new files. After an error they are removed.
@@ -168,10 +191,11 @@ impl TableFiles {
             let id = clock::random_u64();
             let file = self.create_file(id, &mut cells).and_then(|len| {
                 // The table's own files are intact, whatever this one is.
-                self.open(id, len).map_err(|error| match error {
+                let opened = self.engine.open(id, len).map_err(|error| match error {
                     TableError::Damaged(why) => TableError::Failed(why),
                     other => other,
-                })
+                });
+                Ok(self.add((id, len), opened?, false))
             });
             files.push(file.inspect_err(|_| drop(self.engine.remove(id)))?);
         }
@@ -205,9 +229,14 @@ impl TableFiles {
         let unused: Vec<_> = open.extract_if(.., is_unused).collect();
         drop(open);
         for (id, file) in unused {
-            file.sorted.release();
             self.remove(id);
             self.len.fetch_sub(file.len, Ordering::Relaxed);
+        }
+        // The cache keeps the blocks of removed files until others need the room.
+        if self.engine.cached_len() > 2 * self.len.load(Ordering::Relaxed) + STALE_LEN_MIN {
+            self.engine.renew_cache();
+            let open: Vec<_> = self.lock().values().cloned().collect();
+            open.iter().for_each(|file| file.sorted.reopen());
         }
     }
 

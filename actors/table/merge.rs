@@ -11,6 +11,7 @@ use super::error::Result;
 use super::files::TableFiles;
 use super::run::{Merged, Run};
 use super::stored::Stored;
+use crate::store::TableWork;
 
 /// Passing a deletion in a scan costs as much as merging this many bytes.
 const SKIPPED_LEN: u64 = 32;
@@ -77,6 +78,7 @@ impl Merge {
 
     /// Writes the merged run, and puts it in the place of the others. After an error nothing has changed.
     pub(crate) fn run(self) -> Result<()> {
+        self.files.announce(TableWork::Merge);
         let cells = Merged::new(self.runs.iter().map(|run| run.all(Unbounded)), false);
         let cells =
             cells.filter(|cell| !(self.is_oldest && cell.as_ref().is_ok_and(|cell| cell.value.is_none())));

@@ -1,6 +1,7 @@
 //! The part of a table that is in memory, under its lock: first the overlay, then the write buffers and the cache.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::Unbounded;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
@@ -11,12 +12,13 @@ use tumen_core::table::{CollectionId, Part, Row, merge};
 use super::buffer::Buffer;
 use super::cache::Cacheable;
 use super::collections::is_resident;
+use super::layer::{self, Layers};
 use super::overlay::Overlay;
 use super::reminders::{ByTime, ReminderIndex};
 use super::rows::Rows;
 use super::space::{AnyRow, Space};
 use super::stored::Stored;
-use super::{Contents, TABLE_LEN_MAX};
+use super::{Bounds, Contents, TABLE_LEN_MAX};
 
 /// A locked table. The replica applies nothing until it is dropped. It never waits for the disk.
 #[allow(missing_debug_implementations, reason = "it has users' data")]
@@ -114,6 +116,18 @@ impl<'a> Reader<'a> {
             None if self.has_items_in_files(id) => Lookup::InFiles,
             found => Lookup::Found(found.flatten()),
         }
+    }
+
+    /// The items in a range that memory has. Files may have others between them.
+    pub fn items_in_memory(&self, id: CollectionId, bounds: Bounds<'_>) -> Vec<Row> {
+        let layers: Layers<'_, Row> = self.item_layers(id).collect();
+        layer::visible(&layers, Box::new(std::iter::empty()), bounds, false).cloned().collect()
+    }
+
+    /// The last of a collection's items that memory has.
+    pub(crate) fn last_item_in_memory(&self, id: CollectionId) -> Option<Row> {
+        let layers: Layers<'_, Row> = self.item_layers(id).collect();
+        layer::visible(&layers, Box::new(std::iter::empty()), (Unbounded, Unbounded), true).next().cloned()
     }
 
     /// Returns whether a scan of a collection has to read files.

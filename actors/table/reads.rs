@@ -1,6 +1,5 @@
 //! Reads that may wait for the disk. They never hold the table's lock meanwhile. [`Table::run`] takes them off the runtime.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::atomic::Ordering;
@@ -19,26 +18,6 @@ use super::space::AnyRow;
 use super::stored::{self, Stored};
 use super::{Bounds, Contents, Table, cell};
 
-thread_local! {
-    /// True while the caller can't await a reader thread.
-    static MAY_BLOCK: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Runs code that polls its futures only once. [`Table::run`] reads on this thread meanwhile.
-#[inline]
-pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
-    struct Restore(bool);
-
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            MAY_BLOCK.set(self.0);
-        }
-    }
-
-    let _former = Restore(MAY_BLOCK.replace(true));
-    work()
-}
-
 /// An order of the entities with reminders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReminderOrder {
@@ -49,13 +28,6 @@ pub(crate) enum ReminderOrder {
 }
 
 impl Table {
-    /// Runs a job on a reader thread if the table has files, and otherwise immediately.
-    pub async fn run<T: Send + 'static>(&self, job: impl FnOnce(&Self) -> T + Send + 'static) -> T {
-        let files = self.read().stored().filter(|_| !MAY_BLOCK.get()).map(|stored| Arc::clone(&stored.files));
-        let (Some(files), table) = (files, self.clone()) else { return job(self) };
-        files.read(move || job(&table)).await
-    }
-
     /// The record of an entity.
     #[inline]
     pub fn entity(&self, id: &str) -> Result<Option<EntityRecord>> {
@@ -124,8 +96,8 @@ impl Table {
                 return Ok(then(&reader, (!row.is_deletion()).then_some(row)));
             }
             drop(reader);
-            stored.files.misses.fetch_add(1, Ordering::Relaxed);
             in_files = Some((stored.checkpoints, read(&stored)?));
+            stored.files.misses.fetch_add(1, Ordering::Relaxed);
         }
     }
 

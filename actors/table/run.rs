@@ -91,6 +91,10 @@ impl Run {
 
     /// The files that can have this key, or those that follow it in this direction.
     fn files_from(&self, key: &[u8], is_descending: bool) -> &[Arc<File>] {
+        if let Some(refused) = self.files.iter().find(|file| file.is_refused) {
+            // Its keys are unknown, so no search can pass it.
+            return std::slice::from_ref(refused);
+        }
         match is_descending {
             true => &self.files[..self.files.partition_point(|file| file.key_range().0 <= indexed(key))],
             false => &self.files[self.files.partition_point(|file| file.key_range().1 < indexed(key))..],

@@ -102,7 +102,8 @@ impl Stored {
         bytes.into()
     }
 
-    /// Takes the manifest from the beginning of a state snapshot, if it has one, and opens its files.
+    /// Takes the manifest from the beginning of a state snapshot, if it has one, and opens its files. One that doesn't open
+    /// counts as [damage](Self::damage).
     pub(crate) fn open(files: &Arc<TableFiles>, state: &mut Bytes) -> Result<Option<Arc<Self>>> {
         if !state.starts_with(&HAS_MANIFEST) {
             return Ok(None);
@@ -113,7 +114,8 @@ impl Stored {
         let Manifest { totals, runs } = manifest
             .ok_or_else(|| TableError::Failed("another program wrote the list of a table's files".into()))?;
         let open = |RunRecord { files: named, sequence, len, garbage, has_clears }| {
-            let files = named.into_iter().map(|(id, len)| files.open(id, len)).collect::<Result<_>>()?;
+            let files =
+                named.into_iter().map(|(id, len)| files.open_named(id, len)).collect::<Result<_>>()?;
             Ok(Arc::new(Run { files, sequence, size: RunSize { len, garbage }, has_clears }))
         };
         let runs = runs.into_iter().map(open).collect::<Result<_>>()?;
@@ -125,7 +127,7 @@ impl Stored {
         self.files.copy_to(self.all_files(), data_dir)
     }
 
-    /// Damage that a read has found in one of its files.
+    /// Damage that was found in one of its files.
     pub(super) fn damage(&self) -> Option<&str> {
         self.all_files().find_map(|file| file.damage.get()).map(String::as_str)
     }

@@ -21,6 +21,9 @@ use crate::worker::stored::decode_state;
 const NOT_MOVABLE: &str =
     "a collection with stored items stays in its entity's state; read the items that you need";
 
+/// Number of items that are taken under one lock of the table.
+const READ_AT_ONCE: usize = 1024;
+
 #[derive(Default)]
 pub(super) struct Items {
     /// Index of the first item of a list or a queue.
@@ -131,7 +134,7 @@ impl Items {
             Lookup::Found(item) => item,
             Lookup::InFiles => {
                 let key = key.to_vec();
-                table.run(move |table| table.item(id, &key)).await.map_err(CallError::from)?
+                table.fetch(move |table| table.item(id, &key)).await.map_err(CallError::from)?
             }
         };
         check_fence(&table).map(|()| item)
@@ -151,11 +154,29 @@ impl Items {
         let Some((id, table)) = self.stored()? else {
             return combine(std::iter::empty(), changes, is_descending, limit);
         };
-        let stored = table.items(id, bounds, is_descending);
-        let (read, has_files) =
-            (move || combine(stored, changes, is_descending, limit), table.read().has_items_in_files(id));
-        let rows = if has_files { table.run(|_| read()).await } else { read() };
+        let rows = if table.read().has_items_in_files(id) {
+            let [low, high] = [bounds.0, bounds.1].map(|bound| bound.map(<[u8]>::to_vec));
+            let read = move |table: &Table| {
+                let bounds = (low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
+                combine(table.items(id, bounds, is_descending), changes.clone(), is_descending, limit)
+            };
+            table.fetch(read).await
+        } else {
+            combine(table.items(id, bounds, is_descending), changes, is_descending, limit)
+        };
         check_fence(&table).and(rows)
+    }
+
+    /// All items in a range that has room for only `count` keys. If memory has that many, no file is read.
+    pub(super) async fn read_numbered(&self, bounds: Bounds<'_>, count: usize) -> Result<Vec<Row>> {
+        if let Some((id, table)) = self.stored()?.filter(|_| (1..=READ_AT_ONCE).contains(&count)) {
+            let in_memory = table.read().items_in_memory(id, bounds).into_iter().map(Ok);
+            let rows = combine(in_memory, self.changes_in(bounds, false, count), false, count)?;
+            if rows.len() == count {
+                return check_fence(&table).map(|()| rows);
+            }
+        }
+        self.read(bounds, false, usize::MAX).await
     }
 
     /// The handler's changes in a range, as far as the first `limit` items can depend on them.

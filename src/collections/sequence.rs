@@ -62,8 +62,8 @@ impl<T> Sequence<T> {
         let (first, after) = (self.key(start), self.key(end));
         let rows = match end.saturating_sub(start) {
             1 => Vec::from_iter(self.items.get(&first).await?),
-            _ => {
-                self.items.read((Bound::Included(&first), Bound::Excluded(&after)), false, usize::MAX).await?
+            count => {
+                self.items.read_numbered((Bound::Included(&first), Bound::Excluded(&after)), count).await?
             }
         };
         if rows.len() < end.saturating_sub(start) {

@@ -11,14 +11,15 @@ use futures_util::future::{BoxFuture, join_all};
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tumen_actors::partitions::delivery::Delivery;
-use tumen_actors::table::{Reader, TABLE_LEN_MAX, Table, TableError};
+use tumen_actors::table::{Reader, TABLE_LEN_MAX, Table, TableError, from_caches};
 use tumen_core::encoding::decode_positional;
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::table::values::ValueRow;
 use tumen_core::table::{Part, Row, Write, merge};
 
-use super::{CompareAndSet, Delete, Get, Kept, PAGE_LEN_MAX, Put, Scan, Value};
-use crate::worker::Message;
+use super::{CompareAndSet, Delete, Get, Kept, Kv, PAGE_LEN_MAX, Put, Scan, Value};
+use crate::worker::backup::{ReadParts, decode_backup, read_id};
+use crate::worker::{Message, Worker};
 
 /// Number of keys that one reader thread looks up.
 const READ_TOGETHER: usize = 16;
@@ -57,11 +58,12 @@ impl Values {
 
     /// Reads the rows that these messages need from files into the caches, on other threads.
     pub(crate) fn prefetch(&self, batch: &[Delivery]) -> Option<BoxFuture<'static, ()>> {
-        static IDS: LazyLock<[Vec<MessageId>; 2]> = LazyLock::new(|| {
+        static IDS: LazyLock<[Vec<MessageId>; 3]> = LazyLock::new(|| {
             let ids = |names: &[&str]| {
                 names.iter().flat_map(|name| MessageId::all_of(name)).map(|(id, _)| id).collect()
             };
-            [ids(&[Put::name(), Get::name(), CompareAndSet::name(), Delete::name()]), ids(&[Scan::name()])]
+            let with_key = ids(&[Put::name(), Get::name(), CompareAndSet::name(), Delete::name()]);
+            [with_key, ids(&[Scan::name()]), vec![read_id(Kv::KIND)]]
         });
         let reader = Some(self.table.read()).filter(Reader::has_files)?;
         let of_type =
@@ -71,10 +73,15 @@ impl Values {
             let (len, rest) = body.split_first_chunk()?;
             Some(body.slice_ref(rest.get(..usize::try_from(u64::from_le_bytes(*len)).ok()?)?))
         };
-        let keys: Vec<_> =
+        let mut keys: Vec<_> =
             of_type(0).filter_map(key_of).filter(|key| !reader.has_value_in_memory(key)).collect();
         drop(reader);
-        let scans: Vec<Scan> = of_type(1).filter_map(|body| decode_positional(body).ok()).collect();
+        keys.retain(|key| from_caches(|| self.table.value(key)).is_none());
+        let scans = of_type(1).filter_map(|body| decode_positional(body).ok());
+        let backups = of_type(2).filter_map(|body| decode_backup(body).ok());
+        let scans: Vec<_> = (scans.map(|Scan { after }| (after, PAGE_LEN_MAX)))
+            .chain(backups.map(|ReadParts { after, len_max }| (Some(after), len_max as usize)))
+            .collect();
         let table = self.table.clone();
         (!keys.is_empty() || !scans.is_empty()).then(|| {
             async move {
@@ -84,13 +91,13 @@ impl Values {
                     table.run(move |table| keys.iter().for_each(|key| drop(table.value(key))))
                 };
                 join_all(keys.chunks(READ_TOGETHER).map(read).collect::<Vec<_>>()).await;
-                for Scan { after } in scans {
+                for (after, len_max) in scans {
                     table
                         .run(move |table| {
                             let rows = table
                                 .values(after.as_deref().map_or(Unbounded, Excluded))
                                 .map_while(Result::ok);
-                            rows.map(|row| row.as_bytes().len()).try_fold(PAGE_LEN_MAX, usize::checked_sub)
+                            rows.map(|row| row.as_bytes().len()).try_fold(len_max, usize::checked_sub)
                         })
                         .await;
                 }

@@ -21,6 +21,8 @@ use crate::error::{Error, Result};
 /// Maximum time for the leader to accept a loss. The primary has to answer and release the partition, and the voters have to
 /// commit a snapshot.
 const ACCEPT_WITHIN: Duration = Duration::from_secs(14);
+/// Maximum time until a partition is lost whose damaged replicas were deleted.
+const LOST_WITHIN: Duration = Duration::from_secs(5);
 /// Delay before the request is repeated if another snapshot was committed meanwhile.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum time for a primary to report the state of its partition.
@@ -39,6 +41,8 @@ impl Admin<'_> {
     /// that are left, or starts empty if there is none. Acknowledged writes that only missing replicas have are lost. They
     /// stay lost even if such a replica returns later.
     ///
+    /// Replicas with a damaged file are deleted first, and count as missing.
+    ///
     /// A stalled partition, whose primary has too few replicas left for a write, loses nothing. Its writes need fewer
     /// replicas afterwards, until nodes are added.
     ///
@@ -51,6 +55,8 @@ impl Admin<'_> {
     /// The cluster has no leader, or the partition has no primary that answers. [`Error::NoAnswer`]: the loss may still be accepted.
     pub async fn accept_loss(self, partition: PartitionId) -> Result<AcceptLossOutcome> {
         let deadline = Instant::now() + ACCEPT_WITHIN;
+        let was_damaged = self.node.runtime().replication().give_up_damaged(partition).await;
+        let lost_by = Instant::now() + if was_damaged { LOST_WITHIN } else { Duration::ZERO };
         loop {
             let within = deadline.saturating_duration_since(Instant::now());
             match self.node.request_leader(ClusterRequest::AcceptLoss { partition }, within).await {
@@ -58,6 +64,10 @@ impl Admin<'_> {
                 Ok(other) => return Err(unexpected_answer(&other)),
                 // Another snapshot was committed meanwhile, and nothing was given up. The partition may still be lost.
                 Err(Error::Refused(AskError::Overtaken(_))) if Instant::now() + RETRY_DELAY < deadline => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                // Its next primary has yet to find that the damaged replicas are gone.
+                Err(Error::Refused(_)) if Instant::now() < lost_by => {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error),

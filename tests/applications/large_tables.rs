@@ -8,11 +8,13 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tumen::collections::{List, Map};
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen::{Builder, CallOptions, EntityEvents, EventId, IdempotencyKey, Watched};
+use tumen_actors::store::TableWork;
+use tumen_core::partitions::transfers::messages::Shown;
 
 use crate::SECOND;
 use crate::http_client::http;
@@ -226,18 +228,35 @@ async fn write(
     (values, model)
 }
 
-async fn fault(cluster: &TestCluster, nodes: usize, cuts_all: bool) {
-    let victim = cluster.random(nodes);
-    if cuts_all {
-        cluster.crash_all().await;
-    } else if cluster.random(2) == 0 {
-        cluster.kill(victim).await;
-    } else {
-        cluster.crash(victim).await;
+/// Kills the victim or cuts its power, or in `strong` perhaps that of all nodes, and starts them again.
+async fn fault(cluster: &TestCluster, victim: usize, is_strong: bool) {
+    match cluster.random(if is_strong { 3 } else { 2 }) {
+        0 => cluster.kill(victim).await,
+        1 => cluster.crash(victim).await,
+        _ => cluster.crash_all().await,
     }
     sleep(SECOND / 10 * cluster.random(40) as u32).await;
     cluster.restart_all().await;
-    sleep(SECOND / 100 * cluster.random(150) as u32).await;
+}
+
+async fn interrupt(cluster: &TestCluster, victim: usize, work: TableWork) {
+    let interrupted = timeout(2 * MINUTE, cluster.interrupt(victim, work)).await;
+    assert!(interrupted.is_ok(), "seed {}: no {work:?} on node {victim}", cluster.seed());
+}
+
+/// Waits until a copy has sent this many bytes, and returns its sender and receiver.
+async fn running_copy(cluster: &TestCluster, len: u64) -> [usize; 2] {
+    let begun = Instant::now();
+    loop {
+        let (moves, _) = cluster.node(0).admin().moves().await;
+        let is_running =
+            |shown: &&Shown| shown.bytes_done >= len && shown.bytes_total > Some(shown.bytes_done);
+        if let Some(Shown { handover, .. }) = moves.iter().find(is_running) {
+            return [&handover.from, &handover.to].map(|name| cluster.number_of(name));
+        }
+        assert!(begun.elapsed() < MINUTE, "seed {}: no copy runs", cluster.seed());
+        sleep(SECOND / 50).await;
+    }
 }
 
 async fn run(seed: u64) {
@@ -249,21 +268,38 @@ async fn run(seed: u64) {
     let cluster = builder.start(move |node| application(node).mode(mode)).await;
     let (is_done, has_old_format) = (Cell::new(false), Cell::new(is_old));
     let faults = async {
-        sleep(3 * SECOND).await;
-        fault(&cluster, 3, false).await;
+        let victim = cluster.random(3);
         if is_old {
+            sleep(3 * SECOND).await;
+            fault(&cluster, cluster.random(3), is_strong).await;
             assert_eq!(storage(&cluster, "file_bytes").await, 0, "files before the switch");
-            cluster.upgrade().await;
-            // This fault may hit the migration.
-            sleep(SECOND / 100 * cluster.random(100) as u32).await;
         }
-        fault(&cluster, 3, is_strong).await;
+        let switch = async {
+            if is_old {
+                cluster.upgrade().await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = interrupt(&cluster, victim, TableWork::Migration) => {}
+            () = switch => {}
+        }
+        fault(&cluster, victim, is_strong).await;
         assert_in_files(&cluster).await;
         has_old_format.set(false);
+        for work in [TableWork::Checkpoint, TableWork::Merge] {
+            let victim = cluster.random(3);
+            interrupt(&cluster, victim, work).await;
+            fault(&cluster, victim, is_strong).await;
+        }
+        cluster.set_bandwidth(Some(2_000_000));
+        let receiver = cluster.add_node().await;
+        interrupt(&cluster, receiver, TableWork::Copy).await;
+        fault(&cluster, receiver, is_strong).await;
         cluster.add_node().await;
-        cluster.settle().await;
-        fault(&cluster, 4, false).await;
-        fault(&cluster, 4, is_strong).await;
+        let [sender, _] = running_copy(&cluster, 1).await;
+        fault(&cluster, sender, is_strong).await;
         is_done.set(true);
     };
     let writers = join_all((0..WRITERS).map(|writer| write(&cluster, writer, &has_old_format, &is_done)));
@@ -287,12 +323,41 @@ fn seeds() -> Range<u64> {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_through_faults_a_new_node_and_the_migration() {
+fn nothing_acknowledged_is_lost_by_faults_in_migrations_checkpoints_merges_and_copies() {
     for seed in seeds() {
         // A runtime for each seed, so that the nodes of the former one end.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(Box::pin(run(seed)));
     }
+}
+
+#[tokio::test]
+async fn a_copy_continues_after_its_connection_broke() {
+    let setup = |node| application(node).partitions(1).mode(Mode::Sync);
+    let cluster = TestCluster::new(3).seed(1).disks().start(setup).await;
+    let (mut values, mut len) = (Values::new(), 0);
+    for key in 0..400 {
+        let value = text(&cluster);
+        request(&cluster, &format!("PUT /kv/0-{key}"), &value).await;
+        len += value.len() as u64;
+        values.insert(key, checksum(&value));
+    }
+    let receiver = (1..3).find(|node| *node != cluster.primary_of("0-0")).unwrap();
+    cluster.set_bandwidth(Some(1_000_000));
+    cluster.lose_disk(receiver).await;
+    cluster.restart(receiver).await;
+    running_copy(&cluster, len / 3 * 2).await;
+    cluster.split(&[receiver]);
+    sleep(10 * SECOND).await;
+    let before = cluster.received_bytes(receiver);
+    cluster.heal();
+    cluster.settle().await;
+    let rest = cluster.received_bytes(receiver) - before;
+    assert!((len / 20..len / 3 * 2).contains(&rest), "{rest} of {len} bytes arrived after the break");
+    for key in values.keys() {
+        assert_value(&cluster, 0, *key, &values).await;
+    }
+    assert_replicas_equal(&cluster).await;
 }
 
 async fn assert_books(cluster: &TestCluster, models: &BTreeMap<String, Model>) {

@@ -22,16 +22,16 @@ pub(crate) fn value(key: usize, len: usize) -> Vec<u8> {
     value
 }
 
-/// The victim's table files with their lengths, the largest last.
-fn files(cluster: &Cluster) -> BTreeSet<(u64, PathBuf)> {
-    let entries = fs::read_dir(cluster.node(VICTIM).data_dir().join("tables")).into_iter().flatten();
+/// A node's table files with their lengths, the largest last.
+fn files(cluster: &Cluster, node: usize) -> BTreeSet<(u64, PathBuf)> {
+    let entries = fs::read_dir(cluster.node(node).data_dir().join("tables")).into_iter().flatten();
     entries.flatten().filter_map(|entry| Some((entry.metadata().ok()?.len(), entry.path()))).collect()
 }
 
 fn wait_for_quiet_files(cluster: &Cluster) {
     let (mut last, mut since) = (BTreeSet::new(), Instant::now());
     wait_until("the table files stay the same", PATIENCE, || {
-        let now = files(cluster);
+        let now = (0..3).flat_map(|node| files(cluster, node)).collect();
         if now != last {
             (last, since) = (now, Instant::now());
         }
@@ -59,10 +59,9 @@ fn change_a_byte(file: &Path, len: u64) {
     fs::write(file, bytes).unwrap();
 }
 
-#[test]
-fn a_missing_truncated_or_changed_table_file_is_never_served_and_is_copied_again() {
-    let flags = ["--mode", "sync", "--partitions", "4", "--memory-budget", "2MB"];
-    let mut cluster = Cluster::start(3, Options::default().disks().flags(&flags));
+fn filled_cluster(partitions: &str) -> Cluster {
+    let flags = ["--mode", "sync", "--partitions", partitions, "--memory-budget", "2MB"];
+    let cluster = Cluster::start(3, Options::default().disks().flags(&flags));
     for key in 0..VALUES {
         wait_until("a value is written", PATIENCE, || {
             let put =
@@ -70,13 +69,19 @@ fn a_missing_truncated_or_changed_table_file_is_never_served_and_is_copied_again
             check(matches!(put.status, 201 | 204), || put.text())
         });
     }
+    cluster
+}
+
+#[test]
+fn a_missing_truncated_or_changed_table_file_is_never_served_and_is_copied_again() {
+    let mut cluster = filled_cluster("4");
     let remove: fn(&Path, u64) = |file, _| fs::remove_file(file).unwrap();
     let truncate: fn(&Path, u64) =
         |file, len| fs::File::options().write(true).open(file).unwrap().set_len(len / 2).unwrap();
     for (name, damage) in [("missing", remove), ("truncated", truncate), ("changed", change_a_byte)] {
         wait_for_quiet_files(&cluster);
         cluster.kill9(VICTIM);
-        let (len, file) = files(&cluster).pop_last().unwrap();
+        let (len, file) = files(&cluster, VICTIM).pop_last().unwrap();
         damage(&file, len);
         cluster.launch(VICTIM);
         cluster.wait_until_settled();
@@ -91,4 +96,60 @@ fn a_missing_truncated_or_changed_table_file_is_never_served_and_is_copied_again
         });
         check_values(&cluster);
     }
+}
+
+/// Damages the largest file of each node while none runs. Returns each one with its former bytes.
+fn damage_all(cluster: &mut Cluster) -> Vec<(PathBuf, Vec<u8>)> {
+    wait_for_quiet_files(cluster);
+    (0..3).for_each(|node| cluster.kill9(node));
+    let damage = |node| {
+        let (len, file) = files(cluster, node).pop_last().unwrap();
+        let bytes = fs::read(&file).unwrap();
+        if node == 0 {
+            fs::remove_file(&file).unwrap()
+        } else {
+            change_a_byte(&file, len)
+        }
+        (file, bytes)
+    };
+    let damaged = (0..3).map(damage).collect();
+    (0..3).for_each(|node| cluster.launch(node));
+    // Only the first node knows of its damage, until it asks the others.
+    wait_until("all nodes report their damage", PATIENCE, || {
+        let is_reported =
+            |node| cluster.node(node).log().contains("replica is damaged: it is copied again once");
+        check((0..3).all(is_reported), || "one has not".to_owned())?;
+        let health = cluster.http.get(&cluster.node(0).http, "/health/cluster")?.json();
+        check(health["status"] == "critical", || health.to_string())
+    });
+    damaged
+}
+
+#[test]
+fn replicas_that_are_all_damaged_stay_until_a_file_is_back_or_the_loss_is_accepted() {
+    let mut cluster = filled_cluster("1");
+    let damaged = damage_all(&mut cluster);
+    std::thread::sleep(Duration::from_secs(2));
+    assert!((0..3).all(|node| !cluster.node(node).log().contains("it is deleted")));
+    cluster.kill9(0);
+    fs::write(&damaged[0].0, &damaged[0].1).unwrap();
+    cluster.launch(0);
+    wait_until("the other replicas are copied again", PATIENCE, || {
+        check((1..3).all(|node| cluster.node(node).log().contains("it is deleted")), || {
+            "not deleted".to_owned()
+        })?;
+        let shown =
+            cluster.http.post(&cluster.node(0).http, "/partitions/full-sync", &serde_json::json!({}))?;
+        check(shown.status == 200 && shown.json()["equal"] == true, || shown.text())?;
+        let health = cluster.try_get(0, "/health/partitions")?;
+        check(health["healthy_replicas"] == 3, || health.to_string())
+    });
+    check_values(&cluster);
+
+    damage_all(&mut cluster);
+    let path = "/partitions/partition-0/accept-loss";
+    let accepted = cluster.http.post(&cluster.node(0).http, path, &serde_json::json!({})).unwrap();
+    assert!(accepted.status == 200 && accepted.json()["empty"] == true, "{}", accepted.text());
+    cluster.wait_until_settled();
+    cluster.put(0, "afterwards", "written");
 }

@@ -4,6 +4,7 @@
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -40,6 +41,8 @@ pub(super) struct Couriers {
     confirmed: Vec<(Tray, Number)>,
     delete_at: Option<Instant>,
     report_at: Option<Instant>,
+    /// True while a reader thread fetches the delayed letters that are due.
+    is_reading_delayed: bool,
 }
 
 impl EntityHost {
@@ -114,7 +117,7 @@ impl EntityHost {
         let with_timers = [
             self.mail.inboxes.has_ready().then_some(now),
             self.mail.inboxes.next_at().map(instant),
-            self.mail.next_delayed.map(|due| now + until(due)),
+            self.mail.next_delayed.filter(|_| !self.couriers.is_reading_delayed).map(|due| now + until(due)),
         ];
         [
             always.into_iter().flatten().min(),
@@ -153,9 +156,32 @@ impl EntityHost {
     /// Moves delayed letters that are due into the outbox.
     fn release_delayed(&mut self) {
         let Some(now) = self.mail.next_delayed.map(|_| self.unix()) else { return };
-        if self.mail.next_delayed > Some(now) || !self.may_begin_letters() {
+        if self.mail.next_delayed > Some(now) || self.couriers.is_reading_delayed || !self.may_begin_letters()
+        {
             return;
         }
+        if !self.records.read().has_items_in_files(Tray::DELAYED) {
+            return self.release_until(now);
+        }
+        // This reads as far as the release will, which then finds the blocks in memory.
+        let (letters, mut len) = (self.mail.delayed(self.records.table()), 0);
+        let is_released = move |(tray, _, bytes): &(Tray, Number, Bytes)| {
+            let fits = len < MOVED_LEN;
+            len += bytes.len();
+            fits && !matches!(tray, Tray::Delayed(due) if *due > now)
+        };
+        self.couriers.is_reading_delayed = true;
+        self.read_then(
+            move |_| letters.map_while(Result::ok).take(MOVED_AT_ONCE + 1).take_while(is_released).count(),
+            move |host, _| {
+                if std::mem::take(&mut host.couriers.is_reading_delayed) && host.may_begin_letters() {
+                    host.release_until(now);
+                }
+            },
+        );
+    }
+
+    fn release_until(&mut self, now: UnixMillis) {
         let (mut moves, mut len) = (Moves::default(), 0);
         for letter in self.mail.delayed(self.records.table()).take(MOVED_AT_ONCE) {
             let Ok((tray, number, bytes)) = letter else {

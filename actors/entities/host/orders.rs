@@ -14,6 +14,7 @@ use crate::codec;
 use crate::entities::mail::letters;
 use crate::entities::store::{PAGE_LEN_MAX, encode_reply, malformed};
 use crate::partitions::delivery::Delivery;
+use crate::table::Table;
 
 impl EntityHost {
     /// Answers a request for the backlog of the partition, or of one entity.
@@ -25,37 +26,34 @@ impl EntityHost {
     }
 
     /// Answers a [`List`].
-    pub(super) fn list_letters(&self, body: &[u8]) -> Reply {
-        let List { are_dead, after, limit } = codec::decode_body(body).map_err(|_| malformed())?;
-        let page = |all: &mut dyn Iterator<Item = Listed>| {
-            let mut len = 0;
-            let fitting = all.take(limit as usize).take_while(|listed| {
-                let fits = len < PAGE_LEN_MAX;
-                len += listed.letter.len();
-                fits
-            });
-            encode_reply(&fitting.collect::<Vec<_>>())
+    pub(super) fn handle_list(&self, delivery: Delivery) {
+        let Ok(List { are_dead, after, limit }) = codec::decode_body(&delivery.body) else {
+            return delivery.reply(Err(malformed()));
         };
         if are_dead {
-            let (key, mut failure) = (after.map(|after| Tray::Dead.key(after)), None);
-            let dead = letters(self.records.table(), Tray::DEAD, key.as_deref().map_or(Unbounded, Excluded));
-            let dead = dead.map_while(|letter| letter.map_err(|error| failure = Some(error)).ok());
-            let reply = page(&mut dead.map(|(_, number, letter)| Listed { number, letter }));
-            return failure.map_or(reply, |error| Err(error.into()));
+            return self.answer_later(delivery, move |table| list_dead(table, after, limit as usize));
         }
         let mut failing: Vec<_> =
             self.mail.inboxes.failing().filter(|((number, _), _)| Some(*number) > after).collect();
         failing.sort_unstable_by_key(|((number, _), _)| *number);
-        page(&mut failing.into_iter().filter_map(|((number, bytes), failure)| {
-            Some(Listed {
-                number: *number,
-                letter: Letter { cause: &failure.why, ..Letter::decode(bytes)? }.encode(),
-            })
-        }))
+        let listed = failing.into_iter().filter_map(|((number, bytes), failure)| {
+            let letter = Letter { cause: &failure.why, ..Letter::decode(bytes)? }.encode();
+            Some(Listed { number: *number, letter })
+        });
+        self.services.log.finish_reads(vec![(delivery, page(listed.take(limit as usize)))]);
     }
 
     /// Carries out an [`Order`].
-    pub(super) fn handle_order(&mut self, mut delivery: Delivery) {
+    pub(super) fn handle_order(&mut self, delivery: Delivery) {
+        let read_letter = |table: &Table, body: &[u8]| {
+            if let Ok((number, _)) = codec::decode_body::<(Number, Order)>(body) {
+                drop(table.item(Tray::DEAD, &Tray::Dead.key(number)));
+            }
+        };
+        self.handle_after_reading(delivery, read_letter, Self::carry_out);
+    }
+
+    fn carry_out(&mut self, mut delivery: Delivery) {
         let planned = codec::decode_body(&delivery.take_body()).map_err(|_| malformed());
         let (moves, receiver) = match planned.and_then(|(number, order)| self.plan_order(number, order)) {
             Ok(Some(planned)) => planned,
@@ -116,4 +114,22 @@ impl EntityHost {
     fn is_handling_letter(&self, id: &str) -> bool {
         self.active.get(id).is_some_and(|activation| matches!(activation.running, Some(Cause::Letter(_))))
     }
+}
+
+fn list_dead(table: &Table, after: Option<Number>, limit: usize) -> Reply {
+    let (key, mut failure) = (after.map(|after| Tray::Dead.key(after)), None);
+    let dead = letters(table, Tray::DEAD, key.as_deref().map_or(Unbounded, Excluded));
+    let dead = dead.map_while(|letter| letter.map_err(|error| failure = Some(error)).ok());
+    let reply = page(dead.map(|(_, number, letter)| Listed { number, letter }).take(limit));
+    failure.map_or(reply, |error| Err(error.into()))
+}
+
+fn page(all: impl Iterator<Item = Listed>) -> Reply {
+    let mut len = 0;
+    let fitting = all.take_while(|listed| {
+        let fits = len < PAGE_LEN_MAX;
+        len += listed.letter.len();
+        fits
+    });
+    encode_reply(&fitting.collect::<Vec<_>>())
 }

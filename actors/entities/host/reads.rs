@@ -15,7 +15,7 @@ use super::EntityHost;
 use super::activations::Place;
 use crate::entities::unreadable::UnreadableEntities;
 use crate::partitions::delivery::Delivery;
-use crate::table::{Table, TableError};
+use crate::table::{Table, TableError, from_caches};
 
 /// Number of records that one job reads.
 const READ_TOGETHER: usize = 16;
@@ -56,6 +56,30 @@ impl EntityHost {
             return delivery.reply(Err(CallError::Overloaded));
         }
         self.read_then(job, move |host, result| then(host, delivery, result));
+    }
+
+    /// Handles a request after `read` has brought its rows into memory, so that the handler doesn't wait for the disk.
+    pub(super) fn handle_after_reading(
+        &mut self,
+        delivery: Delivery,
+        read: fn(&Table, &[u8]),
+        handle: fn(&mut Self, Delivery),
+    ) {
+        if from_caches(|| read(self.records.table(), &delivery.body)).is_some() {
+            return handle(self, delivery);
+        }
+        let body = delivery.body.clone();
+        self.read_for(
+            delivery,
+            move |table| read(table, &body),
+            move |host, delivery, ()| {
+                host.run_batch();
+                match host.admit(&delivery) {
+                    Ok(()) => handle(host, delivery),
+                    Err(refusal) => delivery.reply(Err(refusal)),
+                }
+            },
+        );
     }
 
     /// Answers a request with the result of a job.

@@ -18,6 +18,7 @@ use crate::codec;
 use crate::entities::store::malformed;
 use crate::partitions::delivery::Delivery;
 use crate::partitions::state_machine::DurableLog;
+use crate::table::Table;
 
 const ONLY_IN_RESTORE: &str = "messages are replaced only by a restore that has paused the application and dropped the \
     waiting ones; nothing changed; use `tumen restore` of version 0.1.2 or later";
@@ -26,7 +27,18 @@ const ONLY_IN_RESTORE: &str = "messages are replaced only by a restore that has 
 type Replaced = BTreeMap<String, (Option<EntityRecord>, EntityRecord)>;
 
 impl EntityHost {
-    pub(super) fn handle_restore(&mut self, mut delivery: Delivery) {
+    pub(super) fn handle_restore(&mut self, delivery: Delivery) {
+        let read_records = |table: &Table, body: &[u8]| {
+            if table.read().has_files() {
+                let parts: Vec<Bytes> = codec::decode_body(body).unwrap_or_default();
+                let mut parts = parts.iter().filter_map(|bytes| ExportPart::decode(bytes));
+                drop(parts.try_for_each(|part| table.entity(part.id()).map(drop)));
+            }
+        };
+        self.handle_after_reading(delivery, read_records, Self::write_parts);
+    }
+
+    fn write_parts(&mut self, mut delivery: Delivery) {
         let (changes, replaced) =
             match self.check_first_entity().and_then(|()| self.restoring(&delivery.body)) {
                 Ok(restoring) => restoring,

@@ -18,7 +18,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_check::{CopyReport, Found, PartitionReport, Report, pick_position};
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
 
-use super::leadership::local_replica::ReplicaActions;
+use super::leadership::local_replica::{LocalReplica, ReplicaActions};
 use super::shared::Replication;
 use crate::codec;
 use crate::task;
@@ -35,7 +35,7 @@ const HASH_WITHIN: Duration = Duration::from_secs(2);
 /// Interval at which a replica that hasn't reached the position yet is checked again.
 const POLL_EVERY: Duration = Duration::from_millis(5);
 /// Maximum wait for another node's answer.
-const REQUEST_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const REQUEST_WITHIN: Duration = Duration::from_secs(3);
 /// Maximum wait for another node's report about all partitions that it leads.
 const REPORT_WITHIN: Duration = Duration::from_secs(600);
 /// The waits for a hash and for a report are a second longer for this many bytes that have to be read.
@@ -159,8 +159,7 @@ impl Replication {
         let mut out = ReplicaActions::default();
         self.run_replica_timers(self.now(), &replica, self.check_disk_lag(), &mut out);
         self.perform(&replica, out);
-        let len: u64 = replica.table().lens().iter().map(|(_, len)| len).sum();
-        let within = REQUEST_WITHIN + Duration::from_secs(len / HASHED_PER_SECOND);
+        let within = time_to_hash(&replica);
         let hash_requests = nodes.iter().map(|node| async move {
             if !self.is_connected(node) {
                 return None;
@@ -224,6 +223,9 @@ impl Replication {
             ReplicaRequest::ListTransfers => ReplicaRequestReply::Transfers(self.local_transfers()),
             ReplicaRequest::ListOutgoing => ReplicaRequestReply::Outgoing(self.local_outgoing()),
             ReplicaRequest::HeldRows(partition) => ReplicaRequestReply::Held(self.held_rows(partition).await),
+            ReplicaRequest::DeleteDamaged(partition) => {
+                ReplicaRequestReply::Deleted(self.handle_delete_damaged(partition))
+            }
             ReplicaRequest::PauseApply(partition) => {
                 ReplicaRequestReply::AppliedThrough(self.hold_local_state(partition, HOLD_FOR))
             }
@@ -239,6 +241,11 @@ impl Replication {
                 .map_or(ReplicaRequestReply::Busy, ReplicaRequestReply::Report),
         }
     }
+}
+
+/// Maximum wait for the hash of a replica of the same size.
+pub(super) fn time_to_hash(replica: &LocalReplica) -> Duration {
+    REQUEST_WITHIN + Duration::from_secs(replica.state_len() / HASHED_PER_SECOND)
 }
 
 /// A comparison that runs or waits.

@@ -2,34 +2,50 @@
 //!
 //! The format has keys of at most 65,535 bytes. A long key is therefore stored as its indexed part and a counter, and the
 //! whole cell as the value.
+//!
+//! The engine can't be asked for cached blocks only. So a file has a second handle, with the same cache and a descriptor
+//! that refuses each read.
 
 use std::fs;
 use std::io;
 use std::ops::Bound::{Included, Unbounded};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
+use arc_swap::ArcSwap;
 use lsm_tree::table::Writer;
 use lsm_tree::table::filter::standard_bloom;
-use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, Metrics, SeqNo, Slice, Table, ValueType};
+use lsm_tree::{
+    Cache, Checksum, DescriptorTable, GlobalTableId, InternalValue, Metrics, SeqNo, Slice, Table, ValueType,
+};
 use rustix::process::{Resource, getrlimit};
 
 use super::{Engine, FileWriter, INDEXED_LEN, SortedFile, file_name, id_of, indexed};
 use crate::private_files;
 use crate::table::cell::{self, Cell, Cells};
 use crate::table::error::{Result, TableError};
+use crate::table::waiting::{avoids_disk, missed};
 
 /// Number of files that stay open, unless that is more than a quarter of what the process may open.
 const OPEN_FILES_MAX: u64 = 2048;
 /// A file has far fewer sections.
 const SECTIONS_MAX: u32 = 64;
 
+type ToError = fn(&Path, lsm_tree::Error) -> TableError;
+
 pub(in crate::table) struct LsmEngine {
     dir: PathBuf,
-    cache: Arc<Cache>,
+    shared: Arc<Shared>,
+}
+
+/// What all files use.
+struct Shared {
+    cache: ArcSwap<Cache>,
     descriptors: Arc<DescriptorTable>,
+    /// Has `unreadable` for each file with a second handle.
+    refusing: Arc<DescriptorTable>,
+    unreadable: Option<Arc<fs::File>>,
     metrics: Arc<Metrics>,
 }
 
@@ -39,18 +55,31 @@ struct LsmWriter {
     long_keys: u64,
 }
 
-struct LsmFile(Table);
+struct LsmFile {
+    id: GlobalTableId,
+    key_range: (Slice, Slice),
+    handles: ArcSwap<Handles>,
+    shared: Arc<Shared>,
+}
+
+struct Handles {
+    on_disk: Table,
+    /// Opened by the first read that may wait for the disk. Until then the cache has no block of the file.
+    in_cache: OnceLock<Table>,
+}
 
 impl LsmEngine {
     /// The directory is created with the first file.
     pub(in crate::table) fn new(dir: PathBuf, cache_len: u64) -> Self {
         let open_max = getrlimit(Resource::Nofile).current.map_or(u64::MAX, |limit| limit / 4);
-        Self {
-            dir,
-            cache: Arc::new(Cache::with_capacity_bytes(cache_len)),
+        let shared = Shared {
+            cache: ArcSwap::from_pointee(Cache::with_capacity_bytes(cache_len)),
             descriptors: Arc::new(DescriptorTable::new(open_max.clamp(1, OPEN_FILES_MAX) as usize)),
+            refusing: Arc::new(DescriptorTable::new(u32::MAX as usize)),
+            unreadable: fs::File::options().write(true).open("/dev/null").ok().map(Arc::new),
             metrics: Arc::default(),
-        }
+        };
+        Self { dir, shared: Arc::new(shared) }
     }
 
     fn create_dir(&self) -> io::Result<()> {
@@ -83,15 +112,17 @@ impl Engine for LsmEngine {
         if found != len {
             return Err(damaged(format!("it has {found} bytes, expected {len}")));
         }
-        check_section_count(&path, len).map_err(|error| TableError::of_read(path.display(), &error))?;
-        let (cache, descriptors) = (Arc::clone(&self.cache), Some(Arc::clone(&self.descriptors)));
-        let (checksum, metrics) = (Checksum::from_raw(0), Arc::clone(&self.metrics));
-        let table = Table::recover(path.clone(), checksum, 0, 0, cache, descriptors, false, false, metrics);
-        let table = table.map_err(|error| read_error(&path, error))?;
-        if table.id() != id {
+        let on_disk = self.shared.open(&path, self.shared.cache.load_full(), &self.shared.descriptors)?;
+        if on_disk.id() != id {
             return Err(damaged("it has the contents of another file".into()));
         }
-        Ok(Box::new(LsmFile(table)))
+        let range = &on_disk.metadata.key_range;
+        Ok(Box::new(LsmFile {
+            id: (0, id).into(),
+            key_range: (Slice::new(indexed(range.min())), Slice::new(indexed(range.max()))),
+            handles: ArcSwap::from_pointee(Handles { on_disk, in_cache: OnceLock::new() }),
+            shared: Arc::clone(&self.shared),
+        }))
     }
 
     fn ids(&self) -> io::Result<Vec<u64>> {
@@ -105,6 +136,34 @@ impl Engine for LsmEngine {
 
     fn remove(&self, id: u64) -> io::Result<()> {
         fs::remove_file(self.dir.join(file_name(id)))
+    }
+
+    fn cached_len(&self) -> u64 {
+        self.shared.cache.load().size()
+    }
+
+    fn renew_cache(&self) {
+        let cache = &self.shared.cache;
+        cache.store(Arc::new(Cache::with_capacity_bytes(cache.load().capacity())));
+    }
+}
+
+impl Shared {
+    fn open(&self, path: &Path, cache: Arc<Cache>, descriptors: &Arc<DescriptorTable>) -> Result<Table> {
+        check_section_count(path).map_err(|error| TableError::of_read(path.display(), &error))?;
+        let (checksum, descriptors) = (Checksum::from_raw(0), Some(Arc::clone(descriptors)));
+        Table::recover(
+            path.into(),
+            checksum,
+            0,
+            0,
+            cache,
+            descriptors,
+            false,
+            false,
+            Arc::clone(&self.metrics),
+        )
+        .map_err(|error| read_error(path, error))
     }
 }
 
@@ -133,16 +192,27 @@ impl FileWriter for LsmWriter {
 }
 
 impl LsmFile {
-    fn cells(&self, items: impl Iterator<Item = lsm_tree::Result<InternalValue>> + Send + 'static) -> Cells {
-        let path = Arc::clone(&self.0.path);
-        Box::new(items.map(move |item| cell_of(item.map_err(|error| read_error(&path, error))?)))
+    /// The handle for a read on this thread, and the meaning of its errors.
+    fn handle<'a>(&self, Handles { on_disk, in_cache }: &'a Handles) -> Result<(&'a Table, ToError)> {
+        if avoids_disk() {
+            return Ok((in_cache.get().ok_or_else(missed)?, |_, _| missed()));
+        }
+        if in_cache.get().is_none()
+            && let Some(unreadable) = &self.shared.unreadable
+            && let Ok(table) =
+                self.shared.open(&on_disk.path, Arc::clone(&on_disk.cache), &self.shared.refusing)
+            && table.id() == on_disk.id()
+        {
+            self.shared.refusing.insert_for_table(self.id, Arc::clone(unreadable));
+            drop(in_cache.set(table));
+        }
+        Ok((on_disk, read_error))
     }
 }
 
 impl SortedFile for LsmFile {
     fn key_range(&self) -> (&[u8], &[u8]) {
-        let range = &self.0.metadata.key_range;
-        (indexed(range.min()), indexed(range.max()))
+        (&self.key_range.0, &self.key_range.1)
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Cell>> {
@@ -150,38 +220,66 @@ impl SortedFile for LsmFile {
             let next = self.from(key, false).find(|cell| !cell.as_ref().is_ok_and(|cell| *cell.key < *key));
             return Ok(next.transpose()?.filter(|cell| *cell.key == *key));
         }
-        let item = self.0.get(key, SeqNo::MAX, standard_bloom::Builder::get_hash(key));
-        item.map_err(|error| read_error(&self.0.path, error))?.map(cell_of).transpose()
+        let handles = self.handles.load();
+        let (table, to_error) = self.handle(&handles)?;
+        let item = table.get(key, SeqNo::MAX, standard_bloom::Builder::get_hash(key));
+        item.map_err(|error| to_error(&table.path, error))?.map(cell_of).transpose()
     }
 
     /// The engine gets only one bound, which is within the file.
     fn from(&self, start: &[u8], is_descending: bool) -> Cells {
-        let (start, (first, last)) = (indexed(start), self.key_range());
+        let (start, (first, last), handles) = (indexed(start), self.key_range(), self.handles.load());
+        let handle = match self.handle(&handles) {
+            Ok(handle) => handle,
+            Err(error) => return Box::new(std::iter::once(Err(error))),
+        };
         if !is_descending {
             let start = if start <= first { Unbounded } else { Included(Slice::new(start)) };
-            return self.cells(self.0.range((start, Unbounded)));
+            return cells(handle, handle.0.range((start, Unbounded)));
         }
         let counter: &[u8] = if start.len() == INDEXED_LEN { &[u8::MAX; 8] } else { &[] };
         let start = if start >= last { Unbounded } else { Included(Slice::new(&cell::key(start, counter))) };
-        self.cells(self.0.range((Unbounded, start)).rev())
+        cells(handle, handle.0.range((Unbounded, start)).rev())
     }
 
     fn all(&self) -> Cells {
-        match self.0.scan() {
-            Ok(items) => self.cells(items),
-            Err(error) => self.cells(std::iter::once(Err(error))),
+        let table = &self.handles.load().on_disk;
+        match table.scan() {
+            Ok(items) => cells((table, read_error), items),
+            Err(error) => cells((table, read_error), std::iter::once(Err(error))),
         }
     }
 
-    /// Only this closes its descriptor, without which the disk keeps the bytes.
-    fn release(&self) {
-        self.0.is_deleted.store(true, Ordering::Release);
+    /// After an error it keeps the former cache.
+    fn reopen(&self) {
+        let path = Arc::clone(&self.handles.load().on_disk.path);
+        let opened = self.shared.open(&path, self.shared.cache.load_full(), &self.shared.descriptors);
+        if let Some(on_disk) = opened.ok().filter(|table| table.id() == self.id.table_id()) {
+            self.handles.store(Arc::new(Handles { on_disk, in_cache: OnceLock::new() }));
+        }
     }
 }
 
+/// The disk keeps the bytes of a removed file while its descriptor is open.
+impl Drop for LsmFile {
+    fn drop(&mut self) {
+        self.shared.descriptors.remove_for_table(&self.id);
+        self.shared.refusing.remove_for_table(&self.id);
+    }
+}
+
+fn cells(
+    (table, to_error): (&Table, ToError),
+    items: impl Iterator<Item = lsm_tree::Result<InternalValue>> + Send + 'static,
+) -> Cells {
+    let path = Arc::clone(&table.path);
+    Box::new(items.map(move |item| cell_of(item.map_err(|error| to_error(&path, error))?)))
+}
+
 /// The engine allocates memory for the list of sections before it checks it, so a damaged count would abort the process.
-fn check_section_count(path: &Path, len: u64) -> io::Result<()> {
+fn check_section_count(path: &Path) -> io::Result<()> {
     let (file, mut list_at, mut count) = (fs::File::open(path)?, [0; 8], [0; 4]);
+    let len = file.metadata()?.len();
     // A file ends with the position and the length of that list, whose count follows a mark of four bytes.
     file.read_exact_at(&mut list_at, len.saturating_sub(16))?;
     file.read_exact_at(&mut count, u64::from_le_bytes(list_at).min(len) + 4)?;

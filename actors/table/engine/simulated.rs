@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tumen_core::wire::stable_hash;
 
@@ -9,6 +10,7 @@ use super::{DIR_NAME, Engine, FileWriter, SortedFile, file_name, id_of, indexed}
 use crate::store::{DataDir, DataFile};
 use crate::table::cell::{Cell, Cells};
 use crate::table::error::{Result, TableError};
+use crate::table::waiting::{avoids_disk, missed};
 
 pub(in crate::table) struct SimulatedEngine(pub(in crate::table) DataDir);
 
@@ -18,7 +20,16 @@ struct SimulatedWriter {
     bytes: Vec<u8>,
 }
 
-struct SimulatedFile(Arc<[Cell]>);
+/// With the number of reads that avoided the disk.
+struct SimulatedFile(Arc<[Cell]>, AtomicU64);
+
+impl SimulatedFile {
+    /// Every third read misses the cache.
+    fn check_cached(&self) -> Result<()> {
+        let misses = avoids_disk() && self.1.fetch_add(1, Ordering::Relaxed).is_multiple_of(3);
+        if misses { Err(missed()) } else { Ok(()) }
+    }
+}
 
 impl Engine for SimulatedEngine {
     fn create(&self, id: u64) -> Result<Box<dyn FileWriter>> {
@@ -36,7 +47,10 @@ impl Engine for SimulatedEngine {
         };
         let (mut cells, _) = (bytes.split_last_chunk().filter(is_intact))
             .ok_or_else(|| TableError::of_read(path_of(id), &io::Error::other("a checksum is wrong")))?;
-        Ok(Box::new(SimulatedFile(std::iter::from_fn(|| Cell::take(&mut cells)).collect())))
+        Ok(Box::new(SimulatedFile(
+            std::iter::from_fn(|| Cell::take(&mut cells)).collect(),
+            AtomicU64::new(0),
+        )))
     }
 
     fn ids(&self) -> io::Result<Vec<u64>> {
@@ -47,6 +61,12 @@ impl Engine for SimulatedEngine {
     fn remove(&self, id: u64) -> io::Result<()> {
         self.0.remove(&path_of(id))
     }
+
+    fn cached_len(&self) -> u64 {
+        0
+    }
+
+    fn renew_cache(&self) {}
 }
 
 impl FileWriter for SimulatedWriter {
@@ -70,10 +90,14 @@ impl SortedFile for SimulatedFile {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Cell>> {
+        self.check_cached()?;
         Ok(self.0.binary_search_by(|cell| (*cell.key).cmp(key)).ok().map(|at| self.0[at].clone()))
     }
 
     fn from(&self, start: &[u8], is_descending: bool) -> Cells {
+        if let Err(error) = self.check_cached() {
+            return Box::new(std::iter::once(Err(error)));
+        }
         let cells = Arc::clone(&self.0);
         let cell_at = move |at: usize| Ok(cells[at].clone());
         match is_descending {
@@ -86,7 +110,7 @@ impl SortedFile for SimulatedFile {
         self.from(&[], false)
     }
 
-    fn release(&self) {}
+    fn reopen(&self) {}
 }
 
 fn path_of(id: u64) -> String {

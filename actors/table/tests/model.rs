@@ -14,19 +14,21 @@ fn compare(table: &Table, expected: &Table, random: &mut SmallRng) {
         (format!("k{}/{}", low[0] % 2, low[0]), CollectionId([random.random_range(0..2); 16]));
     let (bounds, is_descending) = ((bound(&low, random), bound(&high, random)), random.random());
     let read = |table: &Table| {
-        let entities = table.entity(&id).unwrap().into_iter().chain(all(table.entities(&id[..3], &id)));
+        let entities = table.entity(&id)?.map(Ok).into_iter().chain(table.entities(&id[..3], &id));
+        let entities: Result<Vec<_>, TableError> = entities.map(|it| Ok(it?.as_bytes().to_vec())).collect();
         let rows = [
-            Vec::from_iter(table.value(&low).unwrap()),
-            Vec::from_iter(table.item(collection, &high).unwrap()),
-            all(table.items(collection, bounds, is_descending)),
-            all(table.values(bounds.0)),
+            Vec::from_iter(table.value(&low)?),
+            Vec::from_iter(table.item(collection, &high)?),
+            table.items(collection, bounds, is_descending).collect::<Result<_, _>>()?,
+            table.values(bounds.0).collect::<Result<_, _>>()?,
         ];
-        (
-            entities.map(|it| it.as_bytes().to_vec()).collect::<Vec<_>>(),
-            rows.map(|rows| bytes(&rows).concat()),
-        )
+        Ok::<_, TableError>((entities?, rows.map(|rows| bytes(&rows).concat())))
     };
-    assert_eq!(read(table), read(expected));
+    let expected = read(expected);
+    // A read from the caches fails, or is right.
+    assert!(from_caches(|| read(table)).is_none_or(|found| found == expected));
+    assert_eq!(read(table), expected);
+    assert!(expected.is_ok());
 }
 
 /// Sends the rows one cell at a time, and sometimes begins again after the last key.

@@ -69,6 +69,27 @@ fn a_large_table_is_read_from_any_key_in_both_directions() {
 }
 
 #[test]
+fn a_read_from_the_caches_never_reaches_the_disk_and_removed_files_leave_them() {
+    let ((_temp, dir), table, mut map) = (real_dir(), Table::default(), Map::new());
+    let (files, key) = (files_in(&dir), |number: u64| number.to_be_bytes());
+    (1..=30_000).for_each(|number| write(&table, &mut map, &key(number), number));
+    checkpoint(&table, &files, 1);
+    let cached = |number| from_caches(|| table.item(ID, &key(number)).ok().flatten());
+    assert!(cached(7).is_none());
+    table.item(ID, &key(7)).unwrap();
+    assert!(same(cached(8).unwrap(), map.get(&key(8)[..])));
+    assert!(cached(20_000).is_none() && table.damage().is_none());
+
+    (2..=30_000).for_each(|number| write(&table, &mut map, &key(number), 0));
+    checkpoint(&table, &files, 2);
+    table.begin_merge(true, u64::MAX).unwrap().run().unwrap();
+    assert!(files.stats().cached_len > 1 << 20);
+    files.remove_unused();
+    assert_eq!(files.stats().cached_len, 0);
+    assert!(same(table.item(ID, &key(1)).unwrap(), map.values()) && same(cached(1).unwrap(), map.values()));
+}
+
+#[test]
 fn long_keys_that_share_their_beginning_stay_apart_and_in_order() {
     let ((_temp, dir), mut random) = (real_dir(), SmallRng::seed_from_u64(1));
     let (table, files, mut map) = (Table::default(), files_in(&dir), Map::new());

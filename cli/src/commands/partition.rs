@@ -21,7 +21,7 @@ pub(super) enum PartitionCommand {
     /// Give up the missing replicas of a lost or stalled partition. It continues with the remaining data, or empty if none is left.
     ///
     /// Acknowledged writes that no remaining replica has are lost, even if a replica with them returns later. First start all
-    /// nodes that may still have its data.
+    /// nodes that may still have its data. Replicas with a damaged file are deleted, and count as missing.
     ///
     /// A stalled partition loses no write: it continues with the present replicas, and a write then needs fewer of them until
     /// nodes are added. The command is refused if the partition is neither lost nor stalled.

@@ -39,6 +39,9 @@ pub enum ReplicaRequest {
     /// Asks which rows of this partition's table the receiver has. It needs
     /// [`Feature::TableFiles`](crate::cluster::feature::Feature::TableFiles). The reply is [`ReplicaRequestReply::Held`].
     HeldRows(PartitionId),
+    /// An operator accepts the loss of this partition: the receiver deletes its replica if that is damaged. It needs
+    /// [`Feature::TableFiles`](crate::cluster::feature::Feature::TableFiles). The reply is [`ReplicaRequestReply::Deleted`].
+    DeleteDamaged(PartitionId),
 }
 
 /// A reply to a [`ReplicaRequest`].
@@ -60,6 +63,8 @@ pub enum ReplicaRequestReply {
     Outgoing(Vec<(NodeName, Outgoing)>),
     /// The rows that the replying node has.
     Held(HeldRows),
+    /// True if the replica was damaged, and is deleted.
+    Deleted(bool),
 }
 
 /// The rows of a table that a node need not receive.

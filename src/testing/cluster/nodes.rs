@@ -1,12 +1,21 @@
 //! Ends and restarts of nodes, and faults of their disks.
 
 use tokio::time::sleep;
-use tumen_actors::store::SimulatedDisk;
+use tumen_actors::store::{SimulatedDisk, TableWork};
 
 use super::{CHECK_EVERY, TestCluster};
 use crate::node::Node;
 
 impl TestCluster {
+    /// Waits until a node does this work, and makes its disk fail from a random step of it on. Kill or crash the node next.
+    #[doc(hidden)]
+    pub async fn interrupt(&self, number: usize, work: TableWork) {
+        let disk = self.disk(number).expect("the node has a disk: use `disks()` or `data_dir`");
+        // A file takes four operations. The later ones belong to the journal, or remove files.
+        disk.interrupt(work, self.random(8) as u64).await;
+        self.note(format_args!("interrupt {work:?} on {number}"));
+    }
+
     /// Ends a node as a power cut does. No hook runs. Its disk keeps what an fsync has covered, and a random part of the
     /// rest. Tasks that the application spawned continue.
     pub async fn crash(&self, number: usize) {

@@ -37,7 +37,7 @@ use crate::partitions::worker::KindsByGroup;
 use crate::store::{
     self, Batch, DataDir, JournalPosition, PreviousExit, REPLICAS_FILE_NAME, Space, Store, StoreError,
 };
-use crate::table::{Rows, Stored, TableError, TableFiles};
+use crate::table::{Rows, Stored, TableFiles};
 use crate::task;
 
 /// Input of [`Replication::new`](crate::partitions::Replication::new).
@@ -323,12 +323,8 @@ impl Reader {
         found: &mut StoredReplica,
     ) -> Result<Option<StateImage>, ReadError> {
         let Some(mut bytes) = found.state.take() else { return Ok(None) };
-        let stored = Stored::open(&self.files, &mut bytes).map_err(|error| match error {
-            TableError::Damaged(why) => ReadError::Damaged(Damage::File(why)),
-            TableError::Postponed(reason) | TableError::Failed(reason) => {
-                StoreError::Failed { path: self.dir.path_of(""), reason }.into()
-            }
-        })?;
+        let stored = Stored::open(&self.files, &mut bytes)
+            .map_err(|error| StoreError::Failed { path: self.dir.path_of(""), reason: error.to_string() })?;
         if let Some((stored, number)) = stored.clone().zip(found.contents.state_number()) {
             self.named_files.insert(partition, number, stored);
         }

@@ -113,9 +113,6 @@ pub(super) enum Damage {
     /// A part is missing.
     #[error("part of its {0} is missing")]
     Missing(&'static str),
-    /// A file of its table is missing or changed.
-    #[error("{0}")]
-    File(String),
 }
 
 /// Reason why a replica could not be read.

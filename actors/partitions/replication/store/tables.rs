@@ -1,4 +1,4 @@
-//! Keeps the tables of a node within its memory budget and on little disk, and replaces those that are damaged.
+//! Keeps the tables of a node within its memory budget and on little disk.
 //!
 //! ```text
 //!  buffers and logs exceed their share ─▶ checkpoints, the largest first ─ they lag ─▶ writes wait
@@ -7,12 +7,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::cluster::capacity::{Level, Pressure, Resource};
-use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
 
 use super::Disk;
@@ -30,6 +28,8 @@ const SAVED_WITHIN: Duration = Duration::from_secs(8);
 const SAVED_EACH: Duration = Duration::from_millis(100);
 /// Both are prolonged by a second for this many bytes of the state snapshot that is written with it.
 const STATE_LEN_PER_SECOND: u64 = 1 << 20;
+/// A log that exceeds its state by this many bytes is cut within the same time.
+const LONG_LOG_LEN: u64 = 64 << 10;
 /// Time without a checkpoint after which a table counts as idle.
 const IDLE_AFTER: Duration = Duration::from_secs(3);
 /// Length in bytes up to which a merge is small. One task takes only those, so that they never wait for a large one.
@@ -102,7 +102,7 @@ impl Replication {
         }
     }
 
-    /// The time within which a replica's state has to be written for the sake of its files. `None`: never.
+    /// The time within which a replica's state has to be written for the sake of its files or its log. `None`: never.
     fn save_within(
         &self,
         disk: &Disk,
@@ -113,13 +113,14 @@ impl Replication {
         let for_state = Duration::from_secs(usage.state_len / STATE_LEN_PER_SECOND);
         let is_named =
             || disk.named_files.newest(replica.partition).is_some_and(|it| replica.table().has_only(&it));
+        let has_long_log = !usage.is_partial && usage.log_len >= usage.state_len + LONG_LOG_LEN;
         match usage.table.runs {
-            None => usage.table.is_large().then_some(usual + for_state),
+            None => (usage.table.is_large() || has_long_log).then_some(usual + for_state),
             // The store still holds the files that a merge has replaced.
             Some(_) if !is_named() => {
                 Some(if self.is_disk_short() { Duration::ZERO } else { ROUND_EVERY } + for_state)
             }
-            Some(_) if usage.table.buffered == 0 => None,
+            Some(_) if usage.table.buffered == 0 && !has_long_log => None,
             Some(_) => Some(if self.is_disk_short() { ROUND_EVERY } else { usual } + for_state),
         }
     }
@@ -131,12 +132,12 @@ impl Replication {
             .any(|budget| budget.resource == Resource::Disk && budget.level > Level::Enough)
     }
 
-    /// A replica's state was written. Its log keeps its share of the entries before it.
+    /// A replica's state was written. Its log keeps its share of the entries before it, unless a copy of the state is shorter.
     pub(super) fn handle_checkpoint(&self, disk: &Disk, replica: &Arc<LocalReplica>, has_files: bool) {
         if has_files || self.may_use_files(disk) {
             let share = self.shared.budget.kept_logs() / self.shared.replicas.len().max(1) as u64;
             let mut out = ReplicaActions::default();
-            replica.drop_saved_entries(self.now(), share as usize, &mut out);
+            replica.drop_saved_entries(self.now(), share.min(replica.state_len()) as usize, &mut out);
             self.perform(replica, out);
             disk.checkpoint_wake.notify_one();
             disk.merge_wake.notify_waiters();
@@ -194,27 +195,5 @@ impl Replication {
             let is_idle = sizes.buffered == 0 && now >= last.1 + IDLE_AFTER;
             Some((partition, table.begin_merge(is_short || is_idle, len_max)?))
         })
-    }
-
-    /// Deletes the replicas in whose files a read has found damage, so that they are copied again. One that is the last of its
-    /// partition stays, and keeps the rows that are intact.
-    pub(in super::super) fn replace_damaged_replicas(&self, snapshot: &Snapshot) {
-        let Some(disk) = self.shared.disk.as_ref().filter(|disk| disk.files.has_damage()) else { return };
-        for replica in self.replicas() {
-            let partition = replica.partition;
-            let mut members =
-                snapshot.assignment(partition).into_iter().flat_map(|assignment| &assignment.members);
-            let has_other =
-                members.any(|member| member.node != self.shared.me && self.is_connected(&member.node));
-            if let Some(why) = replica.table().damage().filter(|_| has_other) {
-                tracing::warn!(
-                    %partition, error = why,
-                    "replica is damaged: it is deleted, and restored from other nodes with a new store id"
-                );
-                disk.rebuilt.fetch_add(1, Ordering::Relaxed);
-                let fence = replica.primary_status().borrow().fence;
-                self.renew_replica(&replica, fence);
-            }
-        }
     }
 }

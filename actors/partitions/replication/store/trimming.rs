@@ -27,6 +27,9 @@ const RECORD_LEN_MAX: u64 = 1 << 30;
 /// Length in bytes from which a segment is full on the smallest disk.
 const SEGMENT_LEN_MIN: u64 = 512 << 10;
 
+/// The journal is quiet if it grows by fewer bytes between two rounds.
+const QUIET_LEN: u64 = 64 << 10;
+
 /// Sizes in bytes.
 #[derive(Clone, Copy)]
 pub(super) struct Limits {
@@ -223,10 +226,16 @@ impl Replication {
     /// Trims the segments for as long as the node runs. A round is never interrupted.
     pub(in super::super) async fn run_trimming(&self, disk: Arc<Disk>) {
         let due = || upkeep::timeout(TRIM_EVERY, disk.trim_wake.notified());
+        let mut last_len = 0;
         while self.shared.stopping.run_until_cancelled(due()).await.is_some() {
-            if let Err(error) = disk.trim(|| self.replicas()).await {
+            // Spare segments save work under load. Without it they only take room, and prolong a restart.
+            let is_quiet = disk.journal.present_len().abs_diff(last_len) < QUIET_LEN;
+            let spare_len = if is_quiet { 0 } else { disk.limits().spare_len };
+            if let Err(error) = disk.trim_to(spare_len, || self.replicas()).await {
                 return self.handle_disk_failed(&disk, &error);
             }
+            last_len = disk.journal.present_len();
+            disk.remove_unused_files().await;
         }
     }
 }

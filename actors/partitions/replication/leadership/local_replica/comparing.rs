@@ -20,7 +20,7 @@ use crate::partitions::replication::leadership::state::WithRows;
 
 impl LocalReplica {
     /// Applies all committed entries and then holds the state for `within`. Returns its position. `None`: the state is
-    /// unusable.
+    /// unusable, or has a damaged file.
     pub(crate) fn hold_state(
         &self,
         now: Moment,
@@ -30,6 +30,9 @@ impl LocalReplica {
         self.with(out, |inner, _, _| {
             inner.hold = None;
             inner.apply_committed();
+            if inner.table.damage().is_some() {
+                return None;
+            }
             let (last_sequence, expires_at) = (inner.applied.sequence, now + within);
             inner.hold = Some(Hold { last_sequence, since: now, expires_at });
             inner.state_error.is_none().then_some(inner.applied)
@@ -40,7 +43,7 @@ impl LocalReplica {
     /// [`Found::Behind`]: the entries up to `at` are not committed here yet.
     pub(crate) fn hash_at(&self, now: Moment, at: LogPosition, out: &mut ReplicaActions) -> Found {
         let mut inner = self.lock();
-        if inner.state_error.is_some() {
+        if inner.state_error.is_some() || inner.table.damage().is_some() {
             return Found::Missing;
         }
         let active = inner.hold.filter(|hold| now < hold.expires_at && inner.applied.sequence <= at.sequence);
@@ -68,7 +71,8 @@ impl LocalReplica {
             (Ok(bytes), Some(rows)) => {
                 let mut hasher = StableHasher::new();
                 hasher.write_bytes(&bytes.join());
-                rows.hash(&mut hasher).map_or(Found::Missing, |()| Found::Hash(hasher.finish()))
+                let is_intact = rows.hash(&mut hasher).is_ok() && self.table().damage().is_none();
+                if is_intact { Found::Hash(hasher.finish()) } else { Found::Missing }
             }
         }
     }

@@ -15,6 +15,8 @@ pub(crate) struct TableUsage {
     pub(crate) state_len: u64,
     /// True if the next one is on its way.
     pub(crate) is_writing: bool,
+    /// True if the log has fields that the state lacks.
+    pub(crate) is_partial: bool,
 }
 
 impl LocalReplica {
@@ -29,7 +31,13 @@ impl LocalReplica {
         let is_usable = inner.state_error.is_none() && inner.applied.sequence > 0;
         let disk_state = inner.disk_state.as_ref().filter(|it| is_usable && !it.is_closed())?;
         let ((log_len, is_writing), (_, state_len)) = (disk_state.unsaved(), disk_state.lens());
-        Some(TableUsage { table: inner.table.sizes(), log_len, state_len, is_writing })
+        Some(TableUsage {
+            table: inner.table.sizes(),
+            log_len,
+            state_len,
+            is_writing,
+            is_partial: inner.is_partial,
+        })
     }
 
     /// Adds this replica's sizes to those of its node. It never waits for a state snapshot.
@@ -49,6 +57,13 @@ impl LocalReplica {
         stored.logs += log;
         stored.unsaved += unsaved.min(log);
         stored.snapshots += snapshot;
+    }
+
+    /// Number of bytes that a copy of its whole state would have.
+    pub(crate) fn state_len(&self) -> u64 {
+        let inner = self.lock();
+        let (_, snapshot) = inner.disk_state.as_ref().map_or((0, 0), DiskState::lens);
+        inner.table.lens().iter().map(|(_, len)| len).sum::<u64>().max(snapshot)
     }
 
     /// Returns whether it has never had an entry.
