@@ -34,6 +34,7 @@ mod partition;
 mod process;
 mod recover;
 mod restore;
+mod runtime;
 mod settings;
 mod state;
 mod storage;
@@ -114,7 +115,7 @@ fn exit_code(result: Result<ExitCode, client::CliError>) -> ExitCode {
 }
 
 fn run_async(work: impl Future<Output = ExitCode>) -> ExitCode {
-    match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    match runtime::build() {
         Ok(runtime) => runtime.block_on(work),
         Err(why) => {
             print_error(&format!("cannot start threads: {why}"));
