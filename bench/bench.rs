@@ -11,7 +11,7 @@
 //! names    registrations, lookups, time until other nodes see a name, memory per name
 //! children starts, and from a node's death to the first reply of its children
 //! pubsub   messages to eight subscribers in other processes, compared with the groups of ractor_cluster
-//! tables   a list at two lengths, a million idempotency keys, a failover at two numbers of entities
+//! tables   a list at two lengths, a million idempotency keys, writes beyond the caches, a failover at two numbers of entities
 //! tls      calls and writes with and without TLS
 //! write    kv puts by mode and replicas, compared with a bare RPC over as many hops and with fsync; memory over millions
 //! ```

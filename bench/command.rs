@@ -161,7 +161,7 @@ enum Bench {
     Calls,
     /// Queries and writes of entities, compared with `calls` and with methods; activations, and memory per idle entity.
     Entities,
-    /// Cost of a list at two lengths, a million idempotency keys, and a failover at two numbers of entities.
+    /// Cost of a list at two lengths, a million idempotency keys, writes within and beyond the caches, and a failover at two numbers of entities.
     Tables,
     /// Time from a node's death to the first reply for each of its keys; also start-up time, memory and elections.
     Failover,

@@ -1,5 +1,5 @@
 //! `bench tables`: what grows with the data, on three nodes with disks in the mode `sync`. It measures a list at two lengths,
-//! a million idempotency keys in one partition, and a failover at two numbers of entities.
+//! a million idempotency keys in one partition, writes within and beyond the caches, and a failover at two numbers of entities.
 
 pub(super) mod nodes;
 
@@ -10,7 +10,7 @@ use std::{fmt, fs};
 
 use serde::Serialize;
 
-use self::nodes::{DIRECTORY, Order, PARTITIONS};
+use self::nodes::{BUDGET, DIRECTORY, Order, PAGE_LEN, PARTITIONS};
 use super::measuring::{median, print_step, resident_mb, round_to_hundredths};
 use super::processes::{BenchProcess, ProcessError};
 use super::protocol::{BenchCommand, Contestant, Role};
@@ -18,6 +18,12 @@ use super::protocol::{BenchCommand, Contestant, Role};
 const MILLION: u64 = 1_000_000;
 /// Number of appends that are measured. They make the long list write its state at least once.
 const APPENDS: u64 = 500_000;
+/// A quarter of the default budget and partitions. The caches have 28 MiB of it, which is a tenth of a million pages.
+const SMALL_BUDGET: u64 = 64 << 20;
+const FEW_PARTITIONS: u32 = 16;
+/// Numbers of pages that fit into the caches and that don't, and of the writes that are measured.
+const PAGES: [u64; 2] = [20_000, MILLION];
+const WRITES: u64 = 500_000;
 /// Number of failovers whose median counts, at most.
 const FAILOVERS: usize = 7;
 
@@ -30,6 +36,8 @@ pub(crate) struct Figures {
     keyed_calls_per_s: f64,
     /// Memory of the largest node afterwards, in MB.
     keys_resident_mb: f64,
+    /// Scattered writes of entities per second, if they fit into the caches and if they have ten times their size.
+    writes_per_s: [f64; 2],
     /// Time that the system needs to end a killed node, in milliseconds, with 100,000 entities and with a million. It frees
     /// the memory before it closes the sockets, so no other node can notice the crash earlier.
     exit_ms: [f64; 2],
@@ -75,6 +83,14 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
     let keys_resident_mb = cluster.nodes.iter().filter_map(|node| resident_mb(node.id())).fold(0.0, f64::max);
     drop(cluster);
 
+    let writes = |pages: u64| {
+        print_step(&format!("writes to {pages} entities"));
+        let mut cluster = Cluster::start_with(FEW_PARTITIONS, threads, Some(SMALL_BUDGET))?;
+        cluster.execute(Order::Write { count: pages, pages })?;
+        Ok((WRITES as f64 / cluster.execute(Order::Write { count: WRITES, pages })?).round())
+    };
+    let writes_per_s = [writes(PAGES[0])?, writes(PAGES[1])?];
+
     let mut pauses = [Vec::new(), Vec::new()];
     for _ in 0..rounds.min(FAILOVERS) {
         for (count, pauses) in [MILLION / 10, MILLION].into_iter().zip(&mut pauses) {
@@ -92,7 +108,7 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
         pauses.each_ref().map(|all| round_to_hundredths(median(all.iter().map(|it| 1e3 * it[nth]))))
     };
     let (exit_ms, failover_ms) = (millis(0), millis(1));
-    Ok(Figures { appends, keyed_calls_per_s, keys_resident_mb, exit_ms, failover_ms })
+    Ok(Figures { appends, keyed_calls_per_s, keys_resident_mb, writes_per_s, exit_ms, failover_ms })
 }
 
 /// Returns the median time of a sent message in an idle cluster, in seconds.
@@ -105,11 +121,16 @@ pub(super) fn message_seconds(threads: usize) -> Result<f64, ProcessError> {
 
 impl Cluster {
     fn start(partitions: u32, threads: usize) -> Result<Self, ProcessError> {
+        Self::start_with(partitions, threads, None)
+    }
+
+    fn start_with(partitions: u32, threads: usize, budget: Option<u64>) -> Result<Self, ProcessError> {
         let directory = std::env::temp_dir().join(format!("tumen-bench-tables-{}", std::process::id()));
         let start = |role, to, name: &str| {
             let variables = [
                 (DIRECTORY, directory.join(name).into()),
                 (PARTITIONS, OsString::from(partitions.to_string())),
+                (BUDGET, budget.map(|budget| budget.to_string()).unwrap_or_default().into()),
             ];
             let mut process = BenchProcess::start_with(Contestant::Tables, role, threads, to, &variables)?;
             process.read_result::<String>().map(|address| (process, address))
@@ -172,6 +193,11 @@ impl fmt::Display for Figures {
         writeln!(
             f,
             "a million idempotency keys in one partition: {rate:.0} k/s, {memory:.0} MB; the first is still answered"
+        )?;
+        let [cached, beyond] = self.writes_per_s.map(|rate| rate / 1e3);
+        writeln!(
+            f,
+            "writes of {PAGE_LEN} bytes to entities: {cached:.0} k/s within the caches, {beyond:.0} k/s with ten times their size"
         )?;
         let [small, large] = self.exit_ms;
         writeln!(

@@ -17,6 +17,10 @@ use crate::bench::protocol::{BenchCommand, reject_commands, write_result};
 pub(super) const DIRECTORY: &str = "BENCH_DIRECTORY";
 /// Variable with the number of partitions.
 pub(super) const PARTITIONS: &str = "BENCH_PARTITIONS";
+/// Variable with a node's memory budget in bytes. Empty: the default.
+pub(super) const BUDGET: &str = "BENCH_BUDGET";
+/// Length of a page's text in bytes.
+pub(super) const PAGE_LEN: usize = 256;
 
 /// An order to the calling node. The result is a time in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +35,8 @@ pub(in crate::bench) enum Order {
     Keyed { count: u64 },
     /// Create `count` entities.
     Create { count: u64 },
+    /// Write `count` pages among `pages`, in a scattered order that reaches each one before it repeats any.
+    Write { count: u64, pages: u64 },
     /// Call entities in all partitions at once.
     CallAll,
     /// Let one message after the other go from entity to entity. The result is the median time of one.
@@ -51,6 +57,19 @@ impl Runner {
 
     fn took(&self) -> Option<Duration> {
         self.0
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Page {
+    writes: u64,
+    text: String,
+}
+
+#[tumen::entity("page")]
+impl Page {
+    fn write(&mut self, text: String) {
+        *self = Self { writes: self.writes + 1, text };
     }
 }
 
@@ -120,7 +139,11 @@ pub(in crate::bench) async fn run_commands(
         .mode(Mode::Sync)
         .min_nodes(4);
     let builder = builder.entity::<Room>(|e| e.handles::<Say>().queries::<Latest>()).register::<Runner>();
-    let node = builder.start().await.map_err(|why| why.to_string())?;
+    let builder = match std::env::var(BUDGET).ok().and_then(|it| it.parse().ok()) {
+        Some(budget) => builder.memory_budget(budget),
+        None => builder,
+    };
+    let node = builder.register::<Page>().start().await.map_err(|why| why.to_string())?;
     if to.is_some() {
         return reject_commands(node.address(), commands).await;
     }
@@ -167,6 +190,14 @@ async fn execute(node: &Node, order: Order) -> Result<f64, String> {
                 say(&node, number, 0).await.map(drop)
             })
             .await
+        }
+        Order::Write { count, pages } => {
+            let write = move |node: Node, number: u64| async move {
+                // The factor is a prime.
+                let page = node.entity::<Page>((number * 2_654_435_761 % pages).to_string());
+                page.write("x".repeat(PAGE_LEN)).await.map_err(|why| why.to_string())
+            };
+            for_each_number(node, 0..count, 1024, write).await
         }
         Order::Relay { hops } => {
             let (runner, begun) = (|number: u64| node.entity::<Runner>(number.to_string()), Instant::now());

@@ -126,7 +126,9 @@ fn wait_for_copies(cluster: &Cluster) {
 
 /// Three nodes on loopback, because a test can create hosts only once.
 fn fresh_cluster() -> Cluster {
-    let mut cluster = Cluster::prepare(3, Options::default().disks().flags(&["--mode", "sync"]));
+    // The longer wait after a repeated join would hide the time of a restart.
+    let flags = ["--mode", "sync", "--join-window-busy", "100ms"];
+    let mut cluster = Cluster::prepare(3, Options::default().disks().flags(&flags));
     for number in 0..3 {
         cluster.node_mut(number).forget_flags(&["--log-filter"]);
         cluster.node_mut(number).flag(&["--log-filter", "warn,tumen=info,tumen_actors=info"]);
