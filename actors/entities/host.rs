@@ -135,7 +135,7 @@ impl EntityHost {
         let now = (Instant::now(), services.lease_guard.now());
         alarm.set(Some(now.0));
         let mail = Mail::new(records.table(), &records.kinds().1);
-        let host = Self {
+        Self {
             services,
             room: records.room(),
             records,
@@ -160,11 +160,7 @@ impl EntityHost {
             reminders_checked_at: now.0,
             now,
             mail_now: now.1 + upkeep::skipped(),
-        };
-        if !host.records.is_counted {
-            host.count_entities();
         }
-        host
     }
 
     /// Handles messages that arrived together.

@@ -1,6 +1,8 @@
 //! The primary's entities at the end of the log, and the changes that replace them.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -15,6 +17,7 @@ use super::exports::Exports;
 use super::kind::EntityKinds;
 use super::store::{EntityStore, malformed};
 use super::unreadable::UnreadableEntities;
+use crate::clock;
 use crate::codec::STATE_LEN_MAX;
 use crate::partitions::StateMachine;
 use crate::partitions::delivery::Delivery;
@@ -31,6 +34,8 @@ const MOVES_OVERHEAD: usize = 512;
 const DELETED_LEN: usize = 512;
 /// Number of queries whose records are looked up together.
 const LOOKUPS_TOGETHER: usize = 8;
+/// Counting reads files, so a new primary serves first. It waits up to three times as long, so that its node's partitions take turns.
+const RECOUNT_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) struct Records {
     pub(super) store: EntityStore,
@@ -40,8 +45,8 @@ pub(super) struct Records {
     pub(super) exports: Exports,
     /// This partition's share of each kind's counter of stored entities.
     counts: Vec<i64>,
-    /// False if they lack the entities that the table had at the start, because it has files.
-    pub(super) is_counted: bool,
+    /// The time at which they are corrected, if they began with those of the table's last checkpoint.
+    recount_at: Option<Instant>,
 }
 
 /// Collects the changes of one log entry, within the limits of the entry and of the partition.
@@ -60,12 +65,26 @@ impl Records {
         let (unreadable, counts) =
             (UnreadableEntities::new(store.kinds.clone(), &store.table), vec![0; store.kinds.0.len()]);
         let table = store.table.clone();
-        let mut records =
-            Self { store, kind, unreadable, exports: Exports::default(), counts, is_counted: false };
+        let pause = || RECOUNT_AFTER.mul_f64(1.0 + (clock::random_u64() % 100) as f64 / 50.0);
+        let recount_at = table.read().has_files().then(|| Instant::now() + pause());
+        let mut records = Self { store, kind, unreadable, exports: Exports::default(), counts, recount_at };
         let counts = table.read().entity_counts();
-        records.is_counted = counts.is_some();
-        counts.into_iter().flatten().for_each(|(kind, count)| records.count(&kind, count as i64));
+        counts.into_iter().for_each(|(kind, count)| records.count(&kind, count as i64));
         records
+    }
+
+    /// Returns the present counts if their correction is due.
+    pub(super) fn take_due_counts(&mut self, now: Instant) -> Option<Vec<i64>> {
+        self.recount_at.take_if(|at| now >= *at).map(|_| self.counts.clone())
+    }
+
+    /// The table had `exact` when the counts were `former`.
+    pub(super) fn correct_counts(&mut self, former: Vec<i64>, exact: &BTreeMap<String, u64>) {
+        for ((kind, count), former) in self.store.kinds.0.iter().zip(&mut self.counts).zip(former) {
+            let change = exact.get(&*kind.name).map_or(0, |exact| *exact as i64) - former;
+            *count += change;
+            kind.counters.stored.fetch_add(change, Ordering::Relaxed);
+        }
     }
 
     pub(super) const fn kinds(&self) -> &EntityKinds {
@@ -137,7 +156,8 @@ impl Records {
 
     /// Continues the check of all states, and ends idle exports. Returns the time at which to call this again.
     pub(super) fn handle_time(&mut self, now: Instant) -> Option<Instant> {
-        self.unreadable.check_next(&self.store.table, now).into_iter().chain(self.exports.expire(now)).min()
+        let next_check = self.unreadable.check_next(&self.store.table, now);
+        [next_check, self.exports.expire(now), self.recount_at].into_iter().flatten().min()
     }
 
     /// Number of bytes by which the partition may still grow.
@@ -158,7 +178,7 @@ impl Records {
         }
     }
 
-    pub(super) fn count(&mut self, kind: &str, change: i64) {
+    fn count(&mut self, kind: &str, change: i64) {
         let mut kinds = self.store.kinds.0.iter().zip(&mut self.counts);
         if let Some((kind, count)) = kinds.find(|(known, _)| known.name == kind) {
             *count += change;

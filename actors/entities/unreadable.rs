@@ -29,6 +29,8 @@ pub(super) struct UnreadableEntities {
     kinds: EntityKinds,
     /// Number of places in the table that are left.
     unchecked: usize,
+    /// Once the table has files: the entities that they lacked then, and that are left. They come before the files.
+    unsaved: Vec<EntityRecord>,
     /// Once the table has files: the id after which the check continues. It is taken while a reader thread has it.
     after: Option<String>,
     next_round: Instant,
@@ -40,39 +42,47 @@ impl UnreadableEntities {
     pub(super) fn new(kinds: EntityKinds, table: &Table) -> Self {
         let (reader, next_round) = (table.read(), Instant::now() + CHECK_EVERY);
         let unchecked = reader.entity_places().max(reader.has_files().into());
-        Self { kinds, unchecked, after: None, next_round, found: Mutex::default() }
+        Self { kinds, unchecked, unsaved: Vec::new(), after: None, next_round, found: Mutex::default() }
     }
 
     /// Returns the id after which the next entities have to be read from a table with files, if a round is due.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<String> {
-        self.after.take_if(|_| now >= self.next_round)
+        self.after.take_if(|_| self.unsaved.is_empty() && now >= self.next_round)
     }
 
-    /// Reads the entities of one round.
+    /// Reads the entities of one round from the files.
     pub(super) fn read_round(table: &Table, after: &str) -> Vec<EntityRecord> {
-        let mut len = 0;
-        let fits = |record: &EntityRecord| {
-            let fits = len < CHECKED_LEN_MAX;
-            len += record.state().len();
-            fits
-        };
-        table.entities("", after).map_while(Result::ok).take(CHECKED_AT_ONCE).take_while(fits).collect()
+        one_round(table.stored_entities(after).map_while(Result::ok))
     }
 
-    /// Checks those of them that have not changed since.
+    /// Checks them, and continues after the last one.
     pub(super) fn handle_round(&mut self, table: &Table, now: Instant, records: &[EntityRecord]) {
-        for record in records {
-            if self.error_of(record).is_some() {
-                table.entity(record.id()).into_iter().flatten().for_each(|present| self.check(&present));
-            }
-        }
+        self.check_present(table, records);
         (self.after, self.next_round) = (records.last().map(|last| last.id().to_owned()), now + CHECK_EVERY);
+    }
+
+    /// The records may have been replaced since they were read.
+    fn check_present(&self, table: &Table, records: &[EntityRecord]) {
+        for record in records.iter().filter(|record| !record.is_deletion() && self.error_of(record).is_some())
+        {
+            table.entity(record.id()).into_iter().flatten().for_each(|present| self.check(&present));
+        }
     }
 
     /// Runs a round of checks if one is due. Returns the time of the next one.
     pub(super) fn check_next(&mut self, table: &Table, now: Instant) -> Option<Instant> {
-        if self.unchecked > 0 && table.read().has_files() {
-            (self.unchecked, self.after) = (0, Some(String::new()));
+        if self.unchecked > 0 && now >= self.next_round && table.read().has_files() {
+            (self.unchecked, self.unsaved, self.after) =
+                (0, table.read().unsaved_entities(), Some(String::new()));
+        }
+        if !self.unsaved.is_empty() && now >= self.next_round {
+            let records = one_round(self.unsaved.iter().rev().cloned());
+            self.unsaved.truncate(self.unsaved.len() - records.len());
+            if self.unsaved.is_empty() {
+                self.unsaved = Vec::new();
+            }
+            self.check_present(table, &records);
+            self.next_round = now + CHECK_EVERY;
         }
         if self.unchecked == 0 {
             return self.after.as_ref().map(|_| self.next_round);
@@ -141,6 +151,16 @@ impl Drop for UnreadableEntities {
     fn drop(&mut self) {
         self.found().keys().for_each(|id| self.uncount(id));
     }
+}
+
+fn one_round(records: impl Iterator<Item = EntityRecord>) -> Vec<EntityRecord> {
+    let mut len = 0;
+    let fits = |record: &EntityRecord| {
+        let fits = len < CHECKED_LEN_MAX;
+        len += record.as_bytes().len();
+        fits
+    };
+    records.take(CHECKED_AT_ONCE).take_while(fits).collect()
 }
 
 fn hash_of(record: &EntityRecord) -> u64 {

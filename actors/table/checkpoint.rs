@@ -62,7 +62,7 @@ impl Table {
         drop(contents);
         let (Some(frozen), Some(below)) = (frozen, &stored) else { return Ok(stored) };
         below.files.announce(work);
-        let (run, totals) = Checkpoint::write(below, &frozen)?;
+        let (run, totals) = Checkpoint::write(below, cache_number, &frozen)?;
         if let Some(table) = cache_number {
             frozen.buffer.entities.writes().for_each(|record| below.files.cache.replace(table, record));
             frozen.buffer.values.writes().for_each(|row| below.files.cache.replace(table, row));
@@ -97,6 +97,8 @@ struct CollectionSize {
 /// The effect of a buffer on the files below it.
 struct Checkpoint<'a> {
     below: &'a Stored,
+    /// The table's number in the cache, whose entries equal the files.
+    cache_number: Option<u64>,
     totals: Totals,
     garbage: u64,
     derived: BTreeMap<Key, Option<Vec<u8>>>,
@@ -107,11 +109,12 @@ struct Checkpoint<'a> {
 }
 
 impl<'a> Checkpoint<'a> {
-    fn write(below: &'a Stored, frozen: &Frozen) -> Result<(Run, Totals)> {
+    fn write(below: &'a Stored, cache_number: Option<u64>, frozen: &Frozen) -> Result<(Run, Totals)> {
         let totals =
             Totals { version: frozen.version, history: frozen.history.clone(), ..below.totals.clone() };
         let (derived, sizes) = Default::default();
-        let mut checkpoint = Self { below, totals, garbage: 0, derived, sizes, last_runs: None };
+        let mut checkpoint =
+            Self { below, cache_number, totals, garbage: 0, derived, sizes, last_runs: None };
         let writes = frozen.buffer.to_sorted();
         for write in &writes {
             below.files.check_open()?;
@@ -135,7 +138,13 @@ impl<'a> Checkpoint<'a> {
     }
 
     fn add_entity(&mut self, record: &EntityRecord) -> Result<()> {
-        let (former, kind) = (self.below.entity(record.key())?, record.kind_and_key().0);
+        let cache = &self.below.files.cache;
+        let former = match self.cache_number.and_then(|table| cache.get::<EntityRecord>(table, record.key()))
+        {
+            Some(cached) => (!cached.is_deletion()).then_some(cached),
+            None => self.below.entity(record.key())?,
+        };
+        let kind = record.kind_and_key().0;
         let removed = former.as_ref().map_or(0, AnyRow::stored_len) as u64;
         let added = if record.is_deletion() { 0 } else { record.stored_len() as u64 };
         self.garbage += removed;

@@ -148,15 +148,24 @@ impl<'a> Reader<'a> {
         self.unsaved::<EntityRecord>(id).filter(|record| !record.is_deletion())
     }
 
-    /// Number of entities by kind. `None`: the table has files.
-    pub(crate) fn entity_counts(&self) -> Option<BTreeMap<String, u64>> {
-        let buffer = (!self.has_files()).then_some(&self.rows().buffer)?;
+    /// The records and deletions that no checkpoint has. An entity's newest one comes first.
+    pub(crate) fn unsaved_entities(&self) -> Vec<EntityRecord> {
+        let logged = self.logged().into_iter().flat_map(|logged| &logged.entities);
+        logged.chain(self.rows().buffers().flat_map(|buffer| buffer.entities.writes())).cloned().collect()
+    }
+
+    /// Number of entities by kind. If the table has files, it is the number at the last checkpoint.
+    pub(crate) fn entity_counts(&self) -> BTreeMap<String, u64> {
+        if let Some(stored) = self.stored() {
+            return stored.totals.counts.clone();
+        }
+        let buffer = &self.rows().buffer;
         let mut counts: BTreeMap<String, u64> =
             buffer.counts.iter().map(|(kind, count)| (kind.to_string(), *count)).collect();
         for record in self.logged().into_iter().flat_map(|logged| &logged.entities) {
             super::recount(&mut counts, record, buffer.entities.get(record.key()).is_some());
         }
-        Some(counts)
+        counts
     }
 
     /// The entities in memory that have reminders, with the time of their first one, the earliest first.

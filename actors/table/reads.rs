@@ -146,30 +146,35 @@ impl Table {
         Scan::new(self, Values, (start, Unbounded), false)
     }
 
-    /// Number of entities by kind. With files it looks up each entity that has changed since the last checkpoint.
+    /// The entities that the files have after this id, in order. Memory may have newer records.
+    pub(crate) fn stored_entities(&self, after: &str) -> impl Iterator<Item = Result<EntityRecord>> + use<> {
+        let (stored, bounds) = (self.read().stored().cloned(), (Excluded(after.as_bytes()), Unbounded));
+        let cells = stored.map(|stored| stored.range(&stored.runs, &[cell::ENTITY], bounds, false));
+        let decode = |cell: cell::Cell| EntityRecord::decode(&cell.value?);
+        cells.into_iter().flatten().map(move |cell| decode(cell?).ok_or_else(TableError::unreadable))
+    }
+
+    /// Number of entities by kind.
     pub(crate) fn entity_counts(&self) -> Result<BTreeMap<String, u64>> {
+        self.entity_counter()()
+    }
+
+    /// Returns a job that counts the entities as they are now. It looks up each one that has changed since the last checkpoint.
+    pub(crate) fn entity_counter(&self) -> impl FnOnce() -> Result<BTreeMap<String, u64>> + Send + use<> {
         let reader = self.read();
-        let Some(stored) = reader.stored().cloned() else {
-            return Ok(reader.entity_counts().unwrap_or_default());
-        };
-        let logged = reader.logged().into_iter().flat_map(|logged| &logged.entities);
-        let mut unsaved: Vec<_> = logged
-            .chain(reader.rows().buffers().flat_map(|buffer| buffer.entities.writes()))
-            .cloned()
-            .collect();
-        drop(reader);
-        // The newest write of an entity stays in front of the others.
-        unsaved.sort();
-        unsaved.dedup();
-        let mut counts = stored.totals.counts.clone();
-        for record in &unsaved {
-            super::recount(
-                &mut counts,
-                record,
-                stored.get(&cell::key(&[cell::ENTITY], record.key()))?.is_some(),
-            );
+        let (stored, mut counts) = (reader.stored().cloned(), reader.entity_counts());
+        let mut unsaved = if stored.is_some() { reader.unsaved_entities() } else { Vec::new() };
+        move || {
+            let Some(stored) = stored else { return Ok(counts) };
+            // The newest write of an entity stays in front of the others.
+            unsaved.sort();
+            unsaved.dedup();
+            for record in &unsaved {
+                let existed = stored.get(&cell::key(&[cell::ENTITY], record.key()))?.is_some();
+                super::recount(&mut counts, record, existed);
+            }
+            Ok(counts)
         }
-        Ok(counts)
     }
 
     /// The entities with reminders as the files have them, in this order, after this time and id. The first result is the

@@ -130,10 +130,24 @@ impl<R: AnyRow> Space<R> {
 
     /// All rows and deletions in order, without keeping a tree.
     pub(super) fn to_sorted(&self) -> Vec<&R> {
-        let mut rows: Vec<_> = self.writes().collect();
-        rows.sort_unstable();
-        rows
+        sorted(self.writes().collect())
     }
+}
+
+/// Sorts by the first bytes in which the keys differ, so that few comparisons have to fetch the rows from memory.
+fn sorted<R: AnyRow>(rows: Vec<&R>) -> Vec<&R> {
+    let first = rows.first().map_or(&[][..], |row| row.key());
+    let common = rows.iter().fold(first.len(), |common, row| {
+        first[..common].iter().zip(row.key()).take_while(|(ours, theirs)| ours == theirs).count()
+    });
+    let head = |row: &R| {
+        let mut bytes = [0; 8];
+        bytes.iter_mut().zip(&row.key()[common..]).for_each(|(into, byte)| *into = *byte);
+        u64::from_be_bytes(bytes)
+    };
+    let mut rows: Vec<_> = rows.into_iter().map(|row| (head(row), row)).collect();
+    rows.sort_unstable();
+    rows.into_iter().map(|(_, row)| row).collect()
 }
 
 /// The keys whose last write is a deletion.
@@ -162,5 +176,22 @@ impl<R: AnyRow> Deletions<R> {
         {
             self.memory_len -= former.stored_len() + ROW_OVERHEAD;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_are_sorted_by_their_whole_keys() {
+        let ends: [&[u8]; 8] = [b"b", b"", b"\0\0", b"12345678b", b"\0", b"12345678", b"\xff", b"12345678a"];
+        for prefix in [&b""[..], b"a long common prefix"] {
+            let rows = ends.map(|end| Row::put(&[prefix, end].concat(), &[]));
+            let mut expected: Vec<_> = rows.iter().map(Row::key).collect();
+            expected.sort_unstable();
+            assert_eq!(sorted(rows.iter().collect()).into_iter().map(Row::key).collect::<Vec<_>>(), expected);
+        }
+        assert!(sorted::<Row>(Vec::new()).is_empty());
     }
 }

@@ -10,7 +10,7 @@ use tumen::health::{Reason, Status};
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 
-use crate::http_client::HttpClient;
+use crate::http_client::{HttpClient, http};
 use crate::{SECOND, assert_fails};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -128,6 +128,45 @@ async fn health_counts_unreadable_entities_after_a_call_and_after_a_deploy() {
     cluster.deploy(|node| node.entity::<Mended>(|e| e));
     cluster.rolling_restart().await;
     assert_eq!(counted(&cluster).await, 0);
+}
+
+/// Adds up a metric of the kind over these nodes.
+async fn metric(cluster: &TestCluster, nodes: &[usize], name: &str) -> u64 {
+    let (prefix, mut sum) = (format!("{name}{{kind=\"tags\"}} "), 0);
+    for node in nodes {
+        let (_, metrics) = http(cluster, *node, "GET /metrics", &[], "").await;
+        sum += metrics.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap().parse::<u64>().unwrap();
+    }
+    sum
+}
+
+#[tokio::test]
+async fn a_new_primary_counts_and_checks_the_entities_in_files_and_those_since() {
+    let setup = |node: Builder| tags::<false>(node).partitions(1).mode(Mode::Sync);
+    let cluster = TestCluster::new(3).seed(14).disks().start(setup).await;
+    let primary = cluster.primary_of("any");
+    let others: Vec<_> = (0..3).filter(|node| *node != primary).collect();
+    let node = cluster.node(others[0]);
+    let set = async |keys: std::ops::Range<u32>, tags: usize| {
+        for key in keys {
+            node.entity::<Tags<false>>(key.to_string())
+                .call(Set(vec!["x".repeat(2000); tags]))
+                .await
+                .unwrap();
+        }
+    };
+    set(0..3, 0).await;
+    set(3..300, 1).await;
+    sleep(20 * SECOND).await;
+    assert!(!HttpClient::of(&cluster).send("GET /metrics", "").await.1.contains("\ntumen_file_bytes 0\n"));
+
+    node.entities::<Tags<false>>().delete("0").await.unwrap();
+    set(290..310, 1).await;
+    set(308..312, 0).await;
+    cluster.kill(primary).await;
+    sleep(6 * SECOND).await;
+    assert_eq!(metric(&cluster, &others, "tumen_entities").await, 311);
+    assert_eq!(metric(&cluster, &others, "tumen_entities_unreadable").await, 6);
 }
 
 #[tokio::test]

@@ -125,20 +125,6 @@ impl EntityHost {
         }
     }
 
-    /// Counts the entities of a table that has files.
-    pub(super) fn count_entities(&self) {
-        let copy = self.records.table().copy();
-        self.read_then(
-            move |_| copy.entity_counts(),
-            |host, counts| {
-                counts
-                    .into_iter()
-                    .flatten()
-                    .for_each(|(kind, count)| host.records.count(&kind, count as i64));
-            },
-        );
-    }
-
     /// Starts the jobs that are due, and continues after those that have ended. Returns whether any has.
     pub(super) fn continue_reads(&mut self) -> bool {
         while !self.reads.unloaded.is_empty() {
@@ -148,6 +134,17 @@ impl EntityHost {
                 move |table| group.into_iter().map(|(place, id)| (place, table.entity(&id))).collect(),
                 |host, loaded: Vec<_>| {
                     loaded.into_iter().for_each(|(place, stored)| host.handle_loaded(place, stored));
+                },
+            );
+        }
+        if let Some(former) = self.records.take_due_counts(self.now.0) {
+            let count = self.records.table().entity_counter();
+            self.read_then(
+                |_| count(),
+                |host, exact| {
+                    if let Ok(exact) = exact {
+                        host.records.correct_counts(former, &exact);
+                    }
                 },
             );
         }
