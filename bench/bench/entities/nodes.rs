@@ -157,6 +157,8 @@ pub(in crate::bench) async fn run_commands(
         None => Node::builder("bench", "caller").weight(0),
     };
     let builder = builder.listen("127.0.0.1:0").partitions(64).replication(1).min_nodes(2);
+    // Both kinds stay active. With the default budget the one that comes second would be activated for each call.
+    let builder = builder.memory_budget(1 << 30);
     let builder = builder.entity::<Busy>(|e| e.handles::<Numbers>().queries::<Numbers>()).register::<Twin>();
     let node =
         builder.entity::<Idle>(|e| e.handles::<Numbers>()).start().await.map_err(|why| why.to_string())?;
