@@ -70,6 +70,10 @@ impl Admin<'_> {
                 Err(Error::Refused(_)) if Instant::now() < lost_by => {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
+                Err(Error::Refused(AskError::NotLost { partition, why })) if was_damaged => {
+                    let why = format!("{why} (its damaged replicas were deleted, and are copied again)");
+                    return Err(Error::Refused(AskError::NotLost { partition, why }));
+                }
                 Err(error) => return Err(error),
             }
         }
