@@ -81,7 +81,7 @@ impl Records {
     /// The table had `exact` when the counts were `former`.
     pub(super) fn correct_counts(&mut self, former: Vec<i64>, exact: &BTreeMap<String, u64>) {
         for ((kind, count), former) in self.store.kinds.0.iter().zip(&mut self.counts).zip(former) {
-            let change = exact.get(&*kind.name).map_or(0, |exact| *exact as i64) - former;
+            let change = exact.get(kind.name).map_or(0, |exact| *exact as i64) - former;
             *count += change;
             kind.counters.stored.fetch_add(change, Ordering::Relaxed);
         }

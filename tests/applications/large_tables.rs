@@ -278,7 +278,7 @@ async fn run(seed: u64) {
             if is_old {
                 cluster.upgrade().await;
             }
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             biased;

@@ -106,9 +106,9 @@ fn damage_all(cluster: &mut Cluster) -> Vec<(PathBuf, Vec<u8>)> {
         let (len, file) = files(cluster, node).pop_last().unwrap();
         let bytes = fs::read(&file).unwrap();
         if node == 0 {
-            fs::remove_file(&file).unwrap()
+            fs::remove_file(&file).unwrap();
         } else {
-            change_a_byte(&file, len)
+            change_a_byte(&file, len);
         }
         (file, bytes)
     };
