@@ -68,6 +68,10 @@ fn confirm(detail: &PartitionDetail) -> Result<(), CliError> {
         out,
         "Writes that none of the present replicas has are lost for good, even if another replica returns."
     )?;
+    writeln!(
+        out,
+        "Replicas with a damaged file are deleted first. If all are damaged, the partition becomes empty."
+    )?;
     write!(out, "Type {id} to continue with the remaining replicas: ")?;
     out.flush()?;
     let mut typed = String::new();
