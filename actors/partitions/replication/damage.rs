@@ -5,8 +5,8 @@
 //!                                                   └ none is intact: it stays, until its file is back or an operator accepts the loss
 //! ```
 //!
-//! A replica asks only once it knows of its damage, and from then on tells others that it is not intact. So two damaged
-//! replicas never rely on each other. Only an open primary will do: it has all committed entries, and needs no further seal.
+//! A replica with known damage never reports itself as intact, so two damaged replicas never rely on each other. The intact
+//! one must be an open primary, because that has all committed entries and needs no further seal.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
