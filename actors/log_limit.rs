@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The most addresses that are tracked at a time. Lines about further addresses are dropped until an entry expires.
@@ -27,7 +27,7 @@ impl LogLimit {
     /// Returns the number of lines that were suppressed since the last one, if a line about this address may be logged now.
     pub fn admit(&self, address: IpAddr) -> Option<u64> {
         let now = Instant::now();
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.lines.lock();
         if lines.len() >= ADDRESSES_MAX && !lines.contains_key(&address) {
             lines.retain(|_, (at, _)| now - *at < self.every);
             if lines.len() >= ADDRESSES_MAX {

@@ -1,9 +1,10 @@
 //! A subscriber's end of a topic, on the control lane or the data lane.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::stream::{self, Stream};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tumen_core::cluster::topics::{Event, Overflow, PushOutcome, Queue, SubscriberId, Topic};
 use tumen_core::ids::NodeBoot;
@@ -151,6 +152,6 @@ impl<M> SubscriberQueue<M> {
 
     fn lock(&self) -> MutexGuard<'_, Queue<Event<M>>> {
         // Nothing panics while a queue is locked.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }

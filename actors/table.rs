@@ -57,8 +57,9 @@ mod waiting;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Tray;
@@ -250,7 +251,7 @@ impl Table {
     }
 
     fn lock(&self) -> MutexGuard<'_, Contents> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock()
     }
 }
 

@@ -7,10 +7,10 @@
 
 use std::cell::Cell;
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use parking_lot::{Mutex, MutexGuard};
 use ractor::{ActorRef, ActorStatus};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -83,7 +83,7 @@ impl Standstills {
     }
 
     fn lock(&self) -> MutexGuard<'_, Times> {
-        self.times.lock().unwrap_or_else(PoisonError::into_inner)
+        self.times.lock()
     }
 }
 

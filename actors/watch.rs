@@ -4,9 +4,10 @@
 //! they began to wait, so that a simulation repeats.
 
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 use tokio::task::coop::cooperative;
 
@@ -91,7 +92,7 @@ impl<T> Sender<T> {
 
     /// Changes the value. It counts as a change only if `modify` returns true, which is also the result.
     pub fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
-        let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
+        let mut value = self.0.value.write();
         if !modify(&mut value) {
             return false;
         }
@@ -164,7 +165,7 @@ impl<T> Receiver<T> {
 
 impl<T> Shared<T> {
     fn read(&self) -> Ref<'_, T> {
-        Ref(self.value.read().unwrap_or_else(PoisonError::into_inner))
+        Ref(self.value.read())
     }
 
     fn version(&self) -> u64 {
@@ -229,9 +230,9 @@ impl<T> Drop for Receiver<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
 
     use futures_util::FutureExt;
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -261,14 +262,14 @@ mod tests {
             let (mut receiver, woken) = (sender.subscribe(), Arc::clone(&woken));
             tokio::spawn(async move {
                 receiver.changed().await.unwrap();
-                woken.lock().unwrap().push(number);
+                woken.lock().push(number);
             })
         };
         let tasks: Vec<_> = (0..20).map(wait).collect();
         tokio::task::yield_now().await;
         sender.send_replace(true);
         futures_util::future::join_all(tasks).await;
-        assert_eq!(*woken.lock().unwrap(), Vec::from_iter(0..20));
+        assert_eq!(*woken.lock(), Vec::from_iter(0..20));
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -23,10 +23,11 @@ mod summary;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::{ExitCode, ExitStatus};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -215,7 +216,7 @@ impl Demo {
             std::thread::sleep(END_WITHIN / 20);
         }
         // This kills the nodes. A frozen one would not notice the end of its standard input.
-        drop(playground.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(playground.lock().take());
         Ok(())
     }
 

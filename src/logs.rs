@@ -14,8 +14,9 @@ mod repeats;
 mod stderr;
 
 use std::io::IsTerminal;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
@@ -105,7 +106,7 @@ pub fn init(format: LogFormat, filter: &str) -> Result<(), LogError> {
 /// [`LogError::NotOurs`].
 pub fn filter() -> Result<Filter, LogError> {
     let levels = LEVELS.get().ok_or(LogError::NotOurs)?;
-    let current = levels.current.lock().unwrap_or_else(PoisonError::into_inner);
+    let current = levels.current.lock();
     Ok(Filter { filter: current.to_string(), started_with: levels.started_with.to_string() })
 }
 
@@ -129,7 +130,7 @@ pub fn reset_filter() -> Result<Filter, LogError> {
 
 fn change(edit: impl FnOnce(&Directives) -> Result<Directives, String>) -> Result<Filter, LogError> {
     let levels = LEVELS.get().ok_or(LogError::NotOurs)?;
-    let mut current = levels.current.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut current = levels.current.lock();
     let edited = edit(&current).map_err(LogError::Filter)?;
     let parsed = edited.parse().map_err(LogError::Filter)?;
     levels.handle.reload(parsed).map_err(|why| LogError::Filter(why.to_string()))?;

@@ -11,10 +11,11 @@ use std::cell::Cell;
 use std::collections::HashMap;
 use std::fmt;
 use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
 use tumen_core::cluster::configuration::{Change, Configuration, Entry, Followed, Key, WatchEvent, Watcher};
 use tumen_core::ids::{ClusterId, ConfigVersion};
 use tumen_core::wire::stable_hash;
@@ -188,9 +189,9 @@ impl ConfigStore {
         self.shared.stamp.store(stamp, Ordering::Release);
     }
 
-    fn lock_updates(&self) -> std::sync::MutexGuard<'_, ()> {
+    fn lock_updates(&self) -> parking_lot::MutexGuard<'_, ()> {
         // The lock protects only the order in which views are created.
-        self.shared.update_lock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.update_lock.lock()
     }
 }
 

@@ -11,10 +11,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -134,7 +135,7 @@ impl Health {
     /// Sets the partitions that may have lost writes in a power cut, and requests a check if they have changed.
     pub fn report_power_cut(&self, partitions: Vec<PartitionId>) {
         let problem = (!partitions.is_empty()).then_some(Reason::WritesMaybeLost { partitions });
-        let mut present = self.shared.power_cut.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.shared.power_cut.lock();
         if *present != problem {
             *present = problem;
             self.request_check();
@@ -143,7 +144,7 @@ impl Health {
 
     /// Sets the problem of the node's certificate, and requests a check if it has changed.
     pub fn report_certificate(&self, problem: Option<Reason>) {
-        let mut present = self.shared.certificate.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.shared.certificate.lock();
         if *present != problem {
             *present = problem;
             self.request_check();
@@ -152,7 +153,7 @@ impl Health {
 
     /// Sets the members that are short of room, and requests a check if more than their numbers has changed.
     pub fn report_shortages(&self, problems: Vec<Reason>) {
-        let mut present = self.shared.shortages.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.shared.shortages.lock();
         let subject = |reason: &Reason| (reason.code(), reason.status(), reason.node().cloned());
         let has_changed = present.iter().map(subject).ne(problems.iter().map(subject));
         *present = problems;
@@ -163,7 +164,7 @@ impl Health {
 
     /// Sets the members' stalled disks, and requests a check if they have changed.
     pub fn report_disks(&self, problems: Vec<Reason>) {
-        let mut present = self.shared.disks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.shared.disks.lock();
         if *present != problems {
             *present = problems;
             self.request_check();
@@ -174,12 +175,12 @@ impl Health {
     fn check(&self, inputs: &HealthInputs) -> (Vec<Change>, Duration) {
         let now = self.shared.clock.now();
         let mut reported = inputs.reported.clone();
-        reported.extend(self.shared.power_cut.lock().unwrap_or_else(PoisonError::into_inner).clone());
-        reported.extend(self.shared.certificate.lock().unwrap_or_else(PoisonError::into_inner).clone());
-        reported.extend_from_slice(&self.shared.disks.lock().unwrap_or_else(PoisonError::into_inner));
-        reported.extend_from_slice(&self.shared.shortages.lock().unwrap_or_else(PoisonError::into_inner));
+        reported.extend(self.shared.power_cut.lock().clone());
+        reported.extend(self.shared.certificate.lock().clone());
+        reported.extend_from_slice(&self.shared.disks.lock());
+        reported.extend_from_slice(&self.shared.shortages.lock());
         let lone = inputs.snapshot.as_deref().and_then(|snapshot| self.with_one_replica(snapshot));
-        let mut monitor = self.shared.monitor.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut monitor = self.shared.monitor.lock();
         let (assessment, changes) = monitor.look_with(
             &Seen {
                 now,

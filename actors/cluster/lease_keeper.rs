@@ -3,10 +3,11 @@
 //! The lease itself belongs to the node, and not to this actor. A restarted actor finds the releases that it reported
 //! before, because a release is final.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::task::AbortHandle;
 use tumen_core::Moment;
@@ -45,7 +46,7 @@ impl Lease {
 
     fn with<T>(&self, act: impl FnOnce(&mut Holder) -> T) -> T {
         // A panic under the lock leaves a valid state, because the holder has no partial updates.
-        act(&mut self.holder.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.holder.lock())
     }
 
     /// Returns the settings of leases.

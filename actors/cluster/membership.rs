@@ -13,12 +13,13 @@ mod sessions;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -108,7 +109,7 @@ impl Members {
 
     fn lock_dialled(&self) -> MutexGuard<'_, BTreeSet<String>> {
         // No code panics while it holds this lock.
-        self.dialled.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dialled.lock()
     }
 
     /// Returns the current seeds.

@@ -6,8 +6,9 @@
 //!  pulled ────┘    newer ones only
 //! ```
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::broadcast;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Version};
@@ -107,7 +108,7 @@ impl Snapshots {
     }
 
     fn lock_left_clusters(&self) -> MutexGuard<'_, Vec<LeftCluster>> {
-        self.left_clusters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.left_clusters.lock()
     }
 
     /// Forgets the newest snapshot, because this node has left its cluster.

@@ -1,8 +1,8 @@
 //! Figures about the letters of the partitions that a node leads, for metrics and health.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::entities::mail::requests::Backlog;
 
 /// The last report of each running entity worker that has to do with letters, by a number of its own.
@@ -31,6 +31,6 @@ impl Backlogs {
     }
 
     fn lock(&self) -> MutexGuard<'_, (u64, BTreeMap<u64, Backlog>)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -9,9 +9,9 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tumen_core::entities::events::QUERY_FOR_WATCH;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
@@ -152,7 +152,7 @@ impl BusyKeys {
 
     /// Locks the windows, and drops those that are over.
     fn windows(&self, now: Instant) -> MutexGuard<'_, Windows> {
-        let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = self.0.lock();
         match windows.begun {
             Some(begun) if now >= begun + 2 * WINDOW => *windows = Windows::default(),
             Some(begun) if now >= begun + WINDOW => {

@@ -1,10 +1,11 @@
 //! Reads entities with their collections, page by page. Each entity is copied at one moment, however many pages it fills.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::export::{Cursor, Export, ExportPage, ExportPart, encode_gap};
@@ -141,9 +142,7 @@ impl Exports {
         let (mut page, mut room) = (ExportPage::default(), PAGE_LEN_MAX.min(len_max as usize));
         if let Some((mark, read)) = after.within {
             let kept = self.lock().get(&mark).map(|(_, pages)| Arc::clone(pages));
-            let parts = kept
-                .as_ref()
-                .map(|it| it.lock().unwrap_or_else(PoisonError::into_inner).read(read, PAGE_LEN_MAX));
+            let parts = kept.as_ref().map(|it| it.lock().read(read, PAGE_LEN_MAX));
             let ((parts, has_more), pages) = parts.transpose()?.flatten().zip(kept).ok_or_else(|| {
                 CallError::Rejected(format!(
                     "the large entity {:?} was not read to its end, because its partition moved or too many are read at \
@@ -206,6 +205,6 @@ impl Exports {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Kept>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -1,9 +1,10 @@
 //! The messages and events of a running handler. They become part of its log entry, or are dropped with its other changes.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::UnixMillis;
 use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::entities::events::EVENT_LEN_MAX;
@@ -27,7 +28,7 @@ pub(super) struct SharedOutbox(Arc<Mutex<Outbox>>);
 
 impl SharedOutbox {
     pub(super) fn lock(&self) -> MutexGuard<'_, Outbox> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,9 +4,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tumen_core::entities::{EntityRecord, split_id};
 use tumen_core::wire::stable_hash;
@@ -129,7 +129,7 @@ impl UnreadableEntities {
 
     /// An entity was changed or deleted. A change of its reminders alone leaves it unreadable.
     pub(super) fn handle_replaced(&mut self, record: &EntityRecord) {
-        let found = self.found.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let found = self.found.get_mut();
         if !found.is_empty() && found.get(record.id()).is_some_and(|former| *former != hash_of(record)) {
             found.remove(record.id());
             self.uncount(record.id());
@@ -143,7 +143,7 @@ impl UnreadableEntities {
     }
 
     fn found(&self) -> MutexGuard<'_, foldhash::HashMap<Box<str>, u64>> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+        self.found.lock()
     }
 }
 

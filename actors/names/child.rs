@@ -8,13 +8,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -187,11 +188,11 @@ pub(super) struct HandoverData(Arc<Mutex<Option<Bytes>>>);
 
 impl HandoverData {
     fn set(&self, bytes: Bytes) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(bytes);
+        *self.0.lock() = Some(bytes);
     }
 
     pub(super) fn take(&self) -> Option<Bytes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 
@@ -253,7 +254,7 @@ impl ChildActor {
 
     fn fail(&self, why: ChildStartError) -> ActorProcessingErr {
         let text = why.to_string();
-        *self.start_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+        *self.start_error.lock() = Some(why);
         text.into()
     }
 

@@ -8,9 +8,10 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use ractor::{Actor, ActorProcessingErr, ActorRef, ActorStatus};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -187,7 +188,7 @@ struct StepForwarder {
 
 impl StepForwarder {
     fn forward(&self, step: &Arc<Step>) -> ControlFlow<()> {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.queue.lock();
         let is_ended = match queue.len() {
             0 => self.agent.cast(DirectoryAgentMsg::Steps).is_err(),
             // An agent that has stopped never empties its queue.
@@ -210,7 +211,7 @@ impl Drop for StepForwarder {
 
 /// Takes the next steps out of the agent's queue.
 fn take_steps(agent: &ActorRef<DirectoryAgentMsg>, queue: &StepQueue) -> Vec<Arc<Step>> {
-    let mut queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut queue = queue.lock();
     if queue.len() > STEPS_TOGETHER_MAX {
         // The agent may be stopping.
         drop(agent.cast(DirectoryAgentMsg::Steps));

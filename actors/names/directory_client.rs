@@ -6,10 +6,11 @@
 //!     └───────────── this node has left that cluster ◀────────────────────┴─ retried
 //! ```
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::ids::{NodeBoot, PartitionId};
 use tumen_core::names::directory::Refused;
@@ -68,7 +69,7 @@ impl DirectoryClient {
             })?;
             match outcome {
                 Ok(done) => {
-                    let at = *position.lock().unwrap_or_else(PoisonError::into_inner);
+                    let at = *position.lock();
                     tokio::select! {
                         biased;
                         reached = self.wait_for_position(directory, at, deadline) => reached?,

@@ -11,11 +11,12 @@
 //! commands. The children themselves end with the supervisor, and their directories start them again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -123,7 +124,7 @@ impl DistributedSupervisor {
     }
 
     fn with_children<T>(&self, act: impl FnOnce(&mut RunningChildren) -> T) -> T {
-        act(&mut self.shared.running_children.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.shared.running_children.lock())
     }
 
     /// Reports the snapshot as applied. A node that may not serve by it waits until its pending claims are answered.
@@ -507,7 +508,7 @@ async fn report_not_started<T>(
         Ok(Err(error)) => error.to_string(),
         Err(error) => error.to_string(),
     };
-    let why = why.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let why = why.lock().take();
     let why = why.unwrap_or(ChildStartError::Failed(text));
     // The supervisor may have ended by now.
     drop(supervisor.cast(DistributedSupervisorMsg::StartFailed(instance, why)));

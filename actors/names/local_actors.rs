@@ -8,9 +8,10 @@
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use dashmap::DashMap;
+use parking_lot::{Mutex, MutexGuard};
 use ractor::{ActorCell, ActorStatus};
 use tokio::sync::{Notify, broadcast};
 use tumen_core::UnixMillis;
@@ -62,7 +63,7 @@ impl LocalActor {
     }
 
     fn names(&self) -> MutexGuard<'_, ClaimedNames> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.lock()
     }
 }
 
@@ -134,7 +135,7 @@ impl LocalActors {
     }
 
     fn exit_reasons(&self) -> MutexGuard<'_, VecDeque<(u64, Reason)>> {
-        self.shared.exit_reasons.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.exit_reasons.lock()
     }
 
     /// Waits until an actor has ended and returns the reason. `None`: the actor is unknown, or ended too long ago.

@@ -2,8 +2,8 @@
 //! directory.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::names::Name;
 
 use crate::watch;
@@ -73,7 +73,7 @@ impl PendingReclaims {
 
     /// Locks the names that are being claimed. Meanwhile [`Self::is_pending`] waits.
     pub(super) fn lock(&self) -> PendingNames<'_> {
-        PendingNames(self.pending.lock().unwrap_or_else(PoisonError::into_inner))
+        PendingNames(self.pending.lock())
     }
 }
 

@@ -7,10 +7,11 @@
 //!                        └─ full · too late · overtaken · the name is free · this node leaves ─▶ error
 //! ```
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tumen_core::Moment;
@@ -62,7 +63,7 @@ impl QueueState {
 
 impl NameQueue {
     fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Wakes the task of the queue, because the name's entry changed.

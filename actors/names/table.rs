@@ -15,10 +15,11 @@ mod watchers;
 
 use std::collections::{BTreeMap, HashMap, VecDeque, hash_map};
 use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::broadcast;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
@@ -167,7 +168,7 @@ impl NameTable {
 
     fn read<T>(&self, directory: PartitionId, look: impl FnOnce(&ShardState) -> T) -> Option<T> {
         let shard = self.shard(directory)?;
-        Some(look(&shard.inner.read().unwrap_or_else(PoisonError::into_inner)))
+        Some(look(&shard.inner.read()))
     }
 
     /// Returns the holder of a name, if it can answer. A holder on a node that is no longer a member never can.
@@ -218,7 +219,7 @@ impl NameTable {
     pub fn select_meta(&self, prefix: &[u8], limit: usize) -> Vec<(Name, Meta)> {
         let mut found = BTreeMap::new();
         for shard in &self.shared.shards {
-            let shard = shard.inner.read().unwrap_or_else(PoisonError::into_inner);
+            let shard = shard.inner.read();
             let following = shard.meta.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
             let matching = following.take_while(|(key, _)| key.as_bytes().starts_with(prefix));
             found.extend(matching.take(limit).map(|(key, meta)| (key.clone(), meta.clone())));
@@ -235,7 +236,7 @@ impl NameTable {
     ) -> Vec<(Name, Claim)> {
         let mut found = BTreeMap::new();
         for shard in &self.shared.shards {
-            let shard = shard.inner.read().unwrap_or_else(PoisonError::into_inner);
+            let shard = shard.inner.read();
             for (name, entry) in &shard.entries {
                 let full = found.len() >= limit;
                 let fits = !full || found.last_key_value().is_some_and(|(last, _)| name < last);
@@ -253,7 +254,7 @@ impl NameTable {
     /// Number of names with this prefix for which `wanted` returns true.
     pub fn count(&self, prefix: &[u8], wanted: impl Fn(&Name, &NameEntry) -> bool) -> usize {
         let count = |shard: &Shard| {
-            let shard = shard.inner.read().unwrap_or_else(PoisonError::into_inner);
+            let shard = shard.inner.read();
             let counts = |(name, entry): &(&Name, &NameEntry)| {
                 name.as_bytes().starts_with(prefix) && entry.is_visible() && wanted(name, entry)
             };
@@ -264,7 +265,7 @@ impl NameTable {
 
     /// Number of known names, including those whose nodes have just left. This is cheap.
     pub fn len(&self) -> usize {
-        let len = |shard: &Shard| shard.inner.read().unwrap_or_else(PoisonError::into_inner).entries.len();
+        let len = |shard: &Shard| shard.inner.read().entries.len();
         self.shared.shards.iter().map(len).sum()
     }
 
@@ -296,7 +297,7 @@ impl NameTable {
     /// Returns the present contents of a directory, and sends each later step to `follower`.
     pub fn follow(&self, directory: PartitionId, follower: Follower) -> Option<(Directory, LogPosition)> {
         let shard = self.shard(directory)?;
-        let mut inner = shard.inner.write().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = shard.inner.write();
         inner.followers.push(follower);
         let claims = inner.entries.iter().map(|(name, entry)| (name.clone(), entry.claim()));
         let meta = inner.meta.iter().map(|(key, meta)| (key.clone(), meta.clone()));
@@ -313,7 +314,7 @@ impl NameTable {
         step: Step,
     ) -> bool {
         let Some(shard) = self.shard(directory) else { return true };
-        let mut inner = shard.inner.write().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = shard.inner.write();
         if step.position <= inner.position {
             return true;
         }
@@ -348,7 +349,7 @@ impl NameTable {
     /// Replaces a directory by its contents at this position, if they are newer. Its followers have to start again.
     pub fn replace_directory(&self, directory: PartitionId, position: LogPosition, contents: &Directory) {
         let Some(shard) = self.shard(directory) else { return };
-        let mut inner = shard.inner.write().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = shard.inner.write();
         if position <= inner.position {
             return;
         }
@@ -440,7 +441,7 @@ impl NameTable {
         match &inner.last_peer {
             Some(peer) if peer.node() == node => Arc::clone(peer),
             _ => {
-                let peer = self.shared.peers.lock().unwrap_or_else(PoisonError::into_inner).get(node);
+                let peer = self.shared.peers.lock().get(node);
                 inner.last_peer = Some(Arc::clone(&peer));
                 peer
             }
@@ -453,7 +454,7 @@ impl NameTable {
         let replicas = DIRECTORY_REPLICAS as usize;
         self.shared.keeps_steps.store(snapshot.members.len() > replicas, Ordering::Relaxed);
         let members = serves.map(|member| (member.name().clone(), member.id().clone())).collect();
-        let mut peers = self.shared.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.shared.peers.lock();
         peers.members = members;
         let Peers { members, known } = &mut *peers;
         known.retain(|node, peer| {
@@ -464,14 +465,14 @@ impl NameTable {
 
     /// Returns whether a boot may hold names, by the newest snapshot.
     pub fn is_member(&self, node: &NodeBoot) -> bool {
-        self.shared.peers.lock().unwrap_or_else(PoisonError::into_inner).serves(node)
+        self.shared.peers.lock().serves(node)
     }
 
     /// All names with their claims.
     pub(super) fn all_claims(&self) -> Vec<(Name, Claim)> {
         let mut all = Vec::new();
         for shard in &self.shared.shards {
-            let shard = shard.inner.read().unwrap_or_else(PoisonError::into_inner);
+            let shard = shard.inner.read();
             all.extend(shard.entries.iter().map(|(name, entry)| (name.clone(), entry.claim())));
         }
         all.sort_by(|a, b| a.0.cmp(&b.0));
@@ -488,14 +489,14 @@ impl NameTable {
     /// This node left its cluster: removes all names.
     pub(super) fn clear(&self) {
         for shard in &self.shared.shards {
-            let mut inner = shard.inner.write().unwrap_or_else(PoisonError::into_inner);
+            let mut inner = shard.inner.write();
             let former = std::mem::take(&mut *inner);
             for queue in former.entries.into_values().filter_map(NameEntry::into_queue) {
                 queue.close(CloseReason::LeftCluster);
             }
             shard.position.send_replace(LogPosition::ZERO);
         }
-        *self.shared.peers.lock().unwrap_or_else(PoisonError::into_inner) = Peers::default();
+        *self.shared.peers.lock() = Peers::default();
     }
 }
 

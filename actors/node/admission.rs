@@ -2,9 +2,10 @@
 //! of the same name.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::Moment;
 use tumen_core::cluster::coordinator::CrashDetection;
 use tumen_core::cluster::founding::members_file::KnownMember;
@@ -86,7 +87,7 @@ impl Founder {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // No code panics while it holds this lock.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 
@@ -192,7 +193,7 @@ impl Admission {
     }
 
     fn lock_seed_refusals(&self) -> MutexGuard<'_, SeedRefusals> {
-        self.seed_refusals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seed_refusals.lock()
     }
 
     /// Replaces the seeds, and forgets the refusals of the former ones.
@@ -225,7 +226,7 @@ impl Admission {
         let (ours, theirs) = if by_us { (*ours, *theirs) } else { (*theirs, *ours) };
         let rival = RivalCluster { ours, theirs, address: address.to_owned() };
         let is_new = self.rival().is_none_or(|known| known.theirs != theirs);
-        *self.last_rival.lock().unwrap_or_else(PoisonError::into_inner) = Some((rival, self.clock.now()));
+        *self.last_rival.lock() = Some((rival, self.clock.now()));
         if is_new {
             tracing::error!(
                 %ours, %theirs, %address,
@@ -236,7 +237,7 @@ impl Admission {
 
     /// Returns the other cluster of the same name, if this node met it recently and has not joined it since.
     pub(super) fn rival(&self) -> Option<RivalCluster> {
-        let last = self.last_rival.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let last = self.last_rival.lock().clone();
         let (rival, at) = last?;
         let is_current = self.clock.now().since(at) < RIVAL_VALID_FOR
             && self.identity.cluster_summary().is_some_and(|now| now.id == rival.ours);

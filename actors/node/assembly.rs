@@ -1,8 +1,9 @@
 //! Creates the parts of a node, in the order of their dependencies.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::cluster::feature::Feature;

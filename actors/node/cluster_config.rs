@@ -12,11 +12,12 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_core::cluster::configuration::{
@@ -473,11 +474,11 @@ impl ClusterConfig {
 
     fn lock_announced_version(&self) -> MutexGuard<'_, Option<ConfigVersion>> {
         // No code panics while it holds this lock.
-        self.announced_version.lock().unwrap_or_else(PoisonError::into_inner)
+        self.announced_version.lock()
     }
 
     fn lock_unacked_writes(&self) -> MutexGuard<'_, UnackedWrites> {
-        self.unacked_writes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unacked_writes.lock()
     }
 }
 

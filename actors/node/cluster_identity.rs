@@ -2,9 +2,10 @@
 //! first to each peer contains this.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::UnixMillis;
 use tumen_core::cluster::greeting::{ClusterSummary, Greeting};
 use tumen_core::cluster::lease;
@@ -145,7 +146,7 @@ impl ClusterIdentity {
     }
 
     fn lock_founded_cluster(&self) -> MutexGuard<'_, Option<(ClusterId, UnixMillis)>> {
-        self.founded_cluster.lock().unwrap_or_else(PoisonError::into_inner)
+        self.founded_cluster.lock()
     }
 
     /// Records whether this node has served no client for a while, so that its side may continue on its own.
@@ -156,29 +157,29 @@ impl ClusterIdentity {
     /// Records that this node is moving to another side of its cluster.
     pub(super) fn begin_move(&self, side: ClusterSummary) {
         self.set_stranded(false);
-        *self.destination.lock().unwrap_or_else(PoisonError::into_inner) = Some(side);
+        *self.destination.lock() = Some(side);
     }
 
     /// Ends the move, because a snapshot lists this node.
     pub(super) fn end_move(&self) {
-        *self.destination.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.destination.lock() = None;
     }
 
     fn destination(&self) -> Option<ClusterSummary> {
-        let destination = self.destination.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let destination = self.destination.lock().clone()?;
         Some(ClusterSummary { stranded: self.stranded.load(Ordering::SeqCst), ..destination })
     }
 
     /// Returns the cluster whose data this node found on its disk.
     pub(super) fn stored_cluster(&self) -> Option<ClusterSummary> {
-        self.stored_cluster.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.stored_cluster.lock().clone()
     }
 
     /// Forgets the cluster that this node founded, and the one whose data it found on its disk.
     pub(super) fn forget_own_clusters(&self) {
         self.switch_stage.handle_left();
         *self.lock_founded_cluster() = None;
-        *self.stored_cluster.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.stored_cluster.lock() = None;
     }
 
     /// Returns the cluster that this node founded, is a member of, has data of, or is moving to. A cluster of which it only
@@ -229,7 +230,7 @@ impl ClusterIdentity {
     }
 
     pub(super) fn lock_peer_clusters(&self) -> MutexGuard<'_, BTreeMap<NodeBoot, ClusterSummary>> {
-        self.peer_clusters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peer_clusters.lock()
     }
 
     /// Returns true if a connected node belonged to a cluster when it sent its greeting.
@@ -321,7 +322,7 @@ impl ClientWrites {
 
     fn lock(&self) -> MutexGuard<'_, WriteState> {
         // No code panics while it holds this lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

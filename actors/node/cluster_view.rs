@@ -1,9 +1,10 @@
 //! This node's view of its cluster: the newest snapshots, the leader, the voters, and the nodes that it reaches.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tumen_core::cluster::health::{PausedFailback, Reason};
 use tumen_core::cluster::local_view::Connectivity;
 use tumen_core::cluster::snapshot::Snapshot;
@@ -130,7 +131,7 @@ impl ClusterView {
 
     /// Records whether a session with this boot is up.
     pub(super) fn record_session(&self, id: &NodeBoot, up: bool) {
-        let mut connected = self.connected_peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connected = self.connected_peers.lock();
         if up {
             connected.insert(id.clone())
         } else {
@@ -140,7 +141,7 @@ impl ClusterView {
 
     /// Returns true if a session with this boot is up.
     pub(super) fn is_connected(&self, id: &NodeBoot) -> bool {
-        self.connected_peers.lock().unwrap_or_else(PoisonError::into_inner).contains(id)
+        self.connected_peers.lock().contains(id)
     }
 
     /// Returns the version of the snapshot that this node applies. It is zero if the node only has a snapshot of a cluster
@@ -204,7 +205,7 @@ impl AppliedSnapshot {
         snapshot: &Arc<Snapshot>,
         keeper: &ActorPort<LeaseKeeperMsg>,
     ) {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         if inner.left_cluster.is_some_and(|(left_cluster, rejoin_version)| {
             left_cluster == snapshot.cluster && snapshot.version < rejoin_version
         }) {
@@ -228,12 +229,12 @@ impl AppliedSnapshot {
     /// Records that this node leaves a cluster.
     pub(super) fn handle_left(&self, cluster: ClusterId) {
         let left = Inner { last: [None, None], left_cluster: Some((cluster, Version(u64::MAX))) };
-        *self.inner.lock().unwrap_or_else(PoisonError::into_inner) = left;
+        *self.inner.lock() = left;
     }
 
     /// Records that this node may again be a member of the cluster that it left last, from this version on.
     pub(super) fn allow_rejoin(&self, cluster: ClusterId, version: Version) {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         if let Some((left_cluster, rejoin_version)) = &mut inner.left_cluster
             && *left_cluster == cluster
         {

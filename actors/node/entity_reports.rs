@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
@@ -76,5 +76,5 @@ impl EntityReports {
 }
 
 fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
-    counts.lock().unwrap_or_else(PoisonError::into_inner)
+    counts.lock()
 }

@@ -1,9 +1,10 @@
 //! A node's part of the [switch of formats](tumen_core::cluster::format): it refuses older nodes, and repeats the switch
 //! on a side that has missed it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::format::SwitchStage;
 use tumen_core::cluster::greeting::Greeting;
@@ -54,7 +55,7 @@ impl KnownStage {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

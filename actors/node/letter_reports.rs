@@ -1,8 +1,8 @@
 //! Reports between nodes about sent messages that are stuck or dead. A topic retains every node's last report.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::UnixMillis;
 use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::snapshot::Snapshot;
@@ -72,5 +72,5 @@ impl LetterReports {
 }
 
 fn lock(backlog: &Mutex<Backlog>) -> MutexGuard<'_, Backlog> {
-    backlog.lock().unwrap_or_else(PoisonError::into_inner)
+    backlog.lock()
 }

@@ -16,9 +16,10 @@ mod damage;
 mod lagging;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_core::Moment;
@@ -166,7 +167,7 @@ impl PartitionReports {
             partitions.truncate(HEALTH_REPORTED_MAX);
         }
         let report = HealthReport { partitions };
-        let mut last = self.last_health_report.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_health_report.lock();
         if *last == report {
             return;
         }

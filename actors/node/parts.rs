@@ -1,7 +1,8 @@
 //! The services of a node. They outlive its actors.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
@@ -112,6 +113,6 @@ impl LocalRuntime {
     /// See [`Self::delivery_lock`].
     pub(super) fn lock_delivery(&self) -> MutexGuard<'_, ()> {
         // The lock protects an order, and no data.
-        self.delivery_lock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.delivery_lock.lock()
     }
 }

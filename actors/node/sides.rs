@@ -2,8 +2,9 @@
 //! consistency. [`super::side_changes`] moves the node from one side to another.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::format::SwitchStage;
 use tumen_core::cluster::member::NodeInfo;
@@ -162,6 +163,6 @@ impl Sides {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // Nothing panics while it is locked.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }

@@ -15,10 +15,11 @@
 //! A node reads a peer's marks before the peer's first message, so no peer ever counts an old vote or an old replica. A node
 //! of version 0.1.0 remembers no marks, and sends none.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_core::cluster::greeting::Greeting;
@@ -80,7 +81,7 @@ impl StoreMemory {
     }
 
     fn lock(&self) -> MutexGuard<'_, KnownStores> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,5 +1,4 @@
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use ractor::ActorStatus;
 
 use super::*;
@@ -10,25 +9,25 @@ struct Diary(Arc<Mutex<Vec<String>>>, Arc<Mutex<BTreeMap<String, ActorRef<Order>
 
 impl Diary {
     fn write(&self, line: String) {
-        self.0.lock().unwrap().push(line);
+        self.0.lock().push(line);
     }
 
     fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().unwrap())
+        std::mem::take(&mut self.0.lock())
     }
 
     fn actor(&self, name: &str) -> ActorRef<Order> {
-        self.1.lock().unwrap()[name].clone()
+        self.1.lock()[name].clone()
     }
 
     fn all_stopped(&self) -> bool {
-        self.1.lock().unwrap().values().all(|actor| actor.get_status() == ActorStatus::Stopped)
+        self.1.lock().values().all(|actor| actor.get_status() == ActorStatus::Stopped)
     }
 
     /// Waits until there are `count` lines, and takes them.
     async fn lines(&self, count: usize) -> Vec<String> {
         let enough = async {
-            while self.0.lock().unwrap().len() < count {
+            while self.0.lock().len() < count {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
@@ -68,7 +67,7 @@ impl Actor for ScriptedActor {
 
     async fn pre_start(&self, myself: ActorRef<Order>, (): ()) -> Result<bool, ActorProcessingErr> {
         self.diary.write(format!("+{}", self.name));
-        self.diary.1.lock().unwrap().insert(self.name.to_owned(), myself);
+        self.diary.1.lock().insert(self.name.to_owned(), myself);
         Ok(false)
     }
 
@@ -228,7 +227,7 @@ async fn a_restart_that_fails_is_tried_again_after_a_longer_wait() {
         let (diary, tries) = (written.clone(), Arc::clone(&counted));
         async move {
             let mine = {
-                let mut tries = tries.lock().unwrap();
+                let mut tries = tries.lock();
                 *tries += 1;
                 *tries
             };
@@ -247,7 +246,7 @@ async fn a_restart_that_fails_is_tried_again_after_a_longer_wait() {
     diary.actor("moody").cast(Order::Panic).unwrap();
     assert_eq!(diary.lines(3).await, ["-b", "+moody", "+b"]);
     assert!(start.elapsed() >= Duration::from_millis(50 + 100 + 200), "{:?}", start.elapsed());
-    assert_eq!(*tries.lock().unwrap(), 4);
+    assert_eq!(*tries.lock(), 4);
     supervisor.stop().await;
 }
 

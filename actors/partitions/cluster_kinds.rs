@@ -1,8 +1,9 @@
 //! This node's knowledge of how its cluster names kinds in logs and state snapshots. [`tumen_core::cluster::kinds`] decides.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::cluster::greeting::Greeting;
 use tumen_core::cluster::kinds::{KnownKinds, Numbering, UnknownNumbering};
 use tumen_core::cluster::snapshot::Snapshot;
@@ -96,6 +97,6 @@ impl ClusterKinds {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }

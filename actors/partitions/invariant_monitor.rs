@@ -10,8 +10,9 @@
 //! A component that reports an observation never waits for the check. If the queue is full, the monitor drops the
 //! observation, because a violation is seen more than once.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, NodeBoot, PartitionId};
@@ -102,7 +103,7 @@ impl InvariantMonitor {
 
     /// Results of all checks so far.
     pub fn report(&self) -> Report {
-        self.invariants.lock().unwrap_or_else(PoisonError::into_inner).report()
+        self.invariants.lock().report()
     }
 
     fn send(&self, observation: Observation) {
@@ -119,7 +120,7 @@ async fn check_observations(
 ) {
     let mut cluster = None;
     while let Some(observation) = observations.recv().await {
-        let mut invariants = invariants.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut invariants = invariants.lock();
         let before = invariants.seen().len();
         check_observation(&me, &mut cluster, &mut invariants, observation);
         for violation in &invariants.seen()[before..] {

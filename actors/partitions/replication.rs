@@ -29,10 +29,11 @@ mod store;
 pub(super) mod transfer;
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tumen_core::cluster::departures::Departures;
@@ -303,7 +304,7 @@ impl Replication {
     /// Nodes stop or leave on purpose, or have returned.
     pub fn handle_departures(&self, departures: Departures, snapshot: Option<&Snapshot>) {
         let leaving = snapshot.map(|snapshot| departures.leaving(snapshot)).unwrap_or_default();
-        *self.shared.departures.write().unwrap_or_else(PoisonError::into_inner) = departures;
+        *self.shared.departures.write() = departures;
         for replica in self.replicas() {
             let mut out = ReplicaActions::default();
             replica.handle_leaving(self.now(), &leaving, &mut out);

@@ -7,10 +7,11 @@
 //!
 //! [`tumen_core::partitions::request_stats`] defines the counts. Workers count without locks, and once for many messages.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use dashmap::DashMap;
+use parking_lot::Mutex;
 use tumen_core::ids::{Epoch, PartitionId};
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::request_stats::{Account, Counts, Ending, RequestStats};
@@ -89,7 +90,7 @@ impl PartitionCounters {
     }
 
     fn with_account<T>(&self, act: impl FnOnce(&mut Account) -> T) -> T {
-        let mut account = self.account.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut account = self.account.lock();
         account.observe(self.counts());
         act(&mut account)
     }

@@ -21,7 +21,7 @@ mod state_transfer;
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ use bytes::Bytes;
 use foldhash::HashMapExt;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -670,7 +671,7 @@ impl Call<'_> {
 
     fn record_position(&self, outcome: &AttemptOutcome) {
         if let Some((position, newest)) = self.position.zip(outcome.position()) {
-            *position.lock().unwrap_or_else(PoisonError::into_inner) = newest;
+            *position.lock() = newest;
         }
     }
 

@@ -11,11 +11,12 @@ use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use redb::{
     Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, ReadableTable, StorageBackend,
     StorageError, TableDefinition, TableError,
@@ -70,7 +71,7 @@ pub(super) struct Disk {
     pub(super) activity: Arc<Activity>,
     /// Temporary name of the file, until [`Disk::finish`].
     unfinished: Option<Unfinished>,
-    thread: std::sync::Mutex<Option<JoinHandle<()>>>,
+    thread: parking_lot::Mutex<Option<JoinHandle<()>>>,
 }
 
 #[derive(Debug)]
@@ -129,7 +130,7 @@ impl Disk {
             .name("tumen-store".into())
             .spawn(move || writer.run(waiting))
             .map_err(|e| io_error(&path, &e))?;
-        let thread = std::sync::Mutex::new(Some(thread));
+        let thread = parking_lot::Mutex::new(Some(thread));
         Ok(Self { path, jobs, database, commit_mode, rolled_back, writes, activity, unfinished, thread })
     }
 
@@ -165,7 +166,7 @@ impl Disk {
 
     /// Only for the opening of the store, before any async code uses it.
     pub(super) fn write_blocking(&self, batch: &Batch) -> Result<(), StoreError> {
-        let guard = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let guard = self.database.read();
         let database = guard.as_ref().ok_or(StoreError::Closed)?;
         commit(database, [batch], Durability::Immediate, self.commit_mode)
             .map_err(|fault| fault.of_write(&self.path))
@@ -182,7 +183,7 @@ impl Disk {
             return Ok(());
         }
         let result = closed.await.unwrap_or(Err(StoreError::Closed));
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.lock().take();
         if let Some(thread) = thread {
             // The thread has answered, and returns immediately.
             let _ = tokio::task::spawn_blocking(move || thread.join()).await;
@@ -251,7 +252,7 @@ impl Disk {
     }
 
     pub(super) fn verify_file(&self) -> Result<(), StoreError> {
-        let guard = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let guard = self.database.read();
         let database = guard.as_ref().ok_or(StoreError::Closed)?;
         let read = without_panic(|| {
             // No other transaction changes the file meanwhile.
@@ -271,7 +272,7 @@ impl Disk {
         space: Space,
         read: impl FnOnce(redb::ReadOnlyTable<&'static [u8], &'static [u8]>) -> Result<Option<T>, Fault>,
     ) -> Result<Option<T>, StoreError> {
-        let guard = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let guard = self.database.read();
         let database = guard.as_ref().ok_or(StoreError::Closed)?;
         let opened = || -> Result<_, Fault> {
             let transaction: ReadTransaction = database.begin_read()?;
@@ -322,7 +323,7 @@ impl Writer {
     }
 
     fn close(&self) {
-        let database = self.database.write().unwrap_or_else(PoisonError::into_inner).take();
+        let database = self.database.write().take();
         // The next start finds the damage.
         drop(without_panic(|| {
             drop(database);
@@ -356,7 +357,7 @@ impl Writer {
         if let Some(failed) = &self.failed {
             return Err(failed.clone());
         }
-        let guard = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let guard = self.database.read();
         let database = guard.as_ref().ok_or(StoreError::Closed)?;
         let batches = jobs.iter().map(|job| match job {
             Job::Write { batch, .. } | Job::Close { batch, .. } => batch,

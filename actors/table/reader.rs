@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard};
 
+use parking_lot::MutexGuard;
 use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
 use tumen_core::table::{CollectionId, Part, Row, merge};

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use tumen_core::UnixMillis;
 use tumen_core::entities::{EntityRecord, split_id};
 use tumen_core::table::{CollectionId, Row};

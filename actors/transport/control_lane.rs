@@ -17,10 +17,11 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use ractor::message::{BoxedDowncastErr, SerializedMessage};
 use ractor::pg::ALL_SCOPES_NOTIFICATION;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
@@ -312,7 +313,7 @@ impl ControlLane {
     pub(super) async fn stop(&self) {
         self.server.stop(None);
         let handles = [&self.server_handle, &self.gateway_handle];
-        let [server, gateway] = handles.map(|it| it.lock().unwrap_or_else(PoisonError::into_inner).take());
+        let [server, gateway] = handles.map(|it| it.lock().take());
         for (handle, after) in [(server, Some(&self.gateway)), (gateway, None)] {
             if let Some(handle) = handle {
                 // The actor was asked to stop. It does, unless the async runtime is stopping as well.

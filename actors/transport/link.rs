@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use ractor::{ActorCell, ActorRef};
 use ractor_cluster::NodeSessionMessage;
 use serde::{Deserialize, Serialize};
@@ -133,7 +134,7 @@ impl Link {
 
     /// Adds a further connection to this session. It is shut when the session ends.
     pub(super) fn add_socket(&self, socket: &Socket) {
-        let mut other_sockets = self.other_sockets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut other_sockets = self.other_sockets.lock();
         other_sockets.retain(Socket::in_use);
         other_sockets.push(socket.clone());
         drop(other_sockets);
@@ -144,7 +145,7 @@ impl Link {
 
     /// Returns how often data arrived from the peer.
     pub(super) fn read_count(&self) -> u64 {
-        let other_sockets = self.other_sockets.lock().unwrap_or_else(PoisonError::into_inner);
+        let other_sockets = self.other_sockets.lock();
         self.admission.socket.read_count() + other_sockets.iter().map(Socket::read_count).sum::<u64>()
     }
 
@@ -163,7 +164,7 @@ impl Link {
         let reply = self.expect_pass(request_id);
         self.send(&request(request_id));
         let reply = tokio::time::timeout(within, reply).await;
-        self.pass_requests.pending.lock().unwrap_or_else(PoisonError::into_inner).remove(&request_id);
+        self.pass_requests.pending.lock().remove(&request_id);
         match reply {
             Ok(Ok(Some(pass))) => Ok(pass),
             Ok(Ok(None)) => Err(LaneError::PeerOverloaded),
@@ -174,18 +175,13 @@ impl Link {
 
     pub(super) fn expect_pass(&self, request_id: u64) -> oneshot::Receiver<Pass> {
         let (reply_to, pass) = oneshot::channel();
-        self.pass_requests
-            .pending
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(request_id, reply_to);
+        self.pass_requests.pending.lock().insert(request_id, reply_to);
         pass
     }
 
     /// Handles the answer to a request for a pass.
     pub(super) fn handle_pass(&self, request_id: u64, pass: Pass) {
-        let request =
-            self.pass_requests.pending.lock().unwrap_or_else(PoisonError::into_inner).remove(&request_id);
+        let request = self.pass_requests.pending.lock().remove(&request_id);
         if let Some(request) = request {
             // The caller may have stopped waiting.
             let _ = request.send(pass);
@@ -194,11 +190,10 @@ impl Link {
     /// Shuts all connections of the session, and drops its pending requests.
     pub(super) fn shut(&self) {
         self.admission.socket.shut();
-        for socket in std::mem::take(&mut *self.other_sockets.lock().unwrap_or_else(PoisonError::into_inner))
-        {
+        for socket in std::mem::take(&mut *self.other_sockets.lock()) {
             socket.shut();
         }
-        self.pass_requests.pending.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.pass_requests.pending.lock().clear();
         if let Some(lane) = self.lane.get() {
             lane.close();
         }

@@ -1,10 +1,11 @@
 //! Accepts connections. An unknown caller has a few seconds to identify itself, and the number of such callers is limited.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -228,7 +229,7 @@ impl RefusedConnections {
     /// Returns true if the subscriber may receive one more refusal.
     fn may_notify(&self) -> bool {
         let now = Instant::now();
-        let mut recent_events = self.recent_events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent_events = self.recent_events.lock();
         let (since, count) =
             recent_events.filter(|(since, _)| now - *since < Duration::from_secs(1)).unwrap_or((now, 0));
         *recent_events = Some((since, count + 1));

@@ -5,11 +5,12 @@ mod backend;
 use std::collections::{BTreeMap, HashMap};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -405,11 +406,11 @@ impl Network {
     }
 
     fn handlers(&self) -> RwLockReadGuard<'_, Handlers> {
-        self.handlers.read().unwrap_or_else(PoisonError::into_inner)
+        self.handlers.read()
     }
 
     fn change_handlers<T>(&self, change: impl FnOnce(&mut Handlers) -> T) -> T {
-        change(&mut self.handlers.write().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.handlers.write())
     }
 
     pub(super) fn count_unhandled(&self) {
@@ -417,7 +418,7 @@ impl Network {
     }
 
     pub(super) fn dial_schedule(&self) -> MutexGuard<'_, DialSchedule> {
-        self.dials.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dials.schedule.lock()
     }
 
     fn change_dial_schedule(&self, change: impl FnOnce(&mut DialSchedule, Moment)) {
@@ -438,11 +439,11 @@ impl Network {
     }
 
     fn links(&self) -> MutexGuard<'_, Links> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.links.lock()
     }
 
     fn passes(&self) -> MutexGuard<'_, Passes> {
-        self.passes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.passes.lock()
     }
 
     fn count_overload(&self, error: SendError) {

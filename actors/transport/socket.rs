@@ -3,11 +3,12 @@
 use std::io;
 use std::os::fd::AsFd;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -95,7 +96,7 @@ impl Socket {
     }
 
     fn encrypted(&self) -> Option<Pin<MutexGuard<'_, Encrypted>>> {
-        Some(Pin::new(self.tls.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner)))
+        Some(Pin::new(self.tls.as_ref()?.lock()))
     }
 
     /// Checks that the peer's certificate names this node, if the connection uses TLS.

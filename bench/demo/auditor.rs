@@ -1,9 +1,10 @@
 //! Runs one [audit](super::bank) of the bank after the other, over HTTP, and keeps their results.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 
 use super::bank::{self, ACCOUNTS, OPENING_TOTAL, Share};
@@ -75,7 +76,7 @@ impl Auditor {
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+    state.lock()
 }
 
 fn run(shared: &Weak<Mutex<State>>) {

@@ -8,7 +8,7 @@
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -16,6 +16,7 @@ use axum::extract::{Query, Request, State};
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -58,7 +59,7 @@ async fn handle(State(playground): State<SharedPlayground>, request: Request) ->
 
 fn respond(playground: &SharedPlayground, method: &Method, uri: &Uri) -> Response {
     let unavailable = || error(StatusCode::SERVICE_UNAVAILABLE, &"no node answers; heal one");
-    let mut guard = playground.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut guard = playground.lock();
     let Some(playground) = guard.as_mut() else { return unavailable() };
     let response = match (method, uri.path()) {
         (&Method::GET, "/demo") => Json(playground.state()).into_response(),

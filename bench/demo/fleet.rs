@@ -7,10 +7,11 @@ use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::Rng;
 use tumen::config::SETTINGS;
 use tumen::http::shapes::{Cluster, Ready};
@@ -343,7 +344,7 @@ impl Fleet {
 
     fn lock(&self) -> MutexGuard<'_, Vec<Option<ChildProcess>>> {
         // The list is consistent even after a panic of another thread.
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 }
 

@@ -7,10 +7,12 @@
 //!             └─▶ anything else: failed
 //! ```
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::bank::{self, ACCOUNTS};
 use super::http_client::{HttpClient, RequestOutcome};
@@ -112,7 +114,7 @@ impl LoadGenerator {
     pub(crate) fn counts(&self) -> RequestCounts {
         let Shared { sent, ok, failed, repeated, redirected, last_failure, .. } = &*self.shared;
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let last_failure = last_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let last_failure = last_failure.lock().clone();
         // The results are read first, so that there are never more results than requests.
         let (ok, failed) = (read(ok), read(failed));
         let (repeated, redirected) = (read(repeated), read(redirected));
@@ -127,12 +129,12 @@ impl LoadGenerator {
 
     /// Stops the clients. Their requests in flight end by themselves.
     pub(crate) fn stop_without_waiting(self) {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.clients.lock().clear();
     }
 
     fn stop_clients(&self) {
         self.shared.stopping.store(true, Ordering::Relaxed);
-        let clients = std::mem::take(&mut *self.clients.lock().unwrap_or_else(PoisonError::into_inner));
+        let clients = std::mem::take(&mut *self.clients.lock());
         for client in clients {
             if client.join().is_err() {
                 self.shared.record_failure("a client panicked".into());
@@ -215,6 +217,6 @@ impl Shared {
 
     fn record_failure(&self, why: String) {
         self.failed.fetch_add(1, Ordering::Relaxed);
-        *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+        *self.last_failure.lock() = Some(why);
     }
 }

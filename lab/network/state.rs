@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -46,7 +47,7 @@ pub(super) struct Inner {
 impl Inner {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         // Panics in handlers are caught. A poisoned lock thus means a panic in this module, which a test shows anyway.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Changes the state, and wakes the driver.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::clock::random_u64;
@@ -99,7 +99,7 @@ impl Items {
 
     /// As [`Self::write`], for data that is in memory anyway.
     pub(super) fn write_unchecked(&mut self, row: Row) {
-        let inner = self.inner.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.get_mut();
         let former = if row.is_deletion() && inner.id.is_none() {
             inner.changes.take(&row)
         } else {
@@ -204,7 +204,7 @@ impl Items {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

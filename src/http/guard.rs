@@ -8,7 +8,7 @@ mod web_sockets;
 mod wrong_tokens;
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::extract::{Extension, Request, State};
@@ -17,6 +17,7 @@ use axum::http::uri::Authority;
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 use tumen_actors::log_limit::LogLimit;
 
@@ -130,7 +131,7 @@ impl Guard {
             |token: &str| bool::from(presented.ct_eq(without_byte_order_mark(token.trim().as_bytes())));
         let find = |role| Some((role, self.secrets.tokens(role)?.accepted().position(is_presented)?));
         let (now, client) = (Instant::now(), audit_layer::client_ip(request));
-        let mut wrong_tokens = self.wrong_tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wrong_tokens = self.wrong_tokens.lock();
         if wrong_tokens.is_locked(now, client) {
             let why =
                 format!("{WRONG_MAX} different wrong tokens came from this address; retry in {WINDOW:?}");

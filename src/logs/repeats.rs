@@ -7,9 +7,10 @@
 use std::collections::HashMap;
 use std::fmt::{self, Write};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tracing::callsite::Identifier;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -137,7 +138,7 @@ impl TrackedFailures {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Key, RepeatedFailure>> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failures.lock()
     }
 }
 
@@ -205,12 +206,12 @@ mod tests {
                     tracing::error!(target: "openraft::replication", attempt, peer, "unreachable");
                 }
             }
-            let texts: Vec<String> = std::mem::take(&mut written.lock().unwrap());
+            let texts: Vec<String> = std::mem::take(&mut written.lock());
             let count = |text: &str| texts.iter().filter(|line| line.contains(text)).count();
             assert_eq!((count("does not answer"), count("no failure"), count("unreachable")), (2, 10, 1));
 
             (0..100).for_each(|port| tracing::warn!(port, "refused"));
-            let refused = std::mem::take(&mut *written.lock().unwrap()).len();
+            let refused = std::mem::take(&mut *written.lock()).len();
             assert_eq!(refused, PER_CALLSITE_MAX + 1, "a flood from one place is one failure");
 
             let last = Instant::now();
@@ -218,7 +219,7 @@ mod tests {
             let due = tracked.take_due(last + ENDED_AFTER);
             assert_eq!(due.iter().map(|failure| failure.count).sum::<u64>(), 4 + 4 + 9 + 94);
             due.iter().for_each(RepeatedFailure::log);
-            let text = written.lock().unwrap().join("\n");
+            let text = written.lock().join("\n");
             assert!(text.contains("9 more times in 1 s") && text.contains("unreachable"), "{text}");
             assert!(tracked.lock().is_empty());
         });
@@ -231,7 +232,7 @@ mod tests {
         fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
             let mut text = Text(String::new());
             event.record(&mut text);
-            self.0.lock().unwrap().push(text.0);
+            self.0.lock().push(text.0);
         }
     }
 }

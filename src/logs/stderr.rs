@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tracing_subscriber::fmt::MakeWriter;
 
 /// Maximum time that a line waits for a slow reader. Later lines do not wait until the reader accepts data again. The limit
@@ -23,7 +23,7 @@ static STATE: Mutex<ReaderState> = Mutex::new(ReaderState { stuck: false, torn: 
 /// Returns the number of lines dropped since the last report.
 pub(super) fn take_dropped() -> u64 {
     // A report would be lost too while nobody reads stderr.
-    let stuck = STATE.lock().unwrap_or_else(PoisonError::into_inner).stuck;
+    let stuck = STATE.lock().stuck;
     if stuck { 0 } else { DROPPED_LINES.swap(0, Ordering::Relaxed) }
 }
 
@@ -42,7 +42,7 @@ impl Write for Stderr {
     /// Writes the whole line or drops it. The method never fails, because `tracing-subscriber` would print the error to
     /// stderr and panic.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut state = STATE.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = STATE.lock();
         if state.write(&mut io::stderr().lock(), &escape_line_ends(line)).is_err() {
             DROPPED_LINES.fetch_add(1, Ordering::Relaxed);
         }

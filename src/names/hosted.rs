@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use ractor::concurrency::oneshot;
 use ractor::{ActorRef, RpcReplyPort};
 use serde::{Deserialize, Serialize};
@@ -57,14 +58,14 @@ impl Inbox {
         let (to, in_flight) = (actor.clone(), Arc::clone(&self.in_flight));
         let deliver: Deliver =
             Arc::new(move |delivery, encoding| deliver(&to, &into, &in_flight, delivery, encoding));
-        let mut by_message = self.by_message.write().unwrap_or_else(PoisonError::into_inner);
+        let mut by_message = self.by_message.write();
         for (id, encoding) in MessageId::all_of(M::name()) {
             by_message.insert(id, (M::name(), encoding, Arc::clone(&deliver)));
         }
     }
 
     fn deliver(&self, delivery: Delivery) {
-        let by_message = self.by_message.read().unwrap_or_else(PoisonError::into_inner);
+        let by_message = self.by_message.read();
         let moved = || delivery.message.find_moved(by_message.iter().map(|(id, (name, ..))| (*id, *name)));
         let found = by_message.get(&delivery.message).or_else(|| by_message.get(&moved()?)).cloned();
         drop(by_message);

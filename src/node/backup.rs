@@ -1,11 +1,11 @@
 //! Reads and writes the state of replicated workers in parts, without knowing their types.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_actors::codec;
 use tumen_actors::partitions::Kinds;
@@ -215,7 +215,7 @@ impl Node {
                 .await;
             match reply {
                 Ok(reply) => {
-                    return Ok((reply, position.into_inner().unwrap_or_else(PoisonError::into_inner)));
+                    return Ok((reply, position.into_inner()));
                 }
                 Err(CallError::Rejected(why)) if why.contains(&message.to_string()) => {
                     let name =

@@ -4,9 +4,8 @@
 //!  message ─ encoding that every member can read ─▶ EncodedMessage { id, body } ─ send ─▶ EncodedReply ─ decode ─▶ reply
 //! ```
 
-use std::sync::Mutex;
-
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;

@@ -3,13 +3,14 @@
 //! Each request names the last event that its reader has, so it can go to any later primary. Readers on this node that are at
 //! the same event share one request.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::encoding::Encoding;
@@ -40,7 +41,7 @@ pub(super) struct EventRequests(Mutex<foldhash::HashMap<(String, EventId), WeakS
 
 impl EventRequests {
     fn lock(&self) -> MutexGuard<'_, foldhash::HashMap<(String, EventId), WeakShared<PageFuture>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

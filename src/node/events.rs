@@ -18,8 +18,9 @@ pub(super) mod recorder;
 mod snapshot_diff;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tumen_actors::clock::Clock;
 use tumen_actors::node::Event as NodeEvent;
@@ -161,7 +162,7 @@ impl EventLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, EventBuffer> {
-        self.shared.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.buffer.lock()
     }
 
     /// Returns the newest number, and the last `count_max` events after the number `after`, each with its time.

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tumen_actors::cluster::membership::ALONE_WAIT_MAX;
 use tumen_actors::entities::EntityKinds;
@@ -273,7 +274,7 @@ impl Node {
             let left = self.config().stop_deadline.saturating_sub(begun.elapsed());
             http.stop(left.max(HTTP_STOP_MIN)).await;
         }
-        drop(self.inner.listener.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.inner.listener.lock().take());
         #[cfg(feature = "otlp")]
         crate::telemetry::otlp::flush().await;
     }

@@ -6,11 +6,12 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tumen_actors::clock::Clock;
@@ -137,7 +138,7 @@ impl HttpDiscovery {
 impl HttpInterface {
     fn lock(&self) -> MutexGuard<'_, InterfaceState> {
         // No code panics while it holds the lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Marks a request as begun. Returns `false` if an earlier request is still under way.

@@ -4,9 +4,8 @@
 //!  as encoded now ─ refused ─▶ without field names ─ refused ─▶ with the fingerprint that a release before 0.1.2 stored
 //! ```
 
-use std::sync::Mutex;
-
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tumen_actors::partitions::router::{CallOptions, KeyedMessage, Target};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{CALL, Envelope};

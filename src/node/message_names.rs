@@ -6,10 +6,10 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::GroupId;
 use tumen_core::encoding::Encoding;
@@ -83,7 +83,7 @@ impl MessageNames {
     }
 
     fn former(&self) -> MutexGuard<'_, BTreeMap<&'static str, String>> {
-        self.former.lock().unwrap_or_else(PoisonError::into_inner)
+        self.former.lock()
     }
 }
 

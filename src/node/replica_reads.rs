@@ -1,9 +1,9 @@
 //! Replies with their position in the partition's log, and reads from any replica. Such a read may return slightly older
 //! data. It needs no primary, so it works even while no writes are possible.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::{Epoch, PartitionId};
 
@@ -63,7 +63,7 @@ impl Node {
         let options = with_idempotence::<M>(options);
         let reply = encoded.send(self, Target::Key(key), options, &position).await;
         self.check_cause(&reply.body, || self.partition_of(key))?;
-        let LogPosition { epoch, sequence } = *position.lock().unwrap_or_else(PoisonError::into_inner);
+        let LogPosition { epoch, sequence } = *position.lock();
         Ok(WithPosition { value: reply.decode::<M>()?, epoch, sequence })
     }
 
@@ -85,7 +85,7 @@ impl Node {
         let options = with_idempotence::<M>(options);
         let reply = encoded.send(self, Target::Partition(partition), options, &position).await;
         self.check_cause(&reply.body, || Ok(partition))?;
-        let LogPosition { epoch, sequence } = *position.lock().unwrap_or_else(PoisonError::into_inner);
+        let LogPosition { epoch, sequence } = *position.lock();
         Ok(WithPosition { value: reply.decode::<M>()?, epoch, sequence })
     }
 

@@ -1,9 +1,9 @@
 //! Measures the round trips to other nodes, for the metrics. One request is sent each second, whatever the cluster's size.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::MutexGuard;
 use tokio::time::Instant;
 use tumen_actors::transport::{LaneError, Service};
 use tumen_core::NodeName;
@@ -49,6 +49,6 @@ impl Node {
     }
 
     fn lock_round_trips(&self) -> MutexGuard<'_, BTreeMap<NodeName, Duration>> {
-        self.inner.round_trips.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.round_trips.lock()
     }
 }

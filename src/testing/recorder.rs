@@ -1,9 +1,9 @@
 //! Records the calls of a test's clients, and checks that one order explains all replies.
 
 use std::fmt::Debug;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tumen_core::Moment;
 use tumen_lab::history::{Call, History, HistorySummary, Reply, Violation};
@@ -115,6 +115,6 @@ impl<V: Ord + Clone + Debug> Recorder<V> {
     }
 
     fn lock(&self) -> MutexGuard<'_, (History<String, V>, Moment)> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -10,8 +10,8 @@
 //! reply, at least one with the reason of a refusal.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -221,12 +222,12 @@ impl RpcChannel {
         }
     }
 
-    pub(super) fn round_trips(&self) -> std::sync::MutexGuard<'_, RoundTrips> {
-        self.round_trips.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn round_trips(&self) -> parking_lot::MutexGuard<'_, RoundTrips> {
+        self.round_trips.lock()
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, OpenRequest>> {
-        self.open_requests.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<u64, OpenRequest>> {
+        self.open_requests.lock()
     }
 }
 

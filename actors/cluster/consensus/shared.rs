@@ -1,12 +1,13 @@
 //! State that the actor, its tasks and the handle share, and the messages to the actor.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use openraft::{CommittedLeaderId, ServerState};
+use parking_lot::Mutex;
 use ractor::ActorRef;
 use tokio::sync::{Notify, Semaphore, broadcast, oneshot};
 use tumen_core::cluster::election::Electorate;
@@ -208,7 +209,7 @@ impl Shared {
 
     /// Returns the node that leadership is being transferred to.
     pub(super) fn successor(&self) -> Option<NodeName> {
-        self.successor.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.successor.lock().clone()
     }
 
     /// Stops the heartbeats until the guard is dropped.
@@ -220,7 +221,7 @@ impl Shared {
 
     fn set_successor(&self, successor: Option<NodeName>) {
         let is_transferring = successor.is_some();
-        *self.successor.lock().unwrap_or_else(PoisonError::into_inner) = successor;
+        *self.successor.lock() = successor;
         self.published.leadership.send_if_modified(|shown| {
             let is_transferring = is_transferring && shown.is_leader;
             std::mem::replace(&mut shown.is_transferring, is_transferring) != is_transferring

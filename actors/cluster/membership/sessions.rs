@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::cluster::greeting::Greeting;
 use tumen_core::ids::NodeName;
 
@@ -70,7 +71,7 @@ impl Sessions {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // A panic in a listener leaves the table in a valid state.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

@@ -2,10 +2,11 @@
 //! letters until a backup has read it. The copy shares its bytes with the table.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::entities::mail::requests::{CUT_LOST, CutPage, CutStep, Held};
 use tumen_core::partitions::request::{CallError, Reply};
@@ -117,7 +118,7 @@ impl EntityHost {
 
 /// Answers a [`CutStep::Read`]. It may wait for the disk.
 fn page(pages: &Mutex<Pages>, from: u64) -> Reply {
-    let page = pages.lock().unwrap_or_else(PoisonError::into_inner).read(from, PART_LEN)?;
+    let page = pages.lock().read(from, PART_LEN)?;
     let (parts, more) = page.ok_or_else(|| CallError::Rejected(CUT_LOST.into()))?;
     encode_reply(&CutPage { parts, more })
 }

@@ -9,7 +9,7 @@
 //! So the received parts always match one position of the directory, up to the mark. Writes don't have to wait.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tumen_core::ids::PartitionId;
@@ -67,7 +67,7 @@ impl NameTable {
     pub fn part(&self, directory: PartitionId, known: Option<(LogPosition, &Mark)>) -> Part {
         let empty = ShardState::default();
         let Some(shard) = self.shard(directory) else { return empty.part(None) };
-        shard.inner.read().unwrap_or_else(PoisonError::into_inner).part(known)
+        shard.inner.read().part(known)
     }
 }
 

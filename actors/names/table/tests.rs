@@ -27,7 +27,7 @@ fn at(sequence: u64) -> LogPosition {
 
 fn table_of(members: &[NodeBoot]) -> NameTable {
     let table = NameTable::default();
-    let mut peers = table.shared.peers.lock().unwrap();
+    let mut peers = table.shared.peers.lock();
     peers.members = members.iter().map(|id| (id.node.clone(), id.clone())).collect();
     drop(peers);
     table

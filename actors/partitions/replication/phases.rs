@@ -9,9 +9,9 @@
 //! additional lock. The duration is measured for one entry of a partition at a time, not for each.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::{Epoch, PartitionId};
 use tumen_core::time::Moment;
@@ -138,13 +138,13 @@ impl PhaseStats {
 
     /// Keeps the counts of a replica that was deleted, or whose mode has changed.
     pub(super) fn keep(&self, mode: Mode, phases: &Phases) {
-        let mut past_phases = self.past_phases.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut past_phases = self.past_phases.lock();
         past_phases.entry(mode).or_default().add(phases);
     }
 
     /// Completes the figures of the present replicas.
     pub(super) fn add_to(&self, stats: &mut [ReplicationStats; MODES.len()]) {
-        let past_phases = self.past_phases.lock().unwrap_or_else(PoisonError::into_inner);
+        let past_phases = self.past_phases.lock();
         for (mode, phases) in &*past_phases {
             stats[*mode as usize].phases.add(phases);
         }

@@ -2,9 +2,10 @@
 //! of its groups.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
 use tumen_core::ids::{ClusterId, Generation, GroupId, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
@@ -74,16 +75,15 @@ impl ReplicaTable {
     }
 
     pub(super) fn get(&self, partition: PartitionId) -> Option<Arc<LocalReplica>> {
-        self.replicas.read().unwrap_or_else(PoisonError::into_inner).get(&partition).cloned()
+        self.replicas.read().get(&partition).cloned()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.replicas.read().unwrap_or_else(PoisonError::into_inner).len()
+        self.replicas.read().len()
     }
 
     pub(super) fn all(&self) -> Vec<Arc<LocalReplica>> {
-        let mut all: Vec<_> =
-            self.replicas.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+        let mut all: Vec<_> = self.replicas.read().values().cloned().collect();
         all.sort_unstable_by_key(|replica| replica.partition);
         all
     }
@@ -93,11 +93,11 @@ impl ReplicaTable {
         if let Some(replica) = self.get(partition) {
             return replica;
         }
-        let mut replicas = self.replicas.write().unwrap_or_else(PoisonError::into_inner);
+        let mut replicas = self.replicas.write();
         let new = || {
             let id = ReplicaId { node: self.me.clone(), life: clock::new_store_id(&self.clock) };
             let (mut config, kinds) = (self.config.clone(), self.kinds.of(partition.group).clone());
-            let modes = self.modes.read().unwrap_or_else(PoisonError::into_inner);
+            let modes = self.modes.read();
             if let Some(mode) = modes.get(&partition.group) {
                 config.mode = kinds.mode_of_log(*mode);
             }
@@ -110,7 +110,7 @@ impl ReplicaTable {
 
     /// Removes a replica and calls `end` with it. No new replica of the partition can be created before `end` returns.
     pub(super) fn remove(&self, partition: PartitionId, end: impl FnOnce(&LocalReplica)) {
-        let mut replicas = self.replicas.write().unwrap_or_else(PoisonError::into_inner);
+        let mut replicas = self.replicas.write();
         if let Some(replica) = replicas.remove(&partition) {
             end(&replica);
         }
@@ -118,7 +118,7 @@ impl ReplicaTable {
 
     /// Replicas that the newest known snapshot neither wants nor counts.
     pub(super) fn unneeded(&self) -> MutexGuard<'_, Vec<PartitionId>> {
-        self.unneeded.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unneeded.lock()
     }
 
     /// Says whether a replica acknowledges entries before or after its disk has them. While the mode is unknown, it
@@ -127,7 +127,7 @@ impl ReplicaTable {
         if !self.has_disk {
             return AckPolicy::WithoutDisk;
         }
-        let modes = self.modes.read().unwrap_or_else(PoisonError::into_inner);
+        let modes = self.modes.read();
         let of_log = |mode: &Mode| local_replica::acks_of(self.kinds.of(group).mode_of_log(*mode));
         modes.get(&group).map_or(AckPolicy::AfterDisk, of_log)
     }
@@ -135,12 +135,12 @@ impl ReplicaTable {
     /// A snapshot sets the modes of the groups. New replicas start with them.
     pub(super) fn set_modes(&self, snapshot: &Snapshot) {
         let modes = snapshot.groups.iter().map(|group| (group.id, group.spec.mode)).collect();
-        *self.modes.write().unwrap_or_else(PoisonError::into_inner) = modes;
+        *self.modes.write() = modes;
     }
 
     /// Cluster to which these replicas belong, if it is known.
     pub(super) fn cluster(&self) -> MutexGuard<'_, Option<ClusterId>> {
-        self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cluster.lock()
     }
 
     /// Returns whether the replicas that were read from disk belong to this node's present cluster.

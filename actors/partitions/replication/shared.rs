@@ -8,10 +8,11 @@
 //! ```
 
 use std::sync::atomic::{AtomicBool, AtomicU32};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio_util::sync::CancellationToken;
 use tumen_core::cluster::capacity::MemoryBudget;
 use tumen_core::cluster::control::InSyncUpdate;
@@ -118,7 +119,7 @@ impl Replication {
     }
 
     pub(super) fn departures(&self) -> RwLockReadGuard<'_, Departures> {
-        self.shared.departures.read().unwrap_or_else(PoisonError::into_inner)
+        self.shared.departures.read()
     }
 
     /// Encoding for states, changes and messages that every member of the newest snapshot can read.
@@ -229,7 +230,7 @@ impl Replication {
     }
 
     pub(super) fn peer_queue(&self, node: NodeName) -> Arc<PeerQueue> {
-        let mut peer_queues = self.shared.peer_queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peer_queues = self.shared.peer_queues.lock();
         let new = |node: &NodeName| {
             let peer_queue = Arc::new(PeerQueue::new(node.clone()));
             let (sending, queue) = (self.clone(), Arc::clone(&peer_queue));

@@ -2,8 +2,9 @@
 //! and count again once they have caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::MutexGuard;
 use tumen_core::cluster::capacity::LeftOut;
 use tumen_core::cluster::snapshot::{Assignment, Snapshot};
 use tumen_core::ids::{NodeName, PartitionId};
@@ -95,6 +96,6 @@ impl Replication {
     }
 
     fn stalled_disks(&self) -> MutexGuard<'_, StalledDisks> {
-        self.shared.stalled_disks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.stalled_disks.lock()
     }
 }

@@ -32,9 +32,10 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tumen_core::cluster::disk_stalls::Writes;
 use tumen_core::cluster::feature::Feature;
@@ -173,7 +174,7 @@ impl Disk {
     }
 
     fn with_queue<T>(&self, act: impl FnOnce(&mut Queue) -> T) -> T {
-        act(&mut self.queue.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.queue.lock())
     }
 
     /// Queues a replica with changes. `is_urgent`: an answer waits for them.

@@ -15,11 +15,12 @@
 //! return the messages to send as [`OutgoingMessage`]s, and their callers send them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -397,11 +398,11 @@ pub(super) struct RequestSlot<'a> {
 impl ClientSessions {
     /// Returns the session with this partition and creates it if there is none. `None`: the node has too many sessions.
     fn get_or_create(&self, partition: PartitionId, now: Moment) -> Option<Arc<ClientSession>> {
-        let found = self.by_partition.read().unwrap_or_else(PoisonError::into_inner).get(&partition).cloned();
+        let found = self.by_partition.read().get(&partition).cloned();
         if found.is_some() {
             return found;
         }
-        let mut all = self.by_partition.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.by_partition.write();
         if !all.contains_key(&partition) && all.len() >= CLIENT_SESSIONS_MAX {
             return None;
         }
@@ -424,7 +425,7 @@ impl ClientSessions {
             requests.extend(outgoing_requests(session.partition, inner.apply_effects(effects)));
         }
         if !idle.is_empty() {
-            let mut all = self.by_partition.write().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.by_partition.write();
             idle.iter().for_each(|partition| drop(all.remove(partition)));
         }
         requests
@@ -432,7 +433,7 @@ impl ClientSessions {
 
     /// Ends all sessions without callers and returns the messages for the primaries.
     fn end_unused(&self) -> Vec<(PartitionId, SessionControl)> {
-        let mut all = self.by_partition.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.by_partition.write();
         let unused = all.extract_if(|_, session| session.lock().callers == 0);
         let unused: Vec<_> = unused.collect();
         drop(all);
@@ -441,12 +442,12 @@ impl ClientSessions {
 
     /// Ends all sessions, also those with waiting callers. The primaries receive no message.
     pub(super) fn end_all(&self) {
-        let all = std::mem::take(&mut *self.by_partition.write().unwrap_or_else(PoisonError::into_inner));
+        let all = std::mem::take(&mut *self.by_partition.write());
         drop(end_sessions(all));
     }
 
     fn all(&self) -> Vec<Arc<ClientSession>> {
-        sorted(self.by_partition.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect())
+        sorted(self.by_partition.read().values().cloned().collect())
     }
 }
 
@@ -494,7 +495,7 @@ impl ClientSession {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Starts a request that must take effect once. Returns its number too if one is available immediately. `None`:

@@ -1,8 +1,7 @@
 //! Calls whose idempotency key has a note, by which the primary knows the key's owner and the content of the message.
 
-use std::sync::Mutex;
-
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tumen_core::entities::mail::requests::{Posted, SEND};
 use tumen_core::entities::requests::{CALL, Envelope};
 use tumen_core::entities::split_id;

@@ -1,7 +1,7 @@
 //! The real network's implementation of the transport's interface.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -32,7 +32,7 @@ impl Backend for Arc<Network> {
     }
 
     fn start(&self) {
-        let listener = self.listener.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let listener = self.listener.lock().take();
         // A second start has no effect.
         let Some(listener) = listener else { return };
         let network = Arc::clone(self);

@@ -8,10 +8,11 @@
 //! A relay sends each request once, and never repeats one. Its errors say whether the server may have received the request.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tumen_core::cluster::transport::relays::Route;
 use tumen_core::ids::NodeName;

@@ -4,10 +4,11 @@
 //! has no keys, workers, limits or deadlines, and its single reader task echoes directly.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -69,14 +70,14 @@ async fn forward(stream: TcpStream, to: &[String]) -> std::io::Result<()> {
         echoes.push(spawn_writer(writing));
         let (caller, unanswered) = (caller.clone(), Arc::clone(&unanswered));
         tokio::spawn(read_frames(reading, move |id, body| {
-            let is_first = unanswered.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+            let is_first = unanswered.lock().remove(&id);
             if is_first {
                 drop(caller.send((id, body)));
             }
         }));
     }
     tokio::spawn(read_frames(reading, move |id, body| {
-        unanswered.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
+        unanswered.lock().insert(id);
         for echo in &echoes {
             drop(echo.send((id, body.clone())));
         }
@@ -101,14 +102,14 @@ impl Client {
         let pending_calls = Arc::clone(&pending);
         tokio::spawn(async move {
             let on_reply = |id, body| {
-                let caller = pending_calls.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+                let caller = pending_calls.lock().remove(&id);
                 if let Some(caller) = caller {
                     drop(caller.send(body));
                 }
             };
             read_frames(reading, on_reply).await;
             // Dropping the senders ends all waiting calls with an error.
-            pending_calls.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            pending_calls.lock().clear();
         });
         Ok(Self { writer: spawn_writer(writing), pending, next: Arc::default() })
     }
@@ -120,7 +121,7 @@ impl Caller for Client {
         body[..8].copy_from_slice(&number.to_le_bytes());
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (caller, reply) = oneshot::channel();
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner).insert(id, caller);
+        self.pending.lock().insert(id, caller);
         drop(self.writer.send((id, Bytes::copy_from_slice(&body))));
         match reply.await {
             Ok(echo) if *echo == body => Ok(()),

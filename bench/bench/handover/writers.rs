@@ -1,11 +1,12 @@
 //! Clients that write continuously, one per partition. Each records the longest time between two acknowledgements, in total
 //! and across a change of the partition's epoch, as after a cut-over.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tumen_core::partitioner::Partitioner;
 
 use super::Size;
@@ -103,7 +104,7 @@ impl Writers {
     pub(super) fn begin_window(&self) {
         let now = Instant::now();
         for gap in &self.shared.gaps {
-            let mut gap = gap.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut gap = gap.lock();
             (gap.longest, gap.cut_over) = (Duration::ZERO, Duration::ZERO);
             // Gaps before the measurement do not count.
             gap.last = gap.last.max(now.checked_sub(PAUSE).unwrap_or(now));
@@ -114,7 +115,7 @@ impl Writers {
     pub(super) fn end_window(&self, partitions: &[usize]) -> Vec<WriteGaps> {
         let now = Instant::now();
         let longest = |partition: &usize| {
-            let mut gap = self.shared.gaps[*partition].lock().unwrap_or_else(PoisonError::into_inner);
+            let mut gap = self.shared.gaps[*partition].lock();
             gap.extend(now);
             WriteGaps { longest: gap.longest, cut_over: gap.cut_over }
         };
@@ -153,7 +154,7 @@ impl Shared {
                 (RequestOutcome::Done, epoch) => {
                     self.done.fetch_add(1, Ordering::Relaxed);
                     let now = Instant::now();
-                    let mut gap = self.gaps[partition].lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut gap = self.gaps[partition].lock();
                     gap.record_write(now, epoch);
                     drop(gap);
                     std::thread::sleep(PAUSE);

@@ -9,11 +9,11 @@
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tumen::http::shapes::MissingData;
@@ -138,7 +138,7 @@ impl NewArchive {
     fn create(&self, name: &str) -> Result<(PathBuf, File), CliError> {
         let path = self.dir.join(name);
         let file = File::create_new(&path).map_err(file_error(&path))?;
-        self.written.lock().unwrap_or_else(PoisonError::into_inner).push(path.clone());
+        self.written.lock().push(path.clone());
         Ok((path, file))
     }
 
@@ -164,7 +164,7 @@ impl NewArchive {
     /// Removes the files written so far, after a failed backup.
     pub(super) fn remove(&self) {
         // A file that cannot be removed does no harm: a restore refuses a directory without a manifest.
-        for path in self.written.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for path in self.written.lock().iter() {
             drop(fs::remove_file(path));
         }
         if self.created_dir {
@@ -194,7 +194,7 @@ impl NewFile {
         let mut packed = GzEncoder::new(Vec::with_capacity(lines.len() / 4), Compression::fast());
         let packed =
             packed.write_all(lines).and_then(|()| packed.finish()).map_err(file_error(&self.path))?;
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.file.write_all(&packed).map_err(file_error(&self.path))?;
         state.hash.update(&packed);
         state.records += records;
@@ -204,7 +204,7 @@ impl NewFile {
 
     /// Empties the file.
     pub(super) fn clear(&self) -> Result<(), CliError> {
-        let state = &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = &mut *self.state.lock();
         state.file.set_len(0).and_then(|()| state.file.rewind()).map_err(file_error(&self.path))?;
         (state.hash, state.records, state.bytes) = (Sha256::new(), 0, 0);
         Ok(())
@@ -213,11 +213,10 @@ impl NewFile {
     /// Completes the file.
     pub(super) fn finish(self) -> Result<FileInfo, CliError> {
         // Other tools reject a file without any gzip member.
-        if self.state.lock().unwrap_or_else(PoisonError::into_inner).bytes == 0 {
+        if self.state.lock().bytes == 0 {
             self.append(b"", 0)?;
         }
-        let NewFileState { file, hash, records, bytes } =
-            self.state.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let NewFileState { file, hash, records, bytes } = self.state.into_inner();
         file.sync_all().map_err(file_error(&self.path))?;
         let name = self.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Ok(FileInfo { name, records, bytes, sha256: hexadecimal(&hash.finalize()), ..FileInfo::default() })

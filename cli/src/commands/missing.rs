@@ -1,8 +1,8 @@
 //! Collects and reports the data that a backup or an export could not read.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tumen::http::shapes::{MissingData, PartitionDetail};
 use tumen_core::PartitionId;
 
@@ -93,7 +93,7 @@ impl<'a> Missing<'a> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Found> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+        self.found.lock()
     }
 }
 

@@ -10,11 +10,12 @@ mod scope;
 use std::collections::BTreeSet;
 use std::io::BufRead;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{HumanCount, ProgressBar};
+use parking_lot::Mutex;
 use serde::Serialize;
 use tumen::MessageBacklog;
 use tumen::http::shapes::{
@@ -158,7 +159,7 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
             interrupted_text(&counts)
         )),
     })?;
-    let counts = counts.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let counts = counts.lock().clone();
     if !args.partition.is_empty() && files.iter().any(|file| has_entities(file)) {
         print_error(
             &"the other partitions keep the effects of calls and messages that the restored entities have forgotten",
@@ -231,7 +232,7 @@ fn written_text(counts: &[FileResult]) -> String {
 }
 
 fn interrupted_text(counts: &FileResults) -> String {
-    let counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
+    let counts = counts.lock();
     let written = written_text(&counts);
     format!(
         "the restore is unfinished, with {written} written, and the application pauses; continue with the same command, or end it with `tumen restore --abandon`"
@@ -431,14 +432,14 @@ fn restore(
     };
     let path = format!("{}?restore={id}{existing}{}", path(file), scope.query());
     let at = {
-        let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = counts.lock();
         counts.iter().position(|count| count.what == file.about()).unwrap_or_else(|| {
             counts.push(FileResult { what: file.about().to_owned(), ..FileResult::default() });
             counts.len() - 1
         })
     };
     send(client, archive, file, &path, |done, records| {
-        let count = &mut counts.lock().unwrap_or_else(PoisonError::into_inner)[at];
+        let count = &mut counts.lock()[at];
         count.written += done.written;
         count.same += done.same;
         count.left += if overwrite { 0 } else { done.different };
@@ -471,12 +472,12 @@ fn send(
 type Pieces<R> = Mutex<Option<Records<R>>>;
 
 fn next_piece<R: BufRead>(pieces: &Pieces<R>) -> Result<Option<(Vec<u8>, u64)>, CliError> {
-    let mut pieces = pieces.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut pieces = pieces.lock();
     pieces.as_mut().map_or(Ok(None), Records::next)
 }
 
 fn stop<R>(pieces: &Pieces<R>) {
-    *pieces.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    *pieces.lock() = None;
 }
 
 /// Sends one piece, and retries while the node is overloaded.

@@ -1,8 +1,8 @@
 //! Passes the [floor of the write quorum](tumen_core::cluster::floor) to the primaries on this node.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 
+use parking_lot::MutexGuard;
 use tumen_core::cluster::floor::Floor;
 use tumen_core::ids::GroupId;
 
@@ -52,6 +52,6 @@ impl Replication {
     }
 
     pub(super) fn floors(&self) -> MutexGuard<'_, Floors> {
-        self.shared.floors.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.floors.lock()
     }
 }

@@ -6,9 +6,9 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tumen_core::cluster::control::InSyncUpdate;
 use tumen_core::ids::PartitionId;
@@ -41,7 +41,7 @@ struct WaitingUpdates {
 
 impl InSyncUpdateQueue {
     fn with_waiting<T>(&self, act: impl FnOnce(&mut WaitingUpdates) -> T) -> T {
-        act(&mut self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.waiting.lock())
     }
 
     /// Adds steps. Only the last one of each partition is kept.

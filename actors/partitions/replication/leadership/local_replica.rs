@@ -20,10 +20,11 @@ mod sizes;
 mod snapshots;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tumen_core::cluster::control::InSyncUpdate;
 use tumen_core::cluster::recovery::HeldReplica;
@@ -247,7 +248,7 @@ impl LocalReplica {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Subscribes to the phase of this node as primary.
@@ -613,7 +614,7 @@ impl LocalReplica {
         // A recovery may have lost the configuration that an earlier mark waits for.
         let generation = inner.replica_log().sealed_fence().generation;
         drop(inner);
-        let state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = state.lock();
         if self.partition.group == GroupId::Users
             && (!pause.has_version(state.sessions().restore_mark(Some(generation))) || pause.blocks_calls())
         {
@@ -795,7 +796,7 @@ impl Inner {
 
     /// The state was replaced: informs its machines of their position.
     fn begin_state(&mut self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         self.is_partial = state.take_partial();
         self.has_replay = state.has_replay();
         self.table = state.table().clone();
@@ -810,7 +811,7 @@ impl Inner {
         if self.state_error != Some(StateError::Unnumbered) || self.kinds.numbering().is_none() {
             return false;
         }
-        self.state_error = self.state.lock().unwrap_or_else(PoisonError::into_inner).read_again().err();
+        self.state_error = self.state.lock().read_again().err();
         self.begin_state();
         if matches!(&self.role, Role::Primary(primary) if primary.has_opened()) {
             self.handle_opened();
@@ -833,12 +834,8 @@ impl Inner {
         if self.applied.sequence >= commit_index {
             return;
         }
-        let mut state = match self.state.try_lock() {
-            Ok(state) => state,
-            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            // Another task serialises or reads the state. The next event applies the entries.
-            Err(TryLockError::WouldBlock) => return,
-        };
+        // If another task serialises or reads the state, the next event applies the entries.
+        let Some(mut state) = self.state.try_lock() else { return };
         let before = state.applied().sequence;
         for sequence in before + 1..=commit_index {
             let Some(entry) = replica_log.entry(sequence) else { break };

@@ -1,10 +1,11 @@
 //! A worker's access to its partition's log: it begins requests, logs their changes with their replies, and waits for the replicas.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::EntityRecord;
@@ -165,7 +166,7 @@ impl WorkerLog {
     }
 
     fn set_current_request(&self, request: CurrentRequest) -> CurrentRequest {
-        let mut current = self.current_request.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current_request.lock();
         std::mem::replace(&mut *current, request)
     }
 
@@ -324,8 +325,7 @@ impl RunningRequest<'_> {
     ) -> Result<(), CallError> {
         let log = self.log;
         log.charge(&changes);
-        let has_logged_steps =
-            log.current_request.lock().unwrap_or_else(PoisonError::into_inner).has_logged_steps;
+        let has_logged_steps = log.current_request.lock().has_logged_steps;
         let reply = if has_logged_steps || !changes.is_empty() { mark_changed(reply) } else { reply };
         let result = log.replica.lock_primary().finish_request(
             now,
@@ -369,12 +369,12 @@ impl DurableLog for WorkerLog {
         Box::pin(async move {
             if !changes.is_empty() {
                 self.charge(&changes);
-                let identity = self.current_request.lock().unwrap_or_else(PoisonError::into_inner).identity;
+                let identity = self.current_request.lock().identity;
                 self.append(&match identity {
                     Some(identity) => Entry::Step { identity, changes },
                     None => Entry::Changes(changes),
                 })?;
-                self.current_request.lock().unwrap_or_else(PoisonError::into_inner).has_logged_steps = true;
+                self.current_request.lock().has_logged_steps = true;
             }
             let (done, committed) = oneshot::channel();
             let mut out = ReplicaActions::default();

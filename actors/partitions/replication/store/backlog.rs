@@ -7,9 +7,10 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Age of the oldest change from which replicas acknowledge only what their disk has.
@@ -29,7 +30,7 @@ impl Backlog {
     /// A batch receives its first change.
     pub(super) fn begin_batch(&self) -> Unsynced {
         let since = Arc::new(Instant::now());
-        let mut batches = self.batches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut batches = self.batches.lock();
         batches.retain(|batch| batch.strong_count() > 0);
         batches.push_back(Arc::downgrade(&since));
         since
@@ -37,7 +38,7 @@ impl Backlog {
 
     /// Age of the oldest change that the disk lacks.
     pub(super) fn age(&self) -> Duration {
-        let batches = self.batches.lock().unwrap_or_else(PoisonError::into_inner);
+        let batches = self.batches.lock();
         batches.iter().find_map(Weak::upgrade).map_or(Duration::ZERO, |since| since.elapsed())
     }
 

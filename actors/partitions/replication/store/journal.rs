@@ -18,10 +18,11 @@ pub(super) mod segments;
 mod versions;
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::BytesMut;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 use tumen_core::cluster::disk_stalls::Writes;
 use tumen_core::ids::{Boot, PartitionId};
@@ -124,7 +125,7 @@ impl Journal {
     }
 
     fn lock(&self) -> MutexGuard<'_, JournalWriter> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 }
 

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::ids::PartitionId;
 
 use super::Disk;
@@ -65,14 +66,14 @@ impl NamedFiles {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(PartitionId, u64), Arc<Stored>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
 impl Disk {
     /// Queues a replica whose state must be written.
     pub(in super::super) fn queue_state_write(&self, replica: &Arc<LocalReplica>) {
-        self.state_queue.lock().unwrap_or_else(PoisonError::into_inner).push_back(Arc::clone(replica));
+        self.state_queue.lock().push_back(Arc::clone(replica));
         self.state_wake.notify_one();
     }
 
@@ -133,7 +134,7 @@ impl Replication {
     pub(in super::super) async fn run_state_writer(&self, disk: Arc<Disk>) {
         let mut running = FuturesUnordered::new();
         loop {
-            let next = disk.state_queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+            let next = disk.state_queue.lock().pop_front();
             let Some(replica) = next else {
                 tokio::select! {
                     biased;

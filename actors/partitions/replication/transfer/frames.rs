@@ -15,9 +15,10 @@
 //!  frame: Append 3, Append 7, Seal 9 ─▶ Acked 3 · Acked 7 · Sealed 9 ─ the last of them is on disk ─▶ sent together
 //! ```
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
@@ -210,7 +211,7 @@ impl ReplyFrame {
     }
 
     fn fill(&self, at: usize, reply: Reply<Bytes>) {
-        let mut guard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.0.lock();
         let Some(incomplete) = guard.as_mut() else { return };
         incomplete.replies[at] = Some(reply);
         incomplete.missing -= 1;

@@ -1,9 +1,10 @@
 //! The copies of tables that were interrupted, on both sides, so that the next transfer continues them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
@@ -75,7 +76,7 @@ impl KeptCopies {
     }
 
     fn lock(&self) -> MutexGuard<'_, Kept> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -9,10 +9,11 @@
 //! A lane delivers a frame or fails. So the queue knows whether an answer can still arrive, and nothing is repeated before.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::replication::Awaited;
@@ -127,7 +128,7 @@ impl PeerQueue {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut QueueState) -> T) -> T {
-        act(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.state.lock())
     }
 
     /// Queues one message.

@@ -7,7 +7,7 @@
 //!
 //! Only the state pauses. The log, its acknowledgements and the primary's workers continue.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::partitions::identity::LogPosition;
@@ -59,7 +59,7 @@ impl LocalReplica {
         // Older versions hash the whole state snapshot.
         let with_rows = if inner.kinds.has_streams() { WithRows::Resident } else { WithRows::All };
         drop(inner);
-        let state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = shared.lock();
         let (applied, bytes) = (state.applied(), state.snapshot_for_comparison(with_rows));
         let rows = (with_rows == WithRows::Resident).then(|| state.table().committed().without_resident());
         drop(state);

@@ -3,7 +3,6 @@
 mod locked;
 
 use std::collections::VecDeque;
-use std::sync::PoisonError;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -111,7 +110,7 @@ impl LocalReplica {
                 return Ok(machine);
             }
         }
-        let state = inner.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = inner.state.lock();
         let mut machine = state.fork(kind).map_err(|why| CallError::WorkerFailed(why.to_string()))?;
         let (replica_log, applied) = (primary.logic.own_replica(), state.applied().sequence);
         for sequence in applied + 1..=replica_log.last().sequence {
@@ -374,7 +373,7 @@ impl Inner {
     pub(super) fn handle_opened(&mut self) {
         self.apply_committed();
         let Role::Primary(primary) = &mut self.role else { return };
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         let replica_log = primary.logic.own_replica();
         let unapplied = (state.applied().sequence + 1..=replica_log.last().sequence).filter_map(|sequence| {
             let at = replica_log.entry(sequence)?;

@@ -2,7 +2,7 @@
 //! meanwhile. All of it may take long, and must run on a blocking thread.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use tumen_core::partitions::identity::LogPosition;
 
@@ -69,7 +69,7 @@ impl LocalReplica {
         let inner = self.lock();
         let shared = inner.state_error.is_none().then(|| Arc::clone(&inner.state))?;
         drop(inner);
-        let state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = shared.lock();
         state.is_table_complete().then(|| (state.applied(), state.table().committed().without_resident()))
     }
 
@@ -88,7 +88,7 @@ impl LocalReplica {
         }
         let shared = Arc::clone(&inner.state);
         drop(inner);
-        let written = write(&shared.lock().unwrap_or_else(PoisonError::into_inner));
+        let written = write(&shared.lock());
         self.with(out, |inner, _, _| {
             if let Err(why @ StateError::Unwritable(_)) = &written {
                 inner.state_error = Some(why.clone());
@@ -111,7 +111,7 @@ impl LocalReplica {
             let is_behind = inner.applied.sequence < inner.replica_log().commit_position().sequence;
             let shared = Arc::clone(&inner.state);
             drop(inner);
-            let state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let state = shared.lock();
             if !is_behind {
                 return Ok(state.export());
             }

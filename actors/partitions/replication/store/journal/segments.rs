@@ -12,8 +12,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
@@ -156,7 +156,7 @@ impl Journal {
 
     /// Waits until the disk has all records.
     pub(in super::super) fn sync(&self) -> io::Result<()> {
-        let _only_one = self.sync_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _only_one = self.sync_lock.lock();
         let mut writer = self.lock();
         writer.write()?;
         let JournalWriter { file, len, count, segments: Some(segments), .. } = &mut *writer else {

@@ -1,8 +1,7 @@
 //! Begins and finishes requests under one lock of the primary.
 
-use std::sync::MutexGuard;
-
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 use tumen_core::entities::EntityRecord;
 use tumen_core::partitions::entry::{Changes, Entry, KindIndex};
 use tumen_core::partitions::fence::Fence;
