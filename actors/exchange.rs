@@ -154,7 +154,8 @@ impl Exchange {
             }
         };
         self.shared.transport.serve(Service::Exchange, Arc::new(serve));
-        let (shared, known) = (Arc::downgrade(&self.shared), members.clone());
+        let shared = Arc::downgrade(&self.shared);
+        let known = members.clone();
         let listener = move |event| {
             let Some(exchange) = Self::upgrade(&shared) else { return };
             match event {
@@ -431,7 +432,8 @@ impl Exchange {
     }
 
     fn send_batch(&self, to: &NodeName, batch: &Batch) {
-        let (shared, id) = (Arc::downgrade(&self.shared), batch.id());
+        let shared = Arc::downgrade(&self.shared);
+        let id = batch.id();
         let node = to.clone();
         let encode = |buffer: &mut bytes::BytesMut| {
             batch.pieces().for_each(|piece| buffer.extend_from_slice(piece));

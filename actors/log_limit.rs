@@ -54,7 +54,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn each_address_has_one_line_at_a_time() {
         let limit = LogLimit::new(Duration::from_secs(10));
-        let (one, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
+        let one = IpAddr::from([10, 0, 0, 1]);
+        let other = IpAddr::from([10, 0, 0, 2]);
         assert_eq!([limit.admit(one), limit.admit(one), limit.admit(one)], [Some(0), None, None]);
         assert_eq!(limit.admit(other), Some(0));
         tokio::time::advance(Duration::from_secs(10)).await;

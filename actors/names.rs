@@ -156,7 +156,8 @@ impl Names {
         } = dependencies;
         // Deadlines of calls and pauses before restarts follow the application's time.
         let clock = clock.running();
-        let (actors, reclaims) = (LocalActors::default(), Arc::new(PendingReclaims::default()));
+        let actors = LocalActors::default();
+        let reclaims = Arc::new(PendingReclaims::default());
         let directories = DirectoryClient {
             me: me.clone(),
             table: table.clone(),

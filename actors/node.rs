@@ -511,7 +511,8 @@ impl Runtime {
         for session in sessions.iter().filter(|session| session.peer.node == *node) {
             self.parts.transport.disconnect(&session.peer);
         }
-        let (members, node) = (self.parts.members.clone(), node.clone());
+        let members = self.parts.members.clone();
+        let node = node.clone();
         self.parts.lifecycle.spawn_until_stopping(async move {
             tokio::time::sleep(NODE_DOWN_FOR).await;
             members.node_up(&node, None);
@@ -582,7 +583,9 @@ impl Runtime {
         }
         let unreadable = parts.runtime.replication.unreadable();
         if let Some((partition, why)) = unreadable.first_key_value() {
-            let (count, partition, why) = (unreadable.len(), *partition, why.clone());
+            let count = unreadable.len();
+            let partition = *partition;
+            let why = why.clone();
             return Err(NotReady::Unreadable { count, partition, why });
         }
         let progress = parts.runtime.progress.borrow().clone();

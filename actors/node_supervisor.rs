@@ -197,7 +197,8 @@ pub struct SupervisorSpec {
 impl SupervisorSpec {
     /// These children, in start order, with the default policy and deadlines.
     pub fn new(clock: Clock, children: Vec<ChildSpec>) -> Self {
-        let (start_within, stop_within) = (Duration::from_secs(30), Duration::from_secs(10));
+        let start_within = Duration::from_secs(30);
+        let stop_within = Duration::from_secs(10);
         Self { policy: RestartPolicy::default(), children, start_within, stop_within, clock }
     }
 }
@@ -355,7 +356,9 @@ impl NodeSupervisorState {
                 self.stop_children(&stop).await;
                 self.directive_count += 1;
                 self.restart_timer.take().inspect(AbortHandle::abort);
-                let (myself, directive, clock) = (myself.clone(), self.directive_count, self.spec.clock);
+                let myself = myself.clone();
+                let directive = self.directive_count;
+                let clock = self.spec.clock;
                 let timer = task::spawn(async move {
                     tokio::time::sleep(clock.until(at)).await;
                     // If the supervisor has ended, nothing needs to start.

@@ -49,7 +49,8 @@ mod tests {
     fn new_files_are_for_their_user_and_others_keep_their_mode() {
         let dir = tempfile::tempdir().unwrap();
         let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
-        let (inner, file) = (dir.path().join("a/b"), dir.path().join("a/b/file"));
+        let inner = dir.path().join("a/b");
+        let file = dir.path().join("a/b/file");
         create_dir_all(&inner).unwrap();
         drop(create(&file).unwrap());
         assert_eq!([mode(&dir.path().join("a")), mode(&inner), mode(&file)], [0o700, 0o700, 0o600]);

@@ -187,7 +187,8 @@ impl Backing {
 impl Store {
     /// Creates a store in memory, with a new store id.
     pub fn memory(node: &NodeName, clock: &Clock) -> Self {
-        let (boot, store_id) = (clock::new_boot(clock), clock::new_store_id(clock));
+        let boot = clock::new_boot(clock);
+        let store_id = clock::new_store_id(clock);
         let node = NodeRecord { format: FORMAT, node: node.clone(), store_id, boot, clean: false };
         Self::new(Backing::Memory(Arc::default()), node, PreviousExit::None, None, None)
     }
@@ -298,7 +299,8 @@ impl Store {
         // One batch, so that after a crash at this point the next start finds the same marks as this one.
         let batch = node_batch(&record).put(Space::Node, WRITTEN_KEY, Bytes::from_static(&[0; 8]));
         disk.write_blocking(&put_journal_position(boot, journal_position, batch))?;
-        let (simulated, voter) = (None, Arc::default());
+        let simulated = None;
+        let voter = Arc::default();
         Ok(Inner {
             backing: disk,
             simulated,
@@ -567,7 +569,8 @@ fn read_node(path: &Path, bytes: &[u8], node: &NodeName) -> Result<NodeRecord, S
         return Err(StoreError::Format { path: path.to_owned(), ours: newest, theirs: record.format });
     }
     if record.node != *node {
-        let (ours, theirs) = (node.clone(), record.node);
+        let ours = node.clone();
+        let theirs = record.node;
         return Err(StoreError::OtherNode { path: path.to_owned(), ours, theirs });
     }
     Ok(record)

@@ -230,7 +230,8 @@ impl Table {
             }
             return Ok(());
         }
-        let (mut writes, mut version) = (SmallVec::<[Write; 2]>::new(), rows.version());
+        let mut writes = SmallVec::<[Write; 2]>::new();
+        let mut version = rows.version();
         for (part, change) in changes {
             part.decode(change, &mut version, |write| writes.push(write)).ok_or(UNREADABLE)?;
         }
@@ -273,7 +274,8 @@ impl OverlayWriter {
             return;
         }
         let overlay = &mut self.0.lock().overlay;
-        let (mut writes, mut version) = (SmallVec::<[Write; 2]>::new(), overlay.version);
+        let mut writes = SmallVec::<[Write; 2]>::new();
+        let mut version = overlay.version;
         for (part, change) in changes {
             match record.filter(|record| std::ptr::eq(record.as_bytes(), change)) {
                 Some(record) => writes.push(Write::Entity(record.clone())),

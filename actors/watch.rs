@@ -257,9 +257,11 @@ mod tests {
 
     #[tokio::test]
     async fn receivers_wake_in_the_order_in_which_they_began_to_wait() {
-        let (sender, woken) = (Sender::new(false), Arc::new(Mutex::new(Vec::new())));
+        let sender = Sender::new(false);
+        let woken = Arc::new(Mutex::new(Vec::new()));
         let wait = |number| {
-            let (mut receiver, woken) = (sender.subscribe(), Arc::clone(&woken));
+            let mut receiver = sender.subscribe();
+            let woken = Arc::clone(&woken);
             tokio::spawn(async move {
                 receiver.changed().await.unwrap();
                 woken.lock().push(number);
@@ -274,7 +276,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn no_wakeup_is_lost_between_threads() {
-        let ((ping, mut pinged), (pong, mut ponged)) = (channel(0), channel(0));
+        let (ping, mut pinged) = channel(0);
+        let (pong, mut ponged) = channel(0);
         let answering = tokio::spawn(async move {
             while pinged.changed().await.is_ok() {
                 pong.send_replace(*pinged.borrow_and_update());

@@ -327,7 +327,8 @@ fn format_calls(figures: &calls::Figures) -> String {
         let rate = |rate: f64| format!("{:.0} k/s", rate / 1e3);
         table.add_row([what.to_owned(), format!("{rtt:.1} µs"), rate(few), rate(many)]);
     }
-    let (control, flood) = (&figures.control, &figures.flood);
+    let control = &figures.control;
+    let flood = &figures.flood;
     format!(
         "{table}\ncompared with the bare RPC: {:.2} times its calls at 1,024 at once, {:.2} at 64; {:.2} times its round trip\ncompared with ractor_cluster: {:.1} times its calls at 1,024 at once, {:.1} at 64\ncontrol lane: {:.2} ms, at most {:.2} ms, alone; {:.2} ms, at most {:.2} ms, during a copy of 1 GiB ({:.2} s)\nfrozen node: {} calls ended with Overloaded {}, Timeout {}, NotReady {}, others {}; {:.1} MB more memory\n{} rounds, {} threads per process",
         figures.ratio_to_raw_1024,
@@ -365,7 +366,8 @@ fn format_writes(figures: &write::Figures) -> String {
             "bare RPC",
         ]);
         for row in &figures.modes {
-            let (us, rate) = (|us: f64| format!("{us:.0} µs"), |rate: f64| format!("{:.1} k/s", rate / 1e3));
+            let us = |us: f64| format!("{us:.0} µs");
+            let rate = |rate: f64| format!("{:.1} k/s", rate / 1e3);
             table.add_row([
                 row.setting.to_string(),
                 us(row.p50_us_1),
@@ -393,7 +395,8 @@ fn format_writes(figures: &write::Figures) -> String {
                     .unwrap_or_default()
             };
             let rate = format!("{:.1} k/s", steady.per_s / 1e3);
-            let (name, count) = (steady.setting.to_string(), steady.writes.to_string());
+            let name = steady.setting.to_string();
+            let count = steady.writes.to_string();
             table.add_row([name, count, rate, at(10), at(50), at(100)]);
         }
     }

@@ -306,7 +306,8 @@ impl Demo {
         screen.print(&format!("killed {name}, the primary of {} partitions", keys.len()));
         let outages = probes.run(killed_at).unwrap_or_default();
         if let (Some(median), Some(worst)) = (outages.get(outages.len() / 2), outages.last()) {
-            let (median, worst) = (millis(*median), millis(*worst));
+            let median = millis(*median);
+            let worst = millis(*worst);
             summary.failover_ms = Some(median);
             summary.failover_worst_ms = Some(worst);
             summary.failover_keys = outages.len();

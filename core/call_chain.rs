@@ -105,8 +105,11 @@ impl CallChain {
 
     /// Removes what [`Self::wrap`] added from `body`. `None`: it is malformed.
     pub fn unwrap(body: &mut Bytes) -> Option<(MessageId, Self)> {
-        let (message, count) = (MessageId(body.try_get_u64_le().ok()?), body.try_get_u8().ok()?);
-        let (mut actors, mut trace, mut state) = (Vec::new(), None, String::new());
+        let message = MessageId(body.try_get_u64_le().ok()?);
+        let count = body.try_get_u8().ok()?;
+        let mut actors = Vec::new();
+        let mut trace = None;
+        let mut state = String::new();
         for _ in 0..count {
             let len = body.try_get_u32_le().ok()? as usize;
             let label = std::str::from_utf8(body.get(..len)?).ok()?;

@@ -251,7 +251,8 @@ impl Exchange {
             let former = self.topics.get(topic).and_then(|state| state.own_value.as_ref());
             let topics = self.retained.0 + usize::from(former.is_none());
             let bytes = self.retained.1 + body.len() - former.map_or(0, |(former, _)| former.body.len());
-            let (topics_max, bytes_max) = (self.config.retained_topics_max, self.config.retained_bytes_max);
+            let topics_max = self.config.retained_topics_max;
+            let bytes_max = self.config.retained_bytes_max;
             if topics > topics_max || bytes > bytes_max {
                 return Err(PublishError::Full { topics: topics_max, bytes: bytes_max });
             }

@@ -182,7 +182,8 @@ impl Partitioner {
             return Err(KeyError::OutOfRange { rank, low, high });
         }
         // The last partition whose first number is at most `rank`. The product needs at most 81 bits.
-        let (above, span) = (u128::from(rank - low) + 1, span(low, high));
+        let above = u128::from(rank - low) + 1;
+        let span = span(low, high);
         let index = (above * u128::from(partitions) - 1) / span;
         Ok(u32::try_from(index).unwrap_or(u32::MAX))
     }
@@ -287,7 +288,8 @@ impl FromStr for Partitioner {
         let (low, high) =
             text.strip_prefix("range:").and_then(|range| range.split_once("..")).ok_or_else(unknown)?;
         let bound = |text: &str| parse_rank(text.as_bytes()).map_err(|_| unknown());
-        let (low, high) = (bound(low)?, bound(high)?);
+        let low = bound(low)?;
+        let high = bound(high)?;
         if low > high {
             return Err(PartitionerError::Reversed { low, high });
         }
@@ -343,7 +345,8 @@ mod tests {
         {
             let range = Partitioner::Range { low, high };
             assert_eq!(range.validate(partitions), Ok(()));
-            let (mut next, mut sizes) = (Some(low), Vec::new());
+            let mut next = Some(low);
+            let mut sizes = Vec::new();
             for index in 0..partitions {
                 let (first, last) = range.range(index, partitions);
                 assert_eq!(Some(first), next);

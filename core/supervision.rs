@@ -258,7 +258,8 @@ impl Supervisor {
         }
         child.state = State::Pending;
         child.failures = child.failures.saturating_add(1);
-        let (name, failures) = (child.name.clone(), child.failures);
+        let name = child.name.clone();
+        let failures = child.failures;
         while self.restarts.front().is_some_and(|at| now.since(*at) >= self.policy.window) {
             self.restarts.pop_front();
         }
@@ -382,7 +383,8 @@ mod tests {
     fn each_wait_is_twice_the_last_up_to_the_longest_and_calm_forgives() {
         let policy = RestartPolicy { restarts_max: 100, ..RestartPolicy::default() };
         let mut supervisor = running(policy, &[Permanent]);
-        let (mut now, mut waits) = (at(0), Vec::new());
+        let mut now = at(0);
+        let mut waits = Vec::new();
         for _ in 0..9 {
             let Verdict::Restart { at, .. } = supervisor.handle_exit(now, ChildId(0), &failed()) else {
                 panic!()
@@ -463,7 +465,9 @@ mod tests {
         fn directives_keep_the_invariants(exits in proptest::collection::vec((0_usize..5, 0_u64..4000), 1..80)) {
             let policy = RestartPolicy { restarts_max: 4, window: Duration::from_secs(10), ..RestartPolicy::default() };
             let mut supervisor = running(policy, &[Permanent; 5]);
-            let (mut now, mut due, mut restarts) = (at(0), None, Vec::new());
+            let mut now = at(0);
+            let mut due = None;
+            let mut restarts = Vec::new();
             for (child, pause) in exits {
                 now += Duration::from_millis(pause);
                 if due.is_some_and(|due| due <= now) {

@@ -87,7 +87,8 @@ pub fn merge<R: Ord>(
     newer: impl Iterator<Item = R>,
     is_descending: bool,
 ) -> impl Iterator<Item = R> {
-    let (mut older, mut newer) = (older.peekable(), newer.peekable());
+    let mut older = older.peekable();
+    let mut newer = newer.peekable();
     std::iter::from_fn(move || {
         let order = match (older.peek(), newer.peek()) {
             (Some(old), Some(new)) if is_descending => new.cmp(old),

@@ -26,7 +26,8 @@ impl Cart {
         #[default(900)] hold_seconds: u32,
     ) -> Result<()> {
         // After a failover this handler may run again. That repeats the call, but not the message.
-        let (user, left) = (cx.key().to_owned(), cx.entity::<Stock>(&item).available().await?);
+        let user = cx.key().to_owned();
+        let left = cx.entity::<Stock>(&item).available().await?;
         left.checked_sub(count).ok_or_else(|| Error::rejected(format!("only {left} of {item} are left")))?;
         cx.send_to::<Stock>(item).take(user, count, hold_seconds)
     }
@@ -61,7 +62,8 @@ impl Stock {
     }
 
     fn take(&mut self, cx: &mut EntityContext<Self>, user: String, count: u64, hold: u32) -> Result<()> {
-        let (item, count) = (cx.key().to_owned(), count.min(self.left)); // Another cart may have been faster.
+        let item = cx.key().to_owned();
+        let count = count.min(self.left); // Another cart may have been faster.
         self.left -= count;
         cx.send_to::<Cart>(user).put(item, count, hold)
     }

@@ -70,7 +70,8 @@ async fn enter(
     Query(Resume { after }): Query<Resume>,
     upgrade: WebSocketUpgrade,
 ) -> Result<Response> {
-    let (room, after) = (node.entity::<Room>(room), after.parse().map_err(Error::rejected)?);
+    let room = node.entity::<Room>(room);
+    let after = after.parse().map_err(Error::rejected)?;
     Ok(upgrade.max_message_size(FRAME_LEN_MAX).on_upgrade(async move |socket| {
         talk(socket, room, after).await;
     }))

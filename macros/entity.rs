@@ -106,9 +106,11 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
         block.items.extend(parts.add(target, item, mistakes));
     }
     let Parts { entity_items, methods, returns, events } = parts;
-    let (on_returned, (events, events_route)) = (returns.expand(), events.expand(target, mistakes));
+    let on_returned = returns.expand();
+    let (events, events_route) = events.expand(target, mistakes);
     check_wire_names(&methods, mistakes);
-    let (Target { kind, ty, .. }, span) = (target, at(target.ty.span()));
+    let Target { kind, ty, .. } = target;
+    let span = at(target.ty.span());
     let messages = methods.iter().map(|method| method.message(target));
     let registrations = methods.iter().map(|method| method.registration(target));
     let calls = calls::expand(target, &methods);

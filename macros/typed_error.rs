@@ -37,7 +37,9 @@ fn expand_enum(name: Option<LitStr>, mut item: ItemEnum, mistakes: &mut Mistakes
         let others = paths.into_iter().flatten().filter_map(|path| mistakes.check(other_derive(path))?);
         item.attrs.insert(0, parse_quote!(#[derive(#(#others),*)]));
     }
-    let (mut texts, mut conversions, mut variants) = (Vec::new(), Vec::new(), Punctuated::new());
+    let mut texts = Vec::new();
+    let mut conversions = Vec::new();
+    let mut variants = Punctuated::new();
     for mut variant in std::mem::take(&mut item.variants) {
         if variant.ident == "Tumen" {
             mistakes.add(Error::new_spanned(
@@ -47,7 +49,8 @@ fn expand_enum(name: Option<LitStr>, mut item: ItemEnum, mistakes: &mut Mistakes
             continue;
         }
         let (text, status) = mistakes.check(options(&mut variant)).unwrap_or((None, DEFAULT_STATUS));
-        let (cfg, own) = (copy(&variant.attrs, "cfg"), &variant.ident);
+        let cfg = copy(&variant.attrs, "cfg");
+        let own = &variant.ident;
         let arm = display_arm(&variant, text);
         texts.push(quote!(#(#cfg)* #arm));
         conversions.push(quote!(#(#cfg)* #ident::#own { .. } => Self::typed(#name, #status, &error),));
@@ -138,7 +141,9 @@ fn options(variant: &mut Variant) -> Result<(Option<LitStr>, u16)> {
         if !input.fork().parse::<Ident>().is_ok_and(|name| name == "status") {
             return Err(input.error(USAGE));
         }
-        let (_, _, status): (Ident, Token![=], LitInt) = (input.parse()?, input.parse()?, input.parse()?);
+        let _: Ident = input.parse()?;
+        let _: Token![=] = input.parse()?;
+        let status: LitInt = input.parse()?;
         input.parse::<Option<Token![,]>>()?;
         match status.base10_parse() {
             Ok(number @ 400..=599) => Ok((text, number)),
@@ -169,7 +174,8 @@ fn display_arm(variant: &Variant, text: Option<LitStr>) -> TokenStream {
 
 /// Turns `{0}` into `{_0}`, the name of the variable.
 fn name_positions(text: &str) -> String {
-    let (mut named, mut is_open) = (String::new(), false);
+    let mut named = String::new();
+    let mut is_open = false;
     for letter in text.chars() {
         if is_open && letter.is_ascii_digit() {
             named.push('_');

@@ -32,7 +32,8 @@ tokio::task_local! {
 
 /// Writes one line.
 pub(crate) fn write_line(who: &str, from: &str, what: &str, result: &str) {
-    let (what, result) = (truncate(what), truncate(result));
+    let what = truncate(what);
+    let result = truncate(result);
     tracing::info!(target: "tumen::audit", who, from, what, result, "order");
 }
 

@@ -325,7 +325,8 @@ impl Config {
     /// # Errors
     /// All problems of the files together.
     pub(crate) fn read_secrets(&self, reading: Reading) -> Result<(FileSecrets, Vec<Warning>), ConfigErrors> {
-        let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+        let mut problems = Vec::new();
+        let mut warnings = Vec::new();
         let mut read = |name: &'static str, path: Option<&PathBuf>| {
             let path = path?;
             match secret_file::read(path) {
@@ -397,7 +398,8 @@ impl Config {
     /// Returns the three TLS files, if they are set. Only for the package `tumen-cli`; it may change in every version.
     #[doc(hidden)]
     pub fn tls_files(&self) -> Option<TlsFiles> {
-        let (ca, cert) = (self.tls_ca_file.clone()?, self.tls_cert_file.clone()?);
+        let ca = self.tls_ca_file.clone()?;
+        let cert = self.tls_cert_file.clone()?;
         Some(TlsFiles { ca, cert, key: self.tls_key_file.clone()? })
     }
 

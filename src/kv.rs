@@ -211,7 +211,8 @@ impl Kv {
 
 impl Kv {
     fn set(&mut self, key: Bytes, value: Value, cx: &mut Context<Self>) -> Result<Stored> {
-        let (former, row) = (self.values.get(&key)?, self.values.next_row(&key, &value));
+        let former = self.values.get(&key)?;
+        let row = self.values.next_row(&key, &value);
         let growth =
             row.as_bytes().len().saturating_sub(former.as_ref().map_or(0, |former| former.as_bytes().len()));
         if !self.values.has_room(growth) {
@@ -341,7 +342,8 @@ impl Query<Scan> for Kv {
         let mut page = Page::default();
         let mut room = PAGE_LEN_MAX;
         for row in self.values.after(after.as_deref()) {
-            let (key, value) = (row.key(), kept_in(&row).value);
+            let key = row.key();
+            let value = kept_in(&row).value;
             let len = key.len() + value.bytes.len() + value.content_type.len();
             if len > room && !page.entries.is_empty() {
                 page.more = true;
@@ -368,7 +370,8 @@ impl Handle<Delete> for Kv {
 
 impl Value {
     fn check(&self) -> Result<()> {
-        let (len, type_len) = (self.bytes.len(), self.content_type.len());
+        let len = self.bytes.len();
+        let type_len = self.content_type.len();
         if len > VALUE_LEN_MAX {
             return Err(Error::rejected(format!("the value has {len} bytes; the limit is {VALUE_LEN_MAX}")));
         }
@@ -448,7 +451,9 @@ mod tests {
         for text in ["c", "a", "d", "b", "e"] {
             kv.call(&Put { key: key(text), value: value.clone() }).await.unwrap();
         }
-        let (mut after, mut keys, mut pages) = (None, Vec::new(), 0);
+        let mut after = None;
+        let mut keys = Vec::new();
+        let mut pages = 0;
         loop {
             let page = kv.call(&Scan { after: after.clone() }).await.unwrap();
             keys.extend(page.entries.iter().map(|(key, _)| key.clone()));

@@ -269,7 +269,8 @@ impl Node {
         let mut after = None;
         loop {
             let page = self.scan(partition.id, after.clone()).await?;
-            let (first, position) = (after.is_none(), (page.epoch, page.sequence));
+            let first = after.is_none();
+            let position = (page.epoch, page.sequence);
             state.exact &= first || (state.epoch, state.sequence) == position;
             (state.epoch, state.sequence) = position;
             after = page.entries.last().map(|entry| entry.key.0.clone());
@@ -290,7 +291,9 @@ impl Node {
             value: Octets(bytes),
             content_type,
         });
-        let (Epoch(epoch), sequence, exact) = (page.epoch, page.sequence, !page.value.more);
+        let Epoch(epoch) = page.epoch;
+        let sequence = page.sequence;
+        let exact = !page.value.more;
         Ok(KvState { partition: partition.to_string(), epoch, sequence, exact, entries: entries.collect() })
     }
 
@@ -325,7 +328,8 @@ impl Node {
     /// # Errors
     /// A key has a value already, or a primary does not answer. Nothing changed.
     pub(crate) async fn refuse_existing(&self, entries: &[KvEntry]) -> Result<()> {
-        let (mut count, mut example) = (0_u64, None);
+        let mut count = 0_u64;
+        let mut example = None;
         for chunk in entries.chunks(CONCURRENCY) {
             let reads = chunk.iter().map(|entry| self.call(&entry.key.0, Get { key: entry.key.0.clone() }));
             for (entry, found) in chunk.iter().zip(join_all(reads).await) {

@@ -89,7 +89,9 @@ impl Meter {
     }
 
     fn memory_usage(&mut self, stored: &Stored) -> Option<MemoryUsage> {
-        let (states, logs, largest) = (stored.in_memory, stored.logs, stored.largest_in_memory);
+        let states = stored.in_memory;
+        let logs = stored.logs;
+        let largest = stored.largest_in_memory;
         let mut resident = None;
         if self.settings.measures_system {
             if self.measurements.is_multiple_of(LIMIT_READ_EVERY) {

@@ -17,7 +17,8 @@ pub(super) struct Directory {
 }
 
 pub(super) fn directory(path: &Path) -> Option<Directory> {
-    let (mut used, mut store) = (0, 0);
+    let mut used = 0;
+    let mut store = 0;
     for file in fs::read_dir(path).ok()?.flatten() {
         // A store grows by holes, so its length says little.
         let len = file.metadata().map_or(0, |found| found.blocks() * 512);

@@ -324,8 +324,8 @@ impl AssignmentCoordinator {
         epoch: Epoch,
     ) {
         let request = ClusterRequest::ReleaseLost { partition, epoch };
-        let (reply, myself) =
-            (self.environment.send_request(to.node.clone(), request, LOST_RELEASE_WITHIN), myself.clone());
+        let reply = self.environment.send_request(to.node.clone(), request, LOST_RELEASE_WITHIN);
+        let myself = myself.clone();
         task::spawn(async move {
             let answer = match reply.await {
                 Some(Ok(ClusterReply::LostReleased(answer))) => Some(answer),
@@ -336,7 +336,8 @@ impl AssignmentCoordinator {
     }
 
     fn probe(&self, myself: &ActorRef<AssignmentCoordinatorMsg>, node: NodeBoot, address: String) {
-        let (transport, myself) = (self.transport.clone(), myself.clone());
+        let transport = self.transport.clone();
+        let myself = myself.clone();
         task::spawn(async move {
             let probe = transport.probe(&address, PROBE_WITHIN).await;
             tracing::debug!(%node, %address, ?probe, "probed a member without a session");
@@ -742,7 +743,8 @@ fn log_proposal(command: &Command, before: Option<&Snapshot>) {
     }
     match command {
         Command::Publish { outline, .. } => {
-            let (version, members) = (outline.version(), changed_members(outline, before));
+            let version = outline.version();
+            let members = changed_members(outline, before);
             let reason = match (before, members.is_empty()) {
                 (None, _) => "first snapshot",
                 (Some(_), false) => "members changed",
@@ -765,7 +767,8 @@ fn log_proposal(command: &Command, before: Option<&Snapshot>) {
 
 /// Members whose boot or status changes, each with the new status.
 fn changed_members(outline: &ProposedSnapshot, before: Option<&Snapshot>) -> Vec<String> {
-    let (former, members) = (before.map_or(&[][..], |before| &before.members), outline.members());
+    let former = before.map_or(&[][..], |before| &before.members);
+    let members = outline.members();
     let differs =
         |member: &&Member| !former.iter().any(|was| was.id() == member.id() && was.status == member.status);
     let is_removed = |was: &&Member| !members.iter().any(|member| member.name() == was.name());

@@ -277,8 +277,10 @@ mod tests {
     const THERE: ClusterId = ClusterId(2);
 
     fn write(all: &mut Configuration, id: u64, key: &str) {
-        let (key, value) = (Key::new(key).unwrap(), Some(Json::new(&id.to_string()).unwrap()));
-        let (known, expected) = (all.version(), ExpectedVersion::Anything);
+        let key = Key::new(key).unwrap();
+        let value = Some(Json::new(&id.to_string()).unwrap());
+        let known = all.version();
+        let expected = ExpectedVersion::Anything;
         all.write(&Write { id, known, key, expected, value }).unwrap();
     }
 
@@ -288,7 +290,8 @@ mod tests {
 
     #[test]
     fn late_repeated_and_foreign_changes_have_no_effect() {
-        let (store, mut all) = (ConfigStore::default(), Configuration::default());
+        let store = ConfigStore::default();
+        let mut all = Configuration::default();
         assert_eq!((store.cluster(), store.version()), (None, ConfigVersion::ZERO));
         write(&mut all, 1, "a");
         let old = Arc::new(all.clone());
@@ -313,7 +316,8 @@ mod tests {
 
     #[test]
     fn a_read_returns_the_newest_value_of_its_own_store() {
-        let (one, other) = (ConfigStore::default(), ConfigStore::default());
+        let one = ConfigStore::default();
+        let other = ConfigStore::default();
         let mut all = Configuration::default();
         for id in 1..=100 {
             write(&mut all, id, "a");
@@ -333,7 +337,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_watch_goes_on_over_another_cluster() {
-        let (store, mut all) = (ConfigStore::default(), Configuration::default());
+        let store = ConfigStore::default();
+        let mut all = Configuration::default();
         let mut watch = store.watch("a".into());
         assert!(watch.try_next().is_empty());
         write(&mut all, 1, "a");

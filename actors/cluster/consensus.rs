@@ -205,7 +205,8 @@ impl ConsensusState {
         ];
         let election =
             Election::new(shared.clock.now(), store_id, shared.settings.timing(), clock::random_u64());
-        let (vote, membership) = (Vote::default(), Arc::default());
+        let vote = Vote::default();
+        let membership = Arc::default();
         self.running = Some(RunningRaft { raft, election, vote, membership, timer: None, _tasks: tasks });
         Ok(())
     }
@@ -296,7 +297,8 @@ impl ConsensusState {
             else {
                 continue;
             };
-            let (shared, myself) = (Arc::clone(&self.handle.shared), self.myself.clone());
+            let shared = Arc::clone(&self.handle.shared);
+            let myself = self.myself.clone();
             task::spawn(async move {
                 let voter = Life(voter);
                 let deadline = shared

@@ -91,8 +91,10 @@ struct Shared {
 impl Health {
     /// Creates the health of a node before its first check.
     pub fn new(me: NodeBoot, config: Config, clock: Clock, is_for_development: bool) -> Self {
-        let (monitor, last) = (Mutex::new(Monitor::new(config)), watch::Sender::default());
-        let (check_requested, certificate) = (Notify::new(), Mutex::default());
+        let monitor = Mutex::new(Monitor::new(config));
+        let last = watch::Sender::default();
+        let check_requested = Notify::new();
+        let certificate = Mutex::default();
         let disks = Mutex::default();
         Self {
             shared: Arc::new(Shared {
@@ -251,8 +253,10 @@ impl HealthMonitor {
                 (Some(display(node)), Some(*from), *to, reasons, None)
             }
         };
-        let (is_first, was) = (was.is_none(), was.map(display));
-        let (subject, reasons) = (if node.is_some() { "node" } else { "cluster" }, listed(raised));
+        let is_first = was.is_none();
+        let was = was.map(display);
+        let subject = if node.is_some() { "node" } else { "cluster" };
+        let reasons = listed(raised);
         match status {
             Some(Status::Critical) => {
                 tracing::error!(node, status = "critical", was, reasons, cleared, "{subject} health changed");

@@ -210,7 +210,8 @@ impl Membership {
 
     /// Passes packets and session events to the current instance of the actor.
     fn listen(&self, queued_packets: &Arc<AtomicUsize>) {
-        let (port, queued_packets) = (self.members.port.clone(), Arc::clone(queued_packets));
+        let port = self.members.port.clone();
+        let queued_packets = Arc::clone(queued_packets);
         let handler = move |session: &crate::transport::Session, packet: Bytes| {
             if queued_packets.fetch_add(1, Ordering::Relaxed) >= QUEUED_PACKETS_MAX {
                 queued_packets.fetch_sub(1, Ordering::Relaxed);
@@ -390,7 +391,9 @@ impl Membership {
     fn wake_at(&self, myself: &ActorRef<MembershipMsg>, state: &mut MembershipState, moment: Moment) {
         state.wake_timer.take().inspect(AbortHandle::abort);
         state.wake_count += 1;
-        let (myself, wake, wait) = (myself.clone(), state.wake_count, self.clock.until(moment));
+        let myself = myself.clone();
+        let wake = state.wake_count;
+        let wait = self.clock.until(moment);
         let waking = task::spawn(async move {
             upkeep::sleep(wait).await;
             // If the actor has ended, it needs no timer.
@@ -408,8 +411,9 @@ impl Membership {
             return self.dial_seeds(myself, state, Vec::new());
         };
         self.update_dialled(state);
-        let (myself, search, within) =
-            (myself.clone(), state.searches, seeds.refresh.max(Duration::from_secs(5)));
+        let myself = myself.clone();
+        let search = state.searches;
+        let within = seeds.refresh.max(Duration::from_secs(5));
         let looking = task::spawn(async move {
             // This is the user's code. If it panics or hangs, the next search calls it again.
             let discovery = std::panic::AssertUnwindSafe(async { discover().await }).catch_unwind();
@@ -440,7 +444,8 @@ impl Membership {
             self.members.sessions.up().is_empty() || seeds.still_alone.as_ref().is_some_and(|is| is());
         let wait = seeds.wait(alone.then_some(state.searches_alone));
         state.searches_alone = if alone { state.searches_alone.saturating_add(1) } else { 0 };
-        let (myself, search) = (myself.clone(), state.searches);
+        let myself = myself.clone();
+        let search = state.searches;
         let looking = task::spawn(async move {
             upkeep::sleep(wait).await;
             // If the actor has ended, there is no search to start.

@@ -241,7 +241,8 @@ impl PubSub {
             });
         };
         self.hub.transport.on_control(Channel::Topic, Arc::new(handler));
-        let (hub, members) = (self.hub.clone(), self.members.clone());
+        let hub = self.hub.clone();
+        let members = self.members.clone();
         let listener = move |event| match event {
             Event::SessionUp { peer, .. } => {
                 hub.update_topics(|topics| topics.handle_session_up(&peer.info.id));

@@ -43,8 +43,8 @@ struct LeftCluster {
 
 impl Default for Snapshots {
     fn default() -> Self {
-        let (newest, each) =
-            (Arc::new(watch::Sender::new(None)), broadcast::Sender::new(QUEUED_SNAPSHOTS_MAX));
+        let newest = Arc::new(watch::Sender::new(None));
+        let each = broadcast::Sender::new(QUEUED_SNAPSHOTS_MAX);
         Self { newest, each, left_clusters: Arc::default() }
     }
 }

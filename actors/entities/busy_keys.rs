@@ -126,7 +126,8 @@ impl BusyKeys {
         let windows = self.windows(now);
         let Some(begun) = windows.begun else { return Vec::new() };
         let time = now.duration_since(begun) + if windows.former.is_some() { WINDOW } else { Duration::ZERO };
-        let (mut counts, mut total) = (BTreeMap::<&str, u64>::new(), 0);
+        let mut counts = BTreeMap::<&str, u64>::new();
+        let mut total = 0;
         for counter in windows.present.iter().chain(windows.former.iter().flatten()) {
             *counts.entry(&counter.key).or_default() += counter.count - counter.inherited;
             total += counter.count;
@@ -136,7 +137,8 @@ impl BusyKeys {
     }
 
     fn add(&self, key: &str, weight: u32, now: Instant) {
-        let (mut windows, weight) = (self.windows(now), u64::from(weight));
+        let mut windows = self.windows(now);
+        let weight = u64::from(weight);
         windows.begun.get_or_insert(now);
         let counters = &mut windows.present;
         if let Some(counter) = counters.iter_mut().find(|counter| counter.key == key) {

@@ -35,8 +35,10 @@ pub(super) fn append(
 ) -> Result<(CollectionId, Bytes), TableError> {
     let random = || u128::from(random_u64()) << 64 | u128::from(random_u64());
     let collection = stored.and_then(collection_of).unwrap_or_else(|| new_collection(random()));
-    let (mut id, mut change) = (last_id(table, stored)?, ItemChanges::new(collection));
-    let (tag, former_last) = (random_u64() as u32, id.number());
+    let mut id = last_id(table, stored)?;
+    let mut change = ItemChanges::new(collection);
+    let tag = random_u64() as u32;
+    let former_last = id.number();
     for event in events {
         let start;
         (id, start) = id.next(tag);
@@ -74,7 +76,8 @@ pub(super) fn page(table: &Table, id: &str, after: Option<EventId>) -> Result<Ev
     };
     let next = table.item(collection, &EventId::key_of(after.number().saturating_add(1)))?;
     let follows = next.as_ref().and_then(StoredEvent::of).is_some_and(|next| next.previous == after);
-    let (key, mut len) = (EventId::key_of(after.number()), 0);
+    let key = EventId::key_of(after.number());
+    let mut len = 0;
     for row in
         table.items(collection, (if follows { Excluded(&key[..]) } else { Unbounded }, Unbounded), false)
     {

@@ -55,7 +55,8 @@ impl Pages {
         len_max: usize,
     ) -> Result<Option<(Vec<Bytes>, bool)>, CallError> {
         if from == self.last.0 + self.last.1.len() as u64 && !self.is_broken {
-            let (mut page, mut len) = (Vec::new(), 0);
+            let mut page = Vec::new();
+            let mut len = 0;
             while let Some(part) = self.parts.next_if(|_| len < len_max) {
                 let part = part.inspect_err(|_| self.is_broken = true)?;
                 len += part.len();
@@ -72,13 +73,15 @@ impl Pages {
 fn parts_of(table: &Table, record: &EntityRecord) -> (u64, impl Iterator<Item = Reply> + Send + use<>) {
     let record =
         if record.has_collections() { record.with_mark(clock::random_u64().max(1)) } else { record.clone() };
-    let (table, owner) = (table.clone(), record.clone());
+    let table = table.clone();
+    let owner = record.clone();
     let items = record.collections().collect::<Vec<_>>().into_iter().flat_map(move |id| {
         let mut items = table.items_and_gaps(id);
         let owner = owner.clone();
         let mut has_gap = false;
         std::iter::from_fn(move || {
-            let (mut rows, mut len) = (Vec::new(), 0);
+            let mut rows = Vec::new();
+            let mut len = 0;
             while len < PART_LEN {
                 match items.next() {
                     Some(Ok(Scanned::Gap(_))) => has_gap = true,
@@ -139,7 +142,8 @@ impl Exports {
     /// Answers an [`Export`]. It may wait for the disk.
     pub(super) fn handle(&self, now: Instant, table: &Table, body: &[u8]) -> Reply {
         let Export { only, after, len_max } = codec::decode_body(body).map_err(|_| malformed())?;
-        let (mut page, mut room) = (ExportPage::default(), PAGE_LEN_MAX.min(len_max as usize));
+        let mut page = ExportPage::default();
+        let mut room = PAGE_LEN_MAX.min(len_max as usize);
         if let Some((mark, read)) = after.within {
             let kept = self.lock().get(&mark).map(|(_, pages)| Arc::clone(pages));
             let parts = kept.as_ref().map(|it| it.lock().read(read, PAGE_LEN_MAX));
@@ -166,7 +170,8 @@ impl Exports {
                     continue;
                 }
             };
-            let (first, mut within) = (page.parts.len(), None);
+            let first = page.parts.len();
+            let mut within = None;
             if !record.has_collections() {
                 page.parts.push(Bytes::from_owner(record.clone()));
             } else if let Some((record, items)) = table.entity_with_items(record.id())? {

@@ -137,8 +137,10 @@ impl HandlerRun {
         if let Some(produced) =
             scope.post.produced.as_ref().filter(|it| !it.events.is_empty() && !scope.is_deleted)
         {
-            let (table, stored) = (scope.table.clone(), stored.clone());
-            let (events, kept) = (produced.events.clone(), produced.events_kept);
+            let table = scope.table.clone();
+            let stored = stored.clone();
+            let events = produced.events.clone();
+            let kept = produced.events_kept;
             let append = move |table: &Table| super::events::append(table, stored.as_ref(), &events, kept);
             appended = Some(Box::pin(table.fetch(append)).await?);
         }

@@ -175,8 +175,8 @@ impl EntityHost {
         if batch.iter().all(|delivery| delivery.message == QUERY && self.admit(delivery).is_ok()) {
             return self.handle_queries(batch, counters);
         }
-        let (mut reads, has_only_letters) =
-            (Vec::new(), batch.iter().all(|delivery| delivery.message == DELIVER));
+        let mut reads = Vec::new();
+        let has_only_letters = batch.iter().all(|delivery| delivery.message == DELIVER);
         let mut for_files = Vec::new();
         for (nth, mut delivery) in (1..).zip(batch) {
             if nth % BATCH_LEN == 0 || [RESTORE, WAITERS, ORDER, DROP_ALL].contains(&delivery.message) {
@@ -219,7 +219,8 @@ impl EntityHost {
 
     /// `None`: the answer may have to read files.
     fn handle_read(&self, delivery: &Delivery) -> Option<Reply> {
-        let (message, body) = (delivery.message, &delivery.body);
+        let message = delivery.message;
+        let body = &delivery.body;
         match message {
             BACKLOG => Some(self.backlog(body)),
             COUNT_RECEIVED => Some(self.count_received()),
@@ -242,7 +243,8 @@ impl EntityHost {
 
     /// Answers a batch that only has queries.
     fn handle_queries(&self, mut batch: Vec<Delivery>, mut counters: BatchCounters) {
-        let (replies, log) = (self.records.query_all(&batch), &self.services.log);
+        let replies = self.records.query_all(&batch);
+        let log = &self.services.log;
         if replies.iter().any(Option::is_none) {
             let mut is_answered = replies.iter().map(Option::is_some);
             let mut for_files: Vec<_> = batch.extract_if(.., |_| is_answered.next() == Some(false)).collect();
@@ -356,7 +358,8 @@ impl EntityHost {
         }
         let upkeep = self.correct_reminders().or(self.records.handle_time(self.now.0));
         self.services.log.flush();
-        let (now, mut letters) = (self.now.0, None);
+        let now = self.now.0;
+        let mut letters = None;
         if self.mail.is_active {
             let exchange;
             [exchange, letters] = self.send_letters();
@@ -501,8 +504,10 @@ impl EntityHost {
         if has_letter && is_turn_of_calls && self.begin_letter(place) {
             return;
         }
-        let (activation, now) = (&self.active[place], self.now.0);
-        let (timer, idle_in) = (activation.next_timer(), activation.idle_in(now));
+        let activation = &self.active[place];
+        let now = self.now.0;
+        let timer = activation.next_timer();
+        let idle_in = activation.idle_in(now);
         if activation.entity.is_none() && timer.is_none() {
             return self.remove(place);
         }

@@ -132,8 +132,10 @@ impl Mail {
     }
 
     pub(super) fn backlog(&self, table: &Table) -> Backlog {
-        let (outbox, inboxes) = (self.outbox.lock(), &self.inboxes);
-        let ((sent, sent_len), (accepted, accepted_len)) = (outbox.size(), inboxes.size());
+        let outbox = self.outbox.lock();
+        let inboxes = &self.inboxes;
+        let (sent, sent_len) = outbox.size();
+        let (accepted, accepted_len) = inboxes.size();
         let reader = table.read();
         let [delayed, dead] = [Tray::DELAYED, Tray::DEAD].map(|tray| reader.letter_count(tray) as u64);
         let is_delaying_full = reader.letters_len(Tray::DELAYED) >= DELAYED_LEN_MAX;

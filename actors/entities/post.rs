@@ -143,7 +143,8 @@ pub(super) fn seal(
             "{BACKLOG_FULL}: this partition has {DELAYED_LEN_MAX} bytes of delayed ones; nothing changed; retry later"
         )));
     }
-    let (since, trace) = (due.unwrap_or(now), &Letter::trace_text(trace));
+    let since = due.unwrap_or(now);
+    let trace = &Letter::trace_text(trace);
     Ok((due, Letter { to, from, message, name, since, trace, rejection: "", cause: "", body }.encode()))
 }
 

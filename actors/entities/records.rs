@@ -62,8 +62,8 @@ pub(super) struct EntryChanges<'a> {
 
 impl Records {
     pub(super) fn new(store: EntityStore, kind: KindId) -> Self {
-        let (unreadable, counts) =
-            (UnreadableEntities::new(store.kinds.clone(), &store.table), vec![0; store.kinds.0.len()]);
+        let unreadable = UnreadableEntities::new(store.kinds.clone(), &store.table);
+        let counts = vec![0; store.kinds.0.len()];
         let table = store.table.clone();
         let pause = || RECOUNT_AFTER.mul_f64(1.0 + (clock::random_u64() % 100) as f64 / 50.0);
         let recount_at = table.read().has_files().then(|| Instant::now() + pause());

@@ -89,7 +89,8 @@ impl EntityStore {
     }
 
     fn page(&self, scan: &Scan) -> Result<Page, TableError> {
-        let (mut page, mut len) = (Page::default(), 0);
+        let mut page = Page::default();
+        let mut len = 0;
         for record in self.table.entities(&scan.prefix, &scan.after) {
             let record = record?;
             page.more = len > PAGE_LEN_MAX.min(scan.len_max as usize);

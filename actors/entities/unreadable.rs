@@ -40,7 +40,8 @@ pub(super) struct UnreadableEntities {
 
 impl UnreadableEntities {
     pub(super) fn new(kinds: EntityKinds, table: &Table) -> Self {
-        let (reader, next_round) = (table.read(), Instant::now() + CHECK_EVERY);
+        let reader = table.read();
+        let next_round = Instant::now() + CHECK_EVERY;
         let unchecked = reader.entity_places().max(reader.has_files().into());
         Self { kinds, unchecked, unsaved: Vec::new(), after: None, next_round, found: Mutex::default() }
     }

@@ -36,7 +36,8 @@ fn main() -> Result<(), AnyError> {
     let args: Vec<String> = std::env::args().collect();
     let serving = args.get(1).is_some_and(|arg| arg == "serve");
     let number = |at: usize, default| args.get(at).and_then(|arg| arg.parse().ok()).unwrap_or(default);
-    let (rounds, threads) = (number(if serving { 9 } else { 1 }, 5), number(2, 2));
+    let rounds = number(if serving { 9 } else { 1 }, 5);
+    let threads = number(2, 2);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     if serving { runtime.block_on(serve()) } else { runtime.block_on(measure(rounds, threads)) }
 }
@@ -127,7 +128,9 @@ async fn measure(rounds: usize, threads: usize) -> Result<(), AnyError> {
     BufReader::new(output).read_line(&mut line)?;
     let mut words = line.split_whitespace();
     let mut word = || words.next().map(str::to_owned).ok_or("no address");
-    let (address, queued, locked) = (word()?, word()?, word()?);
+    let address = word()?;
+    let queued = word()?;
+    let locked = word()?;
 
     let (transport, _, _listener) = node("a").await?;
     let (up, is_up) = mpsc::unbounded_channel();
@@ -157,11 +160,14 @@ async fn measure(rounds: usize, threads: usize) -> Result<(), AnyError> {
                 async move { client.call(&BODY).await.map(drop) }
             }
         };
-        let (queued, locked) = (call(&queued), call(&locked));
+        let queued = call(&queued);
+        let locked = call(&locked);
         let lane = {
-            let (transport, b) = (transport.clone(), b.clone());
+            let transport = transport.clone();
+            let b = b.clone();
             move || {
-                let (transport, b) = (transport.clone(), b.clone());
+                let transport = transport.clone();
+                let b = b.clone();
                 async move {
                     let encode = |buffer: &mut BytesMut| buffer.put_slice(&BODY);
                     let reply =
@@ -242,7 +248,8 @@ impl Bench {
         F: Fn() -> C + Clone + Send + 'static,
         C: Future<Output = Option<()>> + Send,
     {
-        let (begun, cpu) = (Instant::now(), self.cpu());
+        let begun = Instant::now();
+        let cpu = self.cpu();
         let tasks: Vec<_> = (0..outstanding)
             .map(|_| {
                 let call = call.clone();
@@ -319,7 +326,8 @@ async fn control(transport: &Transport, b: &NodeName) -> Result<(), AnyError> {
             Ok::<Vec<f64>, AnyError>(times)
         };
         let (took, times) = tokio::join!(transfer, pings);
-        let (took, times) = (took?, times?);
+        let took = took?;
+        let times = times?;
         println!(
             "control round trip {}: p50 {:.3} ms, p99 {:.3} ms, max {:.3} ms of {} ({:.2} s)",
             if is_transferring { "beside a copy of 1 GiB" } else { "alone" },

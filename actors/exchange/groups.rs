@@ -41,7 +41,9 @@ impl Exchange {
             self.perform(inner, effects, deferred);
             if is_new {
                 let holder = ActorAddress { node: self.shared.transport.local().clone(), actor };
-                let (exchange, names, of) = (self.clone(), names.clone(), group.clone());
+                let exchange = self.clone();
+                let names = names.clone();
+                let of = group.clone();
                 // The task's own call of `leave` waits for the lock that is held here.
                 let watching = task::spawn_on(&self.shared.runtime, async move {
                     names.monitor(&holder).await;

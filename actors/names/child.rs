@@ -275,7 +275,8 @@ impl ChildActor {
             delivery.reply(Err(CallError::NotReady));
             return Ok(());
         }
-        let (message, body) = (delivery.message, delivery.take_body());
+        let message = delivery.message;
+        let body = delivery.take_body();
         let handler = call_chain::called_by(&delivery.callers, host.handle(message, body));
         match AssertUnwindSafe(handler).catch_unwind().await {
             // The value is taken first, and the lease is checked afterwards.

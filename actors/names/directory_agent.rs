@@ -127,7 +127,8 @@ impl DirectoryAgent {
         state: &mut DirectoryAgentState,
         effects: Vec<Effect>,
     ) {
-        let (mut changes, mut wake) = (Vec::new(), None);
+        let mut changes = Vec::new();
+        let mut wake = None;
         for effect in effects {
             match effect {
                 Effect::Commit(change) => {
@@ -248,7 +249,8 @@ impl Actor for DirectoryAgent {
     ) -> Result<Self::State, ActorProcessingErr> {
         let positions = self.context.table.positions(self.fence.partition);
         let mut positions = positions.ok_or("no such directory")?;
-        let (epoch, alarm) = (self.fence.epoch, Alarm::new(myself.clone(), || DirectoryAgentMsg::Wake));
+        let epoch = self.fence.epoch;
+        let alarm = Alarm::new(myself.clone(), || DirectoryAgentMsg::Wake);
         task::spawn(async move {
             // The opening entry of this epoch is in the table, so all entries before it are committed.
             if positions.wait_for(|known| known.epoch >= epoch).await.is_ok() {
@@ -358,7 +360,8 @@ mod tests {
             meta: vec![],
             events: vec![],
         };
-        let (queue, step) = (StepQueue::default(), Arc::new(step));
+        let queue = StepQueue::default();
+        let step = Arc::new(step);
         let forwarder = StepForwarder { agent: agent.clone(), queue: Arc::clone(&queue) };
         assert!((0..STEPS_MAX).all(|_| forwarder.forward(&step).is_continue()));
         assert!(forwarder.forward(&step).is_break());

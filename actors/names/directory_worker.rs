@@ -54,7 +54,8 @@ pub(crate) fn worker_kind(
     let context =
         DirectoryContext { table: table.clone(), lease_guard: lease_guard.clone(), conflict_handling };
     let make = move || -> Box<dyn StateMachine> {
-        let (directory, context) = (Directory::default(), context.clone());
+        let directory = Directory::default();
+        let context = context.clone();
         Box::new(DirectoryWorker { directory, context, table_feed: None })
     };
     WorkerKind {
@@ -160,7 +161,8 @@ impl StateMachine for DirectoryWorker {
 
     fn handle_committed(&mut self, position: LogPosition) {
         let Some(feed) = &mut self.table_feed else { return };
-        let (partition, previous) = (feed.partition, std::mem::replace(&mut feed.position, position));
+        let partition = feed.partition;
+        let previous = std::mem::replace(&mut feed.position, position);
         let applied = match feed.step.replace(empty_step()) {
             Some(step) => {
                 let step = Step { position, ..step };
@@ -174,7 +176,8 @@ impl StateMachine for DirectoryWorker {
     }
 
     fn fork(&self) -> Result<Box<dyn StateMachine>, String> {
-        let (directory, context) = (self.directory.clone(), self.context.clone());
+        let directory = self.directory.clone();
+        let context = self.context.clone();
         Ok(Box::new(Self { directory, context, table_feed: None }))
     }
 

@@ -102,7 +102,8 @@ impl DistributedSupervisor {
         on_applied: AppliedCallback,
         each_side_serves: bool,
     ) -> Self {
-        let (running_children, link) = (Mutex::default(), Arc::clone(&context.link));
+        let running_children = Mutex::default();
+        let link = Arc::clone(&context.link);
         let shared =
             Shared { running_children, kinds, actors, reclaims, link, context, on_applied, each_side_serves };
         Self { shared: Arc::new(shared) }
@@ -132,7 +133,8 @@ impl DistributedSupervisor {
         if self.may_serve(snapshot) {
             return (self.shared.on_applied)(snapshot);
         }
-        let (shared, snapshot) = (Arc::clone(&self.shared), Arc::clone(snapshot));
+        let shared = Arc::clone(&self.shared);
+        let snapshot = Arc::clone(snapshot);
         task::spawn(async move {
             shared.actors.wait_for_claims().await;
             (shared.on_applied)(&snapshot);
@@ -199,7 +201,8 @@ impl DistributedSupervisor {
                     self.shared.actors.remove(running.actor, reason);
                     // A child that just ended drops the message.
                     drop(running.child.cast(ChildMsg::Stop { moves }));
-                    let (id, myself) = (running.child.get_id(), myself.clone());
+                    let id = running.child.get_id();
+                    let myself = myself.clone();
                     task::spawn(async move {
                         // The child has this time twice: for its `stop` hook, and for the message that it is handling.
                         tokio::time::sleep(2 * STOP_WITHIN).await;
@@ -235,7 +238,8 @@ impl DistributedSupervisor {
         }
         drop(table);
         for (node, reports) in by_node {
-            let (mut batch, mut len) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut len = 0;
             for (directory, report) in reports {
                 len += len_of(&report);
                 // The data that many children hand over together may exceed the limit of one message, and such a
@@ -262,7 +266,8 @@ impl DistributedSupervisor {
         start_info: ChildStartInfo,
         factory: ChildFactory,
     ) {
-        let (mailbox_len, handover_data) = (Arc::new(AtomicUsize::new(0)), HandoverData::default());
+        let mailbox_len = Arc::new(AtomicUsize::new(0));
+        let handover_data = HandoverData::default();
         let start_error = Arc::new(Mutex::new(None));
         let child = ChildActor {
             name: start_info.name.clone(),

@@ -168,7 +168,8 @@ impl Messenger {
             Some(MessageRoute::Direct(in_flight, holder)) => self.send_one(name, in_flight, &holder, item),
             Some(MessageRoute::Queued(queue)) => self.enqueue(name, &queue, None, item),
             None if self.shared.reclaims.is_pending(name) => {
-                let (messenger, name) = (self.clone(), name.clone());
+                let messenger = self.clone();
+                let name = name.clone();
                 task::spawn_on(
                     &self.shared.runtime,
                     async move { messenger.resend(&name, vec![item]).await },
@@ -317,7 +318,8 @@ impl Messenger {
             return item.refuse(name, EnqueueError::Full, None);
         }
         let remaining = item.deadline.saturating_duration_since(Instant::now());
-        let (bytes, out_of_order) = (item.body.len(), item.idempotent);
+        let bytes = item.body.len();
+        let out_of_order = item.idempotent;
         let deadline = self.shared.clock.now() + remaining;
         match queue.enqueue(in_flight, QueuedMessage { bytes, deadline, out_of_order, item }) {
             EnqueueResult::Waits => {}
@@ -338,7 +340,8 @@ impl Messenger {
         if close_reason != Some(CloseReason::LeftCluster) {
             return items.into_iter().for_each(|item| item.refuse(name, EnqueueError::Closed, close_reason));
         }
-        let (messenger, name) = (self.clone(), name.clone());
+        let messenger = self.clone();
+        let name = name.clone();
         task::spawn_on(&self.shared.runtime, async move { messenger.resend(&name, items).await });
     }
 
@@ -377,8 +380,11 @@ impl Messenger {
     /// Sends a message, and passes the result to its sender.
     fn send_one(&self, name: &Name, in_flight: InFlight, holder: &ActorAddress, mut item: NameMessage) {
         item.end_waiting();
-        let (message, body, deadline) = (item.message, item.body.clone(), item.deadline);
-        let (messenger, name) = (self.clone(), name.clone());
+        let message = item.message;
+        let body = item.body.clone();
+        let deadline = item.deadline;
+        let messenger = self.clone();
+        let name = name.clone();
         self.send_actor(holder, message, body, deadline, move |reply| {
             let reply = match reply {
                 // Its sender knows that it waits, so it continues to wait.

@@ -168,7 +168,8 @@ mod tests {
     #[test]
     fn a_long_directory_is_sent_in_many_parts_and_assembled_completely() {
         let table = table(300, 60);
-        let (mut former, mut parts) = (None, 0);
+        let mut former = None;
+        let mut parts = 0;
         let (got, at) = loop {
             parts += 1;
             match next(&table, former.take()).unwrap() {
@@ -183,7 +184,8 @@ mod tests {
     #[test]
     fn writes_and_removals_during_a_download_are_applied() {
         let table = table(300, 40);
-        let (mut former, mut round) = (None, 0_usize);
+        let mut former = None;
+        let mut round = 0_usize;
         let (got, at) = loop {
             match next(&table, former.take()).unwrap() {
                 AssemblyResult::Incomplete(more) => former = Some(more),

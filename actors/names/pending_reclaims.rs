@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn a_name_is_pending_until_its_last_claim_ends_also_on_a_node_that_never_left_a_cluster() {
-        let (reclaims, name) = (PendingReclaims::default(), Name::new("billing").unwrap());
+        let reclaims = PendingReclaims::default();
+        let name = Name::new("billing").unwrap();
         reclaims.lock().add(&name);
         reclaims.lock().add(&name);
         reclaims.lock().remove(&name);

@@ -254,7 +254,8 @@ impl NameMessage {
         is_cast: bool,
         reply_to: oneshot::Sender<Result<Bytes, NameFailure>>,
     ) -> Self {
-        let (idempotent, last_error) = (options.idempotent, CallError::NotReady);
+        let idempotent = options.idempotent;
+        let last_error = CallError::NotReady;
         Self {
             message,
             body,

@@ -224,11 +224,13 @@ impl Reclaimer {
 
     /// Creates the request for the directory. `None`: there is nothing left to claim.
     fn build_request(&self, one: &ReclaimItem) -> Option<Request> {
-        let (name, value) = (one.name.clone(), one.value.clone());
+        let name = one.name.clone();
+        let value = one.value.clone();
         let holder = |actor| ActorAddress { node: self.me.clone(), actor };
         let transfer_request = |actor, spec| {
             let since = self.actors.since(&one.name, actor);
-            let (name, value) = (one.name.clone(), one.value.clone());
+            let name = one.name.clone();
+            let value = one.value.clone();
             Request::TransferClaim(request::TransferredClaim {
                 name,
                 holder: holder(actor),
@@ -345,7 +347,8 @@ impl Reclaimer {
         if self.each_side_serves && holder.is_none() {
             return;
         }
-        let (name, number) = (one.name.clone(), one.number);
+        let name = one.name.clone();
+        let number = one.number;
         self.table.publish(DirectoryEvent::Unregistered {
             name,
             number,

@@ -64,8 +64,9 @@ impl Registry {
         lease_guard: LeaseGuard,
         clock: Clock,
     ) -> Self {
-        let (port, monitored, runtime) =
-            (ActorPort::default(), DashMap::new(), tokio::runtime::Handle::current());
+        let port = ActorPort::default();
+        let monitored = DashMap::new();
+        let runtime = tokio::runtime::Handle::current();
         let shared = Shared { me, actors, directories, port, lease_guard, clock, monitored, runtime };
         Self { shared: Arc::new(shared) }
     }
@@ -118,7 +119,8 @@ impl Registry {
         if let Some(registry) = self.shared.port.current() {
             registry.get_cell().monitor(cell.clone());
         }
-        let (registry, cell) = (self.clone(), cell.clone());
+        let registry = self.clone();
+        let cell = cell.clone();
         task::spawn_on(&self.shared.runtime, async move {
             tokio::select! {
                 biased;

@@ -183,7 +183,8 @@ impl NameTable {
             let (name, entry) = shard.entries.get_key_value(name)?;
             let holder = entry.reachable_holder()?;
             let kind = entry.child().map(|child| child.spec.kind.clone());
-            let (number, value) = (entry.number, entry.value().clone());
+            let number = entry.number;
+            let value = entry.value().clone();
             Some(make(name, NameHolder { number, holder, kind, value }))
         })?
     }

@@ -102,7 +102,8 @@ impl Admission {
         loopback: Option<Loopback>,
         seeds: Vec<String>,
     ) -> Self {
-        let (seed_refusals, last_rival) = (Mutex::new(SeedRefusals::new(seeds)), Mutex::default());
+        let seed_refusals = Mutex::new(SeedRefusals::new(seeds));
+        let last_rival = Mutex::default();
         Self { clock, identity, founder, members_store, crash_detection, loopback, seed_refusals, last_rival }
     }
 

@@ -74,7 +74,8 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
             .map_err(|error| StartError::Store(error.to_string()))?,
         None => raft_node::open_store(settings.data_dir.as_deref(), &settings.name, &clock, if_damaged)?,
     };
-    let (budget, default) = (settings.capacity.budget(), replication::Config::default());
+    let budget = settings.capacity.budget();
+    let default = replication::Config::default();
     let config = replication::Config {
         // With files, a replica that is further behind receives the rows that changed.
         catch_up_bytes: match settings.storage() {
@@ -187,7 +188,8 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     let replica_reads = ReplicaReads::new(replication.clone(), snapshots.clone(), transport.clone());
     let applied_snapshot = AppliedSnapshot::default();
     let on_applied: AppliedCallback = {
-        let (applied_snapshot, keeper) = (applied_snapshot.clone(), ports.lease_keeper.clone());
+        let applied_snapshot = applied_snapshot.clone();
+        let keeper = ports.lease_keeper.clone();
         Arc::new(move |snapshot| applied_snapshot.record_applied(SnapshotConsumer::Names, snapshot, &keeper))
     };
     let names = Names::new(Dependencies {
@@ -368,12 +370,16 @@ fn services(kinds: &Kinds, children: &ChildKinds, node_flags: Vec<String>) -> Ve
 
 /// Starts the tasks that follow events beside the actors.
 fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports>) {
-    let (lifecycle, runtime) = (&parts.lifecycle, &parts.runtime);
-    let (snapshots, configuration) = (&parts.view.snapshots, &parts.configuration);
+    let lifecycle = &parts.lifecycle;
+    let runtime = &parts.runtime;
+    let snapshots = &parts.view.snapshots;
+    let configuration = &parts.configuration;
     runtime.replication.start(environment::in_sync_update_sender(parts), environment::epoch_releaser(parts));
     if let Some(file) = parts.admission.members_store.clone() {
-        let (me, loopback) = (parts.id.clone(), parts.admission.loopback);
-        let (snapshots, members) = (snapshots.clone(), parts.members.clone());
+        let me = parts.id.clone();
+        let loopback = parts.admission.loopback;
+        let snapshots = snapshots.clone();
+        let members = parts.members.clone();
         lifecycle.spawn_until_stopping(members_store::follow(file, me, loopback, snapshots, members));
     }
     lifecycle.spawn_until_stopping(Arc::clone(reports).report_lagging());
@@ -393,7 +399,8 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
         lifecycle.spawn_until_stopping(format_switch::repeat_on_other_sides(Arc::clone(parts)));
         lifecycle.spawn_until_stopping(runtime.names.clone().follow_conflicts());
     }
-    let (failing, replication) = (Arc::clone(lifecycle), runtime.replication.clone());
+    let failing = Arc::clone(lifecycle);
+    let replication = runtime.replication.clone();
     lifecycle.spawn_until_stopping(async move {
         let why = replication.disk_failed().await;
         failing.spawn_fail(format!("its replicas cannot be stored: {why}"));

@@ -45,7 +45,8 @@ pub(super) async fn measure(parts: Arc<NodeParts>, mut meter: Meter) {
     let mut published_tables = TableLens::new();
     let mut tables_due = upkeep::now();
     loop {
-        let (replication, begun) = (parts.runtime.replication.clone(), Instant::now());
+        let replication = parts.runtime.replication.clone();
+        let begun = Instant::now();
         let measuring = task::spawn_blocking(move || {
             let stored = replication.stored();
             (Usage { budgets: meter.measure(&stored), stored }, meter)
@@ -145,8 +146,10 @@ fn log_changes(former: &[Budget], present: &[Budget]) {
     for budget in present {
         let was =
             former.iter().find(|it| it.resource == budget.resource).map_or(Level::Enough, |it| it.level);
-        let (resource, advice) = (budget.resource.name(), budget.resource.advice());
-        let (room, limit) = (ByteSize(budget.room), ByteSize(budget.limit));
+        let resource = budget.resource.name();
+        let advice = budget.resource.advice();
+        let room = ByteSize(budget.room);
+        let limit = ByteSize(budget.limit);
         match (was, budget.level) {
             (Level::Enough | Level::Low, Level::Full) => {
                 tracing::error!(resource, %limit, "node is full, it stores no further data: {advice}");

@@ -134,7 +134,8 @@ impl ClusterConfig {
         identity: Arc<ClusterIdentity>,
         view: Arc<ClusterView>,
     ) -> Self {
-        let (me, store) = (identity.info.id.node.clone(), identity.client_writes.store.clone());
+        let me = identity.info.id.node.clone();
+        let store = identity.client_writes.store.clone();
         Self {
             me,
             clock,

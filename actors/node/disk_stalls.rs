@@ -29,8 +29,11 @@ const REPORT_LEN_MAX: usize = 64;
 
 /// Runs until the node stops. It belongs on the control threads, because a stalled disk can block the others.
 pub(super) async fn follow(parts: Arc<NodeParts>) {
-    let (mut watch, mut disks) = (DiskWatch::default(), StalledDisks::default());
-    let (mut own, mut published, mut avoided) = (None, None, BTreeSet::new());
+    let mut watch = DiskWatch::default();
+    let mut disks = StalledDisks::default();
+    let mut own = None;
+    let mut published = None;
+    let mut avoided = BTreeSet::new();
     let mut next_transfer = parts.clock.now();
     loop {
         upkeep::sleep(CHECK_EVERY).await;
@@ -54,7 +57,8 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
         if is_calm && !has_changed && avoided.is_empty() {
             continue;
         }
-        let (snapshot, voters) = (parts.view.snapshots.newest(), parts.view.voters(&parts.raft.consensus()));
+        let snapshot = parts.view.snapshots.newest();
+        let voters = parts.view.voters(&parts.raft.consensus());
         parts.view.health.report_disks(disks.reasons(snapshot.as_deref(), &voters));
         let Some(nodes) = disks.nodes_to_avoid(&voters) else { continue };
         if own == Some(Stall::Hung) && parts.clock.now() >= next_transfer {

@@ -36,7 +36,8 @@ struct Inner {
 impl KnownStage {
     /// This snapshot was applied, or found on the disk.
     pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
-        let (mut inner, stage) = (self.lock(), snapshot.switch_stage());
+        let mut inner = self.lock();
+        let stage = snapshot.switch_stage();
         match inner.newest.filter(|(cluster, ..)| *cluster == snapshot.cluster) {
             Some((_, version, _)) if version > snapshot.version => return,
             Some((.., before)) => inner.has_seen_switch |= stage > before,

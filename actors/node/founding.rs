@@ -126,7 +126,8 @@ pub(super) fn handle_greeting(parts: &Arc<NodeParts>, peer: &Greeting) {
                 ours = %ours.id, theirs = %theirs.id, node = %peer.info.id,
                 "met an older cluster of the same name: this node drops its own cluster, which has no clients, and joins"
             );
-            let (lifecycle, parts) = (Arc::clone(&parts.lifecycle), Arc::clone(parts));
+            let lifecycle = Arc::clone(&parts.lifecycle);
+            let parts = Arc::clone(parts);
             lifecycle.spawn(async move {
                 leave_cluster(&parts, ours.id).await;
                 if !parts.identity.each_side_serves() {
@@ -243,7 +244,8 @@ async fn transfer_states(parts: Arc<NodeParts>, states: Vec<(PartitionId, Kind, 
 
 /// Founds another cluster, if the one that this node met disappears before it admits this node.
 async fn refound_cluster(parts: Arc<NodeParts>) {
-    let (mut ticks, mut alone_since) = (tokio::time::interval(CHECK_EVERY), Instant::now());
+    let mut ticks = tokio::time::interval(CHECK_EVERY);
+    let mut alone_since = Instant::now();
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !parts.raft.belongs_to_cluster() {
         ticks.tick().await;

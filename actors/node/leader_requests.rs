@@ -76,7 +76,8 @@ impl LeaderRequests {
         within: Duration,
     ) -> Result<ClusterReply, LeaderRequestError> {
         let deadline = Instant::now() + within;
-        let (mut hint, mut attempt): (Option<NodeName>, u32) = (None, 0);
+        let mut hint: Option<NodeName> = None;
+        let mut attempt: u32 = 0;
         let cluster = self.view.snapshots.cluster();
         loop {
             if cluster.is_some() && self.view.snapshots.cluster() != cluster {

@@ -118,15 +118,18 @@ pub(super) async fn follow(
     snapshots: Snapshots,
     members: Members,
 ) {
-    let (mut snapshots, mut members) = (snapshots.subscribe(), members.subscribe());
+    let mut snapshots = snapshots.subscribe();
+    let mut members = members.subscribe();
     let mut written = None;
     loop {
-        let (snapshot, view) = (snapshots.borrow_and_update().clone(), members.borrow_and_update().clone());
+        let snapshot = snapshots.borrow_and_update().clone();
+        let view = members.borrow_and_update().clone();
         // The record of a removed node keeps the last members that it knew, so that it can return to them.
         if let Some(snapshot) = snapshot.filter(|snapshot| snapshot.names(&me)) {
             let now = others(&snapshot, &view, &me.node, loopback);
             if written.as_ref() != Some(&now) {
-                let (file, members) = (file.clone(), now.clone());
+                let file = file.clone();
+                let members = now.clone();
                 let done =
                     tokio::task::spawn_blocking(move || file.write(members).map_err(|why| (why, file.path)))
                         .await;
@@ -199,7 +202,8 @@ mod tests {
     fn data_is_gone_where_the_members_own_record_leads_to_no_file() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
-        let (me, other) = (file(dir.path(), "a", &[], None), file(dir.path(), "b", &[], Some(&data)));
+        let me = file(dir.path(), "a", &[], None);
+        let other = file(dir.path(), "b", &[], Some(&data));
         assert!(!me.is_data_gone(&member("b")), "nothing is known of it");
         other.write(vec![member("a")]).unwrap();
         assert!(me.is_data_gone(&member("b")));

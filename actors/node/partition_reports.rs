@@ -131,8 +131,8 @@ impl PartitionReports {
             }
             None => BTreeMap::new(),
         };
-        let (connectivity, lost) =
-            (self.view.connectivity.borrow().clone(), self.view.lost_partitions.current());
+        let connectivity = self.view.connectivity.borrow().clone();
+        let lost = self.view.lost_partitions.current();
         let leader = self.view.leader();
         let leader = match &snapshot {
             Some(snapshot) => connectivity.view(snapshot, &lost).leader(&self.id.node, leader),
@@ -203,7 +203,8 @@ impl PartitionReports {
 
     /// Reports this node's lost partitions, collects the reports of other nodes, and publishes changes as events.
     pub(super) async fn follow_lost(self: Arc<Self>) {
-        let (mut own, mut published) = (Vec::new(), BTreeMap::new());
+        let mut own = Vec::new();
+        let mut published = BTreeMap::new();
         let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
         loop {
             ticks.tick().await;
@@ -264,7 +265,8 @@ impl PartitionReports {
     /// Reports the unreadable replicas of this node, and passes the reports of all nodes to the coordinator. Also follows
     /// the unreadable entities and the sent messages.
     pub(super) async fn follow_unreadable(self: Arc<Self>, coordinator: ActorPort<AssignmentCoordinatorMsg>) {
-        let (mut own, mut reported) = (BTreeMap::new(), UnreadableReplicas::new());
+        let mut own = BTreeMap::new();
+        let mut reported = UnreadableReplicas::new();
         let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
         loop {
             ticks.tick().await;
@@ -399,8 +401,10 @@ mod tests {
 
     #[test]
     fn a_partition_that_is_lost_again_soon_was_not_found_in_between() {
-        let (at, partition) = (Moment::from_millis, PartitionId::user(3));
-        let (lost, none) = (LostPartitions::from([(partition, Epoch(2))]), LostPartitions::new());
+        let at = Moment::from_millis;
+        let partition = PartitionId::user(3);
+        let lost = LostPartitions::from([(partition, Epoch(2))]);
+        let none = LostPartitions::new();
         let mut published = BTreeMap::new();
         let events = loss_events(at(0), &lost, &mut published);
         assert!(matches!(events[..], [Event::PartitionLost { epoch: Epoch(2), .. }]), "{events:?}");

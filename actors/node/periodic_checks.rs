@@ -32,7 +32,8 @@ const AT_REST_AFTER: Duration = Duration::from_secs(30);
 /// Checks this node's contact until it stops. A stopping node ends its own lease and sessions, which is no outage.
 pub(super) async fn follow_connectivity(parts: Arc<NodeParts>) {
     let mut lease_watch = LeaseWatch::default();
-    let (mut link_reports, mut reported_at) = (LinkReports::new(parts.runtime.lease.config()), Moment::ZERO);
+    let mut link_reports = LinkReports::new(parts.runtime.lease.config());
+    let mut reported_at = Moment::ZERO;
     let mut ticks = upkeep::Ticks::every(CHECK_CONNECTIVITY_EVERY);
     while !parts.lifecycle.is_stopping() {
         ticks.tick().await;
@@ -73,7 +74,8 @@ fn receives_snapshots(parts: &NodeParts, snapshot: &Snapshot) -> bool {
 /// Checks those invariants that are not checked at each event, until the node stops.
 pub(super) async fn check_invariants(parts: Arc<NodeParts>, rebalance: RebalancePolicy) {
     let mut ticks = upkeep::Ticks::every(CHECK_INVARIANTS_EVERY);
-    let (mut known, mut since) = (Version::ZERO, Moment::ZERO);
+    let mut known = Version::ZERO;
+    let mut since = Moment::ZERO;
     loop {
         ticks.tick().await;
         parts

@@ -167,7 +167,8 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
         withdraw_announcements(parts);
     }
     if leadership.is_leader && leadership.first_entry_applied && !parts.runtime.lease_guard.is_leaving() {
-        let (cluster, leader) = (consensus.cluster(), parts.id.node.clone());
+        let cluster = consensus.cluster();
+        let leader = parts.id.node.clone();
         let frame = CoordinatorFrame::AnnounceLeader { cluster, leader, term: leadership.term };
         announce_to_all(&parts.transport, &frame);
         if let Some(snapshot) = parts.view.snapshots.newest() {
@@ -196,7 +197,8 @@ async fn follow_acks(coordinator: ActorPort<AssignmentCoordinatorMsg>, consensus
 async fn keep_voters(parts: Arc<NodeParts>, consensus: consensus::Handle) {
     let mut leadership = consensus.leadership();
     let mut snapshots = parts.view.snapshots.subscribe();
-    let (mut store_ids, mut refreshed_at) = (StoreIds::default(), parts.clock.now());
+    let mut store_ids = StoreIds::default();
+    let mut refreshed_at = parts.clock.now();
     let mut ticks = upkeep::Ticks::every(CHECK_VOTERS_EVERY);
     loop {
         if leadership
@@ -254,7 +256,8 @@ async fn keep_voters(parts: Arc<NodeParts>, consensus: consensus::Handle) {
 /// its store, and a leader's next message starts openraft again.
 async fn retire_when_not_voter(parts: Arc<NodeParts>, consensus: consensus::Handle) {
     let mut ticks = upkeep::Ticks::every(CHECK_VOTING_RIGHT_EVERY);
-    let (mut checks, mut last_message) = (0, consensus.last_leader_message());
+    let mut checks = 0;
+    let mut last_message = consensus.last_leader_message();
     loop {
         ticks.tick().await;
         let has_lost_vote = !has_voting_right(&parts.view, &parts.id.node, &consensus);
@@ -315,7 +318,8 @@ pub(super) fn announce_leadership_to(parts: &NodeParts, node: &NodeName) {
     if !leadership.first_entry_applied || parts.runtime.lease_guard.is_leaving() {
         return;
     }
-    let (cluster, term) = (parts.raft.consensus().cluster(), leadership.term);
+    let cluster = parts.raft.consensus().cluster();
+    let term = leadership.term;
     let leads = CoordinatorFrame::AnnounceLeader { cluster, leader: parts.id.node.clone(), term };
     let voters = parts.view.announced_voters(term);
     let voting = voters.map(|voters| CoordinatorFrame::AnnounceVoters { cluster, term, voters });

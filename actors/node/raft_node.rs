@@ -126,7 +126,8 @@ impl CurrentRaftNode {
         identity: Arc<ClusterIdentity>,
     ) -> Result<Self, StartError> {
         let node = RaftNode::start(&settings, store, &transport, clock, &identity).await?;
-        let (node, name) = (ArcSwap::from_pointee(node), identity.info.id.node.clone());
+        let node = ArcSwap::from_pointee(node);
+        let name = identity.info.id.node.clone();
         let recovery_lock = tokio::sync::Mutex::default();
         Ok(Self { node, name, clock, transport, identity, settings, data_dir, recovery_lock })
     }
@@ -200,7 +201,8 @@ impl CurrentRaftNode {
 
     /// Copies the file with this node's votes into `dir`, if there is one.
     pub(super) async fn copy_votes(&self, dir: &Path) -> Result<(), StoreError> {
-        let (store, dir) = (self.store(), dir.to_owned());
+        let store = self.store();
+        let dir = dir.to_owned();
         tokio::task::spawn_blocking(move || store.copy_to(&dir)).await.unwrap_or(Err(StoreError::Closed))
     }
 
@@ -284,7 +286,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn no_follower_reports_anything_after_the_stop() {
-        let (followers, reports) = (Followers::default(), Arc::new(AtomicUsize::new(0)));
+        let followers = Followers::default();
+        let reports = Arc::new(AtomicUsize::new(0));
         let report = Arc::clone(&reports);
         let task = followers.run(Box::pin(async move {
             loop {

@@ -342,7 +342,8 @@ fn begin_joining(parts: &Arc<NodeParts>, theirs: Lineage, version: Version) {
         aside = ?aside.as_deref().unwrap_or(Path::new("nowhere: this node has no --data-dir")),
         "cluster was recovered without this node, which sets its data aside and rejoins as a new node"
     );
-    let (lifecycle, parts) = (Arc::clone(&parts.lifecycle), Arc::clone(parts));
+    let lifecycle = Arc::clone(&parts.lifecycle);
+    let parts = Arc::clone(parts);
     lifecycle.spawn(async move {
         if let Some(aside) = &aside
             && let Err(why) = set_aside(&parts, aside).await
@@ -373,7 +374,8 @@ pub(super) fn join_rival(parts: &Arc<NodeParts>) -> bool {
     );
     parts.identity.client_writes.force_leaving();
     parts.view.forget_leader();
-    let (lifecycle, parts) = (Arc::clone(&parts.lifecycle), Arc::clone(parts));
+    let lifecycle = Arc::clone(&parts.lifecycle);
+    let parts = Arc::clone(parts);
     lifecycle.spawn(async move {
         if let Some(aside) = aside
             && let Err(why) = set_aside(&parts, &aside).await

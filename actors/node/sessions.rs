@@ -35,7 +35,8 @@ pub(super) fn register_handlers(parts: &Arc<NodeParts>) {
     });
     parts.members.sessions().subscribe("node", listener);
     parts.members.sessions().follow(transport);
-    let (ports, weak_parts) = (parts.runtime.ports.clone(), Arc::downgrade(parts));
+    let ports = parts.runtime.ports.clone();
+    let weak_parts = Arc::downgrade(parts);
     transport.on_control(
         Channel::Lease,
         Arc::new(move |session, body| {

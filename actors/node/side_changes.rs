@@ -103,7 +103,8 @@ pub(super) fn handle_evicted(parts: &Arc<NodeParts>, snapshot: &Arc<Snapshot>) {
         node = %parts.id, cluster = %snapshot.cluster, version = %snapshot.version,
         "other nodes removed this node as unreachable, rejoining with the present names and states"
     );
-    let (parts, version) = (Arc::clone(parts), snapshot.version);
+    let parts = Arc::clone(parts);
+    let version = snapshot.version;
     if let Some(cluster) = begin_moving(&parts, ours) {
         let lifecycle = Arc::clone(&parts.lifecycle);
         lifecycle.spawn(async move {
@@ -134,7 +135,8 @@ fn begin_moving(parts: &NodeParts, to: ClusterSummary) -> Option<ClusterId> {
 /// Founds a cluster for this node's side: the next generation of the cluster that it is cut off from.
 async fn found_side(parts: &Arc<NodeParts>) {
     let Some(ours) = parts.identity.cluster_summary() else { return };
-    let (id, founded_at) = (ClusterId(clock::random_u64()), parts.clock.unix());
+    let id = ClusterId(clock::random_u64());
+    let founded_at = parts.clock.unix();
     let generation = sides::next_generation(ours.generation, id);
     let side = ClusterSummary {
         id,
@@ -169,8 +171,10 @@ async fn found_side(parts: &Arc<NodeParts>) {
 
 /// Checks this node's side periodically, for as long as the node runs.
 pub(super) async fn follow(parts: Arc<NodeParts>) {
-    let (mut side_monitor, mut pending_losses) = (SideMonitor::default(), PendingLosses::default());
-    let (mut announced, mut checks) = (None, 0_u32);
+    let mut side_monitor = SideMonitor::default();
+    let mut pending_losses = PendingLosses::default();
+    let mut announced = None;
+    let mut checks = 0_u32;
     let mut ticks = upkeep::Ticks::every(Duration::from_millis(CHECK_EVERY_MS));
     loop {
         ticks.tick().await;

@@ -163,12 +163,14 @@ async fn hand_over_children(names: &Names) {
 /// If a leader left as the only voter, there would be no quorum until it returned.
 async fn hand_over_vote(parts: &NodeParts) {
     let consensus = parts.raft.consensus();
-    let (mut metrics, mut snapshots) = (consensus.metrics(), parts.view.snapshots.subscribe());
+    let mut metrics = consensus.metrics();
+    let mut snapshots = parts.view.snapshots.subscribe();
     let mut store_ids = StoreIds::default();
     loop {
         let current = metrics.borrow_and_update().clone();
         let snapshot = snapshots.borrow_and_update().clone();
-        let (name, store_id) = (&parts.id.node, consensus.store_id());
+        let name = &parts.id.node;
+        let store_id = consensus.store_id();
         // Raft does not inform a node that loses its voting right about the end of the change. The leader does.
         let is_excluded = parts.view.is_excluded_from_voters(name, &current);
         let no_longer_votes =

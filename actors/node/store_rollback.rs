@@ -120,7 +120,9 @@ impl RollbackDetector {
     /// Announces the marks of this node's stores, and remembers those that other nodes announce.
     pub(super) async fn follow(self: Arc<Self>) {
         let mut announcements = self.hub.subscribe(&topic(), WAITING_MAX);
-        let (mut last, mut saved, mut is_new) = (MarksAnnouncement::default(), Instant::now(), false);
+        let mut last = MarksAnnouncement::default();
+        let mut saved = Instant::now();
+        let mut is_new = false;
         let mut next = upkeep::now();
         loop {
             tokio::select! {
@@ -207,7 +209,8 @@ impl RollbackDetector {
         }
         self.replication.distrust();
         self.lifecycle.close_workers();
-        let (detector, peer) = (Arc::clone(self), peer.info.id.clone());
+        let detector = Arc::clone(self);
+        let peer = peer.info.id.clone();
         // On a separate task, because stopping the node ends the tasks that it tracks.
         task::spawn(async move {
             tracing::warn!(

@@ -47,10 +47,13 @@ pub(super) async fn start(
     actors: ActorSettings,
 ) -> Result<NodeSupervisor, StartError> {
     let actors = Arc::new(actors);
-    let (control, application) = (parts.transport.control_runtime(), Handle::current());
+    let control = parts.transport.control_runtime();
+    let application = Handle::current();
     macro_rules! child {
         ($name:literal, $start:ident, $runtime:ident) => {{
-            let (parts, actors, runtime) = (Arc::clone(parts), Arc::clone(&actors), $runtime.clone());
+            let parts = Arc::clone(parts);
+            let actors = Arc::clone(&actors);
+            let runtime = $runtime.clone();
             ChildSpec::new($name, move |supervisor| {
                 task::in_runtime(runtime.clone(), $start(Arc::clone(&parts), Arc::clone(&actors), supervisor))
             })
@@ -67,7 +70,8 @@ pub(super) async fn start(
         child!("DistributedSupervisor", start_distributed_supervisor, application),
         child!("HealthMonitor", start_health_monitor, application),
     ];
-    let (stop_within, parent) = (parts.lifecycle.stop_within, actors.supervisor.clone());
+    let stop_within = parts.lifecycle.stop_within;
+    let parent = actors.supervisor.clone();
     NodeSupervisor::start_under(
         parent,
         SupervisorSpec { stop_within, ..SupervisorSpec::new(parts.clock, children) },
@@ -90,8 +94,9 @@ async fn start_lease_keeper(
             snapshot_distribution::catch_up(&parts, version);
         }
     });
-    let (lease, lease_guard, transport) =
-        (parts.runtime.lease.clone(), parts.runtime.lease_guard.clone(), parts.transport.clone());
+    let lease = parts.runtime.lease.clone();
+    let lease_guard = parts.runtime.lease_guard.clone();
+    let transport = parts.transport.clone();
     let weak_parts = Arc::downgrade(&parts);
     let stopping: Arc<dyn Fn() -> bool + Send + Sync> =
         Arc::new(move || weak_parts.upgrade().is_none_or(|parts| parts.lifecycle.is_stopping()));
@@ -116,7 +121,8 @@ async fn start_membership(
     actors: Arc<ActorSettings>,
     supervisor: ActorCell,
 ) -> StartResult {
-    let (config, transport) = (actors.membership.clone(), parts.transport.clone());
+    let config = actors.membership.clone();
+    let transport = parts.transport.clone();
     let membership = Membership::new(config, parts.members.clone(), transport, parts.clock)?;
     let (membership, _) = Membership::spawn_linked(None, membership, (), supervisor).await?;
     Ok(membership.get_cell())
@@ -133,7 +139,8 @@ async fn start_coordinator(
     actors: Arc<ActorSettings>,
     supervisor: ActorCell,
 ) -> StartResult {
-    let (info, config) = (parts.identity.info.clone(), actors.coordinator.clone());
+    let info = parts.identity.info.clone();
+    let config = actors.coordinator.clone();
     let strategies = Arc::clone(&actors.strategies);
     let coordinator_factory = Arc::new(move || Coordinator::new(info.clone(), config.clone(), strategies()));
     let environment = Arc::new(NodeEnvironment::new(&parts));
@@ -162,13 +169,12 @@ async fn start_manager(
     actors: Arc<ActorSettings>,
     supervisor: ActorCell,
 ) -> StartResult {
-    let (id, kinds) = (parts.id.clone(), actors.kinds.clone());
+    let id = parts.id.clone();
+    let kinds = actors.kinds.clone();
     let environment = Arc::new(NodeEnvironment::new(&parts));
-    let (worker_table, lease_guard, progress) = (
-        parts.runtime.worker_table.clone(),
-        parts.runtime.lease_guard.clone(),
-        parts.runtime.progress.clone(),
-    );
+    let worker_table = parts.runtime.worker_table.clone();
+    let lease_guard = parts.runtime.lease_guard.clone();
+    let progress = parts.runtime.progress.clone();
     let manager = PartitionManager::new(
         id,
         kinds,
@@ -226,7 +232,8 @@ async fn start_health_monitor(
     actors: Arc<ActorSettings>,
     supervisor: ActorCell,
 ) -> StartResult {
-    let (here, there) = (Arc::downgrade(&parts), Arc::downgrade(&parts));
+    let here = Arc::downgrade(&parts);
+    let there = Arc::downgrade(&parts);
     let source: HealthSource = Arc::new(move || {
         let is_stopping = here.upgrade()?.lifecycle.is_stopping();
         (!is_stopping).then(|| actors.reports.collect_health())

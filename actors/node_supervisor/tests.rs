@@ -222,9 +222,11 @@ async fn a_start_that_fails_stops_what_had_been_started() {
 async fn a_restart_that_fails_is_tried_again_after_a_longer_wait() {
     let diary = Diary::default();
     let tries = Arc::new(Mutex::new(0));
-    let (written, counted) = (diary.clone(), Arc::clone(&tries));
+    let written = diary.clone();
+    let counted = Arc::clone(&tries);
     let moody = ChildSpec::new("moody", move |supervisor| {
-        let (diary, tries) = (written.clone(), Arc::clone(&counted));
+        let diary = written.clone();
+        let tries = Arc::clone(&counted);
         async move {
             let mine = {
                 let mut tries = tries.lock();

@@ -114,7 +114,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_burst_is_sampled_and_hides_no_slow_call_and_no_failure() {
-        let (durations, begin) = (CallDurations::default(), || Deadline::after(Duration::from_secs(60)));
+        let durations = CallDurations::default();
+        let begin = || Deadline::after(Duration::from_secs(60));
         let slow = begin();
         tokio::time::advance(Duration::from_secs(20)).await;
         (0..1000).for_each(|_| durations.record_ended(Outcome::Ok, begin()));

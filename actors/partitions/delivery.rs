@@ -364,6 +364,7 @@ pub(crate) fn decode(mut bytes: Bytes) -> AttemptOutcome {
 }
 
 fn decode_with_position(mut body: Bytes) -> Option<AttemptOutcome> {
-    let (epoch, sequence) = (body.try_get_u64_le().ok()?, body.try_get_u64_le().ok()?);
+    let epoch = body.try_get_u64_le().ok()?;
+    let sequence = body.try_get_u64_le().ok()?;
     Some(AttemptOutcome::ReplyWithPosition { body, position: LogPosition::new(Epoch(epoch), sequence) })
 }

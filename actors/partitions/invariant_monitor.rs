@@ -181,7 +181,9 @@ mod tests {
 
     #[test]
     fn serving_is_checked_only_within_a_cluster_and_counts_always() {
-        let (me, mut cluster, mut invariants) = (boot("a"), None, InvariantChecker::new());
+        let me = boot("a");
+        let mut cluster = None;
+        let mut invariants = InvariantChecker::new();
         let fence = Fence { generation: Generation(0), partition: PartitionId::user(0), epoch: Epoch(1) };
         check_observation(&me, &mut cluster, &mut invariants, Observation::Serving(fence, boot("a")));
         check_observation(&me, &mut cluster, &mut invariants, Observation::Serving(fence, boot("b")));

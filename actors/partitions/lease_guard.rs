@@ -186,7 +186,8 @@ impl LeaseGuard {
     /// Another primary can have changed it since the end of the lease at the earliest. `None`: this node never had a
     /// lease in its cluster, or has released it.
     pub fn age_of(&self, read_at: Moment) -> Option<Duration> {
-        let (now, lease_end) = (self.now(), self.lease_end());
+        let now = self.now();
+        let lease_end = self.lease_end();
         if now < lease_end {
             return Some(Duration::ZERO);
         }
@@ -210,7 +211,8 @@ mod tests {
         let clock = Clock::tokio();
         let me = NodeBoot::new(NodeName::new("a").unwrap(), Boot(1));
         let guard = LeaseGuard::closed(clock, ServingLog::new(me, clock));
-        let (second, start) = (Duration::from_secs(1), guard.now());
+        let second = Duration::from_secs(1);
+        let start = guard.now();
         assert_eq!(guard.age_of(start), None, "somebody else may be primary");
         guard.set_lease_end(start + 2 * second);
         tokio::time::advance(second).await;

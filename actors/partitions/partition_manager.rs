@@ -303,7 +303,8 @@ impl PartitionManager {
             Some(running) => (running.restart_wait, running.named_at),
             None => (RESTART_WAIT, Promotions::is_promotion(epoch).then_some(state.snapshot_received_at)),
         };
-        let (slot, started_at) = (Some(slot), Instant::now());
+        let slot = Some(slot);
+        let started_at = Instant::now();
         let has_log = self.replication.has_log(&snapshot, partition);
         let running = RunningPartition {
             epoch,
@@ -327,7 +328,8 @@ impl PartitionManager {
         info: WorkerInfo,
         waiting: Arc<AtomicUsize>,
     ) -> Result<(ActorRef<PartitionWorkerMsg>, WorkerStart), SpawnErr> {
-        let (lease_guard, replication) = (self.lease_guard.clone(), self.replication.clone());
+        let lease_guard = self.lease_guard.clone();
+        let replication = self.replication.clone();
         if kind.runs_entities() {
             let worker =
                 EntityWorker { waiting, lease_guard, replication, router: self.router.clone(), kind_index };
@@ -364,8 +366,9 @@ impl PartitionManager {
         }
         state.failing.remove(&partition);
         self.replication.stop_opening(partition, epoch);
-        let (myself, replication, worker_table) =
-            (myself.clone(), self.replication.clone(), self.worker_table.clone());
+        let myself = myself.clone();
+        let replication = self.replication.clone();
+        let worker_table = self.worker_table.clone();
         let counters = self.worker_table.request_counters().of_partition(partition);
         counters.handle_handover_begun(epoch);
         task::spawn(async move {

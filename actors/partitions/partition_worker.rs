@@ -307,7 +307,8 @@ impl PartitionWorker {
         batch: Vec<Delivery>,
         context: &mut BatchContext,
     ) -> Result<(), String> {
-        let (mut batch, mut result) = (batch.into_iter(), Ok(()));
+        let mut batch = batch.into_iter();
+        let mut result = Ok(());
         while result.is_ok()
             && let Some(mut delivery) = batch.next()
         {

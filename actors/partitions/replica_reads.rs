@@ -117,7 +117,8 @@ impl ReplicaReads {
         let Some(table) = self.replication.table_with_files(partition) else {
             return self.read_now(partition, message, body);
         };
-        let (this, asked_at) = (self.clone(), Instant::now());
+        let this = self.clone();
+        let asked_at = Instant::now();
         let reply = table.run(move |_| this.read_now(partition, message, body)).await?;
         // The data aged until this task continued.
         Ok(ReplicaReply { age: reply.age + asked_at.elapsed(), ..reply })
@@ -130,7 +131,8 @@ impl ReplicaReads {
         body: Bytes,
     ) -> Result<ReplicaReply, CallError> {
         let (reply, position, age) = self.replication.query(partition, message, body);
-        let (body, age) = (reply?, age.ok_or(CallError::NotReady)?);
+        let body = reply?;
+        let age = age.ok_or(CallError::NotReady)?;
         Ok(ReplicaReply { body, position, age })
     }
 

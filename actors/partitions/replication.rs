@@ -107,7 +107,8 @@ impl Replication {
         loaded: LoadedReplicas,
     ) -> Self {
         let LoadedReplicas { disk, replicas, cluster, replicated_kinds, budget } = loaded;
-        let (owner, has_disk) = ((me.clone(), clock), disk.is_some());
+        let owner = (me.clone(), clock);
+        let has_disk = disk.is_some();
         let shared = Shared {
             transfers: Transfers::new(clock.now(), me.clone(), pace),
             me,
@@ -158,18 +159,22 @@ impl Replication {
         let reclaiming = self.clone();
         task::spawn(async move { reclaiming.run_reclaiming().await });
         if let Some(disk) = &self.shared.disk {
-            let (writing, to) = (self.clone(), Arc::clone(disk));
+            let writing = self.clone();
+            let to = Arc::clone(disk);
             task::spawn(async move { writing.run_disk_writer(to).await });
-            let (trimming, of) = (self.clone(), Arc::clone(disk));
+            let trimming = self.clone();
+            let of = Arc::clone(disk);
             task::spawn(async move { trimming.run_trimming(of).await });
-            let (checkpoints, of) = (self.clone(), Arc::clone(disk));
+            let checkpoints = self.clone();
+            let of = Arc::clone(disk);
             task::spawn(
                 stopping
                     .clone()
                     .run_until_cancelled_owned(async move { checkpoints.run_checkpoints(of).await }),
             );
             for len_max in [store::SMALL_MERGE_LEN, u64::MAX] {
-                let (merges, of) = (self.clone(), Arc::clone(disk));
+                let merges = self.clone();
+                let of = Arc::clone(disk);
                 let merging = async move { merges.run_merges(of, len_max).await };
                 task::spawn(stopping.clone().run_until_cancelled_owned(merging));
             }
@@ -177,7 +182,8 @@ impl Replication {
             task::spawn(
                 stopping.clone().run_until_cancelled_owned(async move { repairs.run_repairs().await }),
             );
-            let (states, to) = (self.clone(), Arc::clone(disk));
+            let states = self.clone();
+            let to = Arc::clone(disk);
             task::spawn(stopping.run_until_cancelled_owned(async move { states.run_state_writer(to).await }));
         }
     }

@@ -784,8 +784,10 @@ impl Serve for Router {
     /// handler.
     fn serve(&self, batch: &mut Vec<IncomingRequest>) {
         let expected = batch.len().min(WORKERS_USUAL);
-        let (mut groups, share) = (Vec::<WorkerBatch>::with_capacity(expected), batch.len() / WORKERS_USUAL);
-        let (mut positions, now) = (foldhash::HashMap::with_capacity(expected), self.now());
+        let mut groups = Vec::<WorkerBatch>::with_capacity(expected);
+        let share = batch.len() / WORKERS_USUAL;
+        let mut positions = foldhash::HashMap::with_capacity(expected);
+        let now = self.now();
         for IncomingRequest { mut body, deadline, reply } in batch.drain(..) {
             let reject = |to, failure| delivery::send_remote(to, &AttemptOutcome::Reply(Err(failure)));
             let Some(Header { fence, message, identity }) = Header::decode(&mut body) else {

@@ -32,20 +32,26 @@ impl ServingLog {
     /// A partition's workers are about to be allowed to reply, while the lease is valid.
     pub(super) fn log_serving(&self, fence: Fence) {
         let Fence { partition, epoch, .. } = fence;
-        let (node, boot, at) = (self.me.node.as_str(), self.me.boot.0, self.now());
+        let node = self.me.node.as_str();
+        let boot = self.me.boot.0;
+        let at = self.now();
         tracing::debug!(target: "tumen::belief", node, boot, %partition, epoch = epoch.0, at, "serving");
     }
 
     /// A partition's workers can no longer reply.
     pub(super) fn log_stopped(&self, fence: Fence) {
         let Fence { partition, epoch, .. } = fence;
-        let (node, boot, at) = (self.me.node.as_str(), self.me.boot.0, self.now());
+        let node = self.me.node.as_str();
+        let boot = self.me.boot.0;
+        let at = self.now();
         tracing::debug!(target: "tumen::belief", node, boot, %partition, epoch = epoch.0, at, "no longer serving");
     }
 
     /// This node is about to be allowed to reply until `until`. This replaces any end that was logged before.
     pub(super) fn log_lease(&self, until: Moment) {
-        let (node, boot, at) = (self.me.node.as_str(), self.me.boot.0, self.now());
+        let node = self.me.node.as_str();
+        let boot = self.me.boot.0;
+        let at = self.now();
         tracing::trace!(target: "tumen::belief", node, boot, at, until = until.as_nanos(), "leased");
     }
 

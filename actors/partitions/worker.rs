@@ -215,7 +215,8 @@ impl Kinds {
                 }
                 if let Some((first, _)) = by_message.insert(*id, (at, handling)).filter(|first| first.0 != at)
                 {
-                    let (first, second) = (kinds[first].name.clone(), worker_kind.name.clone());
+                    let first = kinds[first].name.clone();
+                    let second = worker_kind.name.clone();
                     return Err(KindsError::Message { message, first, second });
                 }
             }

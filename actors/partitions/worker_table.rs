@@ -195,8 +195,9 @@ pub struct WorkerTable {
 impl WorkerTable {
     /// Creates an empty table.
     pub fn new(serving_log: ServingLog, invariant_monitor: InvariantMonitor) -> Self {
-        let (request_counters, promotions, merge_counters) =
-            (RequestCounters::default(), Promotions::default(), MergeCounters::default());
+        let request_counters = RequestCounters::default();
+        let promotions = Promotions::default();
+        let merge_counters = MergeCounters::default();
         let hand_over_hooks = TaskTracker::new();
         // Only a closed tracker reports that it is empty. It still counts new tokens.
         hand_over_hooks.close();
@@ -270,7 +271,8 @@ impl WorkerTable {
         let mut entries: Vec<_> = (self.slots.iter())
             .filter(|slot| slot.is_open())
             .flat_map(|slot| {
-                let (partition, epoch) = (*slot.key(), slot.fence.epoch);
+                let partition = *slot.key();
+                let epoch = slot.fence.epoch;
                 slot.workers.iter().map(|w| (partition, epoch, w.kind.clone())).collect::<Vec<_>>()
             })
             .collect();

@@ -28,7 +28,8 @@ impl Store {
         clock: &Clock,
         records: impl FnOnce(Life) -> Batch,
     ) -> Result<Self, StoreError> {
-        let (store_id, new_boot) = (clock::new_store_id(clock), clock::new_boot(clock));
+        let store_id = clock::new_store_id(clock);
+        let new_boot = clock::new_boot(clock);
         let record =
             NodeRecord { format: FORMAT, node: node.clone(), store_id, boot: new_boot, clean: false };
         let Some(data_dir) = data_dir else {

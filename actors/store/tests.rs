@@ -26,7 +26,8 @@ fn all(store: &Store) -> Vec<(Vec<u8>, Bytes)> {
 async fn a_store_id_survives_crashes_and_restarts_and_a_boot_id_never_does() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).unwrap();
-    let (life, first) = (store.store_id(), store.boot());
+    let life = store.store_id();
+    let first = store.boot();
     assert_eq!(store.previous(), PreviousExit::None);
     store.write(put(1, b"promised")).await.unwrap();
     drop(store);
@@ -254,7 +255,9 @@ async fn acknowledged_writes_are_never_lost_unnoticed_when_the_disk_changes_a_by
     let dir = tempfile::tempdir().unwrap();
     let open = |dir: &Path| Store::open_replicas(dir, &name(), &Clock::system());
     let (records, struck) = struck(open(dir.path())).await;
-    let (mut torn, mut refused, mut whole) = (0, 0, 0);
+    let mut torn = 0;
+    let mut refused = 0;
+    let mut whole = 0;
     for (number, bytes) in struck.into_iter().enumerate() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(REPLICAS_FILE_NAME), bytes).unwrap();
@@ -278,7 +281,8 @@ async fn acknowledged_writes_are_never_lost_unnoticed_when_the_disk_changes_a_by
 async fn a_torn_file_with_votes_is_rejected_and_not_changed() {
     let dir = tempfile::tempdir().unwrap();
     let (records, struck) = struck(open(dir.path())).await;
-    let (mut refused, mut whole) = (0, 0);
+    let mut refused = 0;
+    let mut whole = 0;
     for (number, bytes) in struck.into_iter().enumerate() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE_NAME);
@@ -407,7 +411,8 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let dir = tempfile::tempdir().unwrap();
-            let (disk, memory) = (open(dir.path()).unwrap(), Store::memory(&name(), &Clock::system()));
+            let disk = open(dir.path()).unwrap();
+            let memory = Store::memory(&name(), &Clock::system());
             for batch in steps {
                 let fill = |batch: Batch, step: &Step| match step {
                     Step::Put(key, value) => batch.put(Space::RaftLog, &[*key], Bytes::from(vec![*value; 3])),

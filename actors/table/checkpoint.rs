@@ -43,7 +43,8 @@ impl Table {
             (rows.stored, rows.history) =
                 (Some(Arc::new(Stored::empty(files))), History::starting_at(position));
         }
-        let (buffer, history) = (std::mem::take(&mut rows.buffer), rows.history.clone());
+        let buffer = std::mem::take(&mut rows.buffer);
+        let history = rows.history.clone();
         rows.frozen = Some(Frozen { buffer, sequence: position.sequence, version: rows.version, history });
         Ok(())
     }
@@ -52,8 +53,9 @@ impl Table {
     /// After an error the buffer stays frozen.
     pub(crate) fn write_frozen(&self) -> Result<Option<Arc<Stored>>> {
         let contents = self.lock();
-        let (frozen, stored, cache_number) =
-            (contents.rows.frozen.clone(), contents.rows.stored.clone(), contents.cache_number);
+        let frozen = contents.rows.frozen.clone();
+        let stored = contents.rows.stored.clone();
+        let cache_number = contents.cache_number;
         let work = match &stored {
             _ if contents.is_arriving => TableWork::Copy,
             Some(stored) if stored.runs.is_empty() => TableWork::Migration,
@@ -165,7 +167,8 @@ impl<'a> Checkpoint<'a> {
         self.totals.entities_len = (self.totals.entities_len + added).saturating_sub(removed);
         change(&mut self.totals.kind_lens, kind, added, removed);
         super::recount(&mut self.totals.counts, record, former.is_some());
-        let (times, former_times) = (times_of(record), former.as_ref().map(times_of).unwrap_or_default());
+        let times = times_of(record);
+        let former_times = former.as_ref().map(times_of).unwrap_or_default();
         for ((tag, time), former_time) in
             [cell::DUE, cell::SCHEDULED].into_iter().zip(times).zip(former_times)
         {
@@ -281,7 +284,8 @@ impl CollectionSize {
     }
 
     fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let (count, len) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
+        let count = bytes.try_get_u64_le().ok()?;
+        let len = bytes.try_get_u64_le().ok()?;
         Some(Self { count, len, kind: std::str::from_utf8(bytes).ok()?.to_owned() })
     }
 }

@@ -206,7 +206,8 @@ impl TableFiles {
 
     /// Writes sorted cells into new files. After an error they are removed.
     pub(super) fn create(&self, cells: impl Iterator<Item = Result<Cell>>) -> Result<Vec<Arc<File>>> {
-        let (mut cells, mut files) = (cells.peekable(), Vec::new());
+        let mut cells = cells.peekable();
+        let mut files = Vec::new();
         while cells.peek().is_some() {
             // A random id never meets a file of an earlier run, or of a directory that was put back.
             let id = clock::random_u64();
@@ -225,7 +226,8 @@ impl TableFiles {
 
     fn create_file(&self, id: u64, cells: &mut impl Iterator<Item = Result<Cell>>) -> Result<u64> {
         self.check_open()?;
-        let (mut writer, mut len) = (self.engine.create(id)?, 0);
+        let mut writer = self.engine.create(id)?;
+        let mut len = 0;
         while len < FILE_LEN
             && let Some(cell) = cells.next().transpose()?
         {
@@ -280,10 +282,12 @@ impl TableFiles {
         files: impl Iterator<Item = &'a Arc<File>>,
         data_dir: &Path,
     ) -> io::Result<()> {
-        let (from, to) = (self.dir.path_of(DIR_NAME), data_dir.join(DIR_NAME));
+        let from = self.dir.path_of(DIR_NAME);
+        let to = data_dir.join(DIR_NAME);
         private_files::create_dir_all(&to)?;
         for name in files.map(|file| file_name(file.id)) {
-            let (from, to) = (from.join(&name), to.join(&name));
+            let from = from.join(&name);
+            let to = to.join(&name);
             // A file of a damaged table may be missing.
             if from.try_exists()? && !to.try_exists()? {
                 crate::store::set_aside::link(&from, &to)?;

@@ -25,15 +25,14 @@ impl KindLens {
         record: &EntityRecord,
         len_of: impl Fn(CollectionId) -> usize,
     ) {
-        let (removed, added) = (
-            former.map_or(0, AnyRow::stored_len),
-            if record.is_deletion() { 0 } else { record.stored_len() },
-        );
+        let removed = former.map_or(0, AnyRow::stored_len);
+        let added = if record.is_deletion() { 0 } else { record.stored_len() };
         let has_collections = record.has_collections() || former.is_some_and(EntityRecord::has_collections);
         if removed == added && !has_collections {
             return;
         }
-        let (kind, mut growth) = (record.kind_and_key().0, added as i64 - removed as i64);
+        let kind = record.kind_and_key().0;
+        let mut growth = added as i64 - removed as i64;
         for id in former.into_iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id)) {
             growth -= self.owners.remove(&id).map_or(0, |_| len_of(id) as i64);
         }

@@ -63,8 +63,9 @@ impl Table {
         let chosen = [cleaning, Cleaning::Never]
             .into_iter()
             .find_map(|it| merging::choose(&sizes, it).filter(fits))?;
-        let (files, is_oldest, runs) =
-            (Arc::clone(&stored.files), is_oldest(&chosen), stored.runs[chosen].to_vec());
+        let files = Arc::clone(&stored.files);
+        let is_oldest = is_oldest(&chosen);
+        let runs = stored.runs[chosen].to_vec();
         let hold = Arc::new(runs[0].sequence);
         contents.holds.push(Arc::downgrade(&hold));
         Some(Merge { table: self.clone(), files, runs, is_oldest, _hold: Hold(hold) })

@@ -193,7 +193,8 @@ impl<'a> Reader<'a> {
     }
 
     fn by_time(&self, order: fn(&ReminderIndex) -> &ByTime) -> [Option<&ByTime>; 3] {
-        let (rows, logged) = (self.rows(), self.logged().map(|logged| &logged.reminders));
+        let rows = self.rows();
+        let logged = self.logged().map(|logged| &logged.reminders);
         [logged, Some(&rows.buffer.reminders), rows.frozen.as_ref().map(|it| &it.buffer.reminders)]
             .map(|index| index.map(order))
     }

@@ -150,7 +150,8 @@ impl Table {
 
     /// The entities that the files have after this id, in order. Memory may have newer records.
     pub(crate) fn stored_entities(&self, after: &str) -> impl Iterator<Item = Result<EntityRecord>> + use<> {
-        let (stored, bounds) = (self.read().stored().cloned(), (Excluded(after.as_bytes()), Unbounded));
+        let stored = self.read().stored().cloned();
+        let bounds = (Excluded(after.as_bytes()), Unbounded);
         let cells = stored.map(|stored| stored.range(&stored.runs, &[cell::ENTITY], bounds, false));
         let decode = |cell: cell::Cell| EntityRecord::decode(&cell.value?);
         cells.into_iter().flatten().map(move |cell| decode(cell?).ok_or_else(TableError::unreadable))
@@ -164,7 +165,8 @@ impl Table {
     /// Returns a job that counts the entities as they are now. It looks up each one that has changed since the last checkpoint.
     pub(crate) fn entity_counter(&self) -> impl FnOnce() -> Result<BTreeMap<String, u64>> + Send + use<> {
         let reader = self.read();
-        let (stored, mut counts) = (reader.stored().cloned(), reader.entity_counts());
+        let stored = reader.stored().cloned();
+        let mut counts = reader.entity_counts();
         let mut unsaved = if stored.is_some() { reader.unsaved_entities() } else { Vec::new() };
         move || {
             let Some(stored) = stored else { return Ok(counts) };
@@ -186,7 +188,8 @@ impl Table {
         order: ReminderOrder,
         (time, id): (UnixMillis, &str),
     ) -> (u64, impl Iterator<Item = Result<(UnixMillis, EntityRecord)>> + use<>) {
-        let (stored, table) = (self.read().stored().cloned(), self.clone());
+        let stored = self.read().stored().cloned();
+        let table = self.clone();
         let checkpoints = stored.as_ref().map_or(0, |stored| stored.checkpoints);
         let tag = if order == ReminderOrder::Due { cell::DUE } else { cell::SCHEDULED };
         let cells = stored.as_ref().map(|stored| {
@@ -224,10 +227,12 @@ impl Table {
     }
 
     fn items_of(&self, reader: &Reader<'_>, record: &EntityRecord) -> Self {
-        let (mut buffer, rows) = (Buffer::default(), reader.rows());
+        let mut buffer = Buffer::default();
+        let rows = reader.rows();
         let shared = |id| Some((id, Arc::clone(rows.buffer.collections.by_id.get(&id)?)));
         buffer.collections.by_id.extend(record.collections().filter_map(shared));
-        let (frozen, stored) = (rows.frozen.clone(), rows.stored.clone());
+        let frozen = rows.frozen.clone();
+        let stored = rows.stored.clone();
         let rows = Rows { buffer: Arc::new(buffer), frozen, stored, ..Rows::default() };
         let overlay = reader.contents.overlay.with_only(record.collections());
         self.detached(Contents { rows, overlay, ..Contents::default() })

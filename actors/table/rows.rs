@@ -52,7 +52,8 @@ pub(super) struct Keys {
 impl Rows {
     /// The rows of a table that has only these files.
     pub(crate) fn of(stored: Arc<Stored>) -> Self {
-        let (version, history) = (stored.totals.version, stored.totals.history.clone());
+        let version = stored.totals.version;
+        let history = stored.totals.history.clone();
         Self { stored: Some(stored), version, history, ..Self::default() }
     }
 

@@ -33,7 +33,8 @@ impl Run {
         sequence: u64,
         cells: impl Iterator<Item = Result<Cell>>,
     ) -> Result<Self> {
-        let (mut len, mut has_clears) = (0, false);
+        let mut len = 0;
+        let mut has_clears = false;
         let files = files.create(cells.inspect(|cell| {
             len += cell.as_ref().map_or(0, Cell::len);
             has_clears |= cell.as_ref().is_ok_and(|cell| cell.cleared().is_some());

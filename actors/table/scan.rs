@@ -67,7 +67,8 @@ struct InFiles<R> {
 impl<K: Keyspace> Scan<K> {
     pub(super) fn new(table: &Table, space: K, (low, high): Bounds<'_>, is_descending: bool) -> Self {
         let bounds = Some((low.map(Key::from_slice), high.map(Key::from_slice)));
-        let (table, ready) = (table.clone(), Vec::new().into_iter());
+        let table = table.clone();
+        let ready = Vec::new().into_iter();
         Self { table, space, bounds, is_descending, step: 1, ready, in_files: None }
     }
 

@@ -189,7 +189,8 @@ impl Stored {
             Excluded(key) => (cell::key(prefix, key), false),
             Bound::Unbounded => otherwise,
         };
-        let (low, high) = (whole(low, (prefix.into(), true)), whole(high, (cell::end_of(prefix), false)));
+        let low = whole(low, (prefix.into(), true));
+        let high = whole(high, (cell::end_of(prefix), false));
         let (start, end) = if is_descending { (high, low) } else { (low, high) };
         let sources = runs.iter().map(|run| run.range(bound(&start), &end.0, is_descending));
         let cells: Cells = match &self.readable {

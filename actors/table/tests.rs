@@ -39,8 +39,10 @@ fn record(id: &str, due: u64) -> EntityRecord {
 
 /// Makes a random change of the model, and returns it as a log entry has it.
 fn change(model: &mut Model, random: &mut SmallRng) -> (Part, Vec<u8>) {
-    let (key, number) = (vec![b'a' + random.random_range(0..6)], random.random_range(1..100));
-    let (id, collection) = (format!("k{}/{}", key[0] % 2, key[0]), random.random_range(0..2));
+    let key = vec![b'a' + random.random_range(0..6)];
+    let number = random.random_range(1..100);
+    let id = format!("k{}/{}", key[0] % 2, key[0]);
+    let collection = random.random_range(0..2);
     let items = |item: Row| {
         let mut change = Vec::new();
         collections::put_items(&mut change, CollectionId([collection; 16]), [&item]);
@@ -152,9 +154,12 @@ fn bound<'a>(key: &'a [u8], random: &mut SmallRng) -> Bound<&'a [u8]> {
 
 #[test]
 fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and_lost() {
-    let (primary, replica, mut random) = (Table::default(), Table::default(), SmallRng::seed_from_u64(1));
-    let (mut writer, mut committed, mut logged) =
-        (primary.begin_overlay(), Model::default(), Model::default());
+    let primary = Table::default();
+    let replica = Table::default();
+    let mut random = SmallRng::seed_from_u64(1);
+    let mut writer = primary.begin_overlay();
+    let mut committed = Model::default();
+    let mut logged = Model::default();
     let mut entries = VecDeque::new();
     for sequence in 1..10_000 {
         match random.random_range(0..100) {
@@ -183,7 +188,8 @@ fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and
             }
         }
         assert_eq!((shown(writer.table()), shown(&primary)), (logged.clone(), committed.clone()));
-        let (snapshot, restored) = (replica.committed().encode_entities().unwrap(), Table::default());
+        let snapshot = replica.committed().encode_entities().unwrap();
+        let restored = Table::default();
         assert_eq!(snapshot, primary.committed().encode_entities().unwrap());
         assert_eq!(snapshot.len(), replica.read().stored_len(Part::Entities));
         restored.load(Part::Entities, &snapshot).unwrap();
@@ -196,13 +202,18 @@ fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and
 
 #[test]
 fn damaged_bytes_are_refused_or_usable() {
-    let (table, mut random, mut model) = (Table::default(), SmallRng::seed_from_u64(1), Model::default());
+    let table = Table::default();
+    let mut random = SmallRng::seed_from_u64(1);
+    let mut model = Model::default();
     let changes: Vec<_> = (0..40).map(|_| change(&mut model, &mut random)).collect();
     table.apply(None, changes.iter().map(|(part, bytes)| (*part, &**bytes))).unwrap();
-    let (snapshot, mut refused) = (table.committed().encode_entities().unwrap(), 0);
+    let snapshot = table.committed().encode_entities().unwrap();
+    let mut refused = 0;
     for _ in 0..20_000 {
-        let (mut bytes, (part, mut change)) = (snapshot.clone(), changes[random.random_range(0..40)].clone());
-        let (at, in_change) = (random.random_range(0..bytes.len()), random.random_range(0..change.len()));
+        let mut bytes = snapshot.clone();
+        let (part, mut change) = changes[random.random_range(0..40)].clone();
+        let at = random.random_range(0..bytes.len());
+        let in_change = random.random_range(0..change.len());
         (bytes[at], change[in_change]) = random.random();
         assert!(Envelope::decode(&bytes[at..]).is_none_or(|envelope| !envelope.key.is_empty()));
         assert!(ExportPart::decode(&bytes[at..]).is_none_or(|part| !part.id().is_empty()));

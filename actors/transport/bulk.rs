@@ -153,7 +153,8 @@ async fn receive_chunks(network: &Network, link: &Link, socket: &mut Socket) -> 
     let (chunks, stream) = mpsc::channel(QUEUE_LEN);
     let (reply_to, reply) = oneshot::channel();
     server.serve_bulk(BulkStream::new(link.session.clone(), header, stream, reply_to));
-    let (mut total, mut acknowledged) = (0_u64, 0_u64);
+    let mut total = 0_u64;
+    let mut acknowledged = 0_u64;
     loop {
         let kind = socket.read_u8().await.map_err(dropped)?;
         let bytes = read_bytes(socket).await.map_err(dropped)?;

@@ -227,7 +227,8 @@ impl GatewayState {
             return;
         }
         self.known.remove(&peer.node);
-        let (session, reason) = (link.session.number, link.reason());
+        let session = link.session.number;
+        let reason = link.reason();
         tracing::debug!(%peer, session, %reason, "session closed");
         self.notify(Event::SessionDown { peer, session, reason });
     }
@@ -483,7 +484,8 @@ impl ControlServer {
     pub(super) fn new(network: Weak<Network>, local: &NodeBoot) -> Self {
         // The boot id replaces the host. ractor compares sessions by `name@host`, and considers two nodes with the same
         // `host:port` identical.
-        let (name, host) = (local.node.to_string(), format!("{:x}.{}", local.boot.0, local.node));
+        let name = local.node.to_string();
+        let host = format!("{:x}.{}", local.boot.0, local.node);
         Self { network, name, host, fallback_cookie: hex(&random_secret()) }
     }
 

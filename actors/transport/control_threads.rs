@@ -30,7 +30,8 @@ impl ControlThreads {
             .enable_all()
             .build()?;
         let threads = Self { runtime: owned.handle().clone(), stopped: CancellationToken::new() };
-        let (owned, stopped) = (OwnedRuntime(Some(owned)), threads.stopped.clone());
+        let owned = OwnedRuntime(Some(owned));
+        let stopped = threads.stopped.clone();
         task::spawn(async move {
             stopped.cancelled().await;
             drop(owned);

@@ -279,7 +279,8 @@ impl DataLane {
             }
             let mut frame = buffer.split_to(4 + len).freeze();
             frame.advance(4);
-            let (kind, id) = (frame.get_u8(), frame.get_u64_le());
+            let kind = frame.get_u8();
+            let id = frame.get_u64_le();
             match kind {
                 REPLY => received.replies.push((id, Ok(frame))),
                 FAILURE => {

@@ -138,7 +138,8 @@ async fn handshake_with(
     if network.is_cut_off() {
         return Err(DialError { probe: Probe::Silent, cause: "this node is cut off on purpose".to_owned() });
     }
-    let (cookies, within) = (network.cookies.accepted(), network.settings.handshake_within);
+    let cookies = network.cookies.accepted();
+    let within = network.settings.handshake_within;
     let mut tried = 0;
     loop {
         let stream = connect(&dial.address, network.settings.dial_within).await?;
@@ -228,7 +229,8 @@ async fn handshake(
         }
     }
     proofs.send(&mut socket, Role::Dialler, &Decision::Peers).await?;
-    let (key, control_cookie) = (proofs.session_key(), control_cookie(cookie));
+    let key = proofs.session_key();
+    let control_cookie = control_cookie(cookie);
     let dialled = Some(dial.address.clone());
     let closing = socket.clone();
     let admission = Admission { socket, greeting: peer, connection, key, control_cookie, dialled };

@@ -45,7 +45,8 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
                 continue;
             }
         };
-        let (network, refused_connections) = (Arc::clone(network), Arc::clone(&refused_connections));
+        let network = Arc::clone(network);
+        let refused_connections = Arc::clone(&refused_connections);
         match Arc::clone(&unidentified).try_acquire_owned() {
             Ok(permit) => drop(task::spawn(async move {
                 let within = network.settings.handshake_within;
@@ -195,7 +196,8 @@ async fn accept_peer(
         Decision::Refused(refusal) => Err(HandshakeError::Refused { refusal, by_us: false }),
         Decision::Peers => {
             let connection = Connection { dialler: peer.info.id.node.clone(), id: number };
-            let (key, closing) = (proofs.session_key(), socket.clone());
+            let key = proofs.session_key();
+            let closing = socket.clone();
             let control_cookie = control_cookie(cookie);
             let admission =
                 Admission { socket, greeting: peer, connection, key, control_cookie, dialled: None };

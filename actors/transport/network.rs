@@ -234,7 +234,8 @@ impl Network {
         admission: Admission,
         replaces: Option<&Connection>,
     ) -> Option<(Arc<Link>, Option<Arc<Link>>)> {
-        let (peer, connection) = (admission.greeting.info.id.clone(), admission.connection.clone());
+        let peer = admission.greeting.info.id.clone();
+        let connection = admission.connection.clone();
         let mut links = self.links();
         let held = links.by_name.get(&peer.node).cloned();
         if let Some(held) = &held {
@@ -342,7 +343,8 @@ impl Network {
 
     /// Issues a pass to the peer, for one connection of this session.
     pub(super) fn issue_pass(&self, link: &Arc<Link>, lane: Lane) -> (u64, Secret) {
-        let (now, token) = (Instant::now(), random_secret());
+        let now = Instant::now();
+        let token = random_secret();
         let mut passes = self.passes();
         passes.issued.retain(|_, pass| pass.until > now);
         passes.last_number += 1;
@@ -390,7 +392,8 @@ impl Network {
     /// Makes this connection the session's data lane.
     pub(super) fn attach(&self, link: &Link, socket: Socket) {
         link.add_socket(&socket);
-        let (requests_max, window) = (self.settings.requests_max, self.settings.data_window);
+        let requests_max = self.settings.requests_max;
+        let window = self.settings.data_window;
         // A second data lane would need a second pass, which is never issued.
         drop(link.lane.set(Arc::new(DataLane::new(link.session.clone(), socket, requests_max, window))));
     }

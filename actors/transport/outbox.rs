@@ -162,7 +162,8 @@ impl Iterator for Batch {
             self.rest.clear();
             return Some(Err("a truncated message"));
         }
-        let (channel, len) = (self.rest.get_u8(), self.rest.get_u32_le() as usize);
+        let channel = self.rest.get_u8();
+        let len = self.rest.get_u32_le() as usize;
         if len > self.rest.len() {
             self.rest.clear();
             return Some(Err("a message longer than its batch"));
@@ -180,7 +181,8 @@ mod tests {
 
     #[test]
     fn messages_travel_together_in_order_and_credit_comes_back() {
-        let (ours, theirs) = (Outbox::new(7, 100), Outbox::new(7, 100));
+        let ours = Outbox::new(7, 100);
+        let theirs = Outbox::new(7, 100);
         for body in ["one", "two", "three"] {
             ours.push(3, body.as_bytes()).unwrap();
         }

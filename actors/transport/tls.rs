@@ -122,11 +122,14 @@ impl Credentials {
                 .add(authority.clone())
                 .map_err(|why| format!("{ca} contains an invalid certificate: {why}"))?;
         }
-        let (roots, provider) = (Arc::new(roots), provider());
+        let roots = Arc::new(roots);
+        let provider = provider();
         let diallers = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let diallers = diallers.build().map_err(|why| format!("{ca} cannot be used: {why}"))?;
         let acceptors = AcceptorVerifier { roots, algorithms: provider.signature_verification_algorithms };
-        let (leaf, intermediates, now) = (&chain[0], &chain[1..], UnixTime::now());
+        let leaf = &chain[0];
+        let intermediates = &chain[1..];
+        let now = UnixTime::now();
         (acceptors.verify(leaf, intermediates, now))
             .and_then(|()| diallers.verify_client_cert(leaf, intermediates, now))
             .map_err(|why| format!("{cert} {}", describe_certificate(&why)))?;
@@ -143,7 +146,8 @@ impl Credentials {
             let mut dialler = dialler.with_client_auth_cert(chain.clone(), key)?;
             // A resumed connection would skip the check of the certificates.
             (acceptor.send_tls13_tickets, dialler.resumption) = (0, Resumption::disabled());
-            let (dialler, acceptor) = (Arc::new(dialler), Arc::new(acceptor));
+            let dialler = Arc::new(dialler);
+            let acceptor = Arc::new(acceptor);
             Ok(Self { authorities, http, expiry, chain, dialler, acceptor })
         };
         configure().map_err(|why: rustls::Error| format!("{key_file} is not the key of {cert} ({why})"))
@@ -224,7 +228,8 @@ fn read_file(path: &Path) -> Result<Vec<u8>, String> {
 /// Checks that a certificate names this node. The error continues a sentence about the certificate.
 pub(super) fn check_name(certificate: &CertificateDer<'_>, node: &NodeName) -> Result<(), String> {
     let parsed = webpki::EndEntityCert::try_from(certificate).map_err(|why| format!("is invalid ({why})"))?;
-    let (wanted, names) = (node_uri(node), parsed.valid_uri_names().collect::<Vec<_>>());
+    let wanted = node_uri(node);
+    let names = parsed.valid_uri_names().collect::<Vec<_>>();
     if names.contains(&&*wanted) {
         return Ok(());
     }

@@ -89,10 +89,8 @@ pub(crate) struct Figures {
 pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessError> {
     let load_average = load_average();
     print_step("starting processes");
-    let (raw, plain) = (
-        ProcessPair::start(Contestant::Raw, threads)?,
-        ProcessPair::start(Contestant::RactorCluster, threads)?,
-    );
+    let raw = ProcessPair::start(Contestant::Raw, threads)?;
+    let plain = ProcessPair::start(Contestant::RactorCluster, threads)?;
     let mut pairs = [ProcessPair::start(Contestant::Tumen, threads)?, raw, plain];
     let mut figures = Figures { rounds, threads, load_average, message_len: 64, ..Figures::default() };
 

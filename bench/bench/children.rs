@@ -70,7 +70,8 @@ pub(crate) fn measure() -> Result<Figures, ProcessError> {
         moves.push(nodes.caller.execute::<f64>(&BenchCommand::Move { child })?);
     }
     (figures.move_ms, figures.move_worst_ms) = median_and_max(&moves);
-    let (mut singleton_times, mut with_directory_times) = (Vec::new(), Vec::new());
+    let mut singleton_times = Vec::new();
+    let mut with_directory_times = Vec::new();
     for _ in 0..20 * KILLS {
         if singleton_times.len() >= KILLS && with_directory_times.len() >= KILLS {
             break;

@@ -70,7 +70,8 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
         let command = BenchCommand::EachEntity { operation: Operation::Wake, count: IDLE_ENTITIES };
         idle.caller.execute::<f64>(&command).map(|seconds| (IDLE_ENTITIES as f64 / seconds).round())
     };
-    let (creations_per_s, activations_per_s) = (touch_all()?, touch_all()?);
+    let creations_per_s = touch_all()?;
+    let activations_per_s = touch_all()?;
     let grown_mb = before.zip(resident_mb(idle.echo.id())).map(|(before, after)| after - before);
     drop(idle);
 
@@ -82,7 +83,8 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
     }
     let [mut calls, mut queries, mut writes, mut method_queries, mut method_writes]: [Vec<LoadResult>; 5] =
         Default::default();
-    let (mut messages, mut transfers) = (Vec::new(), Vec::new());
+    let mut messages = Vec::new();
+    let mut transfers = Vec::new();
     for round in 0..rounds {
         calls.push(workers.caller.execute(&BenchCommand::Load {
             outstanding: 1024,

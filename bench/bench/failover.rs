@@ -157,7 +157,8 @@ fn outages(
         fleet.wait_until("the primaries are balanced", || {
             let observed = query_cluster(fleet)?;
             let led = fleet.nodes().iter().map(|node| observed.replicas_on(&node.name).0);
-            let (most, fewest) = (led.clone().max().unwrap_or(0), led.min().unwrap_or(0));
+            let most = led.clone().max().unwrap_or(0);
+            let fewest = led.min().unwrap_or(0);
             if most - fewest <= 1 {
                 Ok(())
             } else {

@@ -142,7 +142,9 @@ fn measure_on(fleet: &Fleet, size: Size) -> Result<Figures, DemoError> {
     ));
     fill(&others, size).map_err(DemoError::Unexpected)?;
     let writers = Writers::start(&others, size.partitions)?;
-    let (mut write_gaps, mut rates, mut longest_transfer) = (Vec::new(), Vec::new(), Duration::ZERO);
+    let mut write_gaps = Vec::new();
+    let mut rates = Vec::new();
+    let mut longest_transfer = Duration::ZERO;
     let mut window = Duration::ZERO;
     for round in 1..=ROUNDS {
         print_step(&format!("killing a node and restarting it without data ({round} of {ROUNDS})"));
@@ -223,7 +225,8 @@ fn moved_partitions(before: &ObservedCluster, after: &ObservedCluster) -> Vec<us
 /// The time from the first observed state transfer until the node is ready with all replicas.
 fn wait_for_replicas(fleet: &Fleet, victim: usize, others: &[String]) -> Result<Duration, DemoError> {
     let client = HttpClient::new();
-    let (mut begun, mut seen) = (Instant::now(), false);
+    let mut begun = Instant::now();
+    let mut seen = false;
     let until = begun + REPLICAS_WITHIN;
     while Instant::now() < until {
         fleet.wait(POLL_EVERY)?;
@@ -255,7 +258,8 @@ fn raw_copy(bytes: u64) -> Result<f64, DemoError> {
     let address = listener.local_addr()?;
     let reading = std::thread::Builder::new().name("raw".into()).spawn(move || -> io::Result<u64> {
         let (mut socket, _) = listener.accept()?;
-        let (mut buffer, mut read) = (vec![0; RAW_CHUNK], 0);
+        let mut buffer = vec![0; RAW_CHUNK];
+        let mut read = 0;
         loop {
             match socket.read(&mut buffer)? {
                 0 => return Ok(read),

@@ -84,7 +84,9 @@ where
     let next = Arc::new(AtomicU64::new(numbers.start));
     let tasks: Vec<_> = (0..outstanding)
         .map(|_| {
-            let (client, next, operation) = (client.clone(), Arc::clone(&next), operation.clone());
+            let client = client.clone();
+            let next = Arc::clone(&next);
+            let operation = operation.clone();
             tokio::spawn(async move {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
@@ -113,9 +115,11 @@ pub(super) async fn load<C: Caller>(
     let begun = Instant::now();
     let tasks: Vec<_> = (0..outstanding as u64)
         .map(|task| {
-            let (caller, stopping) = (caller.clone(), Arc::clone(&stopping));
+            let caller = caller.clone();
+            let stopping = Arc::clone(&stopping);
             tokio::spawn(async move {
-                let (mut calls, mut times) = (0, Vec::new());
+                let mut calls = 0;
+                let mut times = Vec::new();
                 while !stopping.load(Ordering::Relaxed) {
                     // The offset keeps the tasks from using the same keys at the same time.
                     let number = task.wrapping_mul(7919).wrapping_add(calls);
@@ -134,7 +138,8 @@ pub(super) async fn load<C: Caller>(
         .collect();
     tokio::time::sleep(time).await;
     stopping.store(true, Ordering::Relaxed);
-    let (mut calls, mut times) = (0, Vec::new());
+    let mut calls = 0;
+    let mut times = Vec::new();
     for task in tasks {
         let (more, longer) = task.await.map_err(|why| why.to_string())??;
         calls += more;

@@ -123,7 +123,8 @@ pub(crate) fn measure(names: u64) -> Result<Figures, ProcessError> {
     (figures.registrations_per_s, figures.visible_ms_10k) = nodes.register(0, 10_000)?;
     (figures.lookup_ns, figures.map_ns) = time_lookups(&mut nodes.caller, 10_000)?;
     (figures.registrations_per_s_100k, figures.visible_ms_100k) = nodes.register(10_000, 100_000)?;
-    let (mut registered, last) = (110_000, names - 100_000);
+    let mut registered = 110_000;
+    let last = names - 100_000;
     while registered < last {
         print_step(&format!("{registered} of {names} names"));
         let count = (last - registered).min(200_000);

@@ -97,7 +97,8 @@ impl BenchProcess {
                 setting.also.map(|also| command.env_remove(also));
             }
             command.env_remove("TUMEN_CONFIG").envs(variables.to_vec());
-            let (contestant, part) = (contestant.to_string(), role.to_string());
+            let contestant = contestant.to_string();
+            let part = role.to_string();
             command.args(["bench-child", &contestant, &part, "--threads", &threads.to_string()]);
             if let Some(to) = to {
                 command.args(["--to", to]);

@@ -96,7 +96,8 @@ impl BenchProcesses {
 
     /// Starts the processes of `ractor_cluster`. The publisher opens the connections.
     fn start_pg() -> Result<Self, ProcessError> {
-        let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
+        let mut listeners = Vec::new();
+        let mut addresses = Vec::new();
         for _ in 0..LISTENERS {
             let mut listener = BenchProcess::start(Contestant::Pg, Role::Echo, THREADS, None)?;
             addresses.push(listener.read_result::<String>()?);
@@ -142,13 +143,17 @@ pub(crate) fn measure(rounds: usize) -> Result<Figures, ProcessError> {
         ..Figures::default()
     };
     print_step("starting processes");
-    let (mut ours, mut pg) = (BenchProcesses::start_tumen()?, BenchProcesses::start_pg()?);
+    let mut ours = BenchProcesses::start_tumen()?;
+    let mut pg = BenchProcesses::start_pg()?;
     ours.turn(MESSAGES / 10)?;
     pg.turn(MESSAGES_PG / 10)?;
-    let (mut rates, mut pg_rates, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let mut rates = Vec::new();
+    let mut pg_rates = Vec::new();
+    let mut ratios = Vec::new();
     for round in 1..=rounds {
         print_step(&format!("round {round} of {rounds}"));
-        let (rate, pg_rate) = (ours.turn(MESSAGES)?, pg.turn(MESSAGES_PG)?);
+        let rate = ours.turn(MESSAGES)?;
+        let pg_rate = pg.turn(MESSAGES_PG)?;
         rates.push(rate);
         pg_rates.push(pg_rate);
         ratios.push(rate / pg_rate);
@@ -159,7 +164,8 @@ pub(crate) fn measure(rounds: usize) -> Result<Figures, ProcessError> {
     figures.ratio_to_pg = round_to_hundredths(median(ratios.into_iter()));
     figures.lost = ours.lost;
     print_step("measuring single calls");
-    let (mut all, mut pg_all) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut pg_all = Vec::new();
     for _ in 0..rounds {
         all.push(ours.publisher.execute::<Percentiles>(&BenchCommand::AskAll { count: ASKS })?);
         pg_all.push(pg.publisher.execute::<Percentiles>(&BenchCommand::AskAll { count: ASKS })?);

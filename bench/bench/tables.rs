@@ -65,11 +65,13 @@ struct Cluster {
 pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessError> {
     let appends = |len: u64| {
         print_step(&format!("appending to lists of {len} items"));
-        let (mut cluster, rooms) = (Cluster::start(1, threads)?, APPENDS.div_ceil(len));
+        let mut cluster = Cluster::start(1, threads)?;
+        let rooms = APPENDS.div_ceil(len);
         cluster.execute(Order::Fill { rooms, len })?;
         let before = cluster.cost();
         cluster.execute(Order::Append { count: APPENDS, each: len })?;
-        let (after, each) = (cluster.cost(), |total: f64| round_to_hundredths(total / APPENDS as f64));
+        let after = cluster.cost();
+        let each = |total: f64| round_to_hundredths(total / APPENDS as f64);
         Ok(Cost {
             cpu_us: each(after.cpu_us - before.cpu_us),
             disk_bytes: each(after.disk_bytes - before.disk_bytes),
@@ -107,7 +109,8 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
     let millis = |nth: usize| {
         pauses.each_ref().map(|all| round_to_hundredths(median(all.iter().map(|it| 1e3 * it[nth]))))
     };
-    let (exit_ms, failover_ms) = (millis(0), millis(1));
+    let exit_ms = millis(0);
+    let failover_ms = millis(1);
     Ok(Figures { appends, keyed_calls_per_s, keys_resident_mb, writes_per_s, exit_ms, failover_ms })
 }
 
@@ -188,8 +191,9 @@ impl fmt::Display for Figures {
                 "append and read of 50 at {len} items: {cpu_us:.0} µs of CPU, {disk_bytes:.0} bytes on the disks"
             )?;
         }
-        let (rate, memory, [few, many]) =
-            (self.keyed_calls_per_s / 1e3, self.keys_resident_mb, self.failover_ms);
+        let rate = self.keyed_calls_per_s / 1e3;
+        let memory = self.keys_resident_mb;
+        let [few, many] = self.failover_ms;
         writeln!(
             f,
             "a million idempotency keys in one partition: {rate:.0} k/s, {memory:.0} MB; the first is still answered"

@@ -78,7 +78,8 @@ fn measure_in(dir: &Path, rounds: usize, threads: usize, issue: IssueCertificate
     let cluster = |variables| {
         Cluster::start(ReplicationSettings { mode: "sync".into(), copies: 3, disks: false }, variables)
     };
-    let (mut tls, mut plain) = (cluster(&variables)?, cluster(&[])?);
+    let mut tls = cluster(&variables)?;
+    let mut plain = cluster(&[])?;
     add("sync writes", &mut tls.client, &mut plain.client)?;
     [tls, plain].into_iter().for_each(Cluster::forget);
     Ok(figures)
@@ -87,7 +88,8 @@ fn measure_in(dir: &Path, rounds: usize, threads: usize, issue: IssueCertificate
 impl std::fmt::Display for Figures {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let lines = self.loads.iter().map(|Row { load, at_once, plain_per_s, tls_per_s, ratio }| {
-            let (tls, plain) = (tls_per_s / 1e3, plain_per_s / 1e3);
+            let tls = tls_per_s / 1e3;
+            let plain = plain_per_s / 1e3;
             format!("{load}, {at_once} at once: {tls:.0} k/s with TLS, {plain:.0} k/s without, ratio {ratio}")
         });
         f.write_str(&lines.collect::<Vec<_>>().join("\n"))

@@ -155,7 +155,8 @@ pub(crate) fn measure(rounds: usize, mode: Option<Mode>, steady: Option<u64>) ->
         return Ok(figures);
     }
     print_step("starting processes");
-    let (mut one_hop, mut two_hops) = (BareRpc::one_hop()?, BareRpc::two_hops()?);
+    let mut one_hop = BareRpc::one_hop()?;
+    let mut two_hops = BareRpc::two_hops()?;
     for setting in settings(mode) {
         let needs_two_hops = setting.copies > 1 && setting.mode != Mode::Async.show();
         let bare = if needs_two_hops { &mut two_hops } else { &mut one_hop };
@@ -221,7 +222,8 @@ pub(super) fn compare(
     };
     turn(ours, WARM_UP)?;
     turn(theirs, WARM_UP)?;
-    let (mut of_ours, mut of_theirs) = (Vec::new(), Vec::new());
+    let mut of_ours = Vec::new();
+    let mut of_theirs = Vec::new();
     for round in 0..rounds {
         // The order alternates, because the first turn of a round meets a cooler processor and colder caches.
         if round % 2 == 0 {
@@ -248,7 +250,9 @@ impl Cluster {
         variables: &[(&'static str, OsString)],
     ) -> Result<Self, WriteError> {
         let ReplicationSettings { mode, copies, disks } = setting;
-        let (copies, nodes, partitions) = (copies.to_string(), NODES.to_string(), PARTITIONS.to_string());
+        let copies = copies.to_string();
+        let nodes = NODES.to_string();
+        let partitions = PARTITIONS.to_string();
         let flags = [
             ["--cluster", "bench"],
             ["--partitions", &partitions],
@@ -306,7 +310,8 @@ impl fmt::Display for ReplicationSettings {
 fn fsyncs() -> Result<f64, std::io::Error> {
     let path = std::env::temp_dir().join(format!("tumen-fsync-{}", std::process::id()));
     let mut file = fs::File::create(&path)?;
-    let (begun, mut count) = (Instant::now(), 0_u32);
+    let begun = Instant::now();
+    let mut count = 0_u32;
     while begun.elapsed() < FSYNCS {
         file.write_all(&[0x5a; 4096])?;
         file.sync_data()?;

@@ -81,7 +81,8 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 
 fn run(shared: &Weak<Mutex<State>>) {
     let client = HttpClient::with_timeout(RESPONSE_WITHIN);
-    let (mut number, mut failures) = (1, 0);
+    let mut number = 1;
+    let mut failures = 0;
     while let Some(state) = shared.upgrade() {
         let nodes = lock(&state).nodes.clone();
         let node = nodes.get(failures % nodes.len().max(1));
@@ -103,7 +104,8 @@ fn run(shared: &Weak<Mutex<State>>) {
 /// Begins or continues an audit, and returns the shares up to the first unfinished one. If somebody else has begun a newer
 /// audit, `number` changes to that.
 fn read_shares(client: &HttpClient, node: &str, number: &mut u64) -> Result<Vec<Share>, String> {
-    let (mut shares, body) = (Vec::new(), format!(r#"{{"number": {number}}}"#));
+    let mut shares = Vec::new();
+    let body = format!(r#"{{"number": {number}}}"#);
     for account in (0..ACCOUNTS).map(bank::name) {
         let reply = client.ask("POST", node, &format!("/entities/account/{account}/audit"), &body)?;
         let share: Share = serde_json::from_str(&reply).map_err(|why| why.to_string())?;

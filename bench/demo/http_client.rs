@@ -65,7 +65,8 @@ impl HttpClient {
     pub(crate) fn get_json<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, String> {
         let url = format!("http://{node}{path}");
         let mut response = self.agent.get(&url).call().map_err(|error| format!("{url}: {error}"))?;
-        let (status, body) = (response.status(), response.body_mut().read_to_string());
+        let status = response.status();
+        let body = response.body_mut().read_to_string();
         let body = body.map_err(|error| format!("{url}: {error}"))?;
         if !status.is_success() {
             let error_body = serde_json::from_str::<ErrorBody>(&body);
@@ -100,7 +101,8 @@ impl HttpClient {
             ureq::http::Request::builder().method(method).uri(&url).body(body).map_err(ureq::Error::from);
         let mut response =
             request.and_then(|request| self.agent.run(request)).map_err(|error| format!("{url}: {error}"))?;
-        let (status, body) = (response.status(), response.body_mut().read_to_string());
+        let status = response.status();
+        let body = response.body_mut().read_to_string();
         let body = body.map_err(|error| format!("{url}: {error}"))?;
         if status.is_success() { Ok(body) } else { Err(format!("{url}: {status} {body}")) }
     }

@@ -116,8 +116,10 @@ impl LoadGenerator {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let last_failure = last_failure.lock().clone();
         // The results are read first, so that there are never more results than requests.
-        let (ok, failed) = (read(ok), read(failed));
-        let (repeated, redirected) = (read(repeated), read(redirected));
+        let ok = read(ok);
+        let failed = read(failed);
+        let repeated = read(repeated);
+        let redirected = read(redirected);
         RequestCounts { sent: read(sent), ok, failed, repeated, redirected, last_failure }
     }
 

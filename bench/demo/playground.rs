@@ -122,8 +122,8 @@ impl Playground {
             Fault::Frozen => self.fleet.freeze(node, begins)?,
             Fault::CutOff => self.fleet.cut_off(node, begins)?,
             Fault::Drained => {
-                let (path, method) =
-                    (format!("/nodes/{}/drain", addresses.name), if begins { "POST" } else { "DELETE" });
+                let path = format!("/nodes/{}/drain", addresses.name);
+                let method = if begins { "POST" } else { "DELETE" };
                 HttpClient::new()
                     .order(method, &addresses.http, &path, r#"{"wait":false}"#)
                     .map_err(DemoError::Refused)?;

@@ -29,7 +29,8 @@ impl Probes {
         let count = keys.len().min(PROBES_MAX);
         let (results, outages) = mpsc::channel();
         let (ready, all_ready) = mpsc::channel();
-        let (mut start_signals, mut threads) = (Vec::new(), Vec::new());
+        let mut start_signals = Vec::new();
+        let mut threads = Vec::new();
         for number in 0..count {
             let keys: Vec<String> = keys.iter().skip(number).step_by(count).cloned().collect();
             let (signal, start) = mpsc::channel();

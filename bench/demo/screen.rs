@@ -49,8 +49,10 @@ impl Screen {
 
     /// Starts to display the cluster.
     pub(crate) fn watch(&mut self, fleet: &Arc<Fleet>, load: &Arc<LoadGenerator>) {
-        let (fleet, load) = (Arc::clone(fleet), Arc::clone(load));
-        let (table, stopping) = (self.table.clone(), Arc::clone(&self.stopping));
+        let fleet = Arc::clone(fleet);
+        let load = Arc::clone(load);
+        let table = self.table.clone();
+        let stopping = Arc::clone(&self.stopping);
         let paint = move || {
             let client = HttpClient::new();
             let mut rate_meter = RateMeter { at: Instant::now(), counts: load.counts() };

@@ -52,11 +52,13 @@ pub(crate) fn issue(
     days: u32,
     replaces: bool,
 ) -> Result<(TlsFiles, Expiry), AuthorityError> {
-    let (name, path) = (nodes[0].as_str(), dir.join("ca.key"));
+    let name = nodes[0].as_str();
+    let path = dir.join("ca.key");
     let authority_key =
         tumen::text::read_file(&path).map_err(|why| AuthorityError::NoAuthority { path, why })?;
     let authority_key = KeyPair::from_pem(&authority_key)?;
-    let (files, staged) = (files_of(dir, name, ""), files_of(dir, name, ".new"));
+    let files = files_of(dir, name, "");
+    let staged = files_of(dir, name, ".new");
     if name.eq_ignore_ascii_case("ca") {
         return Err(AuthorityError::Exists { path: files.ca, advice: "give the node another name" });
     }

@@ -93,7 +93,8 @@ fn primaries(
     layout: &Layout,
 ) -> Certificate {
     let mut certificate = Certificate::default();
-    let (mut had_primary, mut former_counts) = (0, vec![0; node_table.names.len()]);
+    let mut had_primary = 0;
+    let mut former_counts = vec![0; node_table.names.len()];
     for partition in 0..problem.partitions {
         let before = problem.previous.and_then(|previous| previous.primary(partition));
         let (Some(before), Some(after)) = (before, layout.primary(partition)) else { continue };
@@ -162,7 +163,9 @@ impl<'a> NodeTable<'a> {
             problem.nodes.iter().filter(|node| node.weight > 0).map(|node| (&node.name, node)).collect();
         let away: BTreeSet<&NodeName> = problem.copies_only.iter().collect();
         let replicas_per_partition = problem.replication.min(live.len() as u32);
-        let (mut numbers, mut zones, mut zone_sizes) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let mut numbers = BTreeMap::new();
+        let mut zones = Vec::new();
+        let mut zone_sizes = Vec::new();
         for node in live.values() {
             let own = if node.zone.is_none() { Some(&node.name) } else { None };
             let zone = *numbers.entry((&node.zone, own)).or_insert(zone_sizes.len());

@@ -73,7 +73,8 @@ impl Quota {
         let mut order: Vec<usize> = (0..rounded.len()).filter(|at| self.remainders[*at].0 > 0).collect();
         order.sort_by(|a, b| {
             let holds = |at: usize| held[at] > self.floor[at];
-            let (rest_a, rest_b) = (self.remainders[*a], self.remainders[*b]);
+            let rest_a = self.remainders[*a];
+            let rest_b = self.remainders[*b];
             let cross = |a: (u64, u64), b: (u64, u64)| u128::from(a.0) * u128::from(b.1);
             holds(*b)
                 .cmp(&holds(*a))

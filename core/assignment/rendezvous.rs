@@ -100,7 +100,8 @@ fn neg_log2(draw: u64) -> u64 {
     let mantissa = (draw << zeros) << 1;
     let step = (mantissa >> (64 - STEPS_BITS)) as usize;
     let fraction = (mantissa << STEPS_BITS) >> 32;
-    let (low, high) = (LOG2[step], LOG2[step + 1]);
+    let low = LOG2[step];
+    let high = LOG2[step + 1];
     let log = low + (((high - low) * fraction) >> 32);
     (u64::from(zeros + 1) << FRACTION_BITS) - log
 }
@@ -121,7 +122,9 @@ const fn log2_table() -> [u64; (1 << STEPS_BITS) + 1] {
 
 /// log₂(x / 2⁶³) for x in [2⁶³, 2⁶⁴), bit by bit: squaring doubles the logarithm.
 const fn log2_of(x: u64) -> u64 {
-    let (mut x, mut log, mut bit) = (x, 0, 0);
+    let mut x = x;
+    let mut log = 0;
+    let mut bit = 0;
     while bit < FRACTION_BITS {
         let square = (x as u128) * (x as u128);
         log <<= 1;

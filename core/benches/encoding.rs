@@ -44,7 +44,8 @@ fn benches(criterion: &mut Criterion) {
 }
 
 fn compare<T: Serialize + for<'a> Deserialize<'a>>(criterion: &mut Criterion, name: &str, value: &T) {
-    let (named, positional) = (encode(value).unwrap(), bincode::serialize(value).unwrap());
+    let named = encode(value).unwrap();
+    let positional = bincode::serialize(value).unwrap();
     println!("{name}: {} bytes with names, {} without", named.len(), positional.len());
     let mut group = criterion.benchmark_group(name);
     group.sample_size(20).throughput(Throughput::Bytes(positional.len() as u64));

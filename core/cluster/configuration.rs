@@ -258,7 +258,8 @@ impl Configuration {
             return Err(Refused::Full);
         }
         let version = self.version.next();
-        let (key, value) = (write.key.clone(), write.value.clone());
+        let key = write.key.clone();
+        let value = write.value.clone();
         self.record_change(Change { version, id: write.id, key, value });
         Ok(Written { version, changed: true })
     }

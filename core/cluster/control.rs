@@ -222,7 +222,8 @@ impl ControlState {
         outline: &ProposedSnapshot,
         loss: Option<(PartitionId, &[ReplicaId])>,
     ) -> Outcome {
-        let (version, previous) = (self.version(), self.snapshot.as_deref());
+        let version = self.version();
+        let previous = self.snapshot.as_deref();
         // In-sync replicas changed since it was computed. The leader can compute it again.
         if based_on != version || previous.is_some_and(|previous| previous.steps != outline.steps()) {
             return Outcome::Conflict { version };
@@ -297,7 +298,8 @@ fn apply_in_sync_update(snapshot: &mut Snapshot, update: &InSyncUpdate) -> Resul
     let assignment = snapshot
         .assignment_mut(update.partition)
         .ok_or(InSyncUpdateRefused::NoPartition(update.partition))?;
-    let (epoch, revision) = (assignment.epoch, assignment.revision);
+    let epoch = assignment.epoch;
+    let revision = assignment.revision;
     if (update.epoch, update.revision) != (epoch, revision) {
         return Err(InSyncUpdateRefused::Outdated { epoch, revision });
     }

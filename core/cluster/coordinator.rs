@@ -348,7 +348,8 @@ impl Coordinator {
     /// Replicated state was applied.
     pub fn handle_control(&mut self, now: Now, control: &ControlState) -> Vec<Effect> {
         let order = |control: &ControlState| control.snapshot.as_ref().map(|snapshot| snapshot.order());
-        let (known_order, new_order) = (order(&self.control), order(control));
+        let known_order = order(&self.control);
+        let new_order = order(control);
         let config_version = |control: &ControlState| control.configuration.version();
         if (new_order, config_version(control)) < (known_order, config_version(&self.control)) {
             return Vec::new();

@@ -167,13 +167,15 @@ mod tests {
     fn what_is_written_is_read_and_what_is_unknown_is_ignored() {
         let mut all = Configuration::default();
         let mut put = |node: &str, value: Json| {
-            let (id, known) = (all.version().0 + 1, all.version());
+            let id = all.version().0 + 1;
+            let known = all.version();
             let key = key(&NodeName::new(node).unwrap());
             all.write(&Write { id, known, key, expected: ExpectedVersion::Anything, value: Some(value) })
                 .unwrap();
         };
         let stop = Departure::Stop { grace: Duration::from_secs(60) };
-        let (drain, leave) = (Departure::Drain { leave: false }, Departure::Drain { leave: true });
+        let drain = Departure::Drain { leave: false };
+        let leave = Departure::Drain { leave: true };
         put("a", value(Boot(u64::MAX), stop));
         put("b", value(Boot(2), drain));
         put("c", value(Boot(3), leave));
@@ -189,9 +191,12 @@ mod tests {
 
     #[test]
     fn a_departure_records_the_number_of_moves() {
-        let (mut all, node) = (Configuration::default(), NodeName::new("a").unwrap());
+        let mut all = Configuration::default();
+        let node = NodeName::new("a").unwrap();
         for (leave, count) in [(false, 27), (true, 0)] {
-            let (id, known, how) = (all.version().0 + 1, all.version(), Departure::Drain { leave });
+            let id = all.version().0 + 1;
+            let known = all.version();
+            let how = Departure::Drain { leave };
             let value = Some(value_with_moves(Boot(7), how, count));
             all.write(&Write { id, known, key: key(&node), expected: ExpectedVersion::Anything, value })
                 .unwrap();

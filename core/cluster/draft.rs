@@ -197,7 +197,8 @@ impl Draft {
                         next_primary.is_some() && (primary_changed || released.contains(&partition));
                     let epoch = if gets_new_epoch { old.epoch.next() } else { old.epoch };
                     let revision = if gets_new_epoch { Revision::ZERO } else { old.revision };
-                    let (members, high) = (old.members.clone(), old.high);
+                    let members = old.members.clone();
+                    let high = old.high;
                     Assignment { epoch, revision, copies, members, high }
                 })
                 .collect(),

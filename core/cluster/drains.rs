@@ -228,7 +228,8 @@ pub fn drain(
     leave: bool,
 ) -> Result<Option<NodeOrder>, NodeOrderError> {
     let member = snapshot.member(node.as_str()).ok_or_else(|| NodeOrderError::NoSuchNode(node.clone()))?;
-    let (departures, how) = (Departures::of(configuration), Departure::Drain { leave });
+    let departures = Departures::of(configuration);
+    let how = Departure::Drain { leave };
     match departures.get(member.id()) {
         Some(Departure::Stop { .. }) => return Ok(None),
         Some(known) if known == how => return Ok(None),

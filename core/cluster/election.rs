@@ -318,7 +318,8 @@ mod tests {
                 assert_eq!(election.handle_tick(at(300)), Some(Effect::StandForElection));
             }
             let round_trip = 80 * MS;
-            let (mut answers, mut stood) = (Vec::new(), None);
+            let mut answers = Vec::new();
+            let mut stood = None;
             while stood.is_none() {
                 let wake = election.wake_at().unwrap();
                 assert!(wake < at(5_000), "each answer comes after the next question");
@@ -347,7 +348,8 @@ mod tests {
 
     #[test]
     fn a_frozen_voter_that_wakes_disturbs_nobody() {
-        let (mut frozen, mut well) = (voter(1), voter(2));
+        let mut frozen = voter(1);
+        let mut well = voter(2);
         well.handle_leader_message(at(4_990));
         assert_eq!(frozen.handle_tick(at(5_000)), Some(Effect::RequestPreVotes { round: 1 }));
         assert!(!well.would_vote(at(5_001), true));
@@ -416,7 +418,8 @@ mod tests {
 
     #[test]
     fn a_called_successor_sends_pre_votes_before_the_others() {
-        let (mut called, mut other) = (voter(1), voter(2));
+        let mut called = voter(1);
+        let mut other = voter(2);
         for election in [&mut called, &mut other] {
             election.handle_leader_message(at(1_000));
         }

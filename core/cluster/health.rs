@@ -364,7 +364,8 @@ fn node_health(seen: &Seen<'_>, reasons: &[Reason]) -> Vec<NodeHealth> {
             Membership::Lost => Status::Critical,
             _ => reasons.iter().map(Reason::status).max().unwrap_or_default(),
         };
-        let (id, membership) = (member.id().clone(), member.status);
+        let id = member.id().clone();
+        let membership = member.status;
         NodeHealth { id, status, membership, reasons, primaries, replicas }
     };
     snapshot.members.iter().zip(counts).map(node).collect()

@@ -251,7 +251,8 @@ mod tests {
 
     #[test]
     fn a_node_counts_as_cut_off_once_an_election_would_be_over() {
-        let (mut watch, shop) = (LeaseWatch::default(), Some(ClusterId(7)));
+        let mut watch = LeaseWatch::default();
+        let shop = Some(ClusterId(7));
         assert!(
             !watch.check(at(0), None, false) && !watch.check(at(9_000), None, false),
             "it has no cluster"
@@ -268,14 +269,16 @@ mod tests {
 
     #[test]
     fn a_node_that_is_cut_off_vouches_for_nothing_that_others_do() {
-        let (snapshot, none) = (snapshot(), BTreeMap::new());
+        let snapshot = snapshot();
+        let none = BTreeMap::new();
         let states = |view: LocalView<'_>| {
             view.snapshot().members.iter().map(|one| view.state_of(one.id(), one.status)).collect()
         };
         let served = |view: LocalView<'_>| {
             view.snapshot().partitions().filter(|(id, one)| view.served_by(*id, one).is_some()).count()
         };
-        let (me, other) = (boot(1).node, boot(2).node);
+        let me = boot(1).node;
+        let other = boot(2).node;
         let connectivity = Connectivity { cut_off: false, reached: [boot(1)].into() };
         let leased = connectivity.view(&snapshot, &none);
         let shown: Vec<&str> = states(leased);
@@ -303,7 +306,8 @@ mod tests {
     #[test]
     fn a_lost_partition_is_not_served_under_the_epoch_in_which_it_was_lost() {
         let snapshot = snapshot();
-        let (first, connectivity) = (PartitionId::user(0), Connectivity::default());
+        let first = PartitionId::user(0);
+        let connectivity = Connectivity::default();
         for (epoch, is_served) in [(Epoch(1), false), (Epoch(0), true)] {
             let lost = BTreeMap::from([(first, epoch)]);
             let view = connectivity.view(&snapshot, &lost);

@@ -207,7 +207,8 @@ impl Membership {
 
     /// A session with `peer` opened.
     pub fn handle_session_up(&mut self, now: Moment, peer: &NodeInfo) -> Vec<Effect> {
-        let (name, boot) = (peer.name(), peer.boot());
+        let name = peer.name();
+        let boot = peer.boot();
         if self.has_left || name == self.name() {
             return self.take_effects(now);
         }
@@ -230,7 +231,8 @@ impl Membership {
             && known.identity.boot() == peer.boot
             && known.state.is_alive()
         {
-            let (identity, incarnation) = (known.identity.clone(), known.incarnation);
+            let identity = known.identity.clone();
+            let incarnation = known.incarnation;
             let suspect = Member::new(identity.clone(), incarnation, foca::State::Suspect);
             let _ = self.swim.apply(vec![suspect], true);
             self.schedule_update(now, peer.node.clone());

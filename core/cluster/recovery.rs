@@ -125,8 +125,8 @@ pub fn remaining_partitions(
     let by_partition = |held: &[HeldReplica]| -> BTreeMap<PartitionId, HeldReplica> {
         held.iter().map(|held| (held.partition, held.clone())).collect()
     };
-    let (mine, others) =
-        (by_partition(me), others.iter().map(|(node, held)| (node, by_partition(held))).collect::<Vec<_>>());
+    let mine = by_partition(me);
+    let others = others.iter().map(|(node, held)| (node, by_partition(held))).collect::<Vec<_>>();
     let mut all = Vec::new();
     for group in snapshot.groups.iter().filter(|group| group.spec.replicated) {
         for (index, assignment) in (0..).zip(&group.assignments) {

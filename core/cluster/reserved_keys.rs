@@ -49,8 +49,10 @@ mod tests {
     use crate::ids::ConfigVersion;
 
     fn write(all: &mut Configuration, key: &str) {
-        let (id, known) = (all.version().0 + 1, all.version());
-        let (key, value) = (Key::new(key).unwrap(), Some(Json::new("1").unwrap()));
+        let id = all.version().0 + 1;
+        let known = all.version();
+        let key = Key::new(key).unwrap();
+        let value = Some(Json::new("1").unwrap());
         all.write(&Write { id, known, key, expected: ExpectedVersion::Anything, value }).unwrap();
     }
 

@@ -211,12 +211,15 @@ mod tests {
 
     #[test]
     fn a_record_reads_back_whatever_its_texts_are() {
-        let (backup, source) = ("a|b".to_owned(), "C:\\\"monday\"\n".to_owned());
+        let backup = "a|b".to_owned();
+        let source = "C:\\\"monday\"\n".to_owned();
         let written =
             Restore { id: ConfigVersion(1), stage: Stage::Children, overwrite: true, backup, source };
         let mut all = Configuration::default();
         assert_eq!(Restore::of(&all), None);
-        let (known, expected, value) = (all.version(), ExpectedVersion::Nothing, Some(written.value()));
+        let known = all.version();
+        let expected = ExpectedVersion::Nothing;
+        let value = Some(written.value());
         all.write(&Write { id: 1, known, key: Restore::key(), expected, value }).unwrap();
         let read = Restore::of(&all).unwrap();
         assert!(read.is_of("a|b") && !read.is_of("a"));

@@ -322,14 +322,16 @@ mod tests {
     fn a_guarantee_that_was_lowered_by_command_is_no_longer_expected() {
         let started_with =
             StartedWith { mode: Some(Mode::Strong), replication: Some(3), ..StartedWith::default() };
-        let (mut spec, mut lowered) = (spec(), Lowered::default());
+        let mut spec = spec();
+        let mut lowered = Lowered::default();
         let mut set = |setting: ClusterSetting| {
             lowered = lowered.after(&spec, &setting);
             spec = setting.applied(GroupId::Users, &spec);
             let kinds = started_with.differences(&spec, &lowered).into_iter().map(|one| one.kind);
             (lowered, kinds.collect::<Vec<_>>())
         };
-        let (none, harmless) = (Lowered::default(), DifferenceKind::Harmless);
+        let none = Lowered::default();
+        let harmless = DifferenceKind::Harmless;
         assert_eq!(set(ClusterSetting::Mode(Mode::Strong)), (none, vec![]));
         let strong = Lowered { mode: Some(Mode::Strong), ..none };
         assert_eq!(set(ClusterSetting::Mode(Mode::Async)), (strong, vec![harmless]));

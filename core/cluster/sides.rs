@@ -64,7 +64,8 @@ impl ClusterSummary {
 /// from every other side's, so that a receiver recognises messages with a fencing token of another side. The upper 32 bits
 /// count, and the lower 32 bits are those of the side's random id.
 pub const fn next_generation(former: Generation, id: ClusterId) -> Generation {
-    let (count, random_bits) = ((former.0 >> 32) + 1, id.0 & 0xFFFF_FFFF);
+    let count = (former.0 >> 32) + 1;
+    let random_bits = id.0 & 0xFFFF_FFFF;
     Generation((count << 32) | random_bits)
 }
 

@@ -343,7 +343,8 @@ impl Snapshot {
         }
         for group in &self.groups {
             if group.assignments.len() != group.spec.partitions as usize {
-                let (wanted, found) = (group.spec.partitions, group.assignments.len());
+                let wanted = group.spec.partitions;
+                let found = group.assignments.len();
                 return Err(Invalid::Count { group: group.id, wanted, found });
             }
         }
@@ -391,8 +392,8 @@ impl Snapshot {
         }
         for (partition, new) in self.partitions() {
             let Some(old) = previous.assignment(partition) else { continue };
-            let (former_primary, next_primary) =
-                (previous.primary(old).map(Member::id), self.primary(new).map(Member::id));
+            let former_primary = previous.primary(old).map(Member::id);
+            let next_primary = self.primary(new).map(Member::id);
             // A partition without a primary keeps its epoch, and its next primary gets the next one. This holds even if that
             // is the boot that served before, because it has stopped in the meantime.
             let wanted = if next_primary.is_some() && next_primary != former_primary {

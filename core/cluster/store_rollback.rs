@@ -115,7 +115,8 @@ mod tests {
     #[test]
     fn a_store_is_rolled_back_if_another_node_remembers_more_than_its_file_has() {
         // The file was last written by run 5, ten times, and is opened by run 7.
-        let (found, boot) = (mark(1, 5, 10), Boot(7));
+        let found = mark(1, 5, 10);
+        let boot = Boot(7);
         for remembered in [mark(1, 5, 11), mark(1, 6, 0)] {
             assert!(is_rolled_back(found, boot, remembered), "{remembered:?}");
         }

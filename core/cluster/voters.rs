@@ -42,7 +42,8 @@ pub struct MemberState {
 impl MemberState {
     /// Combines a committed member with its reported store id and its reachability.
     pub fn new(member: &Member, store_id: Option<Life>, reachable: bool) -> Self {
-        let (name, zone) = (member.name().clone(), member.info.zone.clone());
+        let name = member.name().clone();
+        let zone = member.info.zone.clone();
         Self { name, status: member.status, zone, store_id, reachable }
     }
 }

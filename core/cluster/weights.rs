@@ -105,7 +105,8 @@ mod tests {
         let Some(NodeOrder { key, expected, value }) = set(all, &info(started_with), weight).unwrap() else {
             return false;
         };
-        let (id, known) = (all.version().0 + 1, all.version());
+        let id = all.version().0 + 1;
+        let known = all.version();
         all.write(&Write { id, known, key, expected, value }).unwrap().changed
     }
 

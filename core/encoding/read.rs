@@ -190,7 +190,8 @@ impl<'de> Reader<'de> {
             self.names.push(name);
             return Ok(name);
         }
-        let (mut more, mut shift) = (reference & 0x80 != 0, 7);
+        let mut more = reference & 0x80 != 0;
+        let mut shift = 7;
         reference &= 0x7f;
         while more && shift < 63 {
             let byte = self.byte()?;

@@ -291,7 +291,8 @@ fn serdes_own_attributes_work() {
 fn names_are_written_once_and_bytes_take_a_byte() {
     let pair = |at: u64| Pair { key: format!("key-{at}"), number: at };
     let pairs: Vec<Pair> = (0..100).map(pair).collect();
-    let (named, positional) = (encode(&pairs).unwrap().len(), bincode(&pairs).len());
+    let named = encode(&pairs).unwrap().len();
+    let positional = bincode(&pairs).len();
     assert!(named < positional, "{named} bytes with names, {positional} without");
     let bytes: Vec<u8> = (0..=255).cycle().take(10_000).collect();
     assert_eq!(encode(&bytes).unwrap().len(), bytes.len() + 3);
@@ -396,7 +397,8 @@ struct Wrapper {
 
 #[test]
 fn each_reader_accepts_what_the_writer_writes_at_any_depth() {
-    let (mut written, mut refused) = (0, 0);
+    let mut written = 0;
+    let mut refused = 0;
     for seed in 0..400 {
         let mut rng = SmallRng::seed_from_u64(seed);
         // Few kinds in one value, so that each of them also reaches the limit alone.

@@ -63,7 +63,8 @@ pub fn has_unknown(stored: &[u8], known: &[u8], rewrite: Rewrite) -> bool {
 /// The data can't be kept with certainty, because the change is ambiguous. Or `stored` is no value of the type.
 pub fn keep_unknown(stored: &[u8], changed: Vec<u8>, rewrite: Rewrite) -> Result<Vec<u8>, Error> {
     let Some(known) = compare::find_unknown(stored, &rewrite(stored)?, rewrite)? else { return Ok(changed) };
-    let (tree, mut carrier) = (parse(&changed)?, Carrier::default());
+    let tree = parse(&changed)?;
+    let mut carrier = Carrier::default();
     carrier.carry(&known, &tree);
     carrier.finish()?;
     encode_checked(&tree, changed, rewrite)
@@ -74,7 +75,8 @@ fn encode_checked(tree: &Arc<Value>, changed: Vec<u8>, rewrite: Rewrite) -> Resu
     if !tree.seal() {
         return Ok(changed);
     }
-    let (merged, read) = (tree.encode(), |bytes: &[u8]| Ok::<_, Error>(parse(&rewrite(bytes)?)?.unordered));
+    let merged = tree.encode();
+    let read = |bytes: &[u8]| Ok::<_, Error>(parse(&rewrite(bytes)?)?.unordered);
     let found = read(&merged)?;
     if found != tree.unordered {
         let expected = read(&changed)?;

@@ -181,7 +181,8 @@ impl Elements<'_> {
     /// Rewrites the sequence with one byte per element, if all elements are numbers below 256 and some of them took two
     /// bytes.
     fn pack(&mut self) {
-        let (first, out) = (self.first, &mut self.writer.out);
+        let first = self.first;
+        let out = &mut self.writer.out;
         let len = out.len() - first;
         if len == self.count || len > 2 * self.count {
             return;
@@ -194,7 +195,8 @@ impl Elements<'_> {
                 _ => return,
             };
         }
-        let (mut from, mut to) = (first, first);
+        let mut from = first;
+        let mut to = first;
         while from < out.len() {
             from += usize::from(out[from] == tag::U8);
             out[to] = out[from];

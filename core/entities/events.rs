@@ -108,7 +108,8 @@ pub struct StoredEvent<'a> {
 impl<'a> StoredEvent<'a> {
     /// Reads an item of a collection of events.
     pub fn of(row: &'a Row) -> Option<Self> {
-        let (number, mut body) = (row.key().try_get_u64().ok()?, row.value());
+        let number = row.key().try_get_u64().ok()?;
+        let mut body = row.value();
         let id = EventId { number, tag: body.try_get_u32().ok()? };
         let previous = EventId { number: number.checked_sub(1)?, tag: body.try_get_u32().ok()? };
         Some(Self { id, previous, body })

@@ -112,7 +112,8 @@ impl<'a> ExportPart<'a> {
     /// Reads a part, but not the items themselves. `None`: it is damaged, or has a later format.
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         if let Some(mut change) = bytes.strip_prefix(&[LETTER]) {
-            let (id, mut is_valid) = (std::str::from_utf8(take_sized(&mut change)?).ok()?, true);
+            let id = std::str::from_utf8(take_sized(&mut change)?).ok()?;
+            let mut is_valid = true;
             collections::decode_items(change, |collection, row| {
                 let tray = Tray::of_key(collection, row.key()).map(|(tray, _)| tray);
                 is_valid &=

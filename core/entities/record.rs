@@ -56,7 +56,8 @@ impl EntityRecord {
         reminders: &Reminders,
         owned: &[CollectionId],
     ) -> Self {
-        let (mut header, mut end) = ([FORMAT; HEADER_LEN], Vec::new());
+        let mut header = [FORMAT; HEADER_LEN];
+        let mut end = Vec::new();
         header[1..3].copy_from_slice(&(id.len() as u16).to_le_bytes());
         header[3..7].copy_from_slice(&version.to_le_bytes());
         header[7..].copy_from_slice(&(state.len() as u32).to_le_bytes());

@@ -117,7 +117,8 @@ impl Reminders {
             return Err(ReminderError::TooMany);
         }
         let delay = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-        let (due, period_ms) = (UnixMillis(now.0.saturating_add(delay)), if repeats { delay } else { 0 });
+        let due = UnixMillis(now.0.saturating_add(delay));
+        let period_ms = if repeats { delay } else { 0 };
         self.insert(Reminder { name: name.to_owned(), due, period_ms, failures: 0 });
         Ok(())
     }
@@ -201,8 +202,10 @@ impl Reminders {
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut reminders = Vec::new();
         while !bytes.is_empty() && reminders.len() < REMINDERS_MAX {
-            let (due, period_ms) = (UnixMillis(bytes.try_get_u64_le().ok()?), bytes.try_get_u64_le().ok()?);
-            let (failures, len) = (bytes.try_get_u8().ok()?, bytes.try_get_u8().ok()?);
+            let due = UnixMillis(bytes.try_get_u64_le().ok()?);
+            let period_ms = bytes.try_get_u64_le().ok()?;
+            let failures = bytes.try_get_u8().ok()?;
+            let len = bytes.try_get_u8().ok()?;
             let name = std::str::from_utf8(bytes.split_off(..usize::from(len))?).ok()?.to_owned();
             reminders.push(Reminder { name, due, period_ms, failures });
         }

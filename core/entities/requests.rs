@@ -56,7 +56,8 @@ impl<'a> Envelope<'a> {
     /// Reads an envelope. `None`: it is malformed.
     #[inline]
     pub fn decode(mut bytes: &'a [u8]) -> Option<Self> {
-        let (message, len) = (MessageId(bytes.try_get_u64_le().ok()?), bytes.try_get_u16_le().ok()?);
+        let message = MessageId(bytes.try_get_u64_le().ok()?);
+        let len = bytes.try_get_u16_le().ok()?;
         let id = std::str::from_utf8(bytes.split_off(..usize::from(len))?).ok()?;
         let (kind, key) = split_id(id)?;
         Some(Self { id, kind, key, message, body: bytes })

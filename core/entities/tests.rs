@@ -40,7 +40,8 @@ fn a_repeating_reminder_keeps_its_rhythm_and_a_failing_one_backs_off() {
 fn a_repeating_reminder_keeps_its_phase_through_any_failures_and_clock_jumps() {
     let day = 86_400_000;
     for period in [1, 200, 1000, 7001, 3_600_000, day, 31 * day] {
-        let (mut reminders, begun) = (Reminders::default(), 20_000 * day + 17);
+        let mut reminders = Reminders::default();
+        let begun = 20_000 * day + 17;
         reminders.set(UnixMillis(begun), "tick", Duration::from_millis(period), true).unwrap();
         for step in 0..2000_u64 {
             let due = reminders.first().unwrap().due.0;

@@ -174,7 +174,8 @@ pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<Entry>, PacketError
         }
         MESSAGE => {
             let flags = flags(batch)?;
-            let (series, number) = (number(batch)?, number(batch)?);
+            let series = number(batch)?;
+            let number = number(batch)?;
             let topic_len = usize::from(batch.try_get_u8().map_err(|_| CUT_OFF)?);
             let mut ahead = batch.get(topic_len..).unwrap_or_default();
             let body_len = ahead.try_get_u32_le().map_err(|_| CUT_OFF)? as usize;
@@ -183,12 +184,15 @@ pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<Entry>, PacketError
             }
             let bytes = take(batch, topic_len + 4 + body_len)?;
             let is = |flag| flags & flag != 0;
-            let (retained, wants_count, repeated) = (is(RETAINED), is(WANTS_COUNT), is(REPEATED));
+            let retained = is(RETAINED);
+            let wants_count = is(WANTS_COUNT);
+            let repeated = is(REPEATED);
             Entry::Message(MessageEntry { bytes, topic_len, retained, wants_count, repeated, series, number })
         }
         POSITION => {
             let retains = flags(batch)? != 0;
-            let (series, number) = (number(batch)?, number(batch)?);
+            let series = number(batch)?;
+            let number = number(batch)?;
             Entry::Position { retains, series, number, topic: read_topic(batch)? }
         }
         _ => return Err(PacketError("an unknown entry")),

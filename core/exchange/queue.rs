@@ -133,9 +133,11 @@ impl MessageQueue {
             return None;
         }
         self.must_start_stream = false;
-        let (stream, number) = (self.stream, self.number);
+        let stream = self.stream;
+        let number = self.number;
         let head = head(stream, number, &mut self.announcements);
-        let (mut len, mut messages) = (head.len(), Vec::new());
+        let mut len = head.len();
+        let mut messages = Vec::new();
         while let Some(next) = self.messages.front() {
             if len + next.bytes.len() > batch_len && !messages.is_empty() {
                 break;

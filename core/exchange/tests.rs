@@ -82,7 +82,8 @@ impl World {
                 }
                 Effect::BatchReady(to) => {
                     if let Some(batch) = self.nodes[node].1.take_batch(NOW, &to) {
-                        let (to, id) = (self.at(&to), self.nodes[node].0.clone());
+                        let to = self.at(&to);
+                        let id = self.nodes[node].0.clone();
                         self.in_flight.push((node, to, id, batch));
                     }
                 }
@@ -173,7 +174,8 @@ impl World {
     fn run_until_idle(&mut self) {
         loop {
             for (from, to) in std::mem::take(&mut self.awaiting_retry) {
-                let (to_name, id) = (self.nodes[to].0.node.clone(), self.nodes[from].0.clone());
+                let to_name = self.nodes[to].0.node.clone();
+                let id = self.nodes[from].0.clone();
                 if let Some(batch) = self.nodes[from].1.handle_retry(NOW, &to_name) {
                     self.in_flight.push((from, to, id, batch));
                 }
@@ -404,7 +406,8 @@ fn each_node_reports_its_number_of_recipients_or_that_it_is_unknown() {
 #[test]
 fn outdated_batches_change_nothing() {
     let mut world = World::new(2, &Config::default());
-    let (first, group_name) = (world.subscribe(1, "a"), group("crew"));
+    let first = world.subscribe(1, "a");
+    let group_name = group("crew");
     // The outcome of the batch is unknown, so its subscription arrives late.
     let (_, _, from, old) = world.in_flight.pop().unwrap();
     let name = id(0, 1).node;

@@ -441,7 +441,8 @@ impl StartCommands {
                 effects.push(Effect::Commit(Change::Stopping { name: name.clone(), number, moves }));
             }
             ChildStatus::Starting { node } if serves => {
-                let (spec, handed) = (child.spec.clone(), child.handed.clone());
+                let spec = child.spec.clone();
+                let handed = child.handed.clone();
                 let command = ChildCommand::Start { name: name.clone(), number, spec, handed };
                 batches.entry(node.clone()).or_default().push(command);
             }
@@ -491,7 +492,8 @@ impl StartCommands {
             let Some(audit) = self.audits.get_mut(&node) else { continue };
             let from =
                 audit.audited_through.as_ref().map_or(Bound::Unbounded, |done| Bound::Excluded(done.clone()));
-            let (mut running, mut held) = (Vec::new(), Vec::new());
+            let mut running = Vec::new();
+            let mut held = Vec::new();
             let mut last = None;
             for name in directory.on_node_from(&node, from).take(self.config.batch_commands_max.max(1)) {
                 last = Some(name.clone());

@@ -56,7 +56,8 @@ pub enum ConflictPolicy {
 impl ConflictPolicy {
     /// Selects the holder that keeps the name.
     pub fn decide(self, conflict: &Conflict) -> Resolution {
-        let (here, comes) = (conflict.here.since, conflict.comes.since);
+        let here = conflict.here.since;
+        let comes = conflict.comes.since;
         let comes = match self {
             Self::Oldest => comes < here,
             Self::Newest => comes > here,

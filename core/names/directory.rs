@@ -248,7 +248,8 @@ impl Directory {
                         restarts: 0,
                         handed: Bytes::new(),
                     };
-                    let (value, owner) = (value.clone(), Owner::Child(Box::new(child)));
+                    let value = value.clone();
+                    let owner = Owner::Child(Box::new(child));
                     self.insert_claim(name.clone(), Claim { number, value, owner, since: self.clock });
                 }
                 Vec::new()
@@ -314,7 +315,8 @@ impl Directory {
             return Vec::new();
         }
         let Some(claim) = self.remove_claim(name) else { return Vec::new() };
-        let (holder, kind) = (claim.holder().cloned(), claim.kind().cloned());
+        let holder = claim.holder().cloned();
+        let kind = claim.kind().cloned();
         vec![DirectoryEvent::Unregistered {
             name: name.clone(),
             number,
@@ -469,7 +471,8 @@ impl Directory {
         meta: impl IntoIterator<Item = (Name, Meta)>,
         last_number: FencingToken,
     ) -> Self {
-        let (names, meta) = (claims.into_iter().collect(), meta.into_iter().collect());
+        let names = claims.into_iter().collect();
+        let meta = meta.into_iter().collect();
         SerializedDirectory { names, meta, last_number, clock: UnixMillis(0) }.into()
     }
 

@@ -192,7 +192,8 @@ mod tests {
             .map(|(node, weight, children)| Candidate { node, weight: *weight, children: *children })
             .collect();
         let name = Name::new(name).unwrap();
-        let (there, number) = (nodes.len(), 7);
+        let there = nodes.len();
+        let number = 7;
         placing.pick(&PlacementRequest { name: &name, number, candidates: &candidates, there, members })
     }
 
@@ -215,7 +216,8 @@ mod tests {
     #[test]
     fn a_witness_gets_no_children_and_twice_the_weight_about_twice_as_many() {
         let all = nodes(3);
-        let (mut used, weighed) = ([0; 3], [(&all[0], 0, 0), (&all[1], 100, 0), (&all[2], 200, 0)]);
+        let mut used = [0; 3];
+        let weighed = [(&all[0], 0, 0), (&all[1], 100, 0), (&all[2], 200, 0)];
         for child in 0..3000 {
             used[pick(&PlacementStrategy::Uniform, &format!("child-{child}"), &weighed, 3).unwrap()] += 1;
         }

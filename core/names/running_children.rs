@@ -360,7 +360,8 @@ impl RunningChildren {
     }
 
     fn start(&mut self, id: InstanceId, name: Name, spec: Arc<Spec>, handed: Bytes) -> Option<Effect> {
-        let (directory, number) = (id.directory, id.number);
+        let directory = id.directory;
+        let number = id.number;
         let send = |report| Some(Effect::Report { directory, report });
         if let Some(instance) = self.instances.get(&id) {
             return match &instance.state {

@@ -228,7 +228,8 @@ impl InvariantChecker {
         let may_hold = |member: &&Member| member.info.weight > 0 && member.status.may_lead();
         let eligible: Vec<_> = snapshot.members.iter().filter(may_hold).map(ReplicaLocation::of).collect();
         for group in &snapshot.groups {
-            let (wanted, spread_over_zones) = (group.spec.replication, group.spec.strategy == "balanced");
+            let wanted = group.spec.replication;
+            let spread_over_zones = group.spec.strategy == "balanced";
             for (index, assignment) in (0..).zip(&group.assignments) {
                 let partition = PartitionId { group: group.id, index };
                 let counts =
@@ -256,7 +257,8 @@ impl InvariantChecker {
 
     /// Checks that the primaries in this snapshot are the only ones with their epochs.
     pub fn handle_primaries(&mut self, snapshot: &Snapshot) {
-        let (generation, primaries) = (snapshot.generation, snapshot.partitions());
+        let generation = snapshot.generation;
+        let primaries = snapshot.partitions();
         for (partition, Assignment { epoch, .. }) in primaries {
             if let Some((boot, _)) = snapshot.primary_of(partition) {
                 self.handle_serving(Fence { generation, partition, epoch: *epoch }, boot, None);
@@ -291,14 +293,16 @@ impl InvariantChecker {
         self.record_check(
             Invariant::CopiesAsWanted,
             other.then(|| {
-                let (found, holders) = (nodes.len(), eligible.len());
+                let found = nodes.len();
+                let holders = eligible.len();
                 format!(
                     "{partition} has {found} replicas, expected {expected} ({wanted} wanted, {holders} nodes)"
                 )
             }),
         );
         if spread_over_zones {
-            let (most, least) = (most_in_one_zone(locations), least_in_one_zone(eligible, locations.len()));
+            let most = most_in_one_zone(locations);
+            let least = least_in_one_zone(eligible, locations.len());
             let crowded = most > least;
             self.record_check(
                 Invariant::ZonesApart,
@@ -368,7 +372,8 @@ impl InvariantChecker {
         let applied = self.applied.entry(node.clone()).or_default();
         let mut violations = Vec::new();
         for (partition, assignment) in snapshot.partitions() {
-            let (epoch, revision) = (assignment.epoch, assignment.revision);
+            let epoch = assignment.epoch;
+            let revision = assignment.revision;
             let former = applied.epochs.insert(partition, (epoch, revision)).unwrap_or_default();
             violations.push(((epoch, revision) < former).then(|| {
                 let (old_epoch, old_revision) = former;
@@ -419,7 +424,8 @@ impl ServingHistory {
     ) -> Option<String> {
         let clashes = |(other, at): &&(NodeBoot, ServingInterval)| other != boot && at.overlaps(&new);
         let violation = self.intervals.iter().find(clashes).map(|(other, at)| {
-            let (from, until) = (at.from.max(new.from), at.until.min(new.until));
+            let from = at.from.max(new.from);
+            let until = at.until.min(new.until);
             format!("{partition} is served by {other} and by {boot} from {from} to {until}")
         });
         let is_continued = |(last, at): &&mut (NodeBoot, ServingInterval)| {

@@ -100,8 +100,8 @@ mod tests {
     /// The name of the registered message that a receiver takes for an id.
     fn receive<'a>(id: MessageId, names: &[&'a str]) -> Option<&'a str> {
         let ids = |name: &&'a str| MessageId::all_of(name).map(|(id, _)| (id, *name)).collect::<Vec<_>>();
-        let (registered, id): (Vec<_>, _) =
-            (names.iter().flat_map(ids).collect(), id.in_encoding(Encoding::Named));
+        let registered: Vec<_> = names.iter().flat_map(ids).collect();
+        let id = id.in_encoding(Encoding::Named);
         let find = |id| registered.iter().find(|(known, _)| *known == id).map(|(_, name)| *name);
         find(id).or_else(|| find(id.find_moved(registered.iter().copied())?))
     }

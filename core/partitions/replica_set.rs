@@ -166,7 +166,8 @@ impl Record {
             Change::Renew(replicas) => next.renew(replicas)?,
             Change::Lower(replicas) => next.high = self.lowered_high(*replicas).ok_or(Illegal::NotLower)?,
         }
-        let (left, needed) = (next.members.len(), next.write_quorum());
+        let left = next.members.len();
+        let needed = next.write_quorum();
         if left < needed {
             return Err(Illegal::TooFew { left, needed });
         }
@@ -265,7 +266,9 @@ mod tests {
             for len in 1..=high {
                 let members = (0..len).map(|n| replica(&format!("n{n:02}"), 1)).collect();
                 let record = Record { members, high, ..Record::default() };
-                let (write, seal, len) = (record.write_quorum(), record.seal_quorum(), len as usize);
+                let write = record.write_quorum();
+                let seal = record.seal_quorum();
+                let len = len as usize;
                 assert!(write > len || write + seal == len + 1, "{record:?}");
                 assert!(2 * write >= high as usize && 2 * write > len);
             }

@@ -167,7 +167,8 @@ impl Counts {
 
     /// Number of rejected requests.
     pub const fn rejected_total(&self) -> u64 {
-        let (mut total, mut at) = (0, 0);
+        let mut total = 0;
+        let mut at = 0;
         while at < REASONS.len() {
             total += self.rejected[at];
             at += 1;
@@ -318,7 +319,8 @@ impl Account {
     pub fn handle_handover_ended(&mut self, to: Option<Epoch>) {
         let Some((from, before)) = self.handover_start.take() else { return };
         let during = self.counts.difference_to(&before);
-        let (open_before, open_after) = (before.open(), self.counts.open());
+        let open_before = before.open();
+        let open_after = self.counts.open();
         let handover = Handover { from, to, open_before, open_after, during };
         self.handovers_total += 1;
         self.handovers_unbalanced += u64::from(!handover.is_balanced());
@@ -527,7 +529,8 @@ mod tests {
         ) {
             let mut nodes = [RequestStats::default(), RequestStats::default()];
             for (at, (partition, step)) in steps.into_iter().enumerate() {
-                let (stats, partition) = (&mut nodes[at % 2], PartitionId::user(partition));
+                let stats = &mut nodes[at % 2];
+                let partition = PartitionId::user(partition);
                 let account = stats.account_mut(partition);
                 match step {
                     Step::Accept => account.counts_mut().accept(),

@@ -320,7 +320,8 @@ impl Sessions {
         let known = session.results.get(numbered.number);
         // The first reply stays, because the client may already have received it.
         if numbered.number >= session.lowest && !matches!(known, Some(RecordedResult::Replied { .. })) {
-            let (added, removed) = (result.bytes_len(), known.map_or(0, RecordedResult::bytes_len));
+            let added = result.bytes_len();
+            let removed = known.map_or(0, RecordedResult::bytes_len);
             session.bytes = session.bytes + added - removed;
             self.session_bytes = self.session_bytes + added - removed;
             session.results.insert(numbered.number, result);

@@ -71,13 +71,17 @@ mod tests {
     /// Writes checkpoints of 1 MiB, which replace rows once the table has `live` bytes. Returns the written bytes for each
     /// byte of a checkpoint, the most runs, and the most bytes.
     fn simulate(checkpoints: u64, live: u64) -> (u64, usize, u64) {
-        let (mut runs, mut written, mut runs_max, mut len_max) = (Vec::<RunSize>::new(), 0, 0, 0);
+        let mut runs = Vec::<RunSize>::new();
+        let mut written = 0;
+        let mut runs_max = 0;
+        let mut len_max = 0;
         for nth in 0..checkpoints {
             runs.insert(0, RunSize { len: MB, garbage: if nth * MB >= live { MB } else { 0 } });
             written += MB;
             while let Some(chosen) = choose(&runs, Cleaning::Usual) {
                 let sum = |read: fn(&RunSize) -> u64| runs[chosen.clone()].iter().map(read).sum::<u64>();
-                let (len, garbage) = (sum(|run| run.len), sum(|run| run.garbage));
+                let len = sum(|run| run.len);
+                let garbage = sum(|run| run.garbage);
                 let freed = if chosen.end == runs.len() { garbage } else { 0 };
                 written += len - freed;
                 runs.splice(chosen, [RunSize { len: len - freed, garbage: garbage - freed }]);

@@ -30,7 +30,8 @@ impl Row {
     }
 
     fn new(tag: u8, key: &[u8], value: &[&[u8]]) -> Self {
-        let (tag, len) = ([tag], (key.len() as u32).to_le_bytes());
+        let tag = [tag];
+        let len = (key.len() as u32).to_le_bytes();
         Self(super::join([&tag[..], &len, key].into_iter().chain(value.iter().copied())))
     }
 

@@ -33,7 +33,8 @@ impl<'a> ValueRow<'a> {
 
     /// Creates the row of a key.
     pub fn to_row(self, key: &[u8]) -> Row {
-        let (version, len) = (self.version.to_le_bytes(), (self.content_type.len() as u32).to_le_bytes());
+        let version = self.version.to_le_bytes();
+        let len = (self.content_type.len() as u32).to_le_bytes();
         Row::put(key, &[&version, &len, self.content_type.as_bytes(), self.bytes])
     }
 }

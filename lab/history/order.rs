@@ -210,7 +210,8 @@ struct Search {
 
 impl Search {
     fn new<V: Ord>(initial: State, values: &Values<'_, V>, operations: &[Operation<V>]) -> Self {
-        let (mut completed, mut pending) = (Vec::new(), Vec::new());
+        let mut completed = Vec::new();
+        let mut pending = Vec::new();
         let number = |value: &Option<V>| values.number(value.as_ref());
         for (at, Operation { call, called_at, reply }) in operations.iter().enumerate() {
             let (needs, sets) = match (call, reply.as_ref().map(|(_, reply)| reply)) {
@@ -221,7 +222,8 @@ impl Search {
                     (StateRequirement::NotEquals(number(from)), None)
                 }
                 (Call::Swap { from, to }, _) => {
-                    let (from, to) = (number(from), number(to));
+                    let from = number(from);
+                    let to = number(to);
                     (StateRequirement::Equals(from), Some(to).filter(|to| *to != from))
                 }
                 (Call::Delete, Some(Reply::Existed(true))) => {
@@ -245,7 +247,8 @@ impl Search {
             }
         }
         let states = values.0.len() + 2;
-        let (mut need_counts, mut source_counts) = (vec![0; states], vec![0; states]);
+        let mut need_counts = vec![0; states];
+        let mut source_counts = vec![0; states];
         for operation in &completed {
             if let StateRequirement::Equals(state) = operation.needs {
                 need_counts[state as usize] += 1;
@@ -337,7 +340,8 @@ impl Search {
     }
 
     fn frame(&self, choices: Vec<Choice>) -> Frame {
-        let (placed, used) = (self.placed.len(), self.used.len());
+        let placed = self.placed.len();
+        let used = self.used.len();
         Frame { choices, next: 0, placed, used, front: self.front, state: self.state, key: self.key }
     }
 

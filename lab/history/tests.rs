@@ -241,7 +241,8 @@ fn generate_history(seed: u64, shape: Shape) -> Vec<Op> {
         planned.push((instant, at, called, answered, lost));
     }
     planned.sort_unstable();
-    let (mut state, mut fresh) = (None, 0);
+    let mut state = None;
+    let mut fresh = 0;
     let mut operations = Vec::new();
     for (_, _, called, answered, lost) in planned {
         fresh += 1;

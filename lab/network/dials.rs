@@ -22,7 +22,8 @@ enum Verdict {
 
 impl State {
     pub(super) fn schedule_dials(&mut self, node: usize) {
-        let (origin, now) = (self.origin, Instant::now());
+        let origin = self.origin;
+        let now = Instant::now();
         let it = &mut self.nodes[node];
         let Some(due) = it.dial_schedule.next_due().filter(|_| it.started && it.alive) else { return };
         let at = (origin + due.since(epoch())).max(now);
@@ -99,7 +100,8 @@ impl State {
                 if verdict == Verdict::Peers {
                     self.connect(node, other);
                 }
-                let (now, met) = (self.moment(), self.nodes[other].local.node.clone());
+                let now = self.moment();
+                let met = self.nodes[other].local.node.clone();
                 self.nodes[node].dial_schedule.handle_found(now, &dial.target, &met);
             }
             Ok(Verdict::Wait) => self.handle_dial_failed(node, dial, Probe::Accepted),
@@ -124,7 +126,8 @@ impl State {
 
     /// Decides whether two nodes become peers. An error contains the refusal, and true if the dialler refuses.
     fn judge(&mut self, dialler: usize, other: usize) -> Result<Verdict, (PeerRefusal, bool)> {
-        let (ours, theirs) = ((self.nodes[other].greet)(), (self.nodes[dialler].greet)());
+        let ours = (self.nodes[other].greet)();
+        let theirs = (self.nodes[dialler].greet)();
         if dialler == other {
             return Err((PeerRefusal::Itself, true));
         }
@@ -210,7 +213,9 @@ impl State {
         let Some(it) = self.links.get_mut(&link) else { return };
         let it = &mut it.ends[end];
         it.stage = Stage::Up;
-        let (node, peer, session) = (it.node, it.peer.clone(), it.session.clone());
+        let node = it.node;
+        let peer = it.peer.clone();
+        let session = it.session.clone();
         self.nodes[node].dial_schedule.handle_session_up(&session.peer.node);
         self.notify(node, Event::SessionUp { peer, session: session.number });
     }

@@ -129,7 +129,8 @@ impl State {
         let Some(index) = self.index(node) else { return };
         let it = &mut self.nodes[index];
         it.frozen = false;
-        let (missed, unsent) = (std::mem::take(&mut it.missed), std::mem::take(&mut it.unsent));
+        let missed = std::mem::take(&mut it.missed);
+        let unsent = std::mem::take(&mut it.unsent);
         self.handle_paths_changed();
         for action in missed {
             self.schedule_after(Duration::ZERO, action);

@@ -123,7 +123,8 @@ impl State {
         let sender = &mut ends[1 - end];
         sender.received += body.len() as u64;
         sender.window.handle_confirmed(sender.received);
-        let (node, session) = (ends[end].node, ends[end].session.clone());
+        let node = ends[end].node;
+        let session = ends[end].session.clone();
         match self.nodes[node].handlers.control[channel as usize].clone() {
             Some(handler) => self.calls.push(Call::Handle(handler, session, body)),
             None => self.nodes[node].counts.unhandled += 1,
@@ -175,7 +176,8 @@ impl State {
         body: Bytes,
     ) {
         let it = &self.links[&link].ends[end];
-        let (node, session) = (it.node, it.session.clone());
+        let node = it.node;
+        let session = it.session.clone();
         match self.nodes[node].handlers.requests[service as usize].clone() {
             Some(server) => {
                 self.calls.push(Call::Serve { server, service, link, end, session, id, deadline, body });
@@ -204,12 +206,14 @@ impl State {
     /// Sends a message on its way.
     pub(super) fn transmit(&mut self, destination: Destination, action: ScheduledEvent) {
         let Some(link) = self.links.get(&destination.link) else { return };
-        let (from, to) = (link.ends[1 - destination.to].node, link.ends[destination.to].node);
+        let from = link.ends[1 - destination.to].node;
+        let to = link.ends[destination.to].node;
         if self.nodes[from].frozen {
             self.nodes[from].unsent.push((destination, action));
             return;
         }
-        let (breaks, latency) = (self.conditions.breaks_per_million, self.latency());
+        let breaks = self.conditions.breaks_per_million;
+        let latency = self.latency();
         if breaks > 0 && self.rng.random_range(0..1_000_000) < breaks {
             self.break_link(destination.link);
             return;
@@ -248,11 +252,13 @@ impl State {
         }
         it.closed.send_replace(true);
         let requests = std::mem::take(&mut it.requests);
-        let (node, session) = (it.node, it.session.clone());
+        let node = it.node;
+        let session = it.session.clone();
         for PendingRequest { done, .. } in requests.into_values() {
             self.calls.push(Call::Complete(done, Err(LaneError::Lost { maybe_delivered: true })));
         }
-        let (now, it) = (self.moment(), &mut self.nodes[node]);
+        let now = self.moment();
+        let it = &mut self.nodes[node];
         it.links.remove(&session.peer.node);
         it.dial_schedule.handle_session_down(now, &session.peer.node);
         if before == Stage::Up {
@@ -285,7 +291,8 @@ impl State {
         let ids: Vec<u64> = self.links.keys().copied().collect();
         for (link, end) in ids.into_iter().flat_map(|link| [(link, 0), (link, 1)]) {
             let ends = &self.links[&link].ends;
-            let (node, peer) = (ends[end].node, ends[1 - end].node);
+            let node = ends[end].node;
+            let peer = ends[1 - end].node;
             let is_reachable = self.can_reach(peer, node);
             let silent = !is_reachable || self.nodes[peer].frozen;
             let Some(it) = self.links.get_mut(&link).map(|link| &mut link.ends[end]) else { continue };

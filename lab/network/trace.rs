@@ -26,7 +26,8 @@ impl State {
 
     fn trace(&mut self, from: usize, to: usize, kind: &str, len: usize, body: u64) {
         let at = self.origin.elapsed();
-        let (sender, receiver) = (&self.nodes[from].local.node, &self.nodes[to].local.node);
+        let sender = &self.nodes[from].local.node;
+        let receiver = &self.nodes[to].local.node;
         tracing::trace!(target: "tumen::testing", ?at, from = %sender, to = %receiver, kind, len, body, "message arrived");
         let words = [self.trace_hash, at.as_nanos() as u64, from as u64, to as u64, len as u64, body];
         self.trace_hash = stable_hash(words.map(u64::to_le_bytes).as_flattened());

@@ -17,16 +17,20 @@ use super::function::output_span;
 use super::method::{Method, Parameter};
 
 pub(super) fn expand(target: &Target, methods: &[Method]) -> TokenStream {
-    let (ty, calls, via) = (&target.ty, target.item("Calls"), target.item("Methods"));
+    let ty = &target.ty;
+    let calls = target.item("Calls");
+    let via = target.item("Methods");
     let private = quote!(::tumen::__private);
     let all = || methods.iter().map(|method| Typed::of(target, method));
     let direct = all().map(|typed| {
-        let (Typed { message, reply, .. }, verb) = (&typed, typed.verb());
+        let Typed { message, reply, .. } = &typed;
+        let verb = typed.verb();
         let body = typed.with_error(&quote!(#calls::__entity_ref(self).#verb(#message)));
         typed.method(&quote!(&self), &typed.future(reply, &quote!('_)), &body)
     });
     let with_options = all().map(|typed| {
-        let (Typed { message, reply, .. }, verb) = (&typed, typed.verb());
+        let Typed { message, reply, .. } = &typed;
+        let verb = typed.verb();
         let body = typed.with_error(&quote!(self.0.#verb(#message)));
         typed.method(&quote!(&self), &typed.future(reply, &quote!('a)), &body)
     });
@@ -43,7 +47,8 @@ pub(super) fn expand(target: &Target, methods: &[Method]) -> TokenStream {
         typed.method(&quote!(self), &quote!(::tumen::Result<()>), &quote!(self.0.send(#message)))
     });
     let sender = handlers().map(|typed| {
-        let (message, future) = (&typed.message, future(&quote!(::tumen::Result<()>), &quote!('a)));
+        let message = &typed.message;
+        let future = future(&quote!(::tumen::Result<()>), &quote!('a));
         typed.method(&quote!(&self), &future, &quote!(self.0.send(#message)))
     });
     let returned = handlers().map(|typed| returned(target, typed.method));
@@ -97,9 +102,12 @@ pub(super) fn expand(target: &Target, methods: &[Method]) -> TokenStream {
 
 /// Returns a method that finds the parameters of a returned message. They are fields with their names, in any form of message.
 fn returned(target: &Target, method: &Method) -> TokenStream {
-    let (Method { name, visibility, cfg, parameters, .. }, ty) = (method, &target.ty);
-    let (via, sent) = (target.item("Methods"), method.parameters_type());
-    let (mut named, mut declaration) = (sent.clone(), None);
+    let Method { name, visibility, cfg, parameters, .. } = method;
+    let ty = &target.ty;
+    let via = target.item("Methods");
+    let sent = method.parameters_type();
+    let mut named = sent.clone();
+    let mut declaration = None;
     let mut body = quote!(::tumen::__private::returned_parameters::<#ty, #sent>(self.0));
     if method.form == Form::Tuple {
         named = format_ident!("{sent}_by_name");
@@ -136,7 +144,8 @@ struct Typed<'a> {
 
 impl<'a> Typed<'a> {
     fn of(target: &Target, method: &'a Method) -> Self {
-        let (ty, parameters) = (&target.ty, method.parameters_type());
+        let ty = &target.ty;
+        let parameters = method.parameters_type();
         let fields = method.parameters.iter().map(|Parameter { member, name, .. }| match member {
             syn::Member::Named(_) => quote!(#name),
             syn::Member::Unnamed(_) => quote!(#member: #name),

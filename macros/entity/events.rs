@@ -35,7 +35,8 @@ impl Events {
 
     /// Returns the implementation, and a statement that adds its route to `handlers`.
     pub(super) fn expand(self, target: &Target, mistakes: &mut Mistakes) -> (TokenStream, TokenStream) {
-        let (Self { ty, has_route, kept }, entity) = (self, &target.ty);
+        let Self { ty, has_route, kept } = self;
+        let entity = &target.ty;
         let Some(ty) = ty else {
             if let Some(kept) = kept {
                 mistakes

@@ -35,7 +35,8 @@ impl Options {
             }),
             FnArg::Receiver(_) => None,
         });
-        let (parameters, attributes) = (parameters.collect(), &mut function.attrs);
+        let parameters = parameters.collect();
+        let attributes = &mut function.attrs;
         Self {
             http: take(attributes, "http"),
             was: take(attributes, "was"),
@@ -121,6 +122,7 @@ pub(super) fn fallible_call(
     signature: &Signature,
     arguments: &[TokenStream],
 ) -> TokenStream {
-    let (returns, call) = (returns(target, signature), call(signature, arguments));
+    let returns = returns(target, signature);
+    let call = call(signature, arguments);
     quote_spanned!(output_span(signature)=> #returns::into_result(#call).map_err(::tumen::__private::MethodError::into_error))
 }

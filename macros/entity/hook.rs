@@ -24,8 +24,10 @@ pub(super) fn expand(target: &Target, hook: &mut ImplItemFn, options: &Options) 
         ));
     }
     question_marks::widen(hook);
-    let (signature, cfg) = (&hook.sig, copy(&hook.attrs, "cfg"));
-    let (name, span) = (&signature.ident, at(signature.ident.span()));
+    let signature = &hook.sig;
+    let cfg = copy(&hook.attrs, "cfg");
+    let name = &signature.ident;
+    let span = at(signature.ident.span());
     // The argument besides the context, and its type.
     let (argument, ty, usage) = match &*name.to_string() {
         "create" => {

@@ -69,7 +69,8 @@ impl Method {
     pub(super) fn parse(target: &Target, method: &mut ImplItemFn, options: &Options) -> Result<Self> {
         question_marks::widen(method);
         method.attrs.push(parse_quote!(#[allow(clippy::needless_pass_by_value, clippy::unit_arg)]));
-        let (signature, name) = (&method.sig, method.sig.ident.unraw().to_string());
+        let signature = &method.sig;
+        let name = method.sig.ident.unraw().to_string();
         let is_query = check_signature(signature)?;
         let sent: Vec<_> = function::parameters(signature)
             .zip(&options.parameters)
@@ -112,8 +113,10 @@ impl Method {
 
     /// Returns the struct with the parameters, and the implementations that make it a message with a handler.
     pub(super) fn message(&self, target: &Target) -> TokenStream {
-        let (Self { cfg, wire_name, signature, .. }, ty) = (self, &target.ty);
-        let (parameters, message) = (self.parameters_type(), self.message_type(target));
+        let Self { cfg, wire_name, signature, .. } = self;
+        let ty = &target.ty;
+        let parameters = self.parameters_type();
+        let message = self.message_type(target);
         let mut sent = self.parameters.iter().map(|Parameter { member, .. }| quote!(message.0.#member));
         let arguments = function::parameters(signature).filter_map(|parameter| {
             if function::is_context(parameter) { Some(quote!(cx)) } else { sent.next() }
@@ -129,7 +132,8 @@ impl Method {
         };
         let head = located(head, at(self.name.span()));
         let returns = function::returns(target, signature);
-        let (declaration, span) = (self.declaration(), function::output_span(signature));
+        let declaration = self.declaration();
+        let span = function::output_span(signature);
         quote_spanned! {span=>
             #declaration
 
@@ -151,8 +155,10 @@ impl Method {
     }
 
     fn declaration(&self) -> TokenStream {
-        let (Self { cfg, visibility, .. }, name) = (self, self.parameters_type());
-        let (mut fields, mut defaults) = (Vec::new(), Vec::new());
+        let Self { cfg, visibility, .. } = self;
+        let name = self.parameters_type();
+        let mut fields = Vec::new();
+        let mut defaults = Vec::new();
         for (position, Parameter { ty, member, wire_name, default, serde, .. }) in
             self.parameters.iter().enumerate()
         {
@@ -186,12 +192,14 @@ impl Method {
 
     /// Returns a statement that adds the message to `handlers`.
     pub(super) fn registration(&self, target: &Target) -> TokenStream {
-        let (Self { cfg, routes, .. }, message) = (self, self.message_type(target));
+        let Self { cfg, routes, .. } = self;
+        let message = self.message_type(target);
         let (plain, http) = match self.is_query {
             true => (quote!(queries), quote!(queries_http)),
             false => (quote!(handles), quote!(handles_http)),
         };
-        let (text, parameters) = (doc_text(&self.doc), self.parameters_type());
+        let text = doc_text(&self.doc);
+        let parameters = self.parameters_type();
         let documented = self.parameters.iter().filter(|parameter| !parameter.doc.is_empty());
         let documented = documented.map(|Parameter { wire_name, doc, .. }| quote!((#wire_name, #doc)));
         let describe = quote!(describe::<#parameters>(#text, &[#(#documented),*]));

@@ -26,7 +26,8 @@ impl Returns {
         options.check_no_message("a method with #[returned] is no message")?;
         question_marks::widen(method);
         method.attrs.push(syn::parse_quote!(#[allow(clippy::needless_pass_by_value, clippy::unit_arg)]));
-        let (signature, cfg) = (&method.sig, copy(&method.attrs, "cfg"));
+        let signature = &method.sig;
+        let cfg = copy(&method.attrs, "cfg");
         if signature.receiver().is_none() {
             return Err(Error::new_spanned(&signature.ident, "a method with #[returned] takes `&mut self`"));
         }

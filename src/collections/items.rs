@@ -56,7 +56,8 @@ impl Items {
         let parse = || {
             let mut parts = handle.strip_prefix("tumen.")?.strip_prefix(shape)?.strip_prefix(':')?.split(':');
             let id = CollectionId::parse(parts.next()?)?;
-            let (head, len): (u64, u64) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+            let head: u64 = parts.next()?.parse().ok()?;
+            let len: u64 = parts.next()?.parse().ok()?;
             head.checked_add(len).map(|_| (id, head, len))
         };
         let (id, head, len) =
@@ -287,7 +288,9 @@ fn combine(
     is_descending: bool,
     limit: usize,
 ) -> Result<Vec<Row>> {
-    let (mut rows, mut len, mut failure) = (Vec::new(), 0, None);
+    let mut rows = Vec::new();
+    let mut len = 0;
+    let mut failure = None;
     let stored = stored.map_while(|row| row.map_err(|error| failure = Some(error)).ok());
     for row in merge(stored, changes.into_iter(), is_descending).filter(|row| !row.is_deletion()).take(limit)
     {

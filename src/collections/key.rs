@@ -112,7 +112,8 @@ fn write_bytes(tag: u8, bytes: &[u8], into: &mut Vec<u8>) {
 }
 
 fn read_bytes(tag: u8, from: &mut &[u8]) -> Option<Vec<u8>> {
-    let (mut rest, mut bytes) = (from.strip_prefix(&[tag])?, Vec::new());
+    let mut rest = from.strip_prefix(&[tag])?;
+    let mut bytes = Vec::new();
     loop {
         rest = match rest {
             [0, 0, after @ ..] => {
@@ -165,7 +166,8 @@ mod tests {
 
         #[test]
         fn keys_read_back_and_sort_as_their_bytes_do(one in mixed(), other in mixed()) {
-            let (mut first, mut second) = (Vec::new(), Vec::new());
+            let mut first = Vec::new();
+            let mut second = Vec::new();
             one.write_key(&mut first);
             other.write_key(&mut second);
             prop_assert_eq!(first.cmp(&second), one.cmp(&other));

@@ -58,8 +58,10 @@ impl<T> Sequence<T> {
             Bound::Excluded(index) => index.saturating_add((!is_end).into()).min(self.len()),
             Bound::Unbounded => self.len() * usize::from(is_end),
         };
-        let (start, end) = (index(start, false), index(end, true));
-        let (first, after) = (self.key(start), self.key(end));
+        let start = index(start, false);
+        let end = index(end, true);
+        let first = self.key(start);
+        let after = self.key(end);
         let rows = match end.saturating_sub(start) {
             1 => Vec::from_iter(self.items.get(&first).await?),
             count => {

@@ -125,7 +125,8 @@ impl Layer {
         entries.sort_by_key(|(key, _)| key.span().start);
         for (key, value) in entries {
             let line = line(key.span());
-            let (at, name) = (location(line), key.get_ref().as_ref());
+            let at = location(line);
+            let name = key.get_ref().as_ref();
             if faulty.contains(&line) {
                 layer.unparsed.extend(find_setting(name).map(|setting| setting.name));
                 continue;

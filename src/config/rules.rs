@@ -110,7 +110,8 @@ impl Validator {
         let path = match (source(name), source(file_name), file) {
             (_, _, Some(path)) if is_file_used(&self.origins, name, file_name) => path,
             (Some(secret_source), Some(file_source), Some(_)) if secret_source == file_source => {
-                let (a, b) = (self.subject(name, None), self.subject(file_name, None));
+                let a = self.subject(name, None);
+                let b = self.subject(file_name, None);
                 return self.add_problem(name, format!("{b} and {a} are both set; remove one of them"));
             }
             _ => return self.warn_if_short(name, secret.as_ref()),
@@ -228,7 +229,8 @@ impl Validator {
 
     fn check_intervals(&mut self, c: &Config) {
         let twice = |time: Duration| time.saturating_mul(2);
-        let (min, max) = (c.election_timeout_min, c.election_timeout_max);
+        let min = c.election_timeout_min;
+        let max = c.election_timeout_max;
         self.require(
             c,
             min >= twice(c.heartbeat),
@@ -242,7 +244,8 @@ impl Validator {
         self.require(c, has_six, "election_timeout_max", "must be at least six times", "heartbeat");
         self.require(c, c.lease > twice(max), "lease", "must exceed twice", "election_timeout_max");
         self.require(c, c.stop_deadline > c.lease, "stop_deadline", "must exceed", "lease");
-        let (probe, gossip) = (c.probe_interval, c.gossip_interval.saturating_mul(3));
+        let probe = c.probe_interval;
+        let gossip = c.gossip_interval.saturating_mul(3);
         self.require(c, probe >= twice(c.probe_rtt), "probe_interval", "must be at least twice", "probe_rtt");
         self.require(c, c.suspicion >= probe, "suspicion", "must be at least", "probe_interval");
         self.require(
@@ -252,9 +255,12 @@ impl Validator {
             "must be at least three times",
             "gossip_interval",
         );
-        let (node, all) = (c.handover_max, c.handover_total);
+        let node = c.handover_max;
+        let all = c.handover_total;
         self.require(c, all >= node, "handover_total", "must be at least", "handover_max");
-        let (first, busy, most) = (c.join_window, c.join_window_busy, c.join_window_max);
+        let first = c.join_window;
+        let busy = c.join_window_busy;
+        let most = c.join_window_max;
         self.require(c, busy >= first, "join_window_busy", "must be at least", "join_window");
         self.require(c, most >= busy, "join_window_max", "must be at least", "join_window_busy");
     }
@@ -322,7 +328,8 @@ impl Validator {
         }
         for name in ["http_client_token_file", "http_read_token_file", "http_write_token_file"] {
             if config.is_given(name) && config.http_token.is_none() && !self.invalid.contains(&"http_token") {
-                let (subject, other) = (self.subject(name, None), self.spelling("http_token_file", name));
+                let subject = self.subject(name, None);
+                let other = self.spelling("http_token_file", name);
                 self.add_problem(name, format!("{subject} requires {other} for the role operate"));
             }
         }

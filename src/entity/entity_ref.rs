@@ -102,7 +102,8 @@ impl<E: Entity> EntityRef<E> {
         E: EntityAsyncQuery<M>,
     {
         self.node.check_not_restoring()?;
-        let ((body, moved), node) = (self.envelope(&message)?, &self.node);
+        let (body, moved) = self.envelope(&message)?;
+        let node = &self.node;
         let read = |body| {
             node.runtime().replica_reads().read(&self.key, QUERY, body, max_age, node.config().call_deadline)
         };
@@ -132,7 +133,9 @@ impl<E: Entity> EntityRef<E> {
             .map_err(Box::new);
         drop(message);
         async move {
-            let (node, key, (body, forms)) = (&self.node, &*self.key, prepared.map_err(|error| *error)?);
+            let node = &self.node;
+            let key = &*self.key;
+            let (body, forms) = prepared.map_err(|error| *error)?;
             node.check_served(|| node.partition_of(key))?;
             let reply = match forms {
                 Some(forms) => {

@@ -92,7 +92,9 @@ impl<E: EntityEvents> EntityRef<E> {
     where
         E: EntityAsyncQuery<M>,
     {
-        let ((body, _), node, key) = (self.envelope(&message)?, &self.node, self.key().as_bytes());
+        let (body, _) = self.envelope(&message)?;
+        let node = &self.node;
+        let key = self.key().as_bytes();
         drop(message);
         node.check_served(|| node.partition_of(key))?;
         let mut reply = node.runtime().router().call(key, QUERY_FOR_WATCH, body, node.call_options()).await;

@@ -152,7 +152,8 @@ pub(crate) fn register<E: Entity>(
             "{kind} handles {first} and {second}, which have the same name {name:?}: give one of them another Message::name"
         )
     };
-    let (handlers, queries) = (handlers.sorted().map_err(same_name)?, queries.sorted().map_err(same_name)?);
+    let handlers = handlers.sorted().map_err(same_name)?;
+    let queries = queries.sorted().map_err(same_name)?;
     application.message_names.extend([names_of(&handlers), names_of(&queries)]);
     let code = Box::new(TypedKind { handlers, queries, node: application.node() });
     application.json.routes.extend(routes);

@@ -51,7 +51,8 @@ impl<E: Entity> EntityContext<E> {
         delay: Duration,
         message: impl MessageFor<O>,
     ) -> Result<()> {
-        let (node, key) = (self.node.get(), key.as_ref());
+        let node = self.node.get();
+        let key = key.as_ref();
         let outgoing = Outgoing::of(node, O::KIND, key, message)?;
         let target = node.partition_of(key.as_bytes())?;
         self.scope.send(target.index, &outgoing.posted(delay)).map_err(Error::from_refusal)
@@ -111,7 +112,8 @@ impl Outgoing {
     )]
     fn of<M: Message>(node: &Node, kind: &str, key: &str, message: M) -> Result<Self> {
         node.check_entity(kind, key)?;
-        let (name, id) = (M::name(), node.message_address(M::name(), Encoding::Named).id);
+        let name = M::name();
+        let id = node.message_address(M::name(), Encoding::Named).id;
         if !node.entity_kinds().get(kind)?.code.handles(id) {
             return Err(Error::rejected(format!(
                 "{kind} has no registered handler for {name}; nothing changed; register it with `.handles()`"

@@ -52,7 +52,8 @@ pub(super) fn check<E: Entity>(record: &EntityRecord) -> Result<(), String> {
 pub(super) fn load<E: Entity>(record: &EntityRecord, table: &Table) -> Result<(E, Surplus), CallError> {
     let (state, reading) =
         binding::reading(table, record, || decode::<E>(record)).map_err(|why| unreadable(record, &why))?;
-    let (stored, has_duplicates) = (record.state(), reading.has_duplicates);
+    let stored = record.state();
+    let has_duplicates = reading.has_duplicates;
     if has_duplicates {
         tracing::warn!(entity = ?record.id(), "state has a field under two names, one of its values is taken");
     }
@@ -68,7 +69,8 @@ pub(super) fn load<E: Entity>(record: &EntityRecord, table: &Table) -> Result<(E
 }
 
 fn decode<E: Entity>(record: &EntityRecord) -> Result<(E, Reading), String> {
-    let (version, bytes) = (record.version(), record.state());
+    let version = record.version();
+    let bytes = record.state();
     match version.cmp(&E::STATE_VERSION) {
         Ordering::Equal => decode_state(bytes).map_err(|why| why.to_string()),
         Ordering::Less => E::migrate(version, StoredState { bytes, encoding: Encoding::Named })

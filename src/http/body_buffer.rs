@@ -42,7 +42,8 @@ impl BodyBuffer {
     }
 
     pub(super) fn push(&mut self, chunk: &[u8]) -> Result<(), ErrorResponse> {
-        let (len, capacity) = (self.bytes.len() + chunk.len(), self.bytes.capacity());
+        let len = self.bytes.len() + chunk.len();
+        let capacity = self.bytes.capacity();
         if len > capacity {
             // Growth by a quarter copies each byte a few times, and reserves little that is never used.
             let capacity = (capacity + capacity / 4).min(self.expected_len_max).max(len);

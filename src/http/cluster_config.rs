@@ -174,7 +174,8 @@ fn decode_text(encoded: &str, query: bool) -> Result<String, ErrorResponse> {
 
 /// Returns the prefix of the requested keys, and whether to watch them. `None` if the query does not ask for keys.
 fn requested_keys(uri: &Uri) -> Result<Option<(String, bool)>, ErrorResponse> {
-    let (mut prefix, mut watches) = (None, false);
+    let mut prefix = None;
+    let mut watches = false;
     for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         match pair.split_once('=').unwrap_or((pair, "")) {
             ("prefix", encoded) => prefix = Some(decode_text(encoded, true)?),
@@ -204,10 +205,12 @@ fn watch(app: AppState, prefix: String, headers: &HeaderMap) -> Result<Response,
         Some(last_version) => app.node.watch_cluster_wide_after(prefix, last_version),
         None => app.node.cluster_config().watch(prefix),
     };
-    let (stopping, cluster) = (app.stopping, Arc::<str>::from(cluster));
+    let stopping = app.stopping;
+    let cluster = Arc::<str>::from(cluster);
     // The slot becomes free when the stream is dropped.
     let events = stream::unfold((changes, slot), move |(mut changes, slot): (Subscription<_>, _)| {
-        let (stopping, cluster) = (stopping.clone(), Arc::clone(&cluster));
+        let stopping = stopping.clone();
+        let cluster = Arc::clone(&cluster);
         async move {
             let event = stopping.run_until_cancelled(changes.next()).await??;
             Some((Ok::<_, Infallible>(sse_event(&cluster, event)), (changes, slot)))
@@ -225,7 +228,8 @@ fn last_event_version(headers: &HeaderMap, cluster: &str) -> Option<ConfigVersio
 fn sse_event(cluster: &str, event: ConfigEvent) -> Event {
     let (sse, event, data) = match event {
         ConfigEvent::Updated { version, key, value } => {
-            let (sse, event) = (Event::default().id(format!("{cluster}-{version}")), "config_updated");
+            let sse = Event::default().id(format!("{cluster}-{version}"));
+            let event = "config_updated";
             let update = ExactUpdate { event, version: version.0, key, value: value.as_ref().map(json) };
             (sse, event, serde_json::to_string(&update))
         }

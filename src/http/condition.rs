@@ -22,7 +22,8 @@ impl Condition {
     /// # Errors
     /// The request contains both headers, or `If-None-Match` with tags.
     pub(super) fn of(headers: &HeaderMap) -> Result<Option<Self>, ErrorResponse> {
-        let (matching, none_matching) = (tags(headers, &IF_MATCH), tags(headers, &IF_NONE_MATCH));
+        let matching = tags(headers, &IF_MATCH);
+        let none_matching = tags(headers, &IF_NONE_MATCH);
         match (matching.as_deref(), none_matching.as_deref()) {
             (None, None) => Ok(None),
             (Some([one]), None) if one == "*" => Ok(Some(Self::Anything)),

@@ -74,7 +74,8 @@ impl Viewer {
             drop(tokio::time::timeout(FRAME_EVERY - FRAME_PAUSE, listener.next()).await);
             tokio::time::sleep(FRAME_PAUSE).await;
         }
-        let (loads, health) = (self.loads().await, health::cluster(State(self.app.clone())).await.0);
+        let loads = self.loads().await;
+        let health = health::cluster(State(self.app.clone())).await.0;
         let (newest, events) = node.event_log().since(self.last_event, EVENTS_MAX);
         self.last_event = newest;
         let events = events.iter().map(|(at, event)| json!([at.0, shapes::Event::from(event)]));
@@ -139,7 +140,8 @@ impl Viewer {
 
     /// All pages of this node share one round of requests to the members.
     async fn loads(&self) -> Arc<str> {
-        let (mut cache, node) = (Arc::clone(&self.app.loads).lock_owned().await, self.app.node.clone());
+        let mut cache = Arc::clone(&self.app.loads).lock_owned().await;
+        let node = self.app.node.clone();
         if let Some((_, loads)) = cache.as_ref().filter(|(at, _)| at.elapsed() < FRAME_EVERY - FRAME_PAUSE) {
             return Arc::clone(loads);
         }

@@ -100,7 +100,8 @@ async fn read_json<T: DeserializeOwned>(
 
 async fn progress_of(node: &Node, name: &NodeName) -> Result<shapes::DrainProgress, ErrorResponse> {
     let progress = node.admin().drain_progress(name).await?;
-    let (mut bytes_done, mut bytes_total) = (0, 0);
+    let mut bytes_done = 0;
+    let mut bytes_total = 0;
     if !progress.is_done()
         && let Ok((moves, _)) = tokio::time::timeout(TRANSFERS_WITHIN, node.admin().moves()).await
     {

@@ -35,7 +35,8 @@ struct PrefixQuery {
 }
 
 pub(super) async fn kinds(State(app): State<AppState>, uri: Uri) -> Result<Json<Value>, ErrorResponse> {
-    let (PrefixQuery { prefix }, mut kinds) = (query(&uri)?, Vec::new());
+    let PrefixQuery { prefix } = query(&uri)?;
+    let mut kinds = Vec::new();
     for kind in app.node.json().states.keys() {
         let count = app.node.count_entities(kind, &prefix).await?;
         kinds.push(json!({ "kind": kind, "count": count }));
@@ -44,7 +45,8 @@ pub(super) async fn kinds(State(app): State<AppState>, uri: Uri) -> Result<Json<
 }
 
 pub(super) async fn keys(State(app): State<AppState>, uri: Uri) -> Result<Json<Value>, ErrorResponse> {
-    let ((kind, _), KeysQuery { prefix, after, limit }) = (find_kind(&app, &uri, 1)?, query(&uri)?);
+    let (kind, _) = find_kind(&app, &uri, 1)?;
+    let KeysQuery { prefix, after, limit } = query(&uri)?;
     let limit = limit.unwrap_or(LIMIT);
     if !(1..=LIMIT_MAX).contains(&limit) {
         return Err(ErrorResponse::bad_request(format!(
@@ -58,7 +60,8 @@ pub(super) async fn keys(State(app): State<AppState>, uri: Uri) -> Result<Json<V
 }
 
 pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Response, ErrorResponse> {
-    let ((kind, write_state), key) = (find_kind(&app, &uri, 1)?, segment(&uri, 2)?);
+    let (kind, write_state) = find_kind(&app, &uri, 1)?;
+    let key = segment(&uri, 2)?;
     let copy = app.node.entity_copy(&kind, &key, READ_LEN_MAX).await?;
     let copy = copy.ok_or_else(|| ErrorResponse::not_found(format!("no {kind} is stored under this key")))?;
     let last = app.node.json().events.contains_key(&*kind).then(|| copy.last_event());
@@ -68,7 +71,8 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
 /// Streams one line for each entity, with its state or the reason why it is skipped. The last line is `{"end": COUNT}` or an
 /// error, so a client notices a partial export.
 pub(super) async fn export(State(app): State<AppState>, uri: Uri) -> Result<Response, ErrorResponse> {
-    let ((kind, write_state), PrefixQuery { prefix }) = (find_kind(&app, &uri, 2)?, query(&uri)?);
+    let (kind, write_state) = find_kind(&app, &uri, 2)?;
+    let PrefixQuery { prefix } = query(&uri)?;
     let lines = stream::unfold(
         Some((app.node.entity_records(&kind, &prefix), 0_u64, 0_u64)),
         move |next| async move {

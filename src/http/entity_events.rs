@@ -53,7 +53,8 @@ pub(super) async fn watch(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
-    let (kind, key) = (segment(&uri, 1)?, segment(&uri, 2)?);
+    let kind = segment(&uri, 1)?;
+    let key = segment(&uri, 2)?;
     if segment(&uri, 3)? != "events" {
         return Ok(([("allow", "POST")], wrong_method(Method::GET, uri).await).into_response());
     }

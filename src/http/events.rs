@@ -69,7 +69,8 @@ pub(super) async fn events(
     let slot = reserve_slot(&app)?;
     // The slot becomes free when the stream is dropped.
     let stream = stream::unfold((listener, names, slot), move |(mut listener, mut names, slot)| {
-        let (stopping, boot) = (app.stopping.clone(), boot.clone());
+        let stopping = app.stopping.clone();
+        let boot = boot.clone();
         async move {
             let next = async {
                 tokio::select! {

@@ -34,7 +34,8 @@ pub(super) async fn publish(
     uri: Uri,
     body: Body,
 ) -> Result<Json<shapes::Said>, ErrorResponse> {
-    let (topic, scope) = (topic_in_path(&uri)?, publish_scope(&uri)?);
+    let topic = topic_in_path(&uri)?;
+    let scope = publish_scope(&uri)?;
     let (body, _permit) = kv::read_body(&app, body, MESSAGE_LEN_MAX, "the message").await?;
     serde_json::from_slice::<IgnoredAny>(&body).map_err(|why| {
         ErrorResponse::bad_request(format!("the message must be JSON, such as \"text\" or 7: {why}"))
@@ -58,7 +59,8 @@ fn topic_in_path(uri: &Uri) -> Result<String, ErrorResponse> {
 
 /// Reads the receivers of a message from the query: `?retain=true`, `?local=true`.
 fn publish_scope(uri: &Uri) -> Result<PublishScope, ErrorResponse> {
-    let (mut retain, mut local) = (false, false);
+    let mut retain = false;
+    let mut local = false;
     for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         match pair {
             "retain=true" => retain = true,

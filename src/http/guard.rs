@@ -83,7 +83,8 @@ impl Guard {
         if required == [Role::Client] {
             names.push(Role::Write.name());
         }
-        let (role, required) = (role.name(), names.join(" or "));
+        let role = role.name();
+        let required = names.join(" or ");
         Err(forbidden(
             "wrong_role",
             &format!("this token has the role {role}; use one with the role {required}"),
@@ -130,7 +131,8 @@ impl Guard {
         let is_presented =
             |token: &str| bool::from(presented.ct_eq(without_byte_order_mark(token.trim().as_bytes())));
         let find = |role| Some((role, self.secrets.tokens(role)?.accepted().position(is_presented)?));
-        let (now, client) = (Instant::now(), audit_layer::client_ip(request));
+        let now = Instant::now();
+        let client = audit_layer::client_ip(request);
         let mut wrong_tokens = self.wrong_tokens.lock();
         if wrong_tokens.is_locked(now, client) {
             let why =

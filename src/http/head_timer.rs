@@ -43,7 +43,8 @@ impl HeadTimer {
 
 impl Timer for HeadTimer {
     fn sleep(&self, _: Duration) -> Pin<Box<dyn Sleep>> {
-        let (received, begun) = (self.received(), Instant::now());
+        let received = self.received();
+        let begun = Instant::now();
         let Limits { head_within, idle_within, .. } = self.limits;
         let first = if received == 0 { head_within } else { head_within.min(idle_within) };
         let sleep = Box::pin(tokio::time::sleep_until(begun + first));

@@ -35,7 +35,8 @@ pub(super) async fn views(State(app): State<AppState>) -> Json<shapes::NodeViews
 }
 
 pub(super) async fn nodes(State(app): State<AppState>) -> Json<shapes::NodesHealth> {
-    let (health, known) = (app.node.health(), app.node.cluster_view());
+    let health = app.node.health();
+    let known = app.node.cluster_view();
     let view = known.as_ref().map(|known| known.view());
     let nodes: Vec<_> = health.nodes.iter().map(|node| node_shape(view, node)).collect();
     let status = nodes.iter().map(|node| node.status).max().unwrap_or_default();
@@ -47,7 +48,8 @@ pub(super) async fn partitions(
     query: Result<Query<shapes::PartitionsQuery>, QueryRejection>,
 ) -> Result<Json<shapes::PartitionsHealth>, ErrorResponse> {
     let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
-    let (health, snapshot) = (app.node.health(), app.node.snapshot());
+    let health = app.node.health();
+    let snapshot = app.node.snapshot();
     let wanted = |one: &&PartitionHealth| !query.lost || one.status() == Status::Critical;
     let partitions: Vec<_> = (health.partitions_of(query.group).filter(wanted))
         .map(|one| partition_shape(snapshot.as_deref(), one))

@@ -141,7 +141,8 @@ fn position_headers(epoch: Epoch, sequence: u64) -> HeaderMap {
 /// Returns the maximum age of the response if any replica may send it: `?read=replica&max_age_ms=200`. Without `max_age_ms`
 /// every age is accepted.
 fn max_age(uri: &Uri) -> Result<Option<Duration>, ErrorResponse> {
-    let (mut replica, mut max_age) = (false, None);
+    let mut replica = false;
+    let mut max_age = None;
     for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         match pair.split_once('=').unwrap_or((pair, "")) {
             ("read", "replica") => replica = true,

@@ -26,7 +26,8 @@ use crate::text;
 use crate::worker::check_key;
 
 pub(super) async fn call(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
-    let (route, key) = (find_route(&app, request.uri())?, segment(request.uri(), 2)?);
+    let route = find_route(&app, request.uri())?;
+    let key = segment(request.uri(), 2)?;
     let delay = sending_delay(route, request.uri())?;
     let mut options = kv::change_options(&app, request.headers())?;
     options.idempotent = route.is_idempotent;
@@ -69,7 +70,8 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
         envelope.extend_from_slice(&body);
         (if route.receiver == Receiver::EntityQuery { QUERY } else { CALL }, envelope.into())
     };
-    let (key, node) = (key.as_bytes(), &app.node);
+    let key = key.as_bytes();
+    let node = &app.node;
     node.check_served(|| node.partition_of(key))?;
     let mut last_event = None;
     let (reply, encoding) = match Forms::of(keyed, moved) {
@@ -123,7 +125,9 @@ pub(super) fn json_response(json: Vec<u8>) -> Response {
 }
 
 fn find_route<'a>(app: &'a AppState, uri: &Uri) -> Result<&'a JsonRoute, ErrorResponse> {
-    let (root, kind, name) = (segment(uri, 0)?, segment(uri, 1)?, segment(uri, 3)?);
+    let root = segment(uri, 0)?;
+    let kind = segment(uri, 1)?;
+    let name = segment(uri, 3)?;
     let routes = app.node.json().routes.iter().filter(|route| route.root() == root && route.kind == kind);
     routes.clone().find(|route| route.name == name).ok_or_else(|| {
         let names: Vec<&str> = routes.map(|route| route.name).collect();

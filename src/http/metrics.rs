@@ -38,7 +38,8 @@ pub(super) async fn metrics(State(app): State<AppState>) -> Response {
 }
 
 fn page(app: &AppState) -> String {
-    let (mut page, node) = (Page::default(), &app.node);
+    let mut page = Page::default();
+    let node = &app.node;
     put_node(&mut page, node);
     put_cluster(&mut page, node);
     put_health(&mut page, node);
@@ -181,9 +182,11 @@ fn put_backlogs(page: &mut Page, node: &Node) {
 }
 
 fn put_node(page: &mut Page, node: &Node) {
-    let (runtime, id) = (node.runtime(), node.id());
+    let runtime = node.runtime();
+    let id = node.id();
     page.family("tumen_info", Kind::Gauge, "Always 1. The labels identify this node.");
-    let (cluster, boot) = (node.config().cluster.to_string(), format!("{:x}", id.boot.0));
+    let cluster = node.config().cluster.to_string();
+    let boot = format!("{:x}", id.boot.0);
     let labels = [
         ("cluster", &*cluster),
         ("node", id.node.as_str()),
@@ -206,7 +209,8 @@ fn put_node(page: &mut Page, node: &Node) {
 
 fn put_cluster(page: &mut Page, node: &Node) {
     let runtime = node.runtime();
-    let (known, consensus) = (node.cluster_view(), runtime.raft_metrics());
+    let known = node.cluster_view();
+    let consensus = runtime.raft_metrics();
     let view = known.as_ref().map(|known| known.view());
     let snapshot = view.map(|view| view.snapshot());
     let consensus = consensus.borrow().clone();
@@ -268,7 +272,8 @@ fn put_health(page: &mut Page, node: &Node) {
     page.gauge("tumen_health", help, health.status as u64);
     page.family("tumen_health_reasons", Kind::Gauge, "1 for each reason why the cluster is not healthy.");
     for reason in &health.reasons {
-        let (code, node) = (reason.code(), reason.node().map_or("", |node| node.as_str()));
+        let code = reason.code();
+        let node = reason.node().map_or("", |node| node.as_str());
         page.sample(&[("code", code), ("status", reason.status().name()), ("node", node)], 1);
     }
     page.family("tumen_health_nodes", Kind::Gauge, "Members by health status.");
@@ -294,7 +299,8 @@ fn put_health(page: &mut Page, node: &Node) {
 fn imbalance(stats: &PartitionStats, is_one: impl Fn(&&str) -> bool) -> u64 {
     let of = stats.partitions_per_node.iter().filter(|(name, _)| is_one(&name.as_str()));
     let counts: Vec<u32> = of.map(|(_, count)| *count).collect();
-    let (most, least) = (counts.iter().max().copied(), counts.iter().min().copied());
+    let most = counts.iter().max().copied();
+    let least = counts.iter().min().copied();
     u64::from(most.unwrap_or(0) - least.unwrap_or(0))
 }
 

@@ -22,7 +22,8 @@ pub(super) struct NameSubscription {
 
 /// Returns the prefix of the requested names, if any are requested: `?names=true&prefix=P`.
 pub(super) fn requested_prefix(uri: &Uri) -> Result<Option<Bytes>, ErrorResponse> {
-    let (mut names, mut prefix) = (false, None);
+    let mut names = false;
+    let mut prefix = None;
     for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         match pair.split_once('=').unwrap_or((pair, "")) {
             // Another function reads this parameter.

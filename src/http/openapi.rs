@@ -14,8 +14,8 @@ const ERROR_FIELDS: &str = "code:string message:string changed";
 pub(super) async fn show(State(app): State<AppState>) -> Json<Value> {
     let mut description = describe(&app.node.json().routes);
     for (kind, events) in &app.node.json().events {
-        let (path, summary) =
-            (format!("/entities/{kind}/{{key}}/events"), format!("Follow the events of {kind}"));
+        let path = format!("/entities/{kind}/{{key}}/events");
+        let summary = format!("Follow the events of {kind}");
         let stream = json!({ "text/event-stream": { "schema": (events.schema)() } });
         description["paths"][&path]["get"] =
             operation(&path, "after Last-Event-ID", [None, Some(stream)], &summary);

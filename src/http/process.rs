@@ -45,6 +45,8 @@ fn respond(filter: Result<Filter, LogError>) -> Result<Json<shapes::LogLevel>, E
 
 pub(super) async fn reload(State(app): State<AppState>) -> Result<Json<shapes::Reloaded>, ErrorResponse> {
     let done = app.node.admin().reload_secrets().await?;
-    let (cookies, http_tokens, changed) = (done.cookies, done.http_tokens, done.changed);
+    let cookies = done.cookies;
+    let http_tokens = done.http_tokens;
+    let changed = done.changed;
     Ok(Json(shapes::Reloaded { cookies, http_tokens, changed }))
 }

@@ -104,7 +104,8 @@ pub(super) fn name_in_path(uri: &Uri) -> Result<Name, ErrorResponse> {
 
 /// Returns the prefix of the requested names and the maximum number of results: `?prefix=P&limit=N`.
 pub(super) fn list_query(uri: &Uri) -> Result<(Bytes, usize), ErrorResponse> {
-    let (mut prefix, mut limit) = (Bytes::new(), LIMIT);
+    let mut prefix = Bytes::new();
+    let mut limit = LIMIT;
     for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         match pair.split_once('=').unwrap_or((pair, "")) {
             ("prefix", encoded) => prefix = decode_bytes(encoded, true)?,

@@ -138,7 +138,8 @@ fn reported_replica(replica: &CopyReport) -> shapes::CopyDetail {
 }
 
 fn replica_detail(id: &ReplicaId, state: &str, sequence: Option<u64>) -> shapes::CopyDetail {
-    let (node, store_id) = (id.node.to_string(), format!("{:x}", id.life.0));
+    let node = id.node.to_string();
+    let store_id = format!("{:x}", id.life.0);
     shapes::CopyDetail { node, life: store_id, state: state.to_owned(), sequence }
 }
 

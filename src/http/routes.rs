@@ -194,7 +194,8 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
 
 async fn alive(State(app): State<AppState>) -> Json<shapes::Health> {
     let id = app.node.id();
-    let (name, boot) = (id.node.to_string(), format!("{:x}", id.boot.0));
+    let name = id.node.to_string();
+    let boot = format!("{:x}", id.boot.0);
     Json(shapes::Health { status: "alive".into(), name, boot })
 }
 
@@ -271,7 +272,8 @@ async fn partitions(
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
     let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
-    let (known, lost) = (app.node.cluster_view(), app.node.runtime().lost_partitions());
+    let known = app.node.cluster_view();
+    let lost = app.node.runtime().lost_partitions();
     let view = known.as_ref().map(|known| known.view());
     if query.group == GroupId::Names {
         let mut named = view.map(Partition::of_names).unwrap_or_default();

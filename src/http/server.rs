@@ -85,8 +85,8 @@ impl Default for Limits {
 impl Limits {
     /// Returns the limits that a node's settings give.
     pub(super) fn of(node: &Node) -> Self {
-        let (idle_within, connections_max) =
-            (node.config().http_idle, node.config().http_connections as usize);
+        let idle_within = node.config().http_idle;
+        let connections_max = node.config().http_connections as usize;
         Self { idle_within, connections_max, ..Self::default() }
     }
 
@@ -247,7 +247,9 @@ impl Acceptor {
         let is_encrypted = matches!(stream, Stream::Right(_));
         let socket = Socket::new(stream, self.limits.stalled_after);
         let closer = Closer(socket.shared());
-        let (limits, slots, shared) = (self.limits, self.slots, socket.shared());
+        let limits = self.limits;
+        let slots = self.slots;
+        let shared = socket.shared();
         let timer = HeadTimer { limits, received: socket.received(), slots: Arc::clone(&slots) };
         let routes = TowerToHyperService::new(self.routes);
         let service = service_fn(move |mut request: Request<Incoming>| {
@@ -301,7 +303,8 @@ impl Acceptor {
 
 /// Returns whether a client of the application wants to keep the connection: for a WebSocket, or for an entity's events.
 fn is_lasting(request: &Request<Incoming>) -> bool {
-    let (upgrade, path) = (request.headers().get(UPGRADE), request.uri().path());
+    let upgrade = request.headers().get(UPGRADE);
+    let path = request.uri().path();
     upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
         || (request.method() == Method::GET && path.starts_with("/entities/") && path.ends_with("/events"))
 }

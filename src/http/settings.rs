@@ -46,7 +46,8 @@ pub(super) fn effective_config(node: &Node) -> impl Serialize {
 }
 
 pub(super) async fn list(State(app): State<AppState>) -> Json<shapes::ClusterSettings> {
-    let (config, differences) = (app.node.effective_config(), app.node.admin().setting_differences());
+    let config = app.node.effective_config();
+    let differences = app.node.admin().setting_differences();
     let settings = [
         ("mode", config.mode.to_string()),
         ("replication", config.replication.to_string()),
@@ -87,6 +88,7 @@ pub(super) async fn put(
     } else {
         app.node.admin().set_cluster_setting(ClusterSetting::parse(&name, &value).map_err(invalid)?).await?
     };
-    let (version, changed) = (done.version.0, done.changed);
+    let version = done.version.0;
+    let changed = done.changed;
     Ok(Json(shapes::ClusterSettingChanged { name, value, version, changed }))
 }

@@ -133,7 +133,8 @@ impl Socket {
     pub(super) async fn linger(mut self) {
         let drain = async {
             drop(self.shutdown().await);
-            let (mut left, mut buffer) = (LINGER_LEN_MAX, vec![0; 16 << 10]);
+            let mut left = LINGER_LEN_MAX;
+            let mut buffer = vec![0; 16 << 10];
             while left > 0 {
                 match self.read(&mut buffer).await {
                     Ok(0) | Err(_) => return,

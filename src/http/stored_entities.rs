@@ -22,7 +22,8 @@ struct DeleteQuery {
 
 pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Response, ErrorResponse> {
     let record = find(&app, &uri).await?;
-    let ((kind, key), reminders) = (record.kind_and_key(), record.reminders());
+    let (kind, key) = record.kind_and_key();
+    let reminders = record.reminders();
     let reminders: Vec<_> =
         reminders.iter().map(|it| json!({ "name": it.name, "due_unix_ms": it.due.0 })).collect();
     let partition = app.node.partition_for_key(key).ok();
@@ -65,7 +66,8 @@ async fn item_bytes(app: &AppState, record: &EntityRecord) -> Option<usize> {
 }
 
 async fn find(app: &AppState, uri: &Uri) -> Result<EntityRecord, ErrorResponse> {
-    let (kind, key) = (segment(uri, 2)?, segment(uri, 3)?);
+    let kind = segment(uri, 2)?;
+    let key = segment(uri, 3)?;
     let record = app.node.stored_entity(&kind, &key).await?;
     record.ok_or_else(|| {
         ErrorResponse::not_found(format!("no entity of the kind {kind:?} is stored under this key"))

@@ -27,7 +27,8 @@ pub(super) struct Schema {
 }
 
 pub(super) fn of<T: DeserializeOwned>() -> Schema {
-    let (path, outer) = (Vec::new(), Vec::new());
+    let path = Vec::new();
+    let outer = Vec::new();
     let mut walk = Walk { follow: probe::follow::<T>, path, outer, probes: 0, is_endless: false };
     let request = walk.request(None);
     Schema { json: walk.describe(request), is_endless: walk.is_endless }

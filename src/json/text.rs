@@ -26,8 +26,9 @@ fn read_empty<T: DeserializeOwned>() -> serde_json::Result<T> {
 pub(crate) fn compact(json: &[u8]) -> serde_json::Result<Box<RawValue>> {
     // Unlike `RawValue`, this limits the depth, so that every reader accepts the result.
     serde_json::from_slice::<Value>(json)?;
-    let (mut text, mut is_quoted, mut is_escaped) =
-        (String::from_utf8_lossy(json).into_owned(), false, false);
+    let mut text = String::from_utf8_lossy(json).into_owned();
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     text.retain(|character| {
         is_quoted ^= character == '"' && !is_escaped;
         is_escaped = character == '\\' && !is_escaped;

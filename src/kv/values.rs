@@ -209,7 +209,8 @@ impl<'de> Deserialize<'de> for Values {
             version: u64,
         }
 
-        let (Kv { values, version }, read) = (Kv::deserialize(from)?, Self::default());
+        let Kv { values, version } = Kv::deserialize(from)?;
+        let read = Self::default();
         for (key, Kept { value: Value { bytes, content_type }, version }) in values {
             read.table.write(Write::Value(
                 ValueRow { version, content_type: &content_type, bytes: &bytes }.to_row(&key),

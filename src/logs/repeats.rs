@@ -75,7 +75,8 @@ impl RepeatFilter {
 
 impl<S: Subscriber> Layer<S> for RepeatFilter {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
-        let (level, target) = (*event.metadata().level(), event.metadata().target());
+        let level = *event.metadata().level();
+        let target = event.metadata().target();
         if level > Level::WARN || target == TARGET {
             return true;
         }
@@ -196,7 +197,8 @@ mod tests {
     #[test]
     fn a_failure_is_written_once_and_counted_until_it_ends() {
         let repeats = RepeatFilter::default();
-        let (tracked, written) = (repeats.tracked(), Arc::new(Mutex::new(Vec::new())));
+        let tracked = repeats.tracked();
+        let written = Arc::new(Mutex::new(Vec::new()));
         let lines = Lines(Arc::clone(&written));
         tracing::subscriber::with_default(tracing_subscriber::registry().with(repeats).with(lines), || {
             for attempt in 0..5 {

@@ -55,7 +55,8 @@ impl Inbox {
         actor: &ActorRef<T>,
         into: impl Fn(M, RpcReplyPort<M::Reply>) -> T + Send + Sync + 'static,
     ) {
-        let (to, in_flight) = (actor.clone(), Arc::clone(&self.in_flight));
+        let to = actor.clone();
+        let in_flight = Arc::clone(&self.in_flight);
         let deliver: Deliver =
             Arc::new(move |delivery, encoding| deliver(&to, &into, &in_flight, delivery, encoding));
         let mut by_message = self.by_message.write();
@@ -201,7 +202,8 @@ impl<M: Message> HostedActor<M> {
     /// [`Error::Name`](crate::Error::Name): another actor or child holds the name, or the actor has ended.
     /// [`Error::BadName`](crate::Error::BadName).
     pub async fn register(&self, name: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<FencingToken> {
-        let (name, value) = (Name::new(name)?, value.into());
+        let name = Name::new(name)?;
+        let value = value.into();
         let within = self.node.config().call_deadline;
         Ok(self.node.names().claim(self.address.actor, &name, value, within).await?)
     }
@@ -221,7 +223,8 @@ impl<M: Message> HostedActor<M> {
     /// # Errors
     /// The actor does not hold the name, or the value has more than [`VALUE_LEN_MAX`](super::VALUE_LEN_MAX) bytes.
     pub async fn update(&self, name: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<()> {
-        let (name, value) = (Name::new(name)?, value.into());
+        let name = Name::new(name)?;
+        let value = value.into();
         let within = self.node.config().call_deadline;
         Ok(self.node.names().update(self.address.actor, &name, value, within).await?)
     }

@@ -146,7 +146,8 @@ impl Node {
         for part in parts {
             let partition = self.partition_of_part(kind, &part)?;
             let change = part.change;
-            let (calls, room) = (calls.entry(partition).or_default(), room.entry(partition).or_default());
+            let calls = calls.entry(partition).or_default();
+            let room = room.entry(partition).or_default();
             let len = change.len() + CHANGE_OVERHEAD;
             if calls.is_empty() || len > *room {
                 calls.push(Vec::new());
@@ -201,7 +202,8 @@ impl Node {
         message: MessageId,
         body: Bytes,
     ) -> Result<(Bytes, LogPosition)> {
-        let (begun, position) = (Instant::now(), Mutex::default());
+        let begun = Instant::now();
+        let position = Mutex::default();
         loop {
             self.check_not_lost(|| Ok(partition))?;
             if ![RESTORE, DROP_ALL, CONFIRM, write_id(kind)].contains(&message) && !Clear::is_id(message) {

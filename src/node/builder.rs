@@ -92,7 +92,8 @@ impl Node {
 impl Builder {
     pub(super) fn new(cluster: String, name: String) -> Self {
         let config = Settings { code: Layer::new(Source::Builder), others: Vec::new() };
-        let (children, hooks) = (ChildRegistrations::NONE, RuntimeHooks::NONE);
+        let children = ChildRegistrations::NONE;
+        let hooks = RuntimeHooks::NONE;
         let builder = Self {
             config,
             kinds: Vec::new(),

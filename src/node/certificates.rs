@@ -48,7 +48,8 @@ async fn report_expiry(node: &Node, tls: &Tls) {
 }
 
 fn expiry_problem(node: &Node, expiry: &Expiry) -> Option<Reason> {
-    let (what, expires_at) = (format!("on {}, {}", node.name(), expiry.describe()), expiry.at);
+    let what = format!("on {}, {}", node.name(), expiry.describe());
+    let expires_at = expiry.at;
     match expiry.left() {
         None => Some(Reason::CertificateExpired { what, expires_at }),
         Some(left) if left < node.config().tls_expiry_warning => {
@@ -63,7 +64,8 @@ async fn reload_changes(node: &Node, tls: &Tls, files: TlsFiles) {
     if interval.is_zero() {
         return;
     }
-    let (node, tls) = (node.name().clone(), tls.clone());
+    let node = node.name().clone();
+    let tls = tls.clone();
     let mut reloader = Reloader { node, tls, files, seen: None, loaded: None, logged: None };
     loop {
         let looking = tokio::task::spawn_blocking(move || {

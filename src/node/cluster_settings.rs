@@ -190,7 +190,8 @@ const fn is_replicated(group: &GroupPlan) -> bool {
 /// Logs each change of a setting, and each setting with which this node was started differently. The node ends if it cannot
 /// take part in the cluster with its own settings.
 pub(super) async fn watch_settings(node: Node, mut snapshots: Subscription<AssignmentsUpdated>) {
-    let (mut known, mut differing) = (None, Vec::new());
+    let mut known = None;
+    let mut differing = Vec::new();
     while let Some(AssignmentsUpdated { snapshot, .. }) = snapshots.next().await {
         let spec = snapshot.users().spec.clone();
         if let Some(before) = known.replace(spec.clone()) {

@@ -246,8 +246,9 @@ impl Node {
         expected: ExpectedVersion,
         value: Option<Result<Json, ConfigFailure>>,
     ) -> impl Future<Output = Result<ConfigVersion>> + Send + use<> {
-        let (node, key, within): (_, _, Duration) =
-            (self.clone(), key.to_owned(), self.config().call_deadline);
+        let node = self.clone();
+        let key = key.to_owned();
+        let within: Duration = self.config().call_deadline;
         async move {
             let what = format!("{} configuration {key}", if value.is_some() { "set" } else { "delete" });
             let done = async {

@@ -89,7 +89,8 @@ impl Admin<'_> {
     /// No member has this name, or the cluster has no leader: nothing changed.
     pub async fn begin_drain(self, node: &NodeName, leave: bool) -> Result<()> {
         if !self.node.supports_node_orders(node) {
-            let (this, node) = (self.node.clone(), node.clone());
+            let this = self.node.clone();
+            let node = node.clone();
             // A leader with an older version answers only after the drain is complete. It rejects an invalid request
             // immediately.
             let request = tokio::spawn(async move { this.request_departure(node, leave).await });

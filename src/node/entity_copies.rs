@@ -44,8 +44,10 @@ impl Node {
             return Ok(Some(EntityCopy { record, items: CopiedItems::new() }));
         }
         let partition = self.partition_of(record.kind_and_key().1.as_bytes())?;
-        let (mut next, mut found, mut items, mut len) =
-            (Some(Cursor::default()), None, CopiedItems::new(), 0);
+        let mut next = Some(Cursor::default());
+        let mut found = None;
+        let mut items = CopiedItems::new();
+        let mut len = 0;
         while let Some(after) = next {
             let page = self
                 .export_page(

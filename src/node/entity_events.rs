@@ -113,7 +113,8 @@ impl Node {
     }
 
     fn shared_request(&self, id: &str, after: EventId) -> Shared<PageFuture> {
-        let (key, mut requests) = ((id.to_owned(), after), self.inner.event_requests.lock());
+        let key = (id.to_owned(), after);
+        let mut requests = self.inner.event_requests.lock();
         if let Some(request) = requests.get(&key).and_then(WeakShared::upgrade) {
             return request;
         }

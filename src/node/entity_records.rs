@@ -82,7 +82,8 @@ impl Node {
 
     pub(crate) fn count_entities<'a>(&'a self, kind: &'a str, prefix: &'a str) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
-            let (prefix, mut total) = (Bytes::from(format!("{kind}/{prefix}")), 0);
+            let prefix = Bytes::from(format!("{kind}/{prefix}"));
+            let mut total = 0;
             for chunk in self.entity_partitions(kind)?.chunks(CONCURRENCY) {
                 let counts = chunk
                     .iter()
@@ -104,7 +105,8 @@ impl Node {
         Box::pin(async move {
             let partitions = self.entity_partitions(kind)?;
             let len_max = (limit / partitions.len()).saturating_mul(64).clamp(512, PAGE_LEN) as u32;
-            let (prefix, after) = (format!("{kind}/{prefix}"), format!("{kind}/{after}"));
+            let prefix = format!("{kind}/{prefix}");
+            let after = format!("{kind}/{after}");
             let scan = Scan { prefix, after, len_max, with_records: false };
             let mut scans: Vec<_> =
                 partitions.iter().map(|partition| self.scan_entities(*partition, scan.clone())).collect();
@@ -124,7 +126,9 @@ impl Node {
     }
 
     pub(crate) fn entity_records(&self, kind: &str, prefix: &str) -> BoxStream<'static, Result<EntityCopy>> {
-        let (node, reader, prefix) = (self.clone(), self.clone(), format!("{kind}/{prefix}"));
+        let node = self.clone();
+        let reader = self.clone();
+        let prefix = format!("{kind}/{prefix}");
         let scan = Scan { prefix, after: String::new(), len_max: PAGE_LEN as u32, with_records: true };
         match self.entity_partitions(kind) {
             Ok(partitions) => stream::iter(partitions)

@@ -199,7 +199,8 @@ impl EventLog {
     /// The event is not kept, or its number is higher than the next one.
     pub(crate) fn listen_from(&self, from: u64) -> Result<Listener, NotStored> {
         let buffer = self.lock();
-        let (newest, oldest) = (buffer.count, buffer.count - buffer.events.len() as u64 + 1);
+        let newest = buffer.count;
+        let oldest = buffer.count - buffer.events.len() as u64 + 1;
         if from < oldest || from > newest + 1 {
             return Err(NotStored { oldest, newest });
         }

@@ -135,8 +135,11 @@ impl<M: Message> Group<M> {
     pub async fn ask_within(&self, message: M, within: Duration) -> Result<GroupReplies<M>> {
         let encoded = EncodedMessage::new(&self.node, &message)?;
         drop(message);
-        let (encoding, exchange) = (encoded.encoding(), self.node.exchange()?);
-        let (moved, body, deadline) = (encoded.moved(), encoded.body, Deadline::after(within));
+        let encoding = encoded.encoding();
+        let exchange = self.node.exchange()?;
+        let moved = encoded.moved();
+        let body = encoded.body;
+        let deadline = Deadline::after(within);
         let replies =
             exchange.call_members(self.node.names(), &self.name, encoded.id, body.clone(), within).await;
         let mut outcome = GroupReplies { replies: Vec::new(), silent: Vec::new() };

@@ -231,7 +231,8 @@ impl Node {
     /// Returns the reason as text for people, with what has to happen first.
     pub(crate) fn not_ready_text(&self) -> Option<String> {
         let why = self.not_ready()?;
-        let (present, wanted) = (self.live_nodes().len(), self.config().min_nodes as usize);
+        let present = self.live_nodes().len();
+        let wanted = self.config().min_nodes as usize;
         Some(match why {
             NotReady::NoPlan(_) if present < wanted => {
                 let not_reached = self.unreached_text();

@@ -20,7 +20,8 @@ impl Node {
     /// Returns the same, with the time since the check. Before the first check, the result is that no snapshot is known.
     pub(crate) fn last_health(&self) -> (Arc<Assessment>, Duration) {
         let unseen = || {
-            let (status, reasons) = (Status::Degraded, vec![Reason::NoPlan]);
+            let status = Status::Degraded;
+            let reasons = vec![Reason::NoPlan];
             (Arc::new(Assessment { status, reasons, ..Assessment::default() }), Duration::ZERO)
         };
         self.runtime().health().last().unwrap_or_else(unseen)

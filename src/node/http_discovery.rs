@@ -151,7 +151,8 @@ impl HttpInterface {
     /// Sends a request and stores the result. Returns whether it succeeded.
     async fn send_request(self: Arc<Self>, context: Arc<RequestContext>) -> bool {
         let slot = Arc::clone(&context.slots).acquire_owned().await;
-        let (interface, requests) = (Arc::clone(&self), Arc::clone(&context));
+        let interface = Arc::clone(&self);
+        let requests = Arc::clone(&context);
         let result =
             tokio::task::spawn_blocking(move || requests.request_addresses(&interface.address)).await;
         drop(slot);
@@ -229,7 +230,8 @@ impl RequestContext {
             .read_json()
             .map_err(|_| "the process at this address is not a tumen node".to_owned())?;
         if cluster.name != self.cluster.as_str() {
-            let (there, here) = (cluster.name, &self.cluster);
+            let there = cluster.name;
+            let here = &self.cluster;
             return Err(format!(
                 "the node belongs to cluster {there} and this node to {here}, check --cluster and the address"
             ));

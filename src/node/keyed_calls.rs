@@ -78,7 +78,8 @@ impl KeyedContent {
         body: &[u8],
         encoding: Encoding,
     ) -> (MessageId, Vec<u8>, usize) {
-        let (message, mut start) = (MessageId::of(path).in_encoding(encoding), Vec::new());
+        let message = MessageId::of(path).in_encoding(encoding);
+        let mut start = Vec::new();
         let Some(envelope) = Envelope::decode(body).filter(|_| id == CALL) else {
             return (message, start, 0);
         };

@@ -204,7 +204,8 @@ impl Node {
         limit: usize,
     ) -> Result<Vec<UndeliveredMessage>> {
         let after = (!after.is_empty()).then(|| parse_id(after)).transpose()?;
-        let (mut found, mut len) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut len = 0;
         for (index, backlog) in
             (0..).zip(self.backlogs().await?).skip(after.map_or(0, |(first, _)| first as usize))
         {

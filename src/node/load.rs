@@ -71,7 +71,8 @@ impl Node {
     /// Totals since the start, from which the page computes rates. Fields may be added, but not removed.
     fn own_load(&self) -> Value {
         let runtime = self.runtime();
-        let (mut buckets, mut errors) = ([0; BUCKETS + 1], 0);
+        let mut buckets = [0; BUCKETS + 1];
+        let mut errors = 0;
         for (outcome, durations) in runtime.router().durations().read() {
             buckets.iter_mut().zip(durations.counts).for_each(|(sum, count)| *sum += count);
             if !matches!(outcome, Outcome::Ok | Outcome::Rejected) {
@@ -102,7 +103,8 @@ impl Node {
 
     /// The entities of this node that get the most messages, the busiest first.
     fn busy_keys(&self) -> Vec<Value> {
-        let (now, mut busy) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut busy = Vec::new();
         for kind in self.entity_kinds().0.iter() {
             busy.extend(
                 kind.counters.busy_keys.rates(now).into_iter().map(|(key, rate)| (rate, kind.name, key)),

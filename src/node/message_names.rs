@@ -150,8 +150,10 @@ impl Node {
         position: Option<&'a Mutex<LogPosition>>,
     ) -> BoxFuture<'a, (Reply, Encoding)> {
         Box::pin(async move {
-            let (keyed, unused) = (forms.keyed.as_deref(), Mutex::default());
-            let (router, position) = (self.runtime().router(), position.unwrap_or(&unused));
+            let keyed = forms.keyed.as_deref();
+            let unused = Mutex::default();
+            let router = self.runtime().router();
+            let position = position.unwrap_or(&unused);
             let send = |path: Option<String>, (id, body): (MessageId, Bytes)| async move {
                 let reply = match (keyed, target) {
                     (Some(keyed), _) => {
@@ -187,7 +189,8 @@ impl Node {
         envelope: &[u8],
         options: CallOptions,
     ) {
-        let (names, router) = (&self.inner.message_names, self.runtime().router());
+        let names = &self.inner.message_names;
+        let router = self.runtime().router();
         let has_old_primary = {
             let table = router.routing_table();
             let primary = table.partition_of(GroupId::Users, key).and_then(|it| table.primary_of(it));

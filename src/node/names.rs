@@ -72,7 +72,9 @@ impl ChildInfo {
     /// Converts the claim of a name, if a child holds it.
     pub(crate) fn of((name, claim): (Name, Claim)) -> Option<Self> {
         let Owner::Child(child) = claim.owner else { return None };
-        let (stage, spec, restarts) = (child.status, child.spec, child.restarts);
+        let stage = child.status;
+        let spec = child.spec;
+        let restarts = child.restarts;
         Some(Self { name, fence: claim.number, stage, spec, restarts, value: claim.value })
     }
 }
@@ -201,7 +203,8 @@ impl Node {
 
     pub(crate) async fn start_named(&self, name: &Name, spec: Spec, value: Bytes) -> Result<Registration> {
         let config = self.config();
-        let (call_within, start_within) = (config.call_deadline, config.start_deadline);
+        let call_within = config.call_deadline;
+        let start_within = config.start_deadline;
         let found = self.names().start_with_timeouts(name, spec, value, call_within, start_within).await?;
         Ok(registration(name.clone(), found))
     }
@@ -293,7 +296,8 @@ impl Node {
     pub(crate) async fn call_named<M: Message>(&self, name: &Name, message: M) -> Result<M::Reply> {
         let encoded = EncodedMessage::new(self, &message)?;
         drop(message);
-        let (options, encoding) = (with_idempotence::<M>(self.call_options()), encoded.encoding());
+        let options = with_idempotence::<M>(self.call_options());
+        let encoding = encoded.encoding();
         let call = |id, body| self.call_name_encoded(name, (id, body), options);
         let reply = encoded.send_with(self, call, |result| result.as_ref().ok()?.as_ref().err()).await?;
         EncodedMessage::reply(encoding, reply).decode::<M>()

@@ -131,11 +131,14 @@ impl Node {
         check_key(key)?;
         self.check_not_restoring()?;
         let encoded = EncodedMessage::new(self, &message)?;
-        let (within, encoding) = (self.config().call_deadline, encoded.encoding());
+        let within = self.config().call_deadline;
+        let encoding = encoded.encoding();
         let read = |id, body| self.runtime().replica_reads().read(key, id, body, max_age, within);
         let reply = encoded.send_with(self, read, |reply| reply.as_ref().err()).await;
         let reply = reply.map_err(|failure| with_message_name(failure, M::name()))?;
-        let (epoch, sequence, age) = (reply.position.epoch, reply.position.sequence, reply.age);
+        let epoch = reply.position.epoch;
+        let sequence = reply.position.sequence;
+        let age = reply.age;
         Ok(ReplicaRead {
             value: EncodedMessage::reply(encoding, Ok(reply.body)).decode::<M>()?,
             epoch,

@@ -18,7 +18,8 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
 
 /// Measures the connected nodes in turn, until it is cancelled.
 pub(super) async fn measure(node: Node) {
-    let (transport, mut last) = (node.runtime().transport(), None);
+    let transport = node.runtime().transport();
+    let mut last = None;
     loop {
         tokio::time::sleep(MEASURE_EVERY).await;
         let peers = node.forget_disconnected();

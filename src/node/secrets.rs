@@ -55,7 +55,8 @@ impl Secrets {
     /// Replaces the secrets that come from files.
     pub(super) fn replace(&self, FileSecrets { cookie, tokens, tls }: FileSecrets) -> SecretsReloaded {
         let count = |secret: &Option<Secret>| secret.as_ref().map_or(0, |secret| secret.accepted().count());
-        let (cookies_count, http_tokens) = (count(&cookie), tokens.iter().map(count).sum());
+        let cookies_count = count(&cookie);
+        let http_tokens = tokens.iter().map(count).sum();
         let mut changed = false;
         if let Some(cookie) = cookie {
             changed |= self.cookies.replace(cookies(&cookie));

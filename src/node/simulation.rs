@@ -36,8 +36,12 @@ impl Simulation {
             settings.coordinator.loopback = loopback;
             settings.capacity.measures_system = false;
             let simulated_disk = (always_uses_disk || settings.data_dir.is_some()).then_some(disk);
-            let (data_dir, state_dir, discover) = (None, None, None);
-            let (may_found, is_findable, bootstrap_expect) = (true, false, founders);
+            let data_dir = None;
+            let state_dir = None;
+            let discover = None;
+            let may_found = true;
+            let is_findable = false;
+            let bootstrap_expect = founders;
             Settings {
                 clock,
                 seeds,

@@ -64,7 +64,8 @@ async fn start_node(
     application.check()?;
     application.own_routes.check().await?;
     let hosting = Arc::new(Hosting { runs_twice: application.runs_handlers_twice, ..Hosting::default() });
-    let (node_cell, entity_kinds) = (application.node(), EntityKinds(application.entities.into(), hosting));
+    let node_cell = application.node();
+    let entity_kinds = EntityKinds(application.entities.into(), hosting);
     if !entity_kinds.0.is_empty() {
         if config.consistency.is_available() {
             return Err(Error::Registration(

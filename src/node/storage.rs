@@ -11,7 +11,8 @@ const PARTITIONS_SHOWN: usize = 16;
 impl Node {
     /// The last measurement. It takes no lock of a replica.
     pub(crate) fn storage(&self) -> NodeStorage {
-        let (usage, snapshot) = (self.runtime().replication().usage(), self.snapshot());
+        let usage = self.runtime().replication().usage();
+        let snapshot = self.snapshot();
         let named = |(partition, len)| Some((snapshot.as_ref()?.name_of(partition), len));
         let room = |budget: &Budget| {
             let Budget { resource, level, limit, free, room, .. } = *budget;

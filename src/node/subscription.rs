@@ -106,7 +106,9 @@ impl Node {
         actor: &ractor::ActorRef<M>,
         into: impl Fn(T) -> M + Send + 'static,
     ) {
-        let (node, actor, mut events) = (self.clone(), actor.clone(), self.subscribe::<T>());
+        let node = self.clone();
+        let actor = actor.clone();
+        let mut events = self.subscribe::<T>();
         tokio::spawn(async move {
             loop {
                 let event = tokio::select! {

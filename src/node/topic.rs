@@ -125,7 +125,8 @@ impl Node {
         json: Bytes,
         scope: PublishScope,
     ) -> Result<PublishReport> {
-        let (name, exchange) = (parse_name(name)?, self.exchange()?);
+        let name = parse_name(name)?;
+        let exchange = self.exchange()?;
         if scope == PublishScope::Local {
             let local = exchange.publish_local(&name, json).map_err(topic_error)?;
             return Ok(PublishReport { local, ..PublishReport::default() });
@@ -183,7 +184,9 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         value: &T,
         retain: bool,
     ) -> impl Future<Output = Result<PublishReport>> + Send + use<T> {
-        let (written, node, name) = (self.encode(value), self.node.clone(), self.name.clone());
+        let written = self.encode(value);
+        let node = self.node.clone();
+        let name = self.name.clone();
         async move {
             let published = node.exchange()?.publish(&name, retain, written?).await;
             published.map_err(topic_error)
@@ -200,7 +203,9 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         value: &T,
         within: Duration,
     ) -> impl Future<Output = Result<PublishAcks>> + Send + use<T> {
-        let (written, node, name) = (self.encode(value), self.node.clone(), self.name.clone());
+        let written = self.encode(value);
+        let node = self.node.clone();
+        let name = self.name.clone();
         async move {
             let confirmed = node.exchange()?.publish_confirmed(&name, written?, within).await;
             confirmed.map_err(topic_error)
@@ -246,7 +251,8 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
     ) where
         T: Send + 'static,
     {
-        let (mut subscription, actor) = (self.subscribe(), actor.clone());
+        let mut subscription = self.subscribe();
+        let actor = actor.clone();
         let permits = Arc::new(Semaphore::new(at_once_max.clamp(1, Semaphore::MAX_PERMITS)));
         tokio::spawn(async move {
             let cell = actor.get_cell();

@@ -29,8 +29,10 @@ impl Node {
     }
 
     pub(super) fn own_view(&self) -> NodeView {
-        let (snapshot, sessions) = (self.snapshot(), self.runtime().transport().direct_sessions());
-        let (mut connected, mut disconnected) = (Vec::new(), Vec::new());
+        let snapshot = self.snapshot();
+        let sessions = self.runtime().transport().direct_sessions();
+        let mut connected = Vec::new();
+        let mut disconnected = Vec::new();
         for member in snapshot.iter().flat_map(|it| &it.members).filter(|it| it.name() != self.name()) {
             let has_session = sessions.iter().any(|session| session.peer == *member.id());
             let list = if has_session { &mut connected } else { &mut disconnected };

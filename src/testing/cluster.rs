@@ -280,7 +280,8 @@ impl TestCluster {
     /// # Panics
     /// That takes more than 2 minutes of virtual time, for example without a majority. The message says what is missing.
     pub async fn settle(&self) {
-        let (begun, mut stability) = (Instant::now(), Stability::new());
+        let begun = Instant::now();
+        let mut stability = Stability::new();
         while let Err(why) = stability.check(self) {
             assert!(
                 begun.elapsed() < SETTLE_WITHIN,
@@ -330,7 +331,9 @@ impl TestCluster {
         };
         let address = |number: usize| format!("127.0.0.1:{}", 7000 + number);
         let seeds = (0..count).filter(|other| *other != number).map(address).collect();
-        let (network, clock, founders) = (self.network.clone(), self.clock.settable(), self.founders);
+        let network = self.network.clone();
+        let clock = self.clock.settable();
+        let founders = self.founders;
         let disk = self.lock().members.get(number).map(|member| member.disk.clone()).unwrap_or_default();
         let simulation = Simulation {
             network,

@@ -158,7 +158,9 @@ where
         return Err(WorkerError::Merges { kind: W::KIND });
     }
     let start = move |info: WorkerInfo| -> BoxFuture<'static, Result<Box<dyn RunningWorker>, String>> {
-        let (table, node, started) = (Arc::clone(&table), node.clone(), start(info.clone()));
+        let table = Arc::clone(&table);
+        let node = node.clone();
+        let started = start(info.clone());
         Box::pin(async move {
             let mut worker = started.await.map_err(|why| why.to_string())?;
             let mut cx = Context::new(info, node.wait().await);

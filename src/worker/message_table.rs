@@ -45,7 +45,8 @@ impl<F> MessageTable<F> {
     where
         F: Copy,
     {
-        let (name, message) = (M::name(), TypeId::of::<M>());
+        let name = M::name();
+        let message = TypeId::of::<M>();
         if !self.contains(message) {
             for (id, encoding) in MessageId::all_of(name) {
                 let type_name = type_name::<M>();

@@ -47,7 +47,8 @@ impl TestWorker {
     }
 
     pub(crate) async fn call<M: Message>(&mut self, message: &M) -> Result<M::Reply, CallError> {
-        let (id, body) = (MessageId::of(M::name()), encode(message, Encoding::Named).unwrap());
+        let id = MessageId::of(M::name());
+        let body = encode(message, Encoding::Named).unwrap();
         let reply = self.send(id.in_encoding(Encoding::Named), body).await?;
         Ok(decode(&reply, Encoding::Named).unwrap())
     }

@@ -146,14 +146,16 @@ fn a_watch_misses_and_repeats_nothing_when_its_connection_fails() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let serve = || {
-        let (server, listener) = (tokio::runtime::Runtime::new().unwrap(), listener.try_clone().unwrap());
+        let server = tokio::runtime::Runtime::new().unwrap();
+        let listener = listener.try_clone().unwrap();
         let routes = node.http_routes("/tumen").into_make_service_with_connect_info::<SocketAddr>();
         server
             .spawn(async { axum::serve(tokio::net::TcpListener::from_std(listener).unwrap(), routes).await });
         server
     };
     add();
-    let (mut server, address) = (serve(), format!("{}/tumen", listener.local_addr().unwrap()));
+    let mut server = serve();
+    let address = format!("{}/tumen", listener.local_addr().unwrap());
     let mut command = bare();
     command.args(["entity", "watch", "counter", "a", "--json", "--count", "3", "--http", &address]);
     let mut watch = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

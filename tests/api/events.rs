@@ -54,7 +54,8 @@ async fn listeners_that_panic_or_sleep_harm_nobody() {
     tokio::time::timeout(PATIENCE, node.ready()).await.unwrap().unwrap();
 
     // More events than the node retains, while one listener is blocked.
-    let (mut number, mut numbers) = (0_u32, Vec::new());
+    let mut number = 0_u32;
+    let mut numbers = Vec::new();
     while numbers.last().is_none_or(|last| *last < 4_200) {
         let sets = (0..50).map(|more| node.set_cluster_wide("number", number + more));
         for set in futures_util::future::join_all(sets).await {

@@ -155,7 +155,8 @@ async fn a_call_in_flight_on_a_killed_node_fails_at_once_and_names_the_cause() {
     let dir = tempfile::tempdir().unwrap();
     let sign = dir.path().join("begun");
     let call = tokio::spawn({
-        let (node, wait) = (node.clone(), Wait(sign.clone()));
+        let node = node.clone();
+        let wait = Wait(sign.clone());
         async move { node.call_partition(partition, wait).await }
     });
     while !sign.exists() && !call.is_finished() {

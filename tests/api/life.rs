@@ -114,8 +114,8 @@ async fn a_node_stops_and_another_one_starts_in_the_same_process() {
     let http = next.http_address().unwrap();
     tokio::time::timeout(PATIENCE, next.ready()).await.unwrap().unwrap();
     blocking(move || {
-        let (right, wrong) =
-            (format!("authorization: Bearer {TOKEN}\r\n"), "authorization: Bearer other\r\n");
+        let right = format!("authorization: Bearer {TOKEN}\r\n");
+        let wrong = "authorization: Bearer other\r\n";
         let get = |path, headers: &str| ask(http, "GET", path, headers, b"");
         for path in ["/cluster", "/config", "/kv/a", "/events", "/nowhere"] {
             let refused = get(path, wrong);

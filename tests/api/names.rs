@@ -327,7 +327,8 @@ async fn children_and_actors_are_found_by_their_names() {
         let remote = hosted.remote();
         let mut lost = hosted.lost_names().unwrap();
         let before = tokio::spawn({
-            let (node, remote) = (node.clone(), remote.clone());
+            let node = node.clone();
+            let remote = remote.clone();
             async move { remote.monitor(&node).await }
         });
         match how {

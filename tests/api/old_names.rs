@@ -187,7 +187,8 @@ async fn former_methods_do_what_the_present_ones_do() {
         .unwrap();
     node.ready().await.unwrap();
     events_are_delivered_as_text(&node, &texts, &events).await;
-    let (partition, options) = (node.partition_for_key("a").unwrap().id, node.call_options());
+    let partition = node.partition_for_key("a").unwrap().id;
+    let options = node.call_options();
     let put = || {
         let value = kv::Value { bytes: "1".into(), content_type: kv::CONTENT_TYPE_DEFAULT.into() };
         kv::Put { key: "a".into(), value }

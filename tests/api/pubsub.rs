@@ -83,7 +83,8 @@ fn builder(name: &str) -> tumen::Builder {
 fn run_node(join: &str) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let node = builder("node-2").join([join]).start().await.unwrap();
-        let (listening, silent) = (sensor(false).await, sensor(true).await);
+        let listening = sensor(false).await;
+        let silent = sensor(true).await;
         node.topic("prices").unwrap().subscribe_actor(&listening, 2, SensorMsg::Topic);
         let sensors = node.group::<Load>("sensors").unwrap();
         for sensor in [&listening, &silent] {

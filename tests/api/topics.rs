@@ -42,7 +42,8 @@ fn run_node(join: &str) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let builder = Node::builder("topics", "node-2").listen("127.0.0.1:0").partitions(4);
         let node = builder.join([join]).start().await.unwrap();
-        let (asked, replies) = (node.topic::<Price>("asked").unwrap(), node.topic::<Price>("said").unwrap());
+        let asked = node.topic::<Price>("asked").unwrap();
+        let replies = node.topic::<Price>("said").unwrap();
         let mut subscription = asked.subscribe();
         node.topic::<String>("greeting").unwrap().publish_retained(&"hello".to_owned()).await.unwrap();
         while let Some(event) = subscription.next().await {
@@ -116,7 +117,8 @@ async fn alone(node: &Node) {
     assert_eq!(next(&mut subscription).await, TopicEvent::Said { from: node.id().clone(), value: price(11) });
 
     // Later subscribers receive the retained value first, until it is released.
-    let (current, later) = (price(77), price(78));
+    let current = price(77);
+    let later = price(78);
     prices.publish_retained(&current).await.unwrap();
     let mut late = prices.subscribe();
     prices.clone().publish(&later).await.unwrap();
@@ -159,8 +161,8 @@ async fn two(node: &Node) {
         "kept for who comes late"
     );
 
-    let (asked, mut replies) =
-        (node.topic::<Price>("asked").unwrap(), node.topic::<Price>("said").unwrap().subscribe());
+    let asked = node.topic::<Price>("asked").unwrap();
+    let mut replies = node.topic::<Price>("said").unwrap().subscribe();
     until(|| node.topics().iter().any(|seen| seen.topic.as_str() == "asked" && !seen.remote.is_empty()))
         .await;
     let confirmed = asked.publish_confirmed(&price(1000), PATIENCE).await.unwrap();

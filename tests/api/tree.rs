@@ -61,7 +61,8 @@ async fn a_node_discovers_others_and_runs_in_another_supervision_tree() {
 
     // The first discovery results are empty. The node waits and does not found a cluster.
     let asked = Arc::new(AtomicU32::new(0));
-    let (asking, found) = (Arc::clone(&asked), address.clone());
+    let asking = Arc::clone(&asked);
+    let found = address.clone();
     let finder = guest("finder").discover(move || {
         let found = (asking.fetch_add(1, Ordering::SeqCst) > 1).then(|| found.clone());
         async move { found.into_iter().collect() }

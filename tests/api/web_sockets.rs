@@ -84,7 +84,8 @@ fn web_sockets_need_their_token_count_as_connections_and_end_with_the_node() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let node = runtime.block_on(builder.routes(open).routes_for(Role::Client, guarded).start()).unwrap();
     runtime.block_on(node.ready()).unwrap();
-    let (http, token) = (node.http_address().unwrap(), ["bearer", TOKEN]);
+    let http = node.http_address().unwrap();
+    let token = ["bearer", TOKEN];
 
     let empty = ask(http, "GET", "/empty", "", b"");
     assert_eq!((empty.status, empty.text()), (409, String::new()), "the response is the application's");

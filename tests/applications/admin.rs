@@ -8,8 +8,10 @@ use crate::assert_fails;
 #[tokio::test]
 async fn a_value_of_the_configuration_reaches_every_node() {
     let cluster = TestCluster::new(2).seed(1).start(|node| node).await;
-    let (one, other) = (cluster.node(0), cluster.node(1));
-    let (writer, reader) = (one.cluster_config(), other.cluster_config());
+    let one = cluster.node(0);
+    let other = cluster.node(1);
+    let writer = one.cluster_config();
+    let reader = other.cluster_config();
     let mut changes = reader.watch("limits/");
     // The future of a write borrows nothing.
     let version = tokio::spawn(writer.set("limits/a", 7)).await.unwrap().unwrap();
@@ -27,7 +29,8 @@ async fn a_value_of_the_configuration_reaches_every_node() {
 async fn an_operator_previews_a_departure_and_drains_the_node() {
     let cluster = TestCluster::new(2).seed(1).start(|node| node.kv().replication(1)).await;
     let node = cluster.node(1);
-    let (admin, not_ready): (_, Option<NotReady>) = (node.admin(), node.not_ready());
+    let admin = node.admin();
+    let not_ready: Option<NotReady> = node.not_ready();
     assert!(not_ready.is_none());
     let preview: Preview = admin.preview(0, vec![node.name().clone()]).await.unwrap();
     assert_eq!(preview.certificate.moved, 4);

@@ -68,7 +68,8 @@ async fn busy_keys(cluster: &TestCluster) -> Vec<(String, String, f64)> {
 #[tokio::test]
 async fn a_key_with_much_of_the_traffic_stands_out_among_many_and_is_forgotten_afterwards() {
     let cluster = cluster().await;
-    let (node, begun) = (cluster.node(0), Instant::now());
+    let node = cluster.node(0);
+    let begun = Instant::now();
     // Every fourth query is for one key, and all other keys differ.
     for round in 0..100 {
         let key = |nth| if nth % 4 == 0 { "front".to_owned() } else { format!("{round}-{nth}") };
@@ -76,7 +77,8 @@ async fn a_key_with_much_of_the_traffic_stands_out_among_many_and_is_forgotten_a
         try_join_all(pages.iter().map(|page| page.query(Read))).await.unwrap();
         sleep(Duration::from_millis(20)).await;
     }
-    let (busy, expected) = (busy_keys(&cluster).await, 10_000.0 / begun.elapsed().as_secs_f64());
+    let busy = busy_keys(&cluster).await;
+    let expected = 10_000.0 / begun.elapsed().as_secs_f64();
     let primary = cluster.node(cluster.primary_of("front"));
     assert_eq!((&*busy[0].0, &*busy[0].1), ("front", primary.name().as_str()));
     assert!((0.6..1.5).contains(&(busy[0].2 / expected)), "{expected}: {busy:?}");
@@ -103,8 +105,8 @@ async fn a_stored_entity_shows_its_place_and_size() {
     let cluster = cluster().await;
     cluster.node(0).entity::<Page>("a").call(Write("x".repeat(1000))).await.unwrap();
     let (_, shown) = HttpClient::of(&cluster).send("GET /state/entities/page/a", "").await;
-    let (shown, partition): (Value, _) =
-        (serde_json::from_str(&shown).unwrap(), cluster.node(0).partition_for_key("a").unwrap());
+    let shown: Value = serde_json::from_str(&shown).unwrap();
+    let partition = cluster.node(0).partition_for_key("a").unwrap();
     assert_eq!(shown["partition"], partition.name);
     assert_eq!(shown["node"], partition.primary_node.unwrap().as_str());
     let size = |field: &str| shown[field].as_u64().unwrap();

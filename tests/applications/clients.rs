@@ -76,12 +76,16 @@ impl Load {
 
 /// Runs `faults` beside a client on each node. Then checks that the history is linearizable, and that each write counts once.
 pub(crate) async fn under_load(cluster: &TestCluster, count: usize, faults: impl AsyncFnOnce(&Load)) {
-    let (load, recorder, is_done, last_value) =
-        (Load::default(), Recorder::new(), Cell::new(false), Cell::new(0));
+    let load = Load::default();
+    let recorder = Recorder::new();
+    let is_done = Cell::new(false);
+    let last_value = Cell::new(0);
     let pushed = RefCell::new(Vec::new());
     let request = async |node: Node| {
-        let (index, value) = (cluster.random(KEYS), last_value.replace(last_value.get() + 1));
-        let (name, list) = (format!("key-{index}"), format!("list-{index}"));
+        let index = cluster.random(KEYS);
+        let value = last_value.replace(last_value.get() + 1);
+        let name = format!("key-{index}");
+        let list = format!("list-{index}");
         let key = name.clone().into();
         match cluster.random(4) {
             0 => {

@@ -19,7 +19,8 @@ impl Entity for Idle {
 
 #[tokio::test]
 async fn an_idle_member_of_a_larger_cluster_sends_no_more() {
-    let (small, large) = (measure(6).await, measure(12).await);
+    let small = measure(6).await;
+    let large = measure(12).await;
     assert!(large <= small * 1.1, "{large} messages a second among 12 nodes, and {small} among 6");
 }
 
@@ -53,7 +54,8 @@ async fn measure(nodes: usize) -> f64 {
     let begun = Instant::now();
     let added = cluster.add_node().await;
     cluster.settle().await;
-    let (join, begun) = (begun.elapsed(), Instant::now());
+    let join = begun.elapsed();
+    let begun = Instant::now();
     cluster.crash(added).await;
     cluster.settle().await;
     let [member_rate, leader_rate] =

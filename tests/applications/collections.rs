@@ -71,7 +71,8 @@ fn key(number: u64) -> (String, i32) {
 
 impl Shelf {
     async fn step(&mut self, (operation, number): Step) -> Result<String> {
-        let (index, bounds) = (number as usize % 8, key(number)..=key(number / 20));
+        let index = number as usize % 8;
+        let bounds = key(number)..=key(number / 20);
         Ok(match operation {
             0..8 => done(self.list.push(&number)?),
             8 => format!("{:?}", self.list.pop().await?),
@@ -99,7 +100,8 @@ impl Shelf {
 
 impl Model {
     fn step(&mut self, (operation, number): Step) -> String {
-        let (index, bounds) = (number as usize % 8, key(number)..=key(number / 20));
+        let index = number as usize % 8;
+        let bounds = key(number)..=key(number / 20);
         let entries = self.map.clone().into_iter();
         match operation {
             0..8 => done(self.list.push(number)),
@@ -192,7 +194,8 @@ fn shelves(node: Builder) -> Builder {
 
 /// Changes one shelf at random until `is_done`, and compares each reply with a model. Returns the model.
 async fn run_client(cluster: &TestCluster, nodes: usize, name: &str, is_done: &Cell<bool>) -> Model {
-    let (mut model, mut calls) = (Model::default(), 0);
+    let mut model = Model::default();
+    let mut calls = 0;
     while !is_done.get() {
         let steps: Vec<_> = (0..=cluster.random(8))
             .map(|_| (cluster.random(38) as u64, cluster.random(400) as u64))
@@ -303,7 +306,8 @@ async fn collections_wait_for_the_switch_of_formats() {
 
 #[tokio::test]
 async fn outside_of_an_entity_collections_are_plain_data() {
-    let (mut shelf, mut model) = (Shelf::default(), Model::default());
+    let mut shelf = Shelf::default();
+    let mut model = Model::default();
     for number in 0..3000_u64 {
         let step = (number * number / 7 % 38, number * 31 % 401);
         assert_eq!(shelf.step(step).await.unwrap(), model.step(step));

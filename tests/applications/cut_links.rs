@@ -108,7 +108,8 @@ async fn a_node_that_starts_behind_a_cut_receives_its_data_and_serves_names_and_
 
     let mut hosts = std::collections::BTreeSet::new();
     for (key, [one, other]) in keys.iter().zip([[a, b], [b, a]].into_iter().cycle()) {
-        let (one, other) = (cluster.node(one), cluster.node(other));
+        let one = cluster.node(one);
+        let other = cluster.node(other);
         let get = || Get { key: key.clone().into() };
         assert_eq!(one.call(key, get()).await.unwrap().unwrap().value, value);
         one.read_replica(key, get(), SECOND).await.unwrap();

@@ -116,11 +116,9 @@ async fn a_cycle_fails_at_once_and_is_named() {
     let node = cluster.node(1);
     node.start_child::<Relay>("c", ()).await.unwrap();
     node.await_visible("c").await.unwrap();
-    let (entity, worker, child) = (
-        |n: usize| Hop::Entity(keys[n].clone()),
-        |n: usize| Hop::Worker(keys[n].clone()),
-        || Hop::Child("c".into()),
-    );
+    let entity = |n: usize| Hop::Entity(keys[n].clone());
+    let worker = |n: usize| Hop::Worker(keys[n].clone());
+    let child = || Hop::Child("c".into());
     let [a, b, c] = &keys;
     for (hops, named) in [
         (vec![worker(0), worker(0)], r#"cycle "worker relay of partition-"#),
@@ -145,7 +143,8 @@ async fn entities_that_call_each_other_for_different_clients_do_not_wait_for_the
     for len in [2, 3] {
         let path =
             |n: usize| [Hop::Entity(keys[n].clone()), Hop::Pause, Hop::Entity(keys[(n + 1) % len].clone())];
-        let (node, begun) = (cluster.node(0), Instant::now());
+        let node = cluster.node(0);
+        let begun = Instant::now();
         let results = join_all((0..len).map(async |n| visit(&node, &path(n)).await)).await;
         assert!(begun.elapsed() < PAUSE + DETECTED_WITHIN, "{:?}", begun.elapsed());
         assert!(results.iter().any(Result::is_ok), "{results:?}");

@@ -46,11 +46,14 @@ async fn start(mode: Mode, replication: u32) -> TestCluster {
 
 /// Runs `faults` beside clients on all nodes. Returns the acknowledged values, each with the time of its reply.
 async fn under_load(cluster: &TestCluster, faults: impl Future<Output = ()>) -> Vec<(u64, Instant)> {
-    let (recorder, is_done, next) = (Recorder::new(), Cell::new(false), Cell::new(0));
+    let recorder = Recorder::new();
+    let is_done = Cell::new(false);
+    let next = Cell::new(0);
     let acknowledged = RefCell::new(Vec::new());
     let client = async |number: usize| {
         while !is_done.get() {
-            let (key, value) = (cluster.random(KEYS).to_string(), next.replace(next.get() + 1));
+            let key = cluster.random(KEYS).to_string();
+            let value = next.replace(next.get() + 1);
             let values = cluster.node(number).entity::<Values>(&key);
             if recorder.write(&key, value, values.call(Push(value))).await.is_ok() {
                 acknowledged.borrow_mut().push((value, Instant::now()));
@@ -87,7 +90,8 @@ fn stalled(cluster: &TestCluster, number: usize) -> Vec<usize> {
 
 /// Number of the users' partitions that a node is primary of, by the snapshot of the next node.
 fn primaries(cluster: &TestCluster, number: usize) -> usize {
-    let (snapshot, node) = (cluster.node((number + 1) % 3).snapshot().unwrap(), cluster.node(number));
+    let snapshot = cluster.node((number + 1) % 3).snapshot().unwrap();
+    let node = cluster.node(number);
     let primaries = snapshot.users().assignments.iter().filter_map(|assignment| snapshot.primary(assignment));
     primaries.filter(|primary| primary.name() == node.name()).count()
 }
@@ -114,7 +118,8 @@ async fn stall_one(mode: Mode, replication: u32, is_leader: bool) {
         wait_until("it has handed over", 8 * SECOND, || primaries(&cluster, victim) == 0).await;
         assert_ne!(leader(&cluster, (victim + 1) % 3), Some(victim));
         sleep(SECOND).await;
-        let (begun, version) = (Instant::now(), cluster.node(victim).current_epoch());
+        let begun = Instant::now();
+        let version = cluster.node(victim).current_epoch();
         for key in 0..3 * KEYS {
             cluster.node(key % 3).entity::<Values>(&format!("other-{key}")).call(Push(0)).await.unwrap();
         }

@@ -128,7 +128,9 @@ async fn two_hundred_new_users_have_two_hundred_right_totals() {
 #[tokio::test]
 async fn one_key_keeps_its_order_while_the_others_of_its_partition_continue() {
     let cluster = start(1, 1).await;
-    let (slow, other, begun) = (account(&cluster, "slow"), account(&cluster, "other"), Instant::now());
+    let slow = account(&cluster, "slow");
+    let other = account(&cluster, "other");
+    let begun = Instant::now();
     let in_order = join_all([3, 1, 2, 0].map(|tenths| slow.call(Add(1, Then::Sleep(tenths * SECOND / 10)))));
     let meanwhile = async {
         sleep(SECOND / 10).await;

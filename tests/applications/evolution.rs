@@ -98,7 +98,8 @@ const PLACES: [&str; 5] = ["/field", "/list/0", "/map/key", "/option", "/payload
 impl<T: Item> Places<T> {
     fn of(json: &str) -> Self {
         let item: T = serde_json::from_str(json).unwrap();
-        let (list, map) = (vec![item.clone()], [("key".into(), item.clone())].into());
+        let list = vec![item.clone()];
+        let map = [("key".into(), item.clone())].into();
         Self { field: item.clone(), list, map, option: Some(item.clone()), payload: Some(Ok(item)) }
     }
 

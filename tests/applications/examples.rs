@@ -62,10 +62,12 @@ async fn shop_during(cluster: &TestCluster, work: impl Future<Output = ()>) {
             200
         );
     }
-    let (is_done, added) = (Cell::new(false), Cell::new(0));
+    let is_done = Cell::new(false);
+    let added = Cell::new(0);
     let client = async |node| {
         while !is_done.get() {
-            let (item, count) = (ITEMS[cluster.random(2)], cluster.random(9) + 1);
+            let item = ITEMS[cluster.random(2)];
+            let count = cluster.random(9) + 1;
             let body = json!({ "item": item, "count": count, "hold_seconds": cluster.random(2) });
             let (status, _) = post(cluster, node, &format!("cart/{}/add", cluster.random(USERS)), body).await;
             added.set(added.get() + u32::from(status == 200));

@@ -109,7 +109,9 @@ async fn put(cluster: &TestCluster, key: &str, headers: &[(&str, &str)]) -> (u16
 
 /// Writes values until two nodes stay full. Returns their number.
 async fn fill(cluster: &TestCluster, resource: &str) -> usize {
-    let (mut stored, mut refusals, mut has_warned) = (0, 0, false);
+    let mut stored = 0;
+    let mut refusals = 0;
+    let mut has_warned = false;
     while refusals < 5 {
         match put(cluster, &stored.to_string(), &[]).await {
             (201, _) => (stored, refusals) = (stored + 1, 0),
@@ -150,7 +152,8 @@ async fn delete_and_wait_for_room(cluster: &TestCluster, stored: usize) {
 async fn refuses_and_resumes(cluster: TestCluster, resource: &str, setting: &'static str) {
     limit(&cluster, &[1, 2], setting).await;
     let key = (0..).map(|nth| format!("k{nth}")).find(|key| cluster.primary_of(key) == 0).unwrap();
-    let (node, large) = (cluster.node(1), "x".repeat(1000));
+    let node = cluster.node(1);
+    let large = "x".repeat(1000);
     let shelf = node.entity::<Shelf>(&key);
     shelf.call(Store(large.clone())).await.unwrap();
     assert_eq!(node.call(&key, Note(Some(large.clone()))).await.unwrap(), 1);

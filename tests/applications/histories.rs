@@ -60,11 +60,14 @@ async fn run_clients(
     write: impl AsyncFn(Node, Write) -> Result<()>,
     read: impl AsyncFn(Node, Read) -> Result<Option<u64>>,
 ) -> Vec<u64> {
-    let (recorder, is_done, last_value) = (Recorder::new(), Cell::new(false), Cell::new(0));
+    let recorder = Recorder::new();
+    let is_done = Cell::new(false);
+    let last_value = Cell::new(0);
     let client = async |number: usize| {
         let mut acknowledged = Vec::new();
         while !is_done.get() {
-            let (node, key) = (cluster.node(number % 3), cluster.random(KEYS).to_string());
+            let node = cluster.node(number % 3);
+            let key = cluster.random(KEYS).to_string();
             if cluster.random(2) == 0 {
                 let value = last_value.replace(last_value.get() + 1);
                 let written = recorder.write(&key, value, write(node, Write(key.clone(), value))).await;
@@ -100,7 +103,8 @@ async fn entities_are_linearizable_and_each_write_and_each_reminder_counts_once(
         let read = async |node: Node, read: Read| node.entity::<Register>(&read.0).query(read).await;
         let acknowledged = run_clients(&cluster, 5, write, read).await;
         sleep(5 * SECOND).await;
-        let (mut written, mut reminded) = (Vec::new(), Vec::new());
+        let mut written = Vec::new();
+        let mut reminded = Vec::new();
         for key in 0..KEYS {
             let register =
                 cluster.node(0).entities::<Register>().get(&key.to_string()).await.unwrap().unwrap();

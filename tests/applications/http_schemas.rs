@@ -186,8 +186,8 @@ fn conforms(value: &Value, schema: &Value) -> bool {
         "object" => value.is_object(),
         other => panic!("unknown type {other}"),
     };
-    let (elements, fields) =
-        (value.as_array().into_iter().flatten(), value.as_object().into_iter().flatten());
+    let elements = value.as_array().into_iter().flatten();
+    let fields = value.as_object().into_iter().flatten();
     schema.as_object().unwrap().iter().all(|(keyword, rule)| {
         let mut rules = rule.as_array().into_iter().flatten();
         match keyword.as_str() {
@@ -322,7 +322,8 @@ async fn no_depth_of_a_body_ends_the_node() {
         ("untagged", "[", "1", "]"),
         ("any", r#"{"a":"#, "1", "}"),
     ] {
-        let (request, deep) = (format!("POST /entities/mirror/a/{name}"), nested(open, inner, close, 120));
+        let request = format!("POST /entities/mirror/a/{name}");
+        let deep = nested(open, inner, close, 120);
         assert_eq!(http.send(&request, deep.clone()).await, (200, deep));
         let (status, error) = http.send(&request, nested(open, inner, close, 200_000)).await;
         assert!(status == 400 && error.contains("recursion limit"), "{name}: {error}");

@@ -269,7 +269,8 @@ async fn a_key_belongs_to_one_entity_or_one_key_of_a_worker() {
             assert_eq!(caller.call_with(name, Pay::Cash, keyed("transfer")).await.unwrap(), count);
             assert_fails(caller.call_with(name, order(&[]), keyed("transfer")).await, REUSED);
             assert_fails(caller.entity::<Till>(name).call_with(Pay::Cash, keyed("transfer")).await, REUSED);
-            let (put, key) = (format!("PUT /kv/{name}"), [("idempotency-key", "transfer")]);
+            let put = format!("PUT /kv/{name}");
+            let key = [("idempotency-key", "transfer")];
             assert_eq!(http(&cluster, node, &put, &key, name).await.0, 201);
             assert_eq!(http(&cluster, node, &put, &key, "another value").await.0, 422);
             assert_eq!(http(&cluster, node, &format!("GET /kv/{name}"), &[], "").await, (200, name.into()));

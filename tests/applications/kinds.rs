@@ -113,7 +113,8 @@ impl Sums {
     /// Adds an amount of its own to every key of each kind, and checks the sums.
     pub(crate) async fn add_and_check(&mut self, node: &Node, kinds: &[Kind]) {
         for kind in kinds {
-            let (amount, sum) = (100_u64.pow(*kind as u32), self.0.entry(*kind).or_default());
+            let amount = 100_u64.pow(*kind as u32);
+            let sum = self.0.entry(*kind).or_default();
             *sum += amount;
             let found =
                 join_all((0..KEYS).map(async |key| add(node, *kind, key, amount).await.unwrap())).await;
@@ -223,7 +224,8 @@ async fn writes_of_a_single_new_node_outlive_it_on_nodes_that_lack_their_kind() 
     deploys.release(&[Kind::Bonus, Kind::Credits]);
     deploys.cluster.restart(0).await;
     deploys.cluster.settle().await;
-    let (node, cluster) = (deploys.cluster.node(0), &deploys.cluster);
+    let node = deploys.cluster.node(0);
+    let cluster = &deploys.cluster;
     let key = (KEYS..200).find(|key| cluster.primary_of(key.to_string()) == 0).unwrap();
     join_all((0..MANY).map(async |_| add(&node, Kind::Bonus, key, 1).await.unwrap())).await;
     cluster.crash(0).await;

@@ -27,7 +27,8 @@ async fn start(node: Builder) -> Node {
 
 /// Waits until the answer to a `GET` contains this text.
 async fn wait_for(node: &Node, path: &'static str, text: &str) {
-    let (http, begun) = (node.http_address().unwrap(), std::time::Instant::now());
+    let http = node.http_address().unwrap();
+    let begun = std::time::Instant::now();
     loop {
         let answer = tokio::task::spawn_blocking(move || ask(http, "GET", path, "", b"")).await.unwrap();
         if answer.text().contains(text) {
@@ -43,7 +44,8 @@ async fn kinds_come_and_go_between_restarts() {
     if own_process::has_passed() {
         return;
     }
-    let (dir, mut sums) = (tempfile::tempdir().unwrap(), Sums::default());
+    let dir = tempfile::tempdir().unwrap();
+    let mut sums = Sums::default();
     let all = &[Kind::Bonus, Kind::Credits, Kind::Wallet];
     for kinds in [&[][..], &[Kind::Credits], all, &[], &[Kind::Bonus], all] {
         let node = start(register(builder(dir.path()), kinds)).await;

@@ -188,7 +188,9 @@ async fn write(
     is_old: &Cell<bool>,
     is_done: &Cell<bool>,
 ) -> (Values, Model) {
-    let (mut values, mut model, mut step) = (Values::new(), Model::default(), 0);
+    let mut values = Values::new();
+    let mut model = Model::default();
+    let mut step = 0;
     while !is_done.get() {
         // The first steps fill the tables.
         let is_filling = step < KEYS;
@@ -205,7 +207,8 @@ async fn write(
                 None => values.remove(&key),
             };
         } else {
-            let (page, begun) = (key as u64 % 30, Instant::now());
+            let page = key as u64 % 30;
+            let begun = Instant::now();
             let idempotency_key = Some(IdempotencyKey::new(once).unwrap());
             let pages = loop {
                 let node = cluster.node(cluster.random(3));
@@ -260,13 +263,15 @@ async fn running_copy(cluster: &TestCluster, len: u64) -> [usize; 2] {
 }
 
 async fn run(seed: u64) {
-    let (is_strong, is_old) = (seed % 2 == 1, seed % 4 >= 2);
+    let is_strong = seed % 2 == 1;
+    let is_old = seed % 4 >= 2;
     eprintln!("seed {seed}: strong {is_strong}, old format {is_old}");
     let builder = TestCluster::new(3).seed(seed).disks();
     let builder = if is_old { builder.old_format() } else { builder };
     let mode = if is_strong { Mode::Strong } else { Mode::Sync };
     let cluster = builder.start(move |node| application(node).mode(mode)).await;
-    let (is_done, has_old_format) = (Cell::new(false), Cell::new(is_old));
+    let is_done = Cell::new(false);
+    let has_old_format = Cell::new(is_old);
     let faults = async {
         let victim = cluster.random(3);
         if is_old {
@@ -335,7 +340,8 @@ fn nothing_acknowledged_is_lost_by_faults_in_migrations_checkpoints_merges_and_c
 async fn a_copy_continues_after_its_connection_broke() {
     let setup = |node| application(node).partitions(1).mode(Mode::Sync);
     let cluster = TestCluster::new(3).seed(1).disks().start(setup).await;
-    let (mut values, mut len) = (Values::new(), 0);
+    let mut values = Values::new();
+    let mut len = 0;
     for key in 0..400 {
         let value = text(&cluster);
         request(&cluster, &format!("PUT /kv/0-{key}"), &value).await;
@@ -361,7 +367,8 @@ async fn a_copy_continues_after_its_connection_broke() {
 }
 
 async fn assert_books(cluster: &TestCluster, models: &BTreeMap<String, Model>) {
-    let (node, names) = (cluster.any_node(), Vec::from_iter(models.keys().cloned()));
+    let node = cluster.any_node();
+    let names = Vec::from_iter(models.keys().cloned());
     let books = node.entities::<Book>();
     assert_eq!((books.count("").await.unwrap(), books.count("b1").await.unwrap()), (names.len() as u64, 10));
     assert_eq!(books.keys("", "", usize::MAX).await.unwrap(), names);
@@ -373,7 +380,8 @@ async fn assert_books(cluster: &TestCluster, models: &BTreeMap<String, Model>) {
 
 async fn back_up(cluster: &TestCluster) -> Vec<String> {
     let cut: Value = serde_json::from_str(&request(cluster, "POST /backup/cuts", "").await).unwrap();
-    let (cut, mut lines) = (&cut["cut"], Vec::new());
+    let cut = &cut["cut"];
+    let mut lines = Vec::new();
     for partition in 0..2 {
         let path = format!("GET /backup/kinds/tumen.entities/partition-{partition}?cut={cut}");
         lines.extend(request(cluster, &path, "").await.lines().map(String::from));

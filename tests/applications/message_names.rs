@@ -79,9 +79,11 @@ macro_rules! release {
 
         /// Sends each kind of message to each partition, child and member, and repeats the calls with idempotency keys.
         pub(crate) async fn call_all(node: &Node, keys: &[String]) {
-            let (read, age) = (|| Read(vec![Item(1)]), Duration::from_secs(60));
+            let read = || Read(vec![Item(1)]);
+            let age = Duration::from_secs(60);
             let call = async |key: &String| {
-                let (entity, options) = (node.entity::<Sum>(key), once(node, key));
+                let entity = node.entity::<Sum>(key);
+                let options = once(node, key);
                 assert_eq!(entity.call_with($add(1), options).await.unwrap(), 1, "keyed entity {key}");
                 assert_eq!(node.call_with(key, $add(1), options).await.unwrap(), 1, "keyed worker {key}");
                 assert_eq!(entity.call($add(0)).await.unwrap(), 1);
@@ -295,7 +297,8 @@ async fn types_that_differ_only_in_their_modules_are_never_confused() {
     cluster.restart(1).await;
     cluster.settle().await;
     let key_at = |number| (0..99).map(|key| key.to_string()).find(|key| cluster.primary_of(key) == number);
-    let (old, new) = (key_at(0).unwrap(), key_at(1).unwrap());
+    let old = key_at(0).unwrap();
+    let new = key_at(1).unwrap();
     assert_fails(cluster.node(1).call(&old, twins::Add(5)).await, "twins::Add");
     assert_eq!(cluster.node(1).call(&new, twins::Add(5)).await.unwrap(), 10);
     assert_eq!(cluster.node(1).call(&old, first::Add(1)).await.unwrap(), 1);

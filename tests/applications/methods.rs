@@ -138,7 +138,8 @@ async fn methods_are_handlers_and_queries() -> Result<()> {
 #[tokio::test]
 async fn calls_take_options_and_read_replicas() -> Result<()> {
     let cluster = start().await;
-    let (room, key) = (cluster.node(0).entity::<Room>("a"), IdempotencyKey::new("first").unwrap());
+    let room = cluster.node(0).entity::<Room>("a");
+    let key = IdempotencyKey::new("first").unwrap();
     let keyed = room.with_idempotency_key(key);
     assert_eq!((keyed.line(line("one"), 1).await?, keyed.line(line("one"), 1).await?), (1, 1));
     assert_eq!(keyed.latest(5).await?, [line("one")]);
@@ -202,7 +203,8 @@ fn the_macro_refuses_the_name_of_each_method_of_entity_ref() {
                 folders.push(path);
                 continue;
             }
-            let (source, mut is_inside) = (std::fs::read_to_string(path).unwrap(), false);
+            let source = std::fs::read_to_string(path).unwrap();
+            let mut is_inside = false;
             for line in source.lines() {
                 is_inside = line.ends_with("> EntityRef<E> {") && line.starts_with("impl")
                     || is_inside && line != "}";

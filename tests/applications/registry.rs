@@ -143,7 +143,8 @@ async fn a_restarted_actor_takes_its_name_at_once_and_follows_the_snapshots() {
 #[tokio::test]
 async fn a_node_without_a_majority_reports_the_others_as_down() {
     let cluster = TestCluster::new(3).seed(12).start(setup).await;
-    let (mut events, mut down) = (cluster.node(0).subscribe::<ClusterEvent>(), Vec::new());
+    let mut events = cluster.node(0).subscribe::<ClusterEvent>();
+    let mut down = Vec::new();
     cluster.split(&[0]);
     while let Ok(Some(event)) = timeout(4 * SECOND, events.next()).await {
         if let EventKind::NodeDown { node, .. } = event.kind {

@@ -22,7 +22,8 @@ const DEPLOYS: usize = 6;
 async fn a_random_series_of_releases_keeps_all_data() {
     for seed in 0..std::env::var("TUMEN_RELEASE_RUNS").map_or(2, |runs| runs.parse().unwrap()) {
         let cluster = TestCluster::new(3).seed(seed).start(|node| node.partitions(3)).await;
-        let (mut model, mut release) = (Model::default(), Release::default());
+        let mut model = Model::default();
+        let mut release = Release::default();
         for nth in 0..=DEPLOYS {
             // The last release reads everything that any other one wrote.
             let next = if nth < DEPLOYS { Release::random(&cluster) } else { Release::complete() };
@@ -45,7 +46,8 @@ async fn deploy(cluster: &TestCluster, model: &mut Model, old: &Release, new: &R
     let shared: Vec<Kind> = old.kinds.iter().copied().filter(|kind| new.kinds.contains(kind)).collect();
     for number in 0..3 {
         let client = (number + 1) % 3;
-        let (node, used) = (cluster.node(client), if client < number { new } else { old });
+        let node = cluster.node(client);
+        let used = if client < number { new } else { old };
         let load = async {
             for _ in 0..4 {
                 model.sums.add_and_check(&node, &shared).await;

@@ -150,7 +150,8 @@ async fn the_retry_of_a_single_reminder_does_not_wait_for_a_clock_that_was_ahead
 #[tokio::test]
 async fn a_periodic_reminder_continues_after_failovers_between_different_clocks() {
     let cluster = start(3).await;
-    let (first, begun) = (cluster.primary_of("a"), Instant::now());
+    let first = cluster.primary_of("a");
+    let begun = Instant::now();
     cluster.set_clock(first, cluster.node(first).now() + DAY);
     cluster.any_node().entity::<Bell>("a").call(Every(SECOND)).await.unwrap();
     let assert_in_phase = async || {

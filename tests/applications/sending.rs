@@ -162,7 +162,8 @@ async fn backlog(cluster: &TestCluster) -> MessageBacklog {
 
 /// Waits until no message has waited for half a second.
 async fn drain(cluster: &TestCluster) {
-    let (begun, mut empty) = (Instant::now(), 0);
+    let begun = Instant::now();
+    let mut empty = 0;
     while empty < 2 {
         sleep(SECOND / 2).await;
         let backlog = backlog(cluster).await;
@@ -219,7 +220,8 @@ async fn delayed_messages_come_on_time_through_a_restart_of_all_nodes() {
 #[tokio::test]
 async fn a_rejected_message_returns_once_and_is_then_a_dead_letter_for_an_operator() {
     let cluster = TestCluster::new(3).seed(3).start(desks).await;
-    let (ann, ben) = (desk(&cluster, "ann"), desk(&cluster, "ben"));
+    let ann = desk(&cluster, "ann");
+    let ben = desk(&cluster, "ben");
     ben.call(Set(false, true)).await.unwrap();
     ann.call(pass("ben", ["1"])).await.unwrap();
     assert_eq!(notes(&cluster, "ann").await, ["1 from desk/ben: no thanks"]);
@@ -231,7 +233,8 @@ async fn a_rejected_message_returns_once_and_is_then_a_dead_letter_for_an_operat
     assert!(health(&cluster).await.contains("nobody took 3 messages"));
     cluster.crash(cluster.primary_of("ben")).await;
     cluster.rolling_restart().await;
-    let (node, mut dead) = (cluster.node(1), Vec::<tumen::UndeliveredMessage>::new());
+    let node = cluster.node(1);
+    let mut dead = Vec::<tumen::UndeliveredMessage>::new();
     while let Some(next) =
         node.admin().dead_letters(dead.last().map_or("", |last| &last.id), 1).await.unwrap().pop()
     {
@@ -264,7 +267,9 @@ async fn a_rejected_message_returns_once_and_is_then_a_dead_letter_for_an_operat
 #[tokio::test]
 async fn a_failing_receiver_gets_its_messages_again_and_holds_up_nobody() {
     let cluster = TestCluster::new(1).seed(4).start(|node| desks(node).partitions(1)).await;
-    let (node, ann, ben) = (cluster.node(0), desk(&cluster, "ann"), desk(&cluster, "ben"));
+    let node = cluster.node(0);
+    let ann = desk(&cluster, "ann");
+    let ben = desk(&cluster, "ben");
     ben.call(Set(true, false)).await.unwrap();
     ann.call(pass("ben", ["1", "2", "3", "4"])).await.unwrap();
     ann.call(pass("cat", ["5"])).await.unwrap();
@@ -300,7 +305,8 @@ async fn a_message_that_its_receiver_does_not_know_waits_for_the_deploy() {
     cluster.settle().await;
     let key_on =
         |node| (0..).map(|nth| format!("k{nth}")).find(|key| cluster.primary_of(key) == node).unwrap();
-    let (new, old) = (key_on(0), key_on(1));
+    let new = key_on(0);
+    let old = key_on(1);
     desk(&cluster, &new).call(PassNovelty(old.clone())).await.unwrap();
     cluster.advance(3 * 3600 * SECOND).await;
     assert_eq!((notes(&cluster, &old).await.len(), backlog(&cluster).await.dead), (0, 0));

@@ -42,9 +42,10 @@ async fn neighbours_of_a_slow_handler_get_more_replies_than_a_partition_can_keep
     };
     let cluster = TestCluster::new(3).seed(1).start(setup).await;
     let primary = cluster.primary_of("slow");
-    let (node, begun) = (cluster.node((primary + 1) % 3), Instant::now());
-    let (slow, options) =
-        (node.entity::<Counter>("slow"), CallOptions { within: 60 * SECOND, ..node.call_options() });
+    let node = cluster.node((primary + 1) % 3);
+    let begun = Instant::now();
+    let slow = node.entity::<Counter>("slow");
+    let options = CallOptions { within: 60 * SECOND, ..node.call_options() };
     let neighbours = async {
         // 80 MB, and then more requests than a session's window.
         for (calls, len) in [(0..25, 100_000), (25..175, 1)] {

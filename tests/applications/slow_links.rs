@@ -101,12 +101,15 @@ fn key_per_partition(node: &Node) -> Vec<String> {
 
 /// Runs `during` while clients on these nodes write and read in every partition. Each call must succeed in good time.
 async fn with_clients<T>(cluster: &TestCluster, nodes: &[usize], during: impl Future<Output = T>) -> T {
-    let (recorder, is_done, count) = (Recorder::new(), Cell::new(false), Cell::new(0));
+    let recorder = Recorder::new();
+    let is_done = Cell::new(false);
+    let count = Cell::new(0);
     let keys = key_per_partition(&cluster.node(nodes[0]));
     let client = async |(node, key): (usize, &String)| {
         let slot = cluster.node(node).entity::<Slot>(key);
         while !is_done.get() {
-            let (began, value) = (Instant::now(), count.replace(count.get() + 1).to_string());
+            let began = Instant::now();
+            let value = count.replace(count.get() + 1).to_string();
             match cluster.random(3) {
                 0 => drop(recorder.read(key, slot.query(Get)).await.unwrap()),
                 _ => recorder.write(key, value.clone(), slot.call(Set(value))).await.unwrap(),
@@ -137,8 +140,9 @@ async fn assert_catches_up(
     cluster.set_bandwidth(Some(BYTES_PER_SECOND));
     let watch = async {
         cause.await;
-        let (node, began, received_before) =
-            (cluster.node(number), Instant::now(), cluster.received_bytes(number));
+        let node = cluster.node(number);
+        let began = Instant::now();
+        let received_before = cluster.received_bytes(number);
         let mut estimates = Vec::new();
         while node.not_ready().is_some() {
             assert!(began.elapsed() < 30 * SECOND, "{:?}", node.not_ready());
@@ -147,8 +151,8 @@ async fn assert_catches_up(
                 assert_eq!(status, 200, "{body}");
             }
             let (_, body) = http(cluster, others[0], "GET /moves", &[], "").await;
-            let (moves, progress): (Moves, CatchingUp) =
-                (serde_json::from_str(&body).unwrap(), serde_json::from_str(&body).unwrap());
+            let moves: Moves = serde_json::from_str(&body).unwrap();
+            let progress: CatchingUp = serde_json::from_str(&body).unwrap();
             if let Some(progress) = progress.catching_up.iter().find(|it| it.node == node.name().as_str()) {
                 let is_listed = moves.moves.iter().any(|it| it.to == progress.node && it.bytes_done > 0);
                 estimates
@@ -158,7 +162,8 @@ async fn assert_catches_up(
         }
         let took = began.elapsed();
         cluster.settle().await;
-        let (share, received) = (share_of(&node), cluster.received_bytes(number) - received_before);
+        let share = share_of(&node);
+        let received = cluster.received_bytes(number) - received_before;
         let link_time = Duration::from_secs_f64(share as f64 / BYTES_PER_SECOND as f64);
         eprintln!(
             "{share} bytes: {received} received in {took:?}, the link needs {link_time:?}; {estimates:?}"
@@ -216,7 +221,8 @@ async fn a_node_that_returns_with_its_disk_counts_and_catches_up() {
     cluster.stop(2).await;
     cluster.settle().await;
     fill(&cluster.node(0), 1).await;
-    let (snapshot, away) = (cluster.node(0).snapshot().unwrap(), cluster.node(2));
+    let snapshot = cluster.node(0).snapshot().unwrap();
+    let away = cluster.node(2);
     assert!(snapshot.partitions().all(|(_, assignment)| assignment.is_in_sync(away.name())));
     assert_catches_up(&cluster, 2, [0, 1], cluster.restart(2)).await;
     assert_leads_some(&cluster, 2);
@@ -245,12 +251,14 @@ async fn a_new_primary_that_lags_fetches_the_state_once() {
     cluster.heal();
     sleep(SECOND / 200).await;
     cluster.set_bandwidth(Some(BYTES_PER_SECOND));
-    let (began, received_before) = (Instant::now(), cluster.received_bytes(heir));
+    let began = Instant::now();
+    let received_before = cluster.received_bytes(heir);
     sleep(4 * SECOND).await;
     let (_, body) = http(&cluster, source, "GET /moves", &[], "").await;
     assert!(!serde_json::from_str::<CatchingUp>(&body).unwrap().catching_up.is_empty(), "{body}");
     cluster.settle().await;
-    let (len, received) = ((BLOBS * BLOB_LEN) as u64, cluster.received_bytes(heir) - received_before);
+    let len = (BLOBS * BLOB_LEN) as u64;
+    let received = cluster.received_bytes(heir) - received_before;
     assert!(began.elapsed().as_secs() < 2 * len / BYTES_PER_SECOND, "{:?}", began.elapsed());
     assert!(received > len && received < len * 3 / 2, "{received} bytes received");
     assert_eq!(cluster.primary_of("any"), heir);

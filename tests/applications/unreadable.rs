@@ -132,7 +132,8 @@ async fn health_counts_unreadable_entities_after_a_call_and_after_a_deploy() {
 
 /// Adds up a metric of the kind over these nodes.
 async fn metric(cluster: &TestCluster, nodes: &[usize], name: &str) -> u64 {
-    let (prefix, mut sum) = (format!("{name}{{kind=\"tags\"}} "), 0);
+    let prefix = format!("{name}{{kind=\"tags\"}} ");
+    let mut sum = 0;
     for node in nodes {
         let (_, metrics) = http(cluster, *node, "GET /metrics", &[], "").await;
         sum += metrics.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap().parse::<u64>().unwrap();

@@ -90,10 +90,14 @@ async fn a_thousand_watchers_see_every_event_once_through_faults() {
     for (seed, mode) in [(1, Mode::Sync), (2, Mode::Async)] {
         let cluster =
             TestCluster::new(3).seed(seed).start(move |node| tickers::<100_000>(node).mode(mode)).await;
-        let (keys, ends) = (["a", "b", "c", "d"], [const { Cell::new(u64::MAX) }; 4]);
-        let (is_done, cluster, ends) = (&Cell::new(false), &cluster, &ends);
+        let keys = ["a", "b", "c", "d"];
+        let ends = [const { Cell::new(u64::MAX) }; 4];
+        let is_done = &Cell::new(false);
+        let cluster = &cluster;
+        let ends = &ends;
         let watcher = async |nth: usize| {
-            let (mut last, mut count) = (EventId::START, 0);
+            let mut last = EventId::START;
+            let mut count = 0;
             while count < ends[nth % 4].get() {
                 // A client whose node has stopped connects again.
                 let mut events = cluster.node(nth % 3).entity::<Long>(keys[nth % 4]).watch(last);
@@ -187,7 +191,8 @@ async fn a_deploy_that_keeps_fewer_events_drops_the_oldest() {
 #[tokio::test]
 async fn clients_read_and_resume_server_sent_events() {
     let cluster = TestCluster::new(3).seed(6).start(tickers::<5>).await;
-    let (ticker, client) = (cluster.node(1).entity::<Short>("a"), HttpClient::of(&cluster));
+    let ticker = cluster.node(1).entity::<Short>("a");
+    let client = HttpClient::of(&cluster);
     let read = async |query: &str, headers: &[(&str, &str)]| {
         let response = client.open(&format!("GET /entities/ticker/a/events{query}"), headers, "").await;
         let chunks = response.into_body().into_data_stream().take_until(sleep(SECOND));

@@ -17,13 +17,15 @@ impl Stream {
     /// Subscribes to the events of a running node.
     pub fn open(cluster: &Cluster, number: usize) -> Self {
         let events: Arc<Mutex<Vec<(String, Json)>>> = Arc::default();
-        let (into, node) = (Arc::clone(&events), cluster.node(number).http.clone());
+        let into = Arc::clone(&events);
+        let node = cluster.node(number).http.clone();
         let opened = wait_until("its events can be read", PATIENCE, || {
             ureq::get(format!("http://{node}/events?from=1")).call().map_err(|why| why.to_string())
         });
         std::thread::spawn(move || {
             let body = opened.into_body().into_with_config().limit(u64::MAX).reader();
-            let (mut id, mut data) = (String::new(), Json::Null);
+            let mut id = String::new();
+            let mut data = Json::Null;
             for line in BufReader::new(body).lines().map_while(Result::ok) {
                 if let Some(text) = line.strip_prefix("id:") {
                     text.trim().clone_into(&mut id);

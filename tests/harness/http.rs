@@ -132,7 +132,8 @@ fn authorize(
 fn answer(response: Result<Response<ureq::Body>, ureq::Error>) -> Result<Answer, String> {
     let mut response = response.map_err(|why| why.to_string())?;
     let header = |name: &str| response.headers().get(name).and_then(|v| v.to_str().ok()).map(str::to_owned);
-    let (etag, content_type) = (header("etag"), header("content-type"));
+    let etag = header("etag");
+    let content_type = header("content-type");
     let names =
         response.headers().keys().map(|name| name.as_str()).filter(|name| name.starts_with("x-tumen-"));
     let own = names.filter_map(|name| Some((name.to_owned(), header(name)?))).collect();

@@ -89,7 +89,8 @@ pub fn listen(to: SocketAddr) -> BufReader<TcpStream> {
 
 /// Returns the id and the data of the next event.
 pub fn next_event(reader: &mut impl BufRead) -> (String, Value) {
-    let (mut id, mut data) = (None, None);
+    let mut id = None;
+    let mut data = None;
     while id.is_none() || data.is_none() {
         let mut line = String::new();
         assert_ne!(reader.read_line(&mut line).unwrap(), 0, "the stream ended");

@@ -23,8 +23,11 @@ impl Tunnel {
     pub fn to(target: &str) -> Self {
         let listener = ports::listen();
         let address = listener.local_addr().unwrap().to_string();
-        let (streams, ended) = (Arc::<Mutex<Vec<TcpStream>>>::default(), Arc::<AtomicBool>::default());
-        let (kept, is_ended, target) = (Arc::clone(&streams), Arc::clone(&ended), target.to_owned());
+        let streams = Arc::<Mutex<Vec<TcpStream>>>::default();
+        let ended = Arc::<AtomicBool>::default();
+        let kept = Arc::clone(&streams);
+        let is_ended = Arc::clone(&ended);
+        let target = target.to_owned();
         let accepting = thread::spawn(move || accept(&listener, &target, &kept, &is_ended));
         Self { address, streams, ended, accepting: Some(accepting) }
     }

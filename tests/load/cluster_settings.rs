@@ -55,12 +55,15 @@ struct Clients {
 
 impl Clients {
     fn start(cluster: &Cluster) -> Self {
-        let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let count = Arc::new(AtomicUsize::new(0));
         let threads = (0..6).map(|client| {
-            let (stop, count) = (Arc::clone(&stop), Arc::clone(&count));
+            let stop = Arc::clone(&stop);
+            let count = Arc::clone(&count);
             let node = cluster.node(client % 3).http.clone();
             std::thread::spawn(move || {
-                let (http, mut acknowledged) = (Http::new(), Vec::new());
+                let http = Http::new();
+                let mut acknowledged = Vec::new();
                 for number in 0.. {
                     if stop.load(Ordering::SeqCst) {
                         break;

@@ -41,21 +41,24 @@ fn done(cluster: &Cluster, asked: usize, words: &str) -> String {
 fn wait_until_copied(cluster: &Cluster, asked: usize) {
     wait_until("all copies count", PATIENCE, || {
         let shown = cluster.try_get(asked, "/health/partitions")?;
-        let (there, wanted) = (&shown["healthy_replicas"], &shown["total_replicas"]);
+        let there = &shown["healthy_replicas"];
+        let wanted = &shown["total_replicas"];
         check(there == wanted && *wanted == 3 * PARTITIONS, || format!("{there} of {wanted}"))
     });
 }
 
 /// Number of primaries and of other replicas on a node.
 fn held(cluster: &Cluster, asked: usize, node: usize) -> (u64, u64) {
-    let (stats, name) = (cluster.get(asked, "/partitions/stats"), &cluster.node(node).name);
+    let stats = cluster.get(asked, "/partitions/stats");
+    let name = &cluster.node(node).name;
     let count = |field: &str| stats[field][name].as_u64().unwrap_or(0);
     (count("partitions_per_node"), count("replicas_per_node"))
 }
 
 /// The state of a node in `tumen nodes`.
 fn shown(cluster: &Cluster, asked: usize, node: usize) -> String {
-    let (listed, name) = (done(cluster, asked, "nodes"), &cluster.node(node).name);
+    let listed = done(cluster, asked, "nodes");
+    let name = &cluster.node(node).name;
     let row = listed.lines().find(|line| line.starts_with(&format!("{name} ")));
     row.and_then(|row| row.split_whitespace().nth(1)).unwrap_or("missing").trim_end_matches(',').to_owned()
 }
@@ -76,7 +79,8 @@ fn a_node_is_drained_and_taken_back_and_leaves() {
     let _alone = crate::alone();
     let mut cluster = start(4, &[]);
     let leader = cluster.leader(0);
-    let (node, asked) = ((leader + 1) % 4, (leader + 2) % 4);
+    let node = (leader + 1) % 4;
+    let asked = (leader + 2) % 4;
     let name = cluster.node(node).name.clone();
 
     // A drain that is not finished in time continues, and the output explains this.
@@ -155,7 +159,8 @@ fn replicas_that_no_other_node_can_hold_stay_and_weights_change() {
     assert!(printed.contains("node-3 has weight 10"), "{printed}");
     let few = |cluster: &Cluster| {
         wait_until("it leads little", PATIENCE, || {
-            let ((primaries, _), listed) = (held(cluster, 0, 2), cluster.try_get(0, "/cluster")?);
+            let (primaries, _) = held(cluster, 0, 2);
+            let listed = cluster.try_get(0, "/cluster")?;
             let weight = &listed["nodes"][2]["weight"];
             check(primaries <= 2 && *weight == 10, || format!("{primaries} primaries, weight {weight}"))
         });

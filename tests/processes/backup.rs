@@ -164,7 +164,8 @@ fn a_backup_is_restored_into_a_cluster_with_other_partitions_during_writes() {
 
     let dir = from.dir.path().join("backup");
     let dir = dir.to_str().unwrap();
-    let (over, count) = (AtomicBool::new(false), AtomicU64::new(0));
+    let over = AtomicBool::new(false);
+    let count = AtomicU64::new(0);
     let before = std::thread::scope(|scope| {
         scope.spawn(|| {
             while !over.load(Ordering::Relaxed) {

@@ -32,7 +32,8 @@ fn write_chain(dir: &Path, [authority, intermediate, own]: [u64; 3]) -> TlsFiles
     let former = CertifiedIssuer::self_signed(params("former", now() - DAY), key()).unwrap();
     let authority = CertifiedIssuer::self_signed(params("authority", authority), key()).unwrap();
     let intermediate = CertifiedIssuer::signed_by(params("middle", intermediate), key(), &authority).unwrap();
-    let (mut own, own_key) = (params("own", own), key());
+    let mut own = params("own", own);
+    let own_key = key();
     own.subject_alt_names.push(SanType::URI("urn:tumen:node:node-1".try_into().unwrap()));
     let own = own.signed_by(&own_key, &intermediate).unwrap();
     let files =
@@ -55,8 +56,10 @@ fn wait_for_reasons(cluster: &Cluster, status: &str, codes: &[&str]) {
 #[test]
 fn the_earliest_end_in_the_chain_counts() {
     // 2048-02-29 12:30 and 2100-03-01 00:00 have different encodings.
-    let (dir, leap_day, early, late) =
-        (tempfile::tempdir().unwrap(), 2_466_592_200, 4_107_542_400, 5_000_000_000);
+    let dir = tempfile::tempdir().unwrap();
+    let leap_day = 2_466_592_200;
+    let early = 4_107_542_400;
+    let late = 5_000_000_000;
     for (ends, subject, date) in [
         ([leap_day, late, early], "the authority in", "expires on 2048-02-29 12:30 UTC"),
         ([late, early, late], "an intermediate certificate in", "expires on 2100-03-01 00:00 UTC"),
@@ -98,8 +101,9 @@ fn the_end_of_an_authority_is_reported_until_it_is_replaced() {
 fn swapped_files_are_reloaded_and_unusable_ones_are_not() {
     let flags = ["--partitions", "4", "--tls-reload-interval", "100ms"];
     let mut cluster = Cluster::prepare(2, Options::default().disks().flags(&flags));
-    let (first, next, mount) =
-        (issue_all(&cluster, "first"), issue_all(&cluster, "next"), cluster.dir().join("mount"));
+    let first = issue_all(&cluster, "first");
+    let next = issue_all(&cluster, "next");
+    let mount = cluster.dir().join("mount");
     // Kubernetes links each file through `..data`, and replaces that link.
     let swap = |to: &Path| {
         symlink(to, mount.join("..new")).unwrap();

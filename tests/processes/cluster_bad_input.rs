@@ -135,7 +135,8 @@ fn assert_undisturbed_but_for(cluster: &Cluster, number: usize) {
 fn a_wrong_cookie_is_turned_away() {
     let mut cluster = Cluster::prepare(1, Options::default().alone());
     let write = |path: &Path, text: &str| std::fs::write(path, text).unwrap();
-    let (right, wrong) = (cluster.dir().join("right"), cluster.dir().join("wrong"));
+    let right = cluster.dir().join("right");
+    let wrong = cluster.dir().join("wrong");
     write(&right, "a secret that is long enough, of course\n");
     write(&wrong, "another secret that is long enough, too\n");
     cluster.node_mut(0).flag(&["--cookie-file", right.to_str().unwrap()]);

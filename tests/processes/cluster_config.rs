@@ -68,7 +68,8 @@ fn three_of_five_nodes_commit_configuration_and_two_return_the_true_outcome() {
     let frozen = [(leader + 1) % 5, (leader + 2) % 5];
     frozen.iter().for_each(|number| cluster.freeze(*number));
     for number in cluster.awake() {
-        let (key, value) = (format!("three/{number}"), format!("[{number},\"ü\"]"));
+        let key = format!("three/{number}");
+        let value = format!("[{number},\"ü\"]");
         let put = put(&cluster, number, &key, &value);
         assert_eq!(put.status, 200, "{}", put.text());
         assert_eq!(put.etag, Some(format!("\"{}\"", put.json()["version"])));
@@ -89,7 +90,8 @@ fn three_of_five_nodes_commit_configuration_and_two_return_the_true_outcome() {
         wait_until("it is told that no majority is there", PATIENCE, || {
             let key = format!("two/{number}/{}", refused.len());
             let put = put(&cluster, number, &key, "true");
-            let (code, changed) = (put.code(), put.json()["error"]["changed"].clone());
+            let code = put.code();
+            let changed = put.json()["error"]["changed"].clone();
             match (put.status, code.as_str()) {
                 (503, "no_quorum") => assert_eq!(changed, false, "{}", put.text()),
                 (504, "timeout") => assert_eq!(changed, Json::Null, "{}", put.text()),

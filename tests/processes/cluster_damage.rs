@@ -282,7 +282,8 @@ impl Drop for Alone {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: it limits another process")]
 fn a_full_disk_ends_the_node_with_its_reason_and_nothing_acknowledged_is_missing_after() {
     let dir = tempfile::tempdir().unwrap();
-    let (listen, address) = (ports::take(), ports::take());
+    let listen = ports::take();
+    let address = ports::take();
     let log = dir.path().join("log");
     let data = dir.path().join("data");
     let http = Http::new();

@@ -22,7 +22,8 @@ impl Drop for Node {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: it limits another process")]
 fn a_node_whose_disk_fails_ends_with_its_reason() {
     let dir = tempfile::tempdir().unwrap();
-    let (listen, address) = (ports::take(), ports::take());
+    let listen = ports::take();
+    let address = ports::take();
     let child = Command::new("sh")
         .args(["-c", r#"trap "" XFSZ; exec "$@""#, "sh", env!("CARGO_BIN_EXE_tumen"), "node"])
         .env("XDG_STATE_HOME", tumen_harness::state_home())

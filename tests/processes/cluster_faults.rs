@@ -64,7 +64,8 @@ fn the_frozen_are_replaced_and_answer_nothing_old_when_they_thaw() {
         // These requests wait in the frozen node's socket buffers, so it processes them first when it resumes.
         let early: Vec<_> = (0..4)
             .map(|_| {
-                let (http, path) = (frozen_http.clone(), path.clone());
+                let http = frozen_http.clone();
+                let path = path.clone();
                 thread::spawn(move || Http::new().get(&http, &path))
             })
             .collect();
@@ -115,7 +116,8 @@ fn those_who_stop_in_good_order_hand_over_and_nobody_notices() {
         thread::scope(|scope| {
             let clients: Vec<_> = (others.iter())
                 .map(|node| {
-                    let (keys, stop) = (&keys, &stop);
+                    let keys = &keys;
+                    let stop = &stop;
                     scope.spawn(move || {
                         let http = Http::new();
                         let mut asked = 0;
@@ -201,7 +203,8 @@ fn log(lines: &[&str]) -> String {
             [_, at, partition, epoch] => format!(r#""at":{at},"partition":"{partition}","epoch":{epoch}"#),
             _ => panic!("{line}"),
         };
-        let (node, boot) = (r#""node":"a""#, lines.len());
+        let node = r#""node":"a""#;
+        let boot = lines.len();
         format!(r#"{{"message":"{message}",{node},"boot":{boot},{rest},"target":"tumen::belief"}}"#)
     };
     lines.iter().map(line).collect::<Vec<_>>().join("\n")

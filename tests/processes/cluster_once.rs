@@ -39,7 +39,9 @@ fn a_key_is_known_through_any_node() {
     let mut cluster = Cluster::start(3, options());
     let agent = agent();
     let at = |node: usize| cluster.node(node).http.clone();
-    let (first, second, third) = (at(0), at(1), at(2));
+    let first = at(0);
+    let second = at(1);
+    let third = at(2);
     let put = |node: &str, body: &str, key: Option<&str>| change(&agent, node, "/kv/order", Some(body), key);
     let delete = |node: &str, key: Option<&str>| change(&agent, node, "/kv/order", None, key);
     assert_eq!(put(&first, "one", Some("a")).0, 201);
@@ -72,10 +74,13 @@ fn a_request_that_a_node_repeats_by_itself_takes_effect_once() {
     let mut cluster = Cluster::start(4, options());
     cluster.wait_until_settled();
     let node = cluster.node(0).http.clone();
-    let (done, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let done = AtomicUsize::new(0);
+    let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for writer in 0..16 {
-            let (node, done, stop) = (node.clone(), &done, &stop);
+            let node = node.clone();
+            let done = &done;
+            let stop = &stop;
             scope.spawn(move || {
                 let agent = agent();
                 for n in 0.. {
@@ -108,7 +113,8 @@ fn a_request_that_a_node_repeats_by_itself_takes_effect_once() {
             let ledger = cluster.get(node, "/ledger");
             tumen_harness::check(ledger["closed"] == true, || ledger["total"].to_string()).map(|()| ledger)
         });
-        let (total, sum) = (&rest["total"], |of: &serde_json::Value| of.as_u64().unwrap());
+        let total = &rest["total"];
+        let sum = |of: &serde_json::Value| of.as_u64().unwrap();
         let rejected: u64 = total["rejected"].as_object().unwrap().values().map(sum).sum();
         let ended = sum(&total["answered"]) + rejected + sum(&total["expired"]);
         assert_eq!((sum(&total["sent"]), sum(&total["open"])), (ended, 0), "{total}");

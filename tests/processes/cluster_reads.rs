@@ -82,7 +82,8 @@ fn all_but_one_gone(copies: usize) {
     }
 
     let (bereft, holders) = keys.iter().next().unwrap();
-    let (gone, last) = (&holders[..copies - 1], holders[copies - 1]);
+    let gone = &holders[..copies - 1];
+    let last = holders[copies - 1];
     let asked = (0..5).find(|number| !holders.contains(number)).unwrap();
     gone.iter().for_each(|number| cluster.kill9(*number));
     // All keys are still readable, from the replica itself and through a node without one.

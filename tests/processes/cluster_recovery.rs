@@ -35,15 +35,19 @@ struct Writer {
 
 impl Writer {
     fn start(cluster: &Cluster, at: usize) -> Self {
-        let (acked, over) = (Arc::new(Mutex::new(BTreeMap::new())), Arc::new(AtomicBool::new(false)));
-        let (node, log, ends) = (cluster.node(at).http.clone(), Arc::clone(&acked), Arc::clone(&over));
+        let acked = Arc::new(Mutex::new(BTreeMap::new()));
+        let over = Arc::new(AtomicBool::new(false));
+        let node = cluster.node(at).http.clone();
+        let log = Arc::clone(&acked);
+        let ends = Arc::clone(&over);
         let thread = std::thread::spawn(move || {
             let http = Http::new();
             for number in 0_u64.. {
                 if ends.load(Ordering::SeqCst) {
                     return;
                 }
-                let (key, value) = (format!("key-{}", number % 512), format!("value-{number}"));
+                let key = format!("key-{}", number % 512);
+                let value = format!("value-{number}");
                 match http.put(&node, &format!("/kv/{key}"), &value) {
                     Ok(answer) if answer.status < 300 => {
                         log.lock().unwrap().insert(key, value);
@@ -182,7 +186,8 @@ fn of_two_without_disks_the_one_that_never_voted_goes_on() {
     cluster.wait_until_settled();
     check_all(&cluster, 1, &acked);
     cluster.put(1, "after", "the recovery");
-    let (old, new) = (cluster.node(1).listen.clone(), cluster.node(0).listen.clone());
+    let old = cluster.node(1).listen.clone();
+    let new = cluster.node(0).listen.clone();
     assert_ne!(old, new);
     cluster.node_mut(0).flag(&["--join", &old]);
     cluster.launch(0);
@@ -206,7 +211,8 @@ fn nodes_of_the_generation_before_set_their_data_aside_and_join() {
     cluster.wait_until_settled();
     check_all(&cluster, 2, &acked);
     for number in 0..100 {
-        let (key, value) = (format!("key-{number}"), format!("later-{number}"));
+        let key = format!("key-{number}");
+        let value = format!("later-{number}");
         cluster.put(2, &key, &value);
         acked.insert(key, value);
     }

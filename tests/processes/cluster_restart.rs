@@ -53,7 +53,8 @@ fn check_values(cluster: &Cluster) {
 fn restart_all(mode: &str, stop: impl Fn(&mut Cluster, usize)) {
     let mut cluster = Cluster::start(3, Options::default().small().disks().flags(&["--mode", mode]));
     write_values(&cluster);
-    let (before, epochs_before) = (cluster.wait_until_settled(), epochs(&cluster));
+    let before = cluster.wait_until_settled();
+    let epochs_before = epochs(&cluster);
     let holders_before = holders(&cluster);
     for number in 0..3 {
         stop(&mut cluster, number);

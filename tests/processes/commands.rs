@@ -193,7 +193,8 @@ fn root() -> &'static std::path::Path {
 
 /// The README and the pages of the manual.
 fn pages() -> Vec<std::path::PathBuf> {
-    let (mut pages, mut unread) = (vec![root().join("README.md")], vec![root().join("docs")]);
+    let mut pages = vec![root().join("README.md")];
+    let mut unread = vec![root().join("docs")];
     while let Some(path) = unread.pop() {
         if path.is_dir() {
             unread.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));

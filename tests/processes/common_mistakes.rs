@@ -53,8 +53,8 @@ fn an_address_that_leads_to_no_node_is_named_with_its_cause_until_one_answers() 
     let dark = Dark::new();
     let silent = ports::listen();
     let web = ports::listen();
-    let (silent_at, web_at) =
-        (silent.local_addr().unwrap().to_string(), web.local_addr().unwrap().to_string());
+    let silent_at = silent.local_addr().unwrap().to_string();
+    let web_at = web.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
         // The thread ends with the test process.
         for mut stream in web.incoming().flatten() {
@@ -114,7 +114,8 @@ fn an_address_that_leads_to_no_node_is_named_with_its_cause_until_one_answers() 
 #[test]
 fn another_clusters_node_is_named_as_such() {
     let mut cluster = Cluster::start(1, Options::default().alone());
-    let (port, http) = (cluster.node(0).listen.clone(), cluster.node(0).http.clone());
+    let port = cluster.node(0).listen.clone();
+    let http = cluster.node(0).http.clone();
     let refused = ports::take();
     let stranger = cluster.add(&[0]);
     let node = cluster.node_mut(stranger);

@@ -76,7 +76,8 @@ fn a_node_whose_tunnel_died_keeps_its_partitions() {
 fn a_node_that_was_taken_for_dead_by_mistake_comes_back_by_itself() {
     // The operator declares that a refused connection always proves a crash, although the tunnel makes this wrong.
     let (mut cluster, mut tunnel) = start(&["--crash-proof", "always"]);
-    let (boot, before) = (boot_of(&cluster), served(&cluster));
+    let boot = boot_of(&cluster);
+    let before = served(&cluster);
     crate::history::record(&mut cluster, &load(2), |cluster| {
         tunnel.end();
         // The partitions get new epochs. The node itself returns too early to be marked as lost.

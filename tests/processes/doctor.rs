@@ -32,7 +32,8 @@ fn link(a: usize, b: usize) -> String {
 fn cut_links_are_named_and_running_nodes_are_not_called_dead() {
     let mut cluster = Cluster::start(3, Options::default().proxies().flags(&["--partitions", "12"]));
     let leader = cluster.leader(0);
-    let (a, b) = ((leader + 1) % 3, (leader + 2) % 3);
+    let a = (leader + 1) % 3;
+    let b = (leader + 2) % 3;
     let round_trip = format!("tumen_peer_round_trip_seconds{{peer=\"node-{}\"}}", b + 1);
     let has_round_trip =
         || cluster.http.get(&cluster.node(a).http, "/metrics").unwrap().text().contains(&round_trip);

@@ -30,10 +30,13 @@ fn wait_until_ready(http: &Http, address: &str, process: &mut Child) {
 
 #[test]
 fn a_node_that_was_killed_at_any_moment_of_its_first_start_starts_again() {
-    let (dir, http) = (tempfile::tempdir().unwrap(), Http::new());
-    let (mut unfinished, mut begun) = (0, 0);
+    let dir = tempfile::tempdir().unwrap();
+    let http = Http::new();
+    let mut unfinished = 0;
+    let mut begun = 0;
     for moment in 0..60_u64 {
-        let (data, address) = (dir.path().join(moment.to_string()), ports::take());
+        let data = dir.path().join(moment.to_string());
+        let address = ports::take();
         let mut process = node(&data, &address).spawn().unwrap();
         // The kills cover the time from before the directory exists until both of the node's files exist.
         if moment % 2 == 0 {
@@ -70,10 +73,12 @@ fn write_during(cluster: &mut Cluster, round: usize, meanwhile: impl FnOnce(&mut
     const BEFORE: usize = 40;
     const CLIENTS: usize = 8;
     let addresses: Vec<String> = (0..cluster.len()).map(|number| cluster.node(number).http.clone()).collect();
-    let (over, count) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let over = AtomicBool::new(false);
+    let count = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let write = |client: usize| {
-            let (http, address) = (Http::new(), &addresses[client % addresses.len()]);
+            let http = Http::new();
+            let address = &addresses[client % addresses.len()];
             let mut acknowledged = Vec::new();
             for number in 0.. {
                 if over.load(Ordering::SeqCst) {

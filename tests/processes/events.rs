@@ -44,7 +44,8 @@ fn each_node_reports_events_in_order_and_without_a_gap() {
     let mut streams: BTreeMap<usize, Stream> =
         (0..3).map(|number| (number, Stream::open(&cluster, number))).collect();
     let first = cluster.leader(0);
-    let (killed, stopped) = ((first + 1) % 3, (first + 2) % 3);
+    let killed = (first + 1) % 3;
+    let stopped = (first + 2) % 3;
     let name = |number: usize| format!("node-{}", number + 1);
     let mut expected: Vec<String> = Vec::new();
     let mut done = |what: &[String], streams: &BTreeMap<usize, Stream>| {

@@ -107,7 +107,8 @@ impl Shops {
         command.env("TUMEN_STATE_DIR", self.dir.path().join("state"));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
         let mut child = command.spawn().unwrap();
-        let (stdin, stdout) = (child.stdin.take().unwrap(), BufReader::new(child.stdout.take().unwrap()));
+        let stdin = child.stdin.take().unwrap();
+        let stdout = BufReader::new(child.stdout.take().unwrap());
         let process = Process { child, stdin, stdout };
         *place.process.lock().unwrap_or_else(PoisonError::into_inner) = Some(process);
     }
@@ -154,7 +155,8 @@ struct Done {
 
 /// Increments one key after the other through all nodes in turn, until `over` is set.
 fn write_on(shops: &Shops, over: &AtomicBool) -> Done {
-    let (mut done, mut turn) = (Done::default(), 0_u64);
+    let mut done = Done::default();
+    let mut turn = 0_u64;
     while !over.load(Ordering::Relaxed) {
         turn += 1;
         let key = turn % KEYS;

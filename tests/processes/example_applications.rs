@@ -20,7 +20,8 @@ pub(crate) fn start_with(
     options: Options,
     envs: &[(&str, &str)],
 ) -> (Cluster, Client) {
-    let (disks, proxies) = (options.disks, options.proxies);
+    let disks = options.disks;
+    let proxies = options.proxies;
     let mut cluster = Cluster::prepare(count, options.alone());
     let first = cluster.node(0).advertise.clone();
     for number in 0..count {
@@ -295,8 +296,8 @@ fn the_scheduler_continues_on_other_nodes() {
     /// Waits for a run of the present instance, and returns its node.
     fn running_on(cluster: &Cluster) -> usize {
         wait_until("the present scheduler has run its job", PATIENCE, || {
-            let (holder, job) =
-                (cluster.try_get(0, "/registry/scheduler")?, cluster.try_get(0, "/entities/job/report")?);
+            let holder = cluster.try_get(0, "/registry/scheduler")?;
+            let job = cluster.try_get(0, "/entities/job/report")?;
             let last = job["runs"].as_array().unwrap().last().unwrap();
             check(last["fence"] == holder["fence"], || job.to_string())?;
             Ok::<_, String>(cluster.number_of(last["node"].as_str().unwrap()))

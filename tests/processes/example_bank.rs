@@ -39,7 +39,9 @@ fn transfer_during(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster)) -> (u
     let nodes: Vec<String> = (0..cluster.len()).map(|number| cluster.node(number).http.clone()).collect();
     let is_done = AtomicBool::new(false);
     let client = |number: usize| {
-        let (http, mut chance, mut counts) = (Http::new(), Chance::new(number as u64), (0, 0));
+        let http = Http::new();
+        let mut chance = Chance::new(number as u64);
+        let mut counts = (0, 0);
         while !is_done.load(Ordering::Relaxed) {
             let path = format!("/entities/account/{}/transfer", chance.below(ACCOUNTS));
             let body =
@@ -128,7 +130,8 @@ fn the_total_is_exact_after_kills_freezes_cuts_and_restarts() {
 fn backups_under_load_restore_the_exact_total_in_place_and_into_other_partitions() {
     let mut cluster = open_bank(3, Options::default().disks());
     let folder = |name: &str| cluster.dir().join(name).to_str().unwrap().to_owned();
-    let (calm, blocked) = (folder("calm"), folder("blocked"));
+    let calm = folder("calm");
+    let blocked = folder("blocked");
     let during_kills: Vec<String> =
         (0..quick_or_long(2, 10)).map(|nth| folder(&format!("kill-{nth}"))).collect();
     transfer_during(&mut cluster, |cluster| {

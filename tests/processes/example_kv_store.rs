@@ -30,7 +30,8 @@ impl Terminal {
             command.env("TUMEN_DATA_DIR", data);
         }
         let mut process = command.spawn().unwrap();
-        let (typing, output) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
+        let typing = process.stdin.take().unwrap();
+        let output = process.stdout.take().unwrap();
         let (to, lines) = channel();
         // The thread ends with the process.
         thread::spawn(move || {
@@ -103,7 +104,9 @@ fn nothing_stored_is_lost(mode: &str, with_disks: bool) {
         let seeds = if number == 0 { vec![] } else { vec![addresses[0].clone()] };
         Terminal::open(&name, &[vec![addresses[number].clone()], seeds].concat(), mode, data)
     };
-    let (mut first, mut second, mut third) = (open(0), open(1), open(2));
+    let mut first = open(0);
+    let mut second = open(1);
+    let mut third = open(2);
     for terminal in [&first, &second, &third] {
         assert_eq!(terminal.read_line(), format!("{} is ready", terminal.name));
     }
@@ -114,7 +117,8 @@ fn nothing_stored_is_lost(mode: &str, with_disks: bool) {
     assert_eq!(third.ask("eat apple"), "put KEY VALUE, get KEY or where KEY");
 
     // Two nodes write, and meanwhile the third is killed, which is primary of some of the written keys.
-    let (stored, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let stored = AtomicU64::new(0);
+    let stop = AtomicBool::new(false);
     let wait_for_more = |more: u64| {
         let before = stored.load(Ordering::SeqCst);
         wait_until("more is stored", PATIENCE, || {
@@ -125,7 +129,8 @@ fn nothing_stored_is_lost(mode: &str, with_disks: bool) {
     let keys: Vec<String> = thread::scope(|scope| {
         let stops = Stops(&stop);
         let writers = [&mut first, &mut second].map(|terminal| {
-            let (stored, stop) = (&stored, &stop);
+            let stored = &stored;
+            let stop = &stop;
             scope.spawn(move || store_on(terminal, stored, stop))
         });
         wait_for_more(200);

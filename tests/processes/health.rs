@@ -51,7 +51,9 @@ fn each_node_reports_the_clusters_health_and_each_change_once() {
         // Short-lived problems are counted but give no reason, because primaries may still move.
         wait_until(&format!("node {number} counts all as healthy"), PATIENCE, || {
             let shown = cluster.try_get(number, "/health/cluster")?;
-            let (nodes, partitions, balance) = (&shown["nodes"], &shown["partitions"], &shown["balance"]);
+            let nodes = &shown["nodes"];
+            let partitions = &shown["partitions"];
+            let balance = &shown["balance"];
             let whole = nodes["healthy"] == 3
                 && (&partitions["total"], &partitions["healthy"]) == (&json!(8), &json!(8))
                 && shown["replicas"] == json!({"total": 24, "healthy": 24})

@@ -40,7 +40,8 @@ fn settled(what: &str, ask: impl Fn() -> Result<Answer, String>) -> Answer {
 }
 
 fn send_text(cluster: &Cluster, number: usize, name: &str, text: &str) -> Answer {
-    let (http, path) = (&cluster.node(number).http, format!("/children/{}/echo", encoded(name)));
+    let http = &cluster.node(number).http;
+    let path = format!("/children/{}/echo", encoded(name));
     settled(&format!("{name} answers"), || cluster.http.post_text(http, &path, text))
 }
 

@@ -33,7 +33,8 @@ fn write(writer: &ureq::Agent, node: &str, value: &str) {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: it limits another process")]
 fn idle_connections_leave_files_for_writes_and_probes() {
-    let (cluster, writer) = (start(), writer());
+    let cluster = start();
+    let writer = writer();
     let node = &*cluster.node(0).http;
     write(&writer, node, "a");
     limit(&cluster, 1024);
@@ -54,7 +55,8 @@ fn idle_connections_leave_files_for_writes_and_probes() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: it limits another process")]
 fn writes_continue_and_survive_a_crash_while_no_file_can_be_opened() {
-    let (mut cluster, writer) = (start(), writer());
+    let mut cluster = start();
+    let writer = writer();
     let node = cluster.node(0).http.clone();
     write(&writer, &node, "a");
     limit(&cluster, 3);
@@ -69,7 +71,8 @@ fn writes_continue_and_survive_a_crash_while_no_file_can_be_opened() {
 
 #[test]
 fn a_node_raises_its_soft_limit() {
-    let (listen, address) = (ports::take(), ports::take());
+    let listen = ports::take();
+    let address = ports::take();
     let mut node = Command::new("sh")
         .args(["-c", r#"ulimit -S -n 256; exec "$@""#, "sh", env!("CARGO_BIN_EXE_tumen"), "node"])
         .env("XDG_STATE_HOME", tumen_harness::state_home())

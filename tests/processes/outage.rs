@@ -47,7 +47,8 @@ fn sum(counts: &Json) -> u64 {
 
 /// Checks that every response of a node without the two others reports the outage.
 fn check_alone(cluster: &Cluster, left: usize) {
-    let (http, name) = (&cluster.http, |number: usize| cluster.node(number).name.as_str());
+    let http = &cluster.http;
+    let name = |number: usize| cluster.node(number).name.as_str();
     let others: Vec<usize> = (0..3).filter(|number| *number != left).collect();
     let shown = cluster.get(left, "/cluster");
     assert_eq!((state_of(&shown, name(left)), &shown["leader"]), (Some("up"), &Json::Null), "{shown}");

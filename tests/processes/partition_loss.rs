@@ -146,8 +146,8 @@ fn a_lost_partition_continues_only_after_the_loss_is_accepted() {
         });
     }
     wait_until("lost partitions do not count as served", PATIENCE, || {
-        let (stats, lost) =
-            (cluster.try_get(asked, "/partitions/stats")?, lost(&cluster, asked).len() as u64);
+        let stats = cluster.try_get(asked, "/partitions/stats")?;
+        let lost = lost(&cluster, asked).len() as u64;
         let served: u64 = stats["partitions_per_node"]
             .as_object()
             .unwrap()

@@ -38,7 +38,8 @@ const KINDS: [(&str, bool); 6] =
 #[test]
 #[ignore = "a soak: .ci/full runs it"]
 fn nodes_that_are_restarted_at_random_by_their_own_command_lines_stay_one_cluster_with_all_its_data() {
-    let (runs, seconds) = (env_number("TUMEN_RESTART_RUNS", 1), env_number("TUMEN_RESTART_SECONDS", 3));
+    let runs = env_number("TUMEN_RESTART_RUNS", 1);
+    let seconds = env_number("TUMEN_RESTART_SECONDS", 3);
     let first = env_number("TUMEN_RESTART_SEED", 0);
     let at_once = env_number("TUMEN_RESTART_AT_ONCE", 1).max(1);
     thread::scope(|scope| {
@@ -54,7 +55,8 @@ fn restart_at_random(seed: u64, seconds: u64) {
     eprintln!("seed {seed}: {mode}, {} disks, {seconds} s", if disks { "with" } else { "without" });
     let mut cluster = quick_start::prepare(&["--mode", mode], disks);
     run(&mut cluster, seed, mode != "async", |cluster, kept| {
-        let (mut chance, begun) = (Chance::new(seed), Instant::now());
+        let mut chance = Chance::new(seed);
+        let begun = Instant::now();
         while begun.elapsed() < Duration::from_secs(seconds) {
             thread::sleep(Duration::from_millis(chance.below(500)));
             let victim = chance.below(cluster.len() as u64) as usize;

@@ -89,7 +89,8 @@ fn two_gone(copies: &str) {
     gone.into_iter().for_each(|number| cluster.freeze(number));
     gone.into_iter().for_each(|number| cluster.kill9(number));
     let pause = write_all(&cluster, asked, &rest, "3");
-    let (goes, cannot) = (rest.len(), lost.len());
+    let goes = rest.len();
+    let cannot = lost.len();
     eprintln!("R={copies}: {goes} partitions go on {pause:?} after two nodes were gone, {cannot} cannot");
     at_once(&lost, |key, copies| {
         // A remaining primary may still return the committed value.
@@ -153,7 +154,8 @@ fn of_two_replicas_the_one_that_lags_is_never_promoted() {
     let asked = 4;
     let keys = cluster.key_of_each(asked);
     let (key, copies) = keys.iter().find(|(_, copies)| !copies.contains(&asked)).unwrap();
-    let (primary, replica) = (copies[0], copies[1]);
+    let primary = copies[0];
+    let replica = copies[1];
     cluster.put(asked, key, "old");
     cluster.freeze(replica);
     // The frozen replica is no longer valid and therefore does not delay writes.
@@ -188,7 +190,8 @@ fn a_replica_that_lost_its_store_does_not_count() {
             panic!("{asked} has a copy of everything: {keys:?}")
         };
         let [primary, forgets, lags] = copies[..] else { panic!("{copies:?}") };
-        let (old, new) = (format!("old-{time}"), format!("new-{time}"));
+        let old = format!("old-{time}");
+        let new = format!("new-{time}");
         cluster.put(asked, key, &old);
         // Two of three replicas have the new value. One of their nodes is then frozen, and the other one loses its memory.
         cluster.freeze(lags);

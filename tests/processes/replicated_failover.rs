@@ -42,7 +42,8 @@ fn a_primary_that_slept_changes_nothing_when_it_wakes() {
             .collect();
         let load =
             Load { clients: 9, keys: keys.clone(), think_max_us: 1_000, staying: (5, victim), seed: 77 };
-        let (mut frozen, mut thawed) = (now(), now());
+        let mut frozen = now();
+        let mut thawed = now();
         let (history, summary) = crate::history::record(&mut cluster, &load, |cluster| {
             thread::sleep(Duration::from_millis(300));
             cluster.freeze(victim);
@@ -142,12 +143,15 @@ fn kill_primaries(mode: &str, times: u64) -> Vec<u64> {
         let trails: Vec<Mutex<Trail>> = (prefixes.iter())
             .map(|p| Mutex::new(Trail { prefix: p.clone(), acknowledged: 0, begun: 0 }))
             .collect();
-        let (writing, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let writing = AtomicUsize::new(0);
+        let stop = AtomicBool::new(false);
         thread::scope(|scope| {
             // The writers must also stop if the test fails.
             let _stops = Stops(&stop);
             for trail in &trails {
-                let (nodes, writing, stop) = (&nodes, &writing, &stop);
+                let nodes = &nodes;
+                let writing = &writing;
+                let stop = &stop;
                 scope.spawn(move || write_on(&mut trail.lock().unwrap(), nodes, writing, stop));
             }
             wait_until("all write", PATIENCE, || {

@@ -139,14 +139,16 @@ fn increments_count_once_and_the_request_statistics_balance_during_moves() {
     let options = Options::default().flags(&["--mode", "sync", "--partitions", "12", "--min-nodes", "3"]);
     let mut cluster = Cluster::start(3, options);
     let nodes: Vec<String> = (0..3).map(|number| cluster.node(number).http.clone()).collect();
-    let (stop, done) = (AtomicBool::new(false), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let done = AtomicU64::new(0);
     let rounds = handovers();
     let clients: Vec<Client> = thread::scope(|scope| {
         let stops = Stops(&stop);
         let running: Vec<_> = (0..CLIENTS)
             .map(|number| {
                 let nodes = nodes.iter().map(|node| Wire::new(node)).collect();
-                let (stop, done) = (&stop, &done);
+                let stop = &stop;
+                let done = &done;
                 scope.spawn(move || {
                     let added = BTreeMap::new();
                     let mut client = Client { number, nodes, at: number % 3, added, asked_again: 0 };
@@ -192,7 +194,8 @@ fn increments_count_once_and_the_request_statistics_balance_during_moves() {
             let ledger = cluster.try_get(number, "/ledger")?;
             check(ledger["closed"] == true, || ledger["total"].to_string()).map(|()| ledger)
         });
-        let (total, sum) = (&ledger["total"], |of: &Json| of.as_u64().unwrap());
+        let total = &ledger["total"];
+        let sum = |of: &Json| of.as_u64().unwrap();
         let rejected: u64 = total["rejected"].as_object().unwrap().values().map(sum).sum();
         let ended = sum(&total["answered"]) + rejected + sum(&total["expired"]);
         assert_eq!((sum(&total["sent"]), sum(&total["open"])), (ended, 0), "{total}");

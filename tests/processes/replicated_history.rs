@@ -34,7 +34,8 @@ fn with_disks_one_order_explains_all_replies_to_clients() {
 }
 
 fn run(mode: &str, options: &Options, runs: u64) {
-    let (first, seconds) = (env_number("TUMEN_HISTORY_SEED", 1), env_number("TUMEN_HISTORY_SECONDS", 6));
+    let first = env_number("TUMEN_HISTORY_SEED", 1);
+    let seconds = env_number("TUMEN_HISTORY_SECONDS", 6);
     let mut checked = 0;
     for seed in first..first + runs {
         let begun = Instant::now();

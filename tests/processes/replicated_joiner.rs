@@ -60,7 +60,8 @@ fn check_copies(cluster: &Cluster, asked: usize) {
     let partitions = shown["partitions"].as_array().unwrap();
     assert_eq!(partitions.len(), placements.len());
     for partition in partitions {
-        let (hash, sequence) = (&partition["hash"], &partition["sequence"]);
+        let hash = &partition["hash"];
+        let sequence = &partition["sequence"];
         assert!(hash.is_string() && sequence.as_u64().unwrap() > 0, "{partition}");
         let copies = partition["copies"].as_array().unwrap();
         for copy in copies {
@@ -108,15 +109,17 @@ fn a_joiner_ends_with_its_own_partitions_as_they_are_while_writes_go_on() {
     let sent = |cluster: &Cluster| cluster.counted_everywhere("tumen_states_sent_total");
     let sent_before = sent(&cluster);
 
-    let (count, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let (nodes, joiner) =
-        ([0, 1, 2].map(|number| cluster.node(number).http.clone()), cluster.add(&[0, 1, 2]));
+    let count = AtomicUsize::new(0);
+    let stop = AtomicBool::new(false);
+    let nodes = [0, 1, 2].map(|number| cluster.node(number).http.clone());
+    let joiner = cluster.add(&[0, 1, 2]);
     let written: Vec<String> = thread::scope(|scope| {
         // The writers must also stop if the test fails.
         let stops = Stops(&stop);
         let writing: Vec<_> = (nodes.iter().enumerate())
             .map(|(number, node)| {
-                let (count, stop) = (&count, &stop);
+                let count = &count;
+                let stop = &stop;
                 scope.spawn(move || write_on(node, &format!("meanwhile-{number}"), count, stop))
             })
             .collect();
@@ -135,8 +138,8 @@ fn a_joiner_ends_with_its_own_partitions_as_they_are_while_writes_go_on() {
     });
 
     let placements = planned(&cluster, joiner);
-    let (own, of_all) =
-        (placements.values().filter(|holders| holders.contains(&joiner)).count(), placements.len());
+    let own = placements.values().filter(|holders| holders.contains(&joiner)).count();
+    let of_all = placements.len();
     assert!(own > 0 && own < of_all, "the test shows nothing: {placements:?}");
     check_copies(&cluster, joiner);
     assert!(sent(&cluster) - sent_before >= own as u64, "whole states were sent");

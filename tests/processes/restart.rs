@@ -64,10 +64,12 @@ fn read(http: &Http, node: &str, key: &str) -> Option<String> {
 /// values of the acknowledged writes by key.
 fn under_load(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster)) -> BTreeMap<String, String> {
     let nodes: Vec<String> = (0..cluster.len()).map(|number| cluster.node(number).http.clone()).collect();
-    let (over, written) = (AtomicBool::new(false), Mutex::new(BTreeMap::new()));
+    let over = AtomicBool::new(false);
+    let written = Mutex::new(BTreeMap::new());
     thread::scope(|scope| {
         for (client, node) in nodes.iter().enumerate() {
-            let (over, written) = (&over, &written);
+            let over = &over;
+            let written = &written;
             scope.spawn(move || {
                 let http = Http::new();
                 for turn in 0.. {
@@ -79,7 +81,8 @@ fn under_load(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster)) -> BTreeMa
                     if let Ok(read) = http.get(node, &format!("/kv/{key}")) {
                         assert_ne!(read.status, 404, "{node} lost {key}");
                     }
-                    let (key, value) = (format!("new-{client}-{turn}"), turn.to_string());
+                    let key = format!("new-{client}-{turn}");
+                    let value = turn.to_string();
                     if http.put(node, &format!("/kv/{key}"), &value).is_ok_and(|put| put.status == 201) {
                         written.lock().unwrap().insert(key, value);
                     }

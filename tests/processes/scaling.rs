@@ -31,7 +31,8 @@ fn wait_until_healthy(cluster: &Cluster, asked: usize, nodes: usize) {
     cluster.wait_until_settled();
     wait_until("all copies are there", PATIENCE, || {
         let shown = cluster.try_get(asked, "/health/partitions")?;
-        let (wanted, there) = (shown["total_replicas"].as_u64(), shown["healthy_replicas"].as_u64());
+        let wanted = shown["total_replicas"].as_u64();
+        let there = shown["healthy_replicas"].as_u64();
         let whole = shown["count"].as_u64().map(|count| count * nodes.min(3) as u64);
         check(wanted == there && wanted == whole, || format!("{there:?} of {wanted:?} copies"))
     });
@@ -46,12 +47,15 @@ fn lower_floor(cluster: &Cluster) {
 /// Writes one key after the other until `stop` is set, and changes to another node after an error. Returns the acknowledged
 /// writes.
 fn write_on(nodes: &[String], client: usize, stop: &AtomicBool) -> BTreeMap<String, String> {
-    let (http, mut acknowledged, mut at) = (Http::new(), BTreeMap::new(), client);
+    let http = Http::new();
+    let mut acknowledged = BTreeMap::new();
+    let mut at = client;
     for number in 0.. {
         if stop.load(Ordering::SeqCst) {
             break;
         }
-        let (key, value) = (format!("client-{client}-{number}"), format!("value-{number}"));
+        let key = format!("client-{client}-{number}");
+        let value = format!("value-{number}");
         match http.put(&nodes[at % nodes.len()], &format!("/kv/{key}"), &value) {
             Ok(put) if matches!(put.status, 201 | 204) => drop(acknowledged.insert(key, value)),
             _ => at += 1,
@@ -93,7 +97,8 @@ fn scale_up_and_down(mode: &str, disks: bool) {
         let clients: Vec<_> = (0..2)
             .map(|client| {
                 scope.spawn({
-                    let (nodes, stop) = (&nodes, &stop);
+                    let nodes = &nodes;
+                    let stop = &stop;
                     move || write_on(nodes, client, stop)
                 })
             })
@@ -220,7 +225,8 @@ fn two_intact_disks_of_three_go_on_although_the_third_was_dead_for_long() {
     }
     wait_until_healthy(&cluster, 0, 3);
     let leader = cluster.leader(0);
-    let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let dead = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     cluster.put(leader, "key", "value");
     cluster.kill9(dead);
     let name = cluster.node(dead).name.clone();

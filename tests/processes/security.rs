@@ -34,7 +34,8 @@ pub(crate) fn issue_all(cluster: &Cluster, dir: &str) -> PathBuf {
 
 /// Gives a node its files in `dir`. The harness keeps using plain HTTP.
 pub(crate) fn use_tls(cluster: &mut Cluster, number: usize, dir: &Path) {
-    let (node, dir) = (cluster.node_mut(number), dir.display());
+    let node = cluster.node_mut(number);
+    let dir = dir.display();
     let [cert, key] = ["crt", "key"].map(|extension| format!("{dir}/{}.{extension}", node.name));
     node.flag(&["--tls-ca-file", &format!("{dir}/ca.crt"), "--tls-cert-file", &cert, "--tls-key-file", &key]);
     node.flag(&["--http-tls", "optional"]);
@@ -53,7 +54,8 @@ pub(crate) fn wait_for_log(cluster: &Cluster, number: usize, text: &str) {
 /// A node with TLS, and a second one without TLS that joins it. Neither runs yet.
 fn pair() -> (Cluster, PathBuf) {
     let mut cluster = Cluster::prepare(2, Options::default().alone().flags(&["--partitions", "4"]));
-    let (certs, seed) = (issue_all(&cluster, "certs"), cluster.node(0).listen.clone());
+    let certs = issue_all(&cluster, "certs");
+    let seed = cluster.node(0).listen.clone();
     use_tls(&mut cluster, 0, &certs);
     cluster.node_mut(1).flag(&["--join", &seed]);
     (cluster, certs)
@@ -115,7 +117,8 @@ fn a_caller_without_a_certificate_is_refused() {
 
 #[test]
 fn a_certificate_of_another_authority_is_refused_in_both_directions() {
-    let (unknown, refused) = ("is not signed by an authority", "it refuses this node's certificate");
+    let unknown = "is not signed by an authority";
+    let refused = "it refuses this node's certificate";
     for dialler_trusts in [true, false] {
         let (mut cluster, certs) = pair();
         let other = issue_all(&cluster, "other");
@@ -134,7 +137,8 @@ fn an_expired_certificate_is_refused_by_others_and_by_its_own_node() {
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     fs::write(certs.join("second.crt"), authority.pem()).unwrap();
     append(certs.join("second.crt"), certs.join("ca.crt"));
-    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::default();
+    let key = KeyPair::generate().unwrap();
     params.subject_alt_names.push(SanType::URI("urn:tumen:node:node-2".try_into().unwrap()));
     params.not_after = rcgen::date_time_ymd(2020, 1, 1);
     fs::write(certs.join("node-2.crt"), params.signed_by(&key, &authority).unwrap().pem()).unwrap();
@@ -152,14 +156,15 @@ fn an_expired_certificate_is_refused_by_others_and_by_its_own_node() {
 fn the_certificate_of_another_node_is_refused() {
     let (mut cluster, certs) = pair();
     tumen(&cluster, "certs issue node-3").unwrap();
-    let (tunnel, target) = (ports::listen(), cluster.node(0).listen.clone());
+    let tunnel = ports::listen();
+    let target = cluster.node(0).listen.clone();
     cluster.node_mut(1).forget_flags(&["--join"]);
     cluster.node_mut(1).flag(&["--join", &tunnel.local_addr().unwrap().to_string()]);
     cluster.launch(0);
     cluster.get(0, "/ready");
     std::thread::spawn(move || {
-        let (mut plain, mut encrypted) =
-            (tunnel.accept().unwrap().0, connect(&target, &certs, Some("node-3")));
+        let mut plain = tunnel.accept().unwrap().0;
+        let mut encrypted = connect(&target, &certs, Some("node-3"));
         // The two sides of the handshake take turns.
         let pass = |from: &mut dyn Read, to: &mut dyn Write| {
             let mut bytes = [0; 16 << 10];
@@ -210,7 +215,8 @@ fn mistakes_with_files_are_named_and_overwrite_nothing() {
 #[test]
 fn nodes_and_commands_use_https_and_only_probes_work_without_it() {
     let (mut cluster, certs) = pair();
-    let (http, address) = (Http::new(), cluster.node(0).http.clone());
+    let http = Http::new();
+    let address = cluster.node(0).http.clone();
     use_tls(&mut cluster, 1, &certs);
     cluster.node_mut(0).forget_flags(&["--http-tls"]);
     cluster.node_mut(1).forget_flags(&["--join"]);
@@ -234,7 +240,9 @@ fn nodes_and_commands_use_https_and_only_probes_work_without_it() {
 fn a_running_cluster_changes_to_tls_and_then_to_another_authority() {
     let flags = ["--mode", "sync", "--partitions", "1", "--tls-reload-interval", "0s"];
     let mut cluster = Cluster::start(3, Options::default().flags(&flags));
-    let (certs, next, http) = (issue_all(&cluster, "certs"), issue_all(&cluster, "next"), Http::new());
+    let certs = issue_all(&cluster, "certs");
+    let next = issue_all(&cluster, "next");
+    let http = Http::new();
     let value = "x".repeat(900_000);
     // These writes cut the log, so a new replica needs a state snapshot.
     (0..12).for_each(|_| cluster.put(0, "large", &value));
@@ -282,7 +290,8 @@ fn each_role_permits_its_requests_and_guessing_is_limited() {
     }
     cluster.launch(0);
     cluster.get(0, "/ready");
-    let (http, address) = (Http::new(), &cluster.node(0).http);
+    let http = Http::new();
+    let address = &cluster.node(0).http;
     let send = |token: &str, method, path| {
         http.ask_with(method, address, path, ("authorization", &format!("Bearer {token}")), "1").unwrap()
     };

@@ -247,7 +247,8 @@ fn a_token_is_replaced_and_changes_and_refusals_leave_audit_lines() {
         let header = ("authorization", &*format!("Bearer {token}"));
         cluster.http.ask_with(method, &http, path, header, body).unwrap().status
     };
-    let (old, new) = ("the token of last year", "the token of this year");
+    let old = "the token of last year";
+    let new = "the token of this year";
     assert_eq!([ask(new, "GET", "/cluster", ""), ask(old, "GET", "/cluster", "")], [401, 200]);
 
     // The command line first tries the new token, which the node does not know yet, and then the old one.

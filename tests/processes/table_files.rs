@@ -16,7 +16,8 @@ const QUIET_FOR: Duration = Duration::from_millis(1500);
 
 /// A value that doesn't compress.
 pub(crate) fn value(key: usize, len: usize) -> Vec<u8> {
-    let (mut state, mut value) = (key as u64, vec![0; len]);
+    let mut state = key as u64;
+    let mut value = vec![0; len];
     for chunk in value.chunks_mut(8) {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         chunk.copy_from_slice(&(state ^ (state >> 32)).to_le_bytes()[..chunk.len()]);
@@ -31,7 +32,8 @@ pub(crate) fn files(cluster: &Cluster, node: usize) -> BTreeSet<(u64, PathBuf)> 
 }
 
 pub(crate) fn wait_for_quiet_files(cluster: &Cluster) {
-    let (mut last, mut since) = (BTreeSet::new(), Instant::now());
+    let mut last = BTreeSet::new();
+    let mut since = Instant::now();
     wait_until("the table files stay the same", PATIENCE, || {
         let now = (0..cluster.len()).flat_map(|node| files(cluster, node)).collect();
         if now != last {

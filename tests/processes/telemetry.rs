@@ -28,8 +28,9 @@ fn attribute<'a>(span: &'a Span, names: &[&str]) -> &'a str {
 
 /// Starts a collector. Returns its endpoint, and the spans of the trace with whether each arrived compressed.
 fn collector() -> (tokio::runtime::Runtime, String, mpsc::Receiver<(Span, bool)>) {
-    let (runtime, address, (sender, exported)) =
-        (tokio::runtime::Runtime::new().unwrap(), ports::take(), mpsc::channel());
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let address = ports::take();
+    let (sender, exported) = mpsc::channel();
     let collect = move |headers: HeaderMap, mut body: Bytes| async move {
         let is_compressed = headers.get("content-encoding").is_some_and(|coding| coding == "gzip");
         if is_compressed {
@@ -112,9 +113,11 @@ fn one_call_over_three_nodes_is_one_trace() {
         ("TUMEN_PARTITIONS", "12"),
     ];
     let (cluster, client) = start("cart", 3, false, &variables);
-    let (user, item) = (cluster.key_of(1), cluster.key_of(2));
+    let user = cluster.key_of(1);
+    let item = cluster.key_of(2);
     client.send(&format!("/entities/stock/{item}/supply"), &serde_json::json!({ "count": 5 }));
-    let (path, body) = (format!("/entities/cart/{user}/add"), format!(r#"{{"item": "{item}", "count": 2}}"#));
+    let path = format!("/entities/cart/{user}/add");
+    let body = format!(r#"{{"item": "{item}", "count": 2}}"#);
     assert_eq!(
         Http::new().ask_with("POST", &cluster.node(0).http, &path, TRACEPARENT, &body).unwrap().status,
         200
@@ -147,8 +150,8 @@ fn one_call_over_three_nodes_is_one_trace() {
 
 #[test]
 fn calls_are_timed_by_outcome_and_traced_in_the_logs() {
-    let (cluster, http) =
-        (Cluster::start(2, Options::default().disks().flags(&["--partitions", "4"])), Http::new());
+    let cluster = Cluster::start(2, Options::default().disks().flags(&["--partitions", "4"]));
+    let http = Http::new();
     cluster.wait_until_balanced();
     for number in 0..2 {
         http.put(&cluster.node(number).http, "/log-level", r#"{"filter": "tumen::trace=trace"}"#).unwrap();

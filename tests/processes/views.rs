@@ -42,7 +42,8 @@ struct Watch {
 impl Watch {
     fn start() -> Self {
         let truth = Arc::<Mutex<Truth>>::default();
-        let (looked, written) = (Arc::clone(&truth), Arc::clone(&truth));
+        let looked = Arc::clone(&truth);
+        let written = Arc::clone(&truth);
         Self {
             truth,
             looks: std::thread::spawn(move || compare(&looked)),
@@ -79,7 +80,8 @@ impl Watch {
 /// # Panics
 /// A view is wrong for too long.
 fn compare(truth: &Mutex<Truth>) -> usize {
-    let (http, mut compared) = (Http::new(), 0);
+    let http = Http::new();
+    let mut compared = 0;
     let mut wrong: BTreeMap<String, usize> = BTreeMap::new();
     loop {
         let now = truth.lock().unwrap().clone();
@@ -158,7 +160,8 @@ fn look(http: &Http, node: &str, truth: &Truth) -> Result<(), String> {
     let sample =
         |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<usize>().ok());
     for state in ["up", "leaving", "away", "lost", "unreachable", "restarted"] {
-        let (counted, known) = (sample(&format!("tumen_members{{state=\"{state}\"}}")), counts(&known));
+        let counted = sample(&format!("tumen_members{{state=\"{state}\"}}"));
+        let known = counts(&known);
         let wanted = known.get(state).copied().unwrap_or(0);
         check(counted == Some(wanted), || {
             format!("{wanted} nodes are {state}, and {counted:?} in /metrics")
@@ -189,7 +192,8 @@ fn tumen(node: &str, words: &str) -> String {
 
 /// Writes one key after the other through all nodes in turn. Returns the numbers of the acknowledged ones.
 fn write(truth: &Mutex<Truth>) -> Vec<usize> {
-    let (http, mut acknowledged) = (Http::new(), Vec::new());
+    let http = Http::new();
+    let mut acknowledged = Vec::new();
     for number in 0.. {
         let Truth { asked, over, .. } = truth.lock().unwrap().clone();
         if over {
@@ -265,7 +269,8 @@ fn every_view_shows_the_actions_on_the_nodes_within_a_second() {
     }
 
     watch.truth.lock().unwrap().over = true;
-    let (compared, acknowledged) = (watch.looks.join().unwrap(), watch.writes.join().unwrap());
+    let compared = watch.looks.join().unwrap();
+    let acknowledged = watch.writes.join().unwrap();
     eprintln!("{compared} looks, {} keys", acknowledged.len());
     assert!(compared >= 20 && acknowledged.len() >= 100, "{compared} looks, {} keys", acknowledged.len());
     for number in acknowledged {

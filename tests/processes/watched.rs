@@ -49,7 +49,8 @@ fn writes_and_reads_return_their_log_position() {
 /// Number of traced entries that were prepared, pre-committed and committed. Checks that no entry reaches a later phase
 /// before it is prepared.
 fn traced(log: &str) -> [usize; 3] {
-    let (mut lines, mut prepared) = ([0; 3], BTreeMap::new());
+    let mut lines = [0; 3];
+    let mut prepared = BTreeMap::new();
     for line in log.lines().filter(|line| line.contains("tumen::phases")) {
         // The last line may be incomplete.
         let Ok(line) = serde_json::from_str::<Json>(line) else { continue };
@@ -81,14 +82,16 @@ fn a_strong_write_passes_all_three_phases_and_no_invariant_is_violated() {
     let phase = |phase: &str| format!("tumen_replication_entries_total{{mode=\"strong\",phase=\"{phase}\"}}");
     let count = |name: &str| cluster.counted_everywhere(&phase(name));
     let before = count("prepared");
-    let (writes, begun) = (50, count("committed"));
+    let writes = 50;
+    let begun = count("committed");
     for number in 0..writes {
         cluster.put(number % 3, &format!("key-{number}"), "value");
     }
     // The commit index reaches the replicas with the next message, or shortly afterwards without one.
     wait_until("every write went through all phases", PATIENCE, || {
-        let (prepared, pre_committed, committed) =
-            (count("prepared"), count("pre_committed"), count("committed"));
+        let prepared = count("prepared");
+        let pre_committed = count("pre_committed");
+        let committed = count("committed");
         let whole = prepared - before >= writes as u64 && pre_committed == prepared && committed == prepared;
         let applied = cluster.counted_everywhere("tumen_replica_entries_total{mode=\"strong\"}");
         check(whole && applied >= 2 * (committed - begun), || {
@@ -143,7 +146,8 @@ fn a_new_primary_reports_how_long_its_promotion_took() {
         partitions.iter().map(|partition| cluster.holders(partition)[0]).collect()
     };
     let victim = 2;
-    let (before, led) = (counts(&cluster), primaries(&cluster, 0));
+    let before = counts(&cluster);
+    let led = primaries(&cluster, 0);
     let took = |cluster: &Cluster| {
         let sum = |number: usize| cluster.measured(number, "tumen_promotion_seconds_sum");
         sum(0) + sum(1)
@@ -156,7 +160,8 @@ fn a_new_primary_reports_how_long_its_promotion_took() {
         cluster.put(0, key, "1");
     }
     cluster.wait_until_settled();
-    let (now, after) = (primaries(&cluster, 0), counts(&cluster));
+    let now = primaries(&cluster, 0);
+    let after = counts(&cluster);
     for number in [0, 1] {
         let took_over = led.iter().zip(&now).filter(|(was, is)| **was == victim && **is == number).count();
         assert!(took_over > 0, "{led:?} became {now:?}");

@@ -199,7 +199,8 @@ impl Handle {
     /// [`CommitError::NotLeader`] and [`CommitError::Timeout`]. Neither changes anything.
     pub async fn quorum_ack(&self, deadline: Moment) -> Result<Ack, CommitError> {
         let wanted = self.shared.clock.now();
-        let (mut acks, mut leadership) = (self.acks(), self.leadership());
+        let mut acks = self.acks();
+        let mut leadership = self.leadership();
         let acked = async {
             loop {
                 self.raft_if_leader()?;

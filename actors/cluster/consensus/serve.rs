@@ -22,7 +22,8 @@ pub(super) fn deliver(shared: &Arc<Shared>, from: &NodeName, body: &[u8]) {
             let Ok(permit) = Arc::clone(&shared.serving_permits).try_acquire_owned() else {
                 return shared.connections.exchange.reply(from, id, Reply::Refused(Refusal::Busy));
             };
-            let (shared, from) = (Arc::clone(shared), from.clone());
+            let shared = Arc::clone(shared);
+            let from = from.clone();
             task::spawn(async move {
                 let reply = serve(&shared, &from, store_id, request).await.unwrap_or_else(Reply::Refused);
                 shared.connections.exchange.reply(&from, id, reply);

@@ -78,7 +78,9 @@ const CHUNK_TIMEOUT_MS: u64 = 2_000;
 impl Settings {
     /// Checks that the settings fit together.
     pub fn check(&self) -> Result<(), SettingsError> {
-        let (min, max, heartbeat) = (self.election_timeout_min, self.election_timeout_max, self.heartbeat);
+        let min = self.election_timeout_min;
+        let max = self.election_timeout_max;
+        let heartbeat = self.heartbeat;
         if heartbeat < Duration::from_millis(1) || heartbeat >= min {
             return Err(SettingsError::Heartbeat { heartbeat, min });
         }

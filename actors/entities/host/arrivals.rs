@@ -29,7 +29,9 @@ impl EntityHost {
     pub(super) fn accept_arrived(&mut self) {
         let mut arrived = std::mem::take(&mut self.arrived).into_iter().peekable();
         while arrived.peek().is_some() {
-            let (mut moves, mut senders, mut len) = (Moves::default(), Vec::new(), 0);
+            let mut moves = Moves::default();
+            let mut senders = Vec::new();
+            let mut len = 0;
             while moves.added.len() < MOVED_AT_ONCE
                 && len < MOVED_LEN
                 && let Some(mut delivery) = arrived.next()

@@ -76,8 +76,8 @@ impl EntityHost {
         if self.admitted.is_empty() {
             return;
         }
-        let (mut admitted, mut log) =
-            (std::mem::take(&mut self.admitted), self.services.log.lock(self.now.1));
+        let mut admitted = std::mem::take(&mut self.admitted);
+        let mut log = self.services.log.lock(self.now.1);
         for (place, _) in &admitted {
             let running = &mut self.active[*place].running;
             if let Some(Cause::Call(delivery)) = running
@@ -102,8 +102,10 @@ impl EntityHost {
     /// Begins a handler of a free entity.
     pub(super) fn begin(&mut self, place: Place, cause: Cause, trigger: Trigger) {
         let activation = &mut self.active[place];
-        let (kind, stored) = (Arc::clone(&activation.kind), activation.stored.clone());
-        let (id, clock) = (Arc::clone(&activation.id), self.services.lease_guard.clock());
+        let kind = Arc::clone(&activation.kind);
+        let stored = activation.stored.clone();
+        let id = Arc::clone(&activation.id);
+        let clock = self.services.lease_guard.clock();
         activation.timers.begin(activation.entity.as_deref(), matches!(cause, Cause::Timer));
         let mut instance = match activation.entity.take() {
             Some(entity) => Instance::Live(entity),
@@ -157,8 +159,8 @@ impl EntityHost {
 
     /// Prepares the log entry of a handler.
     pub(super) fn handle_ended(&mut self, place: Place, result: HandlerResult, allows_timers: bool) {
-        let (HandlerResult { mut reply, update, entity, mut is_refused, is_rejected }, activation) =
-            (result, &mut self.active[place]);
+        let HandlerResult { mut reply, update, entity, mut is_refused, is_rejected } = result;
+        let activation = &mut self.active[place];
         let has_failed = reply.is_err();
         if has_failed {
             activation.kind.counters.failures.fetch_add(1, Ordering::Relaxed);
@@ -175,9 +177,13 @@ impl EntityHost {
             (taken.is_some() || !added.is_empty())
                 .then(|| Box::new(Moves { removed: taken.into_iter().collect(), added, ..Moves::default() }))
         };
-        let (mut changes, mut record, mut refusal, mut moves) = (Changes::default(), None, None, None);
+        let mut changes = Changes::default();
+        let mut record = None;
+        let mut refusal = None;
+        let mut moves = None;
         if let Some(Update { record: next, items, letters }) = update {
-            let (mut entry, planned) = (self.records.begin_entry(&mut self.room), moves_with(letters));
+            let mut entry = self.records.begin_entry(&mut self.room);
+            let planned = moves_with(letters);
             let added = entry
                 .replace(activation.stored.as_ref(), &next)
                 .and_then(|()| items.into_iter().try_for_each(|(change, growth)| entry.push(change, growth)))
@@ -227,9 +233,11 @@ impl EntityHost {
         if self.ended.is_empty() {
             return;
         }
-        let (mut all, mut log) = (std::mem::take(&mut self.ended), self.services.log.lock(self.now.1));
+        let mut all = std::mem::take(&mut self.ended);
+        let mut log = self.services.log.lock(self.now.1);
         for ended in &mut all {
-            let (request, changes) = (ended.request.take(), std::mem::take(&mut ended.changes));
+            let request = ended.request.take();
+            let changes = std::mem::take(&mut ended.changes);
             let logged = match ended.moves.take() {
                 None => log.finish(request, changes, ended.record.as_ref()),
                 Some(moves) => {
@@ -246,7 +254,8 @@ impl EntityHost {
         }
         drop(log);
         for ended in all.drain(..) {
-            let (place, allows_timers) = (ended.place, ended.allows_timers);
+            let place = ended.place;
+            let allows_timers = ended.allows_timers;
             self.handle_logged(ended);
             self.advance(place, allows_timers);
         }

@@ -32,7 +32,8 @@ impl EntityHost {
             if !self.may_begin_timers() {
                 break;
             }
-            let (id, mut reminders) = (stored.id(), stored.reminders());
+            let id = stored.id();
+            let mut reminders = stored.reminders();
             reminders.handle_clock_behind(since, now);
             if !self.store_reminders(&stored, &reminders) {
                 break;

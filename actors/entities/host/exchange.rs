@@ -82,7 +82,8 @@ impl EntityHost {
     /// Sends what a write quorum has. Returns the next time at which letters need the worker, and the next one at which they do
     /// only if timers may run.
     pub(super) fn send_letters(&mut self) -> [Option<Instant>; 2] {
-        let (now, fence) = (self.now.0, self.services.slot.fence());
+        let now = self.now.0;
+        let fence = self.services.slot.fence();
         let is_waiting_for_log = self.may_begin_timers() && !self.may_begin_letters();
         if is_waiting_for_log {
             self.mail.quorum.want();
@@ -144,7 +145,8 @@ impl EntityHost {
 
     /// Returns whether a batch has ended.
     fn take_receipts(&mut self) -> bool {
-        let (couriers, mut has_ended) = (&mut self.couriers, false);
+        let couriers = &mut self.couriers;
+        let mut has_ended = false;
         while let Poll::Ready(Some((target, receipt))) =
             couriers.under_way.poll_next_unpin(&mut self.alarm.context())
         {
@@ -204,7 +206,8 @@ impl EntityHost {
             return self.release_until(now);
         }
         // This reads as far as the release will, which then finds the blocks in memory.
-        let (letters, mut len) = (self.mail.delayed(self.records.table()), 0);
+        let letters = self.mail.delayed(self.records.table());
+        let mut len = 0;
         let is_released = move |(tray, _, bytes): &(Tray, Number, Bytes)| {
             let fits = len < MOVED_LEN;
             len += bytes.len();
@@ -222,7 +225,8 @@ impl EntityHost {
     }
 
     fn release_until(&mut self, now: UnixMillis) {
-        let (mut moves, mut len) = (Moves::default(), 0);
+        let mut moves = Moves::default();
+        let mut len = 0;
         for letter in self.mail.delayed(self.records.table()).take(MOVED_AT_ONCE) {
             let Ok((tray, number, bytes)) = letter else {
                 self.paused_until = self.now.0 + LEASE_CHECK_EVERY;
@@ -248,7 +252,8 @@ impl EntityHost {
 
 /// Sends a batch to the primary of its target, and returns the receipt. `earlier` is the number of letters before it.
 async fn carry(router: Router, target: u32, batch: Batch, earlier: Option<u64>) -> (u32, Option<Receipt>) {
-    let (source, partition) = (PartitionId::user(batch.source), PartitionId::user(target));
+    let source = PartitionId::user(batch.source);
+    let partition = PartitionId::user(target);
     let body = earlier.map_or_else(|| encode_reply(&batch), |earlier| encode_reply(&(&batch, earlier)));
     let reply = match body {
         Ok(body) => router.call_partition(partition, DELIVER, body, CallOptions::default()).await,

@@ -122,7 +122,9 @@ impl EntityHost {
         if self.mail_now.since(failure.since) >= retry_for {
             return self.burying(*number, &letter, &why);
         }
-        let (entity, name, failures) = (letter.to, letter.name, failure.count);
+        let entity = letter.to;
+        let name = letter.name;
+        let failures = failure.count;
         tracing::warn!(
             ?entity,
             name,
@@ -142,7 +144,8 @@ impl EntityHost {
     /// Makes a letter of an inbox a dead letter. `None`: there is no room for it.
     pub(super) fn burying(&self, number: Number, letter: &Letter<'_>, cause: &str) -> Option<Moves> {
         (self.records.read().letters_len(Tray::DEAD) < DEAD_LEN_MAX).then(|| {
-            let (entity, name) = (letter.to, letter.name);
+            let entity = letter.to;
+            let name = letter.name;
             tracing::error!(
                 ?entity,
                 name,

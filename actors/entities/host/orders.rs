@@ -117,7 +117,8 @@ impl EntityHost {
 }
 
 fn list_dead(table: &Table, after: Option<Number>, limit: usize) -> Reply {
-    let (key, mut failure) = (after.map(|after| Tray::Dead.key(after)), None);
+    let key = after.map(|after| Tray::Dead.key(after));
+    let mut failure = None;
     let dead = letters(table, Tray::DEAD, key.as_deref().map_or(Unbounded, Excluded));
     let dead = dead.map_while(|letter| letter.map_err(|error| failure = Some(error)).ok());
     let reply = page(dead.map(|(_, number, letter)| Listed { number, letter }).take(limit));

@@ -54,7 +54,8 @@ impl EntityHost {
         let Ok(at) = queue.binary_search_by_key(&call, |(number, _)| *number) else { return };
         match result {
             None => {
-                let (router, callers) = (self.services.router.clone(), queue[at].1.callers.clone());
+                let router = self.services.router.clone();
+                let callers = queue[at].1.callers.clone();
                 self.searches.push(Box::pin(async move {
                     let result = Some(deadlock::search(&router, &id, &callers).await.map_or(Ok(()), Err));
                     DeadlockSearch { id, call, result }

@@ -101,8 +101,9 @@ impl EntityHost {
                 group.into_iter().for_each(|delivery| delivery.reply(Err(CallError::Overloaded)));
                 continue;
             }
-            let (store, exports, now) =
-                (self.records.store.clone(), self.records.exports.clone(), self.now.0);
+            let store = self.records.store.clone();
+            let exports = self.records.exports.clone();
+            let now = self.now.0;
             let bodies: Vec<_> =
                 group.iter().map(|delivery| (delivery.message, delivery.body.clone())).collect();
             let answer = move |(message, body): (_, bytes::Bytes)| match message {

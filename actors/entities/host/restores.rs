@@ -104,7 +104,8 @@ impl EntityHost {
         if let Err(outcome) = log.begin(&mut delivery) {
             return delivery.send_outcome(outcome);
         }
-        let (request, moves) = (Some((delivery, Ok(Bytes::new()))), Moves { marks, ..Moves::default() });
+        let request = Some((delivery, Ok(Bytes::new())));
+        let moves = Moves { marks, ..Moves::default() };
         let logged = self.mail.log(&mut log, request, (changes, None), (moves, ""));
         drop(log);
         if logged.is_ok() {
@@ -140,7 +141,8 @@ impl EntityHost {
 
     /// Returns the changes for a list of parts. After `Overloaded` the sender retries.
     fn restoring(&self, parts: &[Bytes]) -> Result<(Changes, Replaced), CallError> {
-        let (mut room, mut replaced) = (self.records.room(), Replaced::new());
+        let mut room = self.records.room();
+        let mut replaced = Replaced::new();
         let mut changes = self.records.begin_entry(&mut room);
         for bytes in parts {
             let part = ExportPart::decode(bytes).ok_or_else(malformed)?;

@@ -107,8 +107,8 @@ impl EntityHost {
             if window.valid(&reader).any(|(_, record)| !self.is_busy(record.id())) {
                 continue;
             }
-            let (checkpoints, after) =
-                (window.checkpoints, window.last.clone().unwrap_or((first, String::new())));
+            let checkpoints = window.checkpoints;
+            let after = window.last.clone().unwrap_or((first, String::new()));
             let until = UnixMillis(if order == ReminderOrder::Due { now.0 + AHEAD_MS } else { u64::MAX });
             self.stored_reminders.window(order).is_fetching = true;
             self.read_then(
@@ -147,7 +147,8 @@ fn fetch(
     until: UnixMillis,
 ) -> Result<Window, TableError> {
     let (checkpoints, records) = table.stored_reminders(order, (after.0, &after.1));
-    let (mut window, mut len) = (Window { checkpoints, is_complete: true, ..Window::default() }, 0);
+    let mut window = Window { checkpoints, is_complete: true, ..Window::default() };
+    let mut len = 0;
     for found in records {
         let (time, record) = found?;
         len += record.as_bytes().len();

@@ -64,8 +64,9 @@ impl EntityHost {
         if !self.records.read().has_files() {
             return handle(self, delivery);
         }
-        let (body, is_watch, store) =
-            (delivery.body.clone(), delivery.message == WATCH, self.records.store.clone());
+        let body = delivery.body.clone();
+        let is_watch = delivery.message == WATCH;
+        let store = self.records.store.clone();
         let read = move |table: &Table| match codec::decode_body::<Watch>(&body) {
             Ok(Watch { id, after, .. }) if is_watch => drop(events::page(table, &id, after)),
             _ => drop(store.query_beside_handlers(QUERY, body)),

@@ -79,7 +79,8 @@ impl ShardState {
             return Some((Steps::new(), true));
         }
         let from = self.recent_steps.iter().position(|(previous, ..)| *previous == have)?;
-        let (mut steps, mut len) = (Steps::new(), 0);
+        let mut steps = Steps::new();
+        let mut len = 0;
         for (_, last, step) in self.recent_steps.iter().skip(from) {
             len += len_of_step(step);
             if len > PART_LEN {
@@ -102,7 +103,8 @@ impl ShardState {
             Some(((steps, false), mark)) => {
                 let (last, newest) =
                     steps.last().map_or((self.last, self.position), |(last, step)| (*last, step.position));
-                let (after, upto) = (Some(mark.clone()), Some(mark));
+                let after = Some(mark.clone());
+                let upto = Some(mark);
                 return Part {
                     after,
                     steps,
@@ -142,7 +144,8 @@ impl ShardState {
     /// this visits all names.
     fn claims_after(&self, from: Option<&Name>) -> (Vec<(Name, Claim)>, usize, bool) {
         let mut first: BTreeMap<&Name, (usize, &NameEntry)> = BTreeMap::new();
-        let (mut len, mut all) = (0, true);
+        let mut len = 0;
+        let mut all = true;
         for (name, entry) in self.entries.iter().filter(|(name, _)| from.is_none_or(|from| *name > from)) {
             if !all && first.last_key_value().is_some_and(|(last, _)| *last < name) {
                 continue;
@@ -162,7 +165,8 @@ impl ShardState {
 
     fn meta_after(&self, key: Option<&Name>, len_max: usize) -> (Vec<(Name, Meta)>, Option<Mark>) {
         use std::ops::Bound::{Excluded, Unbounded};
-        let (mut entries, mut len) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut len = 0;
         let from = key.map_or(Unbounded, Excluded);
         for (next, meta) in self.meta.range::<Name, _>((from, Unbounded)) {
             len += OVERHEAD + next.as_bytes().len() + meta.value.len();

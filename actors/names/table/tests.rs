@@ -68,7 +68,8 @@ fn steps_apply_in_order_and_a_directory_replaces_only_older_contents() {
 #[test]
 fn lookup_finds_no_holder_on_a_boot_that_is_no_member() {
     let table = table_of(&[node(1)]);
-    let (here, gone) = (Name::new("here").unwrap(), Name::new("gone").unwrap());
+    let here = Name::new("here").unwrap();
+    let gone = Name::new("gone").unwrap();
     for (name, holder) in [(&here, node(1)), (&gone, node(2))] {
         let claims = vec![(name.clone(), Some(claim(1, holder)))];
         assert!(table.apply_step(directory_of(name), LogPosition::ZERO, FencingToken(1), step(1, claims)));
@@ -139,7 +140,8 @@ fn replacing_a_directory_removes_names_that_it_no_longer_has() {
     let mut expected = names[5..].to_vec();
     expected.sort();
     assert_eq!(known, expected);
-    let (mut gone, mut came) = (0, 0);
+    let mut gone = 0;
+    let mut came = 0;
     while let Ok(piece) = events.try_recv() {
         match &*piece {
             DirectoryEvent::Unregistered { .. } => gone += 1,

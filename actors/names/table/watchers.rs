@@ -76,10 +76,15 @@ mod tests {
 
     #[test]
     fn only_the_watchers_of_a_name_wake_and_the_last_one_removes_it() {
-        let (watchers, [a, b]) = (Watchers::default(), ["a", "b"].map(|name| Name::new(name).unwrap()));
-        let (first, mut second, mut other) = (watchers.watch(&a), watchers.watch(&a), watchers.watch(&b));
+        let watchers = Watchers::default();
+        let [a, b] = ["a", "b"].map(|name| Name::new(name).unwrap());
+        let first = watchers.watch(&a);
+        let mut second = watchers.watch(&a);
+        let mut other = watchers.watch(&b);
         drop(first);
-        let (name, number, reason) = (a.clone(), FencingToken(3), Reason::Ignored);
+        let name = a.clone();
+        let number = FencingToken(3);
+        let reason = Reason::Ignored;
         watchers.handle_event(&DirectoryEvent::Unregistered {
             name,
             number,

@@ -123,7 +123,8 @@ impl PartitionWorker {
 
     /// Drops a state that can never be merged.
     fn drop_state(&self, slot: &WorkerSlot, delivery: Delivery, failure: fn(String) -> CallError, why: &str) {
-        let (partition, kind) = (slot.fence().partition, &self.kind.name);
+        let partition = slot.fence().partition;
+        let kind = &self.kind.name;
         tracing::error!(%partition, %kind, error = why, "state of another cluster cannot be merged, dropped");
         self.merge_counters.record_dropped();
         delivery.reply(Err(failure(format!("the state cannot be merged: {why}"))));
@@ -172,7 +173,8 @@ fn apply_changes(
     worker: &mut Box<dyn RunningWorker>,
     changes: &mut Peekable<vec::IntoIter<Bytes>>,
 ) -> Result<(), String> {
-    let (mut count, mut len) = (0, 0);
+    let mut count = 0;
+    let mut len = 0;
     while let Some(change) =
         changes.next_if(|next| count == 0 || (count < ENTRY_CHANGES_MAX && len + next.len() <= ENTRY_LEN_MAX))
     {

@@ -204,7 +204,8 @@ impl Replication {
         let Some(replica) = self.replica(partition) else { return Found::Missing };
         let deadline = self.now() + within;
         loop {
-            let (now, hashed) = (self.now(), Arc::clone(&replica));
+            let now = self.now();
+            let hashed = Arc::clone(&replica);
             // Hashing a large state takes long.
             let hashing = task::spawn_blocking(move || {
                 let mut out = ReplicaActions::default();

@@ -36,7 +36,8 @@ impl Replication {
 
     /// Partitions in which the leader may take this node's replica for complete although it isn't, sorted.
     pub fn lagging(&self, snapshot: &Snapshot) -> Vec<PartitionId> {
-        let (now, me) = (self.now(), &self.shared.me);
+        let now = self.now();
+        let me = &self.shared.me;
         let counted = snapshot.partitions().filter(|(_, assignment)| assignment.is_in_sync(me));
         let missing =
             counted.map(|(partition, _)| partition).filter(|partition| self.replica(*partition).is_none());
@@ -71,8 +72,10 @@ impl Replication {
     ) -> (usize, usize) {
         let index = snapshot.member_index(self.shared.me.as_str()).map(|at| at as u32);
         let Some(index) = index.filter(|_| self.has_replicated_kinds()) else { return (0, 0) };
-        let (now, leaving) = (self.now(), self.departures().leaving(snapshot));
-        let (mut complete, mut all) = (0, 0);
+        let now = self.now();
+        let leaving = self.departures().leaving(snapshot);
+        let mut complete = 0;
+        let mut all = 0;
         for (partition, assignment) in snapshot.partitions() {
             let replicated = snapshot.group(partition.group).is_some_and(|group| group.spec.replicated);
             if !replicated || !assignment.copies.contains(&index) {

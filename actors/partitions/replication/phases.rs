@@ -161,7 +161,8 @@ mod tests {
     #[test]
     fn entries_are_counted_once_in_each_phase_and_one_at_a_time_is_timed() {
         let at = |ms| (PartitionId::user(0), Epoch(1), Moment::from_millis(ms));
-        let (mut progress, mut phases) = (PhaseProgress::at(1), Phases::default());
+        let mut progress = PhaseProgress::at(1);
+        let mut phases = Phases::default();
         progress.handle_appended(Moment::from_millis(10), 2);
         progress.handle_appended(Moment::from_millis(11), 3);
         assert_eq!(progress.advance(at(12), (1, 1, 1), &mut phases), None);

@@ -103,9 +103,11 @@ impl Replication {
 
     /// Frees logs for as long as the node runs. A round is never interrupted while it trims.
     pub(super) async fn run_reclaiming(&self) {
-        let (stopping, mut next) = (&self.shared.stopping, Instant::now());
+        let stopping = &self.shared.stopping;
+        let mut next = Instant::now();
         while stopping.run_until_cancelled(self.shared.shortage.notified()).await.is_some() {
-            let (begun, usage) = (Instant::now(), self.usage());
+            let begun = Instant::now();
+            let usage = self.usage();
             let is_urgent = usage.budgets.iter().any(|budget| budget.are_logs_too_long);
             if !is_urgent && begun < next {
                 continue;
@@ -126,7 +128,8 @@ impl Replication {
         replicas.retain(|replica| cuts_all || replica.has_shrunk());
         // Replicas that have shrunk make room for the others.
         replicas.sort_by_cached_key(|replica| !replica.has_shrunk());
-        let (disk, mut replaced_len) = (self.shared.disk.as_ref(), 0);
+        let disk = self.shared.disk.as_ref();
+        let mut replaced_len = 0;
         for replica in &replicas {
             if self.shared.stopping.is_cancelled() {
                 return Ok(());

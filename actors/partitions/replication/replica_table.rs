@@ -96,7 +96,8 @@ impl ReplicaTable {
         let mut replicas = self.replicas.write();
         let new = || {
             let id = ReplicaId { node: self.me.clone(), life: clock::new_store_id(&self.clock) };
-            let (mut config, kinds) = (self.config.clone(), self.kinds.of(partition.group).clone());
+            let mut config = self.config.clone();
+            let kinds = self.kinds.of(partition.group).clone();
             let modes = self.modes.read();
             if let Some(mode) = modes.get(&partition.group) {
                 config.mode = kinds.mode_of_log(*mode);

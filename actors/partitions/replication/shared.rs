@@ -233,7 +233,8 @@ impl Replication {
         let mut peer_queues = self.shared.peer_queues.lock();
         let new = |node: &NodeName| {
             let peer_queue = Arc::new(PeerQueue::new(node.clone()));
-            let (sending, queue) = (self.clone(), Arc::clone(&peer_queue));
+            let sending = self.clone();
+            let queue = Arc::clone(&peer_queue);
             let stopping = self.shared.stopping.clone();
             task::spawn(
                 stopping.run_until_cancelled_owned(async move { sending.run_peer_queue(&queue).await }),

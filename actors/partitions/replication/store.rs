@@ -313,7 +313,8 @@ impl Replication {
     /// needs it to recover its cluster.
     pub(super) fn store_snapshot(&self, snapshot: &Arc<Snapshot>, numbering: Option<&Numbering>) {
         let Some(disk) = self.shared.disk.as_ref().filter(|disk| disk.failed().is_none()) else { return };
-        let (has_tables, mut snapshot) = (snapshot.has_tables(), Arc::clone(snapshot));
+        let has_tables = snapshot.has_tables();
+        let mut snapshot = Arc::clone(snapshot);
         if let Some(numbering) = numbering.filter(|_| Numbering::recorded_in(&snapshot).is_none()) {
             let mut completed = Snapshot::clone(&snapshot);
             numbering.record_in(completed.members.iter_mut().map(|member| &mut member.info));
@@ -457,9 +458,11 @@ impl Replication {
             disk.journal.run(move |journal| journal.copy_segments(&to)).await?;
         }
         // The store comes last, so that it has each state that the copied records name.
-        let (store, to) = (disk.store.clone(), dir.to_owned());
+        let store = disk.store.clone();
+        let to = dir.to_owned();
         tokio::task::spawn_blocking(move || store.copy_to(&to)).await.unwrap_or(Err(StoreError::Closed))?;
-        let (tables, to) = (disk.named_files.all(), dir.to_owned());
+        let tables = disk.named_files.all();
+        let to = dir.to_owned();
         drop((permits, trimming));
         let copying =
             tokio::task::spawn_blocking(move || tables.iter().try_for_each(|stored| stored.copy_to(&to)));

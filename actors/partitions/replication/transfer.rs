@@ -69,7 +69,8 @@ impl Serve for Replication {
                 // The primary repeats its request.
                 continue;
             }
-            let (now, from) = (self.now(), incoming.from().clone());
+            let now = self.now();
+            let from = incoming.from().clone();
             let mut replies = Vec::with_capacity(requests.len());
             let mut awaited = Vec::new();
             let mut changed = Vec::with_capacity(requests.len());
@@ -217,7 +218,8 @@ impl Replication {
         if !self.shared.transfers.handle_fetched(self.now(), &handover) {
             return;
         }
-        let (this, replica) = (self.clone(), Arc::clone(replica));
+        let this = self.clone();
+        let replica = Arc::clone(replica);
         task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
             let _permit = this.shared.transfers.urgent_permits.acquire().await;
             let sent = this.send_state(&replica, &handover, header, Purpose::Takeover).await;
@@ -280,7 +282,8 @@ impl OutgoingTransfer {
         if !replica.must_send_snapshot(&self.header.fence, &self.handover.to) {
             return;
         }
-        let (partition, to) = (self.handover.partition, self.handover.to.clone());
+        let partition = self.handover.partition;
+        let to = self.handover.to.clone();
         let sent = match this.request_admission(&to, self.header).await {
             Ok(Admission::Admitted) => {
                 this.send_state(&replica, &self.handover, self.header, Purpose::CatchUp).await
@@ -341,7 +344,8 @@ impl Drop for OutgoingTransfer {
         // The primary decides again what the replica needs.
         if let Some(replica) = self.replication.replica(self.handover.partition) {
             let mut out = ReplicaActions::default();
-            let (fence, to) = (&self.header.fence, &self.handover.to);
+            let fence = &self.header.fence;
+            let to = &self.handover.to;
             replica.handle_state_snapshot_failed(self.replication.now(), fence, to, &mut out);
             self.replication.perform(&replica, out);
         }

@@ -109,8 +109,8 @@ impl Router {
                         (self.acquire_slot(self.partition_of(call, deadline).await?, deadline).await?, None)
                     }
                 };
-                let (tracked, remaining) =
-                    (TrackedIdentity::Numbered(slot, numbered), Deadline::at(deadline.instant()));
+                let tracked = TrackedIdentity::Numbered(slot, numbered);
+                let remaining = Deadline::at(deadline.instant());
                 match self.send_until_known(call, tracked, remaining, ended).await {
                     CallOutcome::Reply(reply) => return reply,
                     CallOutcome::RetryInNewSession => {}
@@ -653,8 +653,9 @@ impl<'a> RequestSlot<'a> {
     /// request ended.
     fn handle_reply(mut self, reply: Reply) -> CallOutcome {
         let mut is_accepted = false;
-        let (ticket, attempt, len) =
-            (self.ticket, self.attempt, reply.as_ref().map_or(0, |reply| reply.len()));
+        let ticket = self.ticket;
+        let attempt = self.attempt;
+        let len = reply.as_ref().map_or(0, |reply| reply.len());
         let failure =
             self.end_request(|client, now| match client.handle_reply_of_len(now, ticket, attempt, len) {
                 Some(effects) => {

@@ -180,7 +180,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_with_an_unknown_outcome_is_repeated_if_that_does_no_harm() {
-        let (clock, me) = (Clock::tokio(), NodeBoot::new(NodeName::new("a").unwrap(), Boot(1)));
+        let clock = Clock::tokio();
+        let me = NodeBoot::new(NodeName::new("a").unwrap(), Boot(1));
         let lease_guard = LeaseGuard::closed(clock, ServingLog::new(me, clock));
         lease_guard.set_lease_end(clock.now() + Duration::from_secs(9));
         let unknown = CallError::Timeout { maybe_applied: true };

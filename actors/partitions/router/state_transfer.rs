@@ -96,10 +96,14 @@ impl Router {
     /// it is unreadable, if `merge` panics, or if the partition doesn't exist. Both clusters must have the same number
     /// of partitions and the same partitioner.
     pub async fn transfer_states(&self, states: Vec<(PartitionId, Kind, Bytes)>) -> StateTransferReport {
-        let (merged, changes, dropped) = (AtomicUsize::new(0), AtomicU64::new(0), AtomicUsize::new(0));
+        let merged = AtomicUsize::new(0);
+        let changes = AtomicU64::new(0);
+        let dropped = AtomicUsize::new(0);
         futures_util::stream::iter(states)
             .for_each_concurrent(SENDS_MAX, |(partition, kind, state)| {
-                let (merged, changes, dropped) = (&merged, &changes, &dropped);
+                let merged = &merged;
+                let changes = &changes;
+                let dropped = &dropped;
                 async move {
                     let result = self.transfer_state(partition, kind.clone(), state).await;
                     self.shared.worker_table.merge_counters().record_transfer(result.is_ok());
@@ -145,7 +149,8 @@ impl Router {
                     | CallError::Overloaded
                     | CallError::Timeout { .. }),
                 ) => {
-                    let (kind, retry_in) = (&outgoing.kind, RESEND_WAIT + wait);
+                    let kind = &outgoing.kind;
+                    let retry_in = RESEND_WAIT + wait;
                     tracing::debug!(%partition, %kind, error = %why, ?retry_in, "state not merged yet, retrying");
                 }
                 result => return result,

@@ -60,7 +60,8 @@ impl Files {
 
     /// Takes back each change of a name, a length or a sector that no fsync has covered, unless `survives` returns true.
     pub(super) fn cut_power(&mut self, mut survives: impl FnMut() -> bool) {
-        let (present, mut names) = (std::mem::take(&mut self.names), self.synced_names.clone());
+        let present = std::mem::take(&mut self.names);
+        let mut names = self.synced_names.clone();
         names.retain(|name, _| present.contains_key(name) || !survives());
         names.extend(present.into_iter().filter(|_| survives()));
         self.names = names;

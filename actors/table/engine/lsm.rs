@@ -160,7 +160,8 @@ impl Engine for LsmEngine {
 impl Shared {
     fn open(&self, path: &Path, cache: Arc<Cache>, descriptors: &Arc<DescriptorTable>) -> Result<Table> {
         check_section_count(path).map_err(|error| TableError::of_read(path.display(), &error))?;
-        let (checksum, descriptors) = (Checksum::from_raw(0), Some(Arc::clone(descriptors)));
+        let checksum = Checksum::from_raw(0);
+        let descriptors = Some(Arc::clone(descriptors));
         Table::recover(
             path.into(),
             checksum,
@@ -255,7 +256,9 @@ impl SortedFile for LsmFile {
 
     /// The engine gets only one bound, which is within the file.
     fn from(&self, start: &[u8], is_descending: bool) -> Cells {
-        let (start, (first, last), handles) = (indexed(start), self.key_range(), self.handles.load());
+        let start = indexed(start);
+        let (first, last) = self.key_range();
+        let handles = self.handles.load();
         let handle = match self.handle(&handles) {
             Ok(handle) => handle,
             Err(error) => return Box::new(std::iter::once(Err(error))),
@@ -322,7 +325,9 @@ fn check_id(table: &Table, id: u64) -> Result<()> {
 
 /// The engine allocates memory for the list of sections before it checks it, so a damaged count would abort the process.
 fn check_section_count(path: &Path) -> io::Result<()> {
-    let (file, mut list_at, mut count) = (fs::File::open(path)?, [0; 8], [0; 4]);
+    let file = fs::File::open(path)?;
+    let mut list_at = [0; 8];
+    let mut count = [0; 4];
     let len = file.metadata()?.len();
     // A file ends with the position and the length of that list, whose count follows a mark of four bytes.
     file.read_exact_at(&mut list_at, len.saturating_sub(16))?;

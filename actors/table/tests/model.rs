@@ -10,9 +10,10 @@ fn bytes<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Vec<&'a [u8]> {
 /// Compares lookups, and scans with random bounds.
 fn compare(table: &Table, expected: &Table, random: &mut SmallRng) {
     let [low, high] = [(); 2].map(|()| [b'a' + random.random_range(0..6)]);
-    let (id, collection) =
-        (format!("k{}/{}", low[0] % 2, low[0]), CollectionId([random.random_range(0..2); 16]));
-    let (bounds, is_descending) = ((bound(&low, random), bound(&high, random)), random.random());
+    let id = format!("k{}/{}", low[0] % 2, low[0]);
+    let collection = CollectionId([random.random_range(0..2); 16]);
+    let bounds = (bound(&low, random), bound(&high, random));
+    let is_descending = random.random();
     let read = |table: &Table| {
         let entities = table.entity(&id)?.map(Ok).into_iter().chain(table.entities(&id[..3], &id));
         let entities: Result<Vec<_>, TableError> = entities.map(|it| Ok(it?.as_bytes().to_vec())).collect();
@@ -48,12 +49,20 @@ fn stream(rows: &Rows, since: Option<LogPosition>, arriving: &mut Arriving, rand
 
 /// Takes random steps with a primary, and repeats its writes in a table without files.
 fn run(dir: &DataDir, seed: u64, steps: u64) {
-    let (mut random, mut files) = (SmallRng::seed_from_u64(seed), files_in(dir));
-    let (mut table, memory) = (Table::default(), Table::default());
-    let (mut writer, mut memory_writer) = (table.begin_overlay(), memory.begin_overlay());
-    let (mut committed, mut logged, mut entries) = (Model::default(), Model::default(), VecDeque::new());
-    let (mut applied, mut merge, mut behind) = (0, None::<Merge>, None::<(Rows, u64)>);
-    let (mut merges, mut deltas) = (0, 0);
+    let mut random = SmallRng::seed_from_u64(seed);
+    let mut files = files_in(dir);
+    let mut table = Table::default();
+    let memory = Table::default();
+    let mut writer = table.begin_overlay();
+    let mut memory_writer = memory.begin_overlay();
+    let mut committed = Model::default();
+    let mut logged = Model::default();
+    let mut entries = VecDeque::new();
+    let mut applied = 0;
+    let mut merge = None::<Merge>;
+    let mut behind = None::<(Rows, u64)>;
+    let mut merges = 0;
+    let mut deltas = 0;
     for step in 0..steps {
         let mut next = None;
         match random.random_range(0..100) {

@@ -47,8 +47,11 @@ fn compare(table: &Table, map: &Map, [low, high]: [&[u8]; 2], random: &mut Small
 
 #[test]
 fn a_large_table_is_read_from_any_key_in_both_directions() {
-    let ((_temp, dir), mut random) = (real_dir(), SmallRng::seed_from_u64(1));
-    let (table, files, mut map) = (Table::default(), files_in(&dir), Map::new());
+    let (_temp, dir) = real_dir();
+    let mut random = SmallRng::seed_from_u64(1);
+    let table = Table::default();
+    let files = files_in(&dir);
+    let mut map = Map::new();
     let key = |number: u64| format!("key-{number:08}").into_bytes();
     (1..=30_000).for_each(|number| write(&table, &mut map, &key(2 * number), number));
     checkpoint(&table, &files, 1);
@@ -70,8 +73,11 @@ fn a_large_table_is_read_from_any_key_in_both_directions() {
 
 #[test]
 fn a_read_from_the_caches_never_reaches_the_disk_and_removed_files_leave_them() {
-    let ((_temp, dir), table, mut map) = (real_dir(), Table::default(), Map::new());
-    let (files, key) = (files_in(&dir), |number: u64| number.to_be_bytes());
+    let (_temp, dir) = real_dir();
+    let table = Table::default();
+    let mut map = Map::new();
+    let files = files_in(&dir);
+    let key = |number: u64| number.to_be_bytes();
     (1..=30_000).for_each(|number| write(&table, &mut map, &key(number), number));
     checkpoint(&table, &files, 1);
     let cached = |number| from_caches(|| table.item(ID, &key(number)).ok().flatten());
@@ -91,8 +97,11 @@ fn a_read_from_the_caches_never_reaches_the_disk_and_removed_files_leave_them() 
 
 #[test]
 fn long_keys_that_share_their_beginning_stay_apart_and_in_order() {
-    let ((_temp, dir), mut random) = (real_dir(), SmallRng::seed_from_u64(1));
-    let (table, files, mut map) = (Table::default(), files_in(&dir), Map::new());
+    let (_temp, dir) = real_dir();
+    let mut random = SmallRng::seed_from_u64(1);
+    let table = Table::default();
+    let files = files_in(&dir);
+    let mut map = Map::new();
     // In a file, 18 bytes precede the key of an item and one that of a value.
     let lens = [1, 2029, 2030, 2031, 2046, 2047, 2048, 2049, 2056, 65_536];
     let with_ends = |len: usize| [0, b'm', u8::MAX].map(|last| [vec![b'm'; len - 1], vec![last]].concat());
@@ -115,12 +124,15 @@ fn long_keys_that_share_their_beginning_stay_apart_and_in_order() {
 
 #[test]
 fn a_damaged_file_gives_an_error_or_the_right_rows() {
-    let ((temp, dir), mut random) = (real_dir(), SmallRng::seed_from_u64(1));
-    let (table, mut map) = (Table::default(), Map::new());
+    let (temp, dir) = real_dir();
+    let mut random = SmallRng::seed_from_u64(1);
+    let table = Table::default();
+    let mut map = Map::new();
     (1..=10).for_each(|number| write(&table, &mut map, &[number], number.into()));
     let manifest = checkpoint(&table, &files_in(&dir), 1).manifest();
     let path = fs::read_dir(temp.path().join(engine::DIR_NAME)).unwrap().next().unwrap().unwrap().path();
-    let (intact, expected_hash) = (fs::read(&path).unwrap(), hash(&table.committed()).unwrap());
+    let intact = fs::read(&path).unwrap();
+    let expected_hash = hash(&table.committed()).unwrap();
     let read = || {
         let table = open(&files_in(&dir), manifest.clone())?;
         let scan = |is_descending| {

@@ -191,7 +191,8 @@ async fn the_conflict_rule_picks_one_holder_and_the_other_is_notified_and_keeps_
         for elder_on in [0, 2].into_iter().take(tumen_harness::quick_or_long(1, 2)) {
             let world = SimulatedNetwork::new(20 + elder_on as u64, NetworkConditions::default());
             let nodes = halves(&world, || rule.into()).await;
-            let (elder, younger) = (&nodes[elder_on], &nodes[2 - elder_on]);
+            let elder = &nodes[elder_on];
+            let younger = &nodes[2 - elder_on];
             let holders = [host(elder), host(younger)];
             claim(elder, &holders[0], "both", "elder").await;
             tokio::time::sleep(Duration::from_secs(1)).await;

@@ -109,7 +109,8 @@ async fn a_side_starts_with_the_newest_configuration_that_any_of_its_nodes_has()
         // This side has two nodes and no majority of the voters. The first of them, which has to found the side,
         // receives no further changes.
         until("three vote", || nodes.iter().all(|node| node.voters().len() == 3)).await;
-        let (leads, votes) = (nodes[0].leader().unwrap(), nodes[0].voters());
+        let leads = nodes[0].leader().unwrap();
+        let votes = nodes[0].voters();
         let voter = (0..4).find(|at| nodes[*at].id().node != leads && votes.contains(&nodes[*at].id().node));
         let bystander = (0..4).find(|at| !votes.contains(&nodes[*at].id().node));
         let mut with = [voter.unwrap(), bystander.unwrap()];

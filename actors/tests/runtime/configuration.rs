@@ -77,7 +77,8 @@ fn leader_of(nodes: &[Runtime]) -> usize {
 /// Collects all changes that a node receives during the test.
 fn watch_events(node: &Runtime) -> Arc<Mutex<Vec<WatchEvent>>> {
     let received = Arc::new(Mutex::new(Vec::new()));
-    let (mut watch, to) = (node.configuration().watch(String::new()), Arc::clone(&received));
+    let mut watch = node.configuration().watch(String::new());
+    let to = Arc::clone(&received);
     tokio::spawn(async move {
         loop {
             let event = watch.next().await;
@@ -210,7 +211,8 @@ async fn a_node_that_returns_or_joins_has_the_whole_configuration_once_it_is_rea
     nodes.push(start(&world, 6, &[leader + 1], 1).await);
     nodes.push(start(&world, 7, &[leader + 1], 1).await);
     nodes[away] = again;
-    let (newest, all) = (nodes[leader].configuration().version(), shown(&nodes[leader]));
+    let newest = nodes[leader].configuration().version();
+    let all = shown(&nodes[leader]);
     for at in [away, 5, 6] {
         let node = &nodes[at];
         until("it is ready", || {
@@ -281,13 +283,15 @@ async fn each_watcher_receives_each_version_once_despite_leader_changes() {
     let stopping = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let writers: Vec<_> = (0..5)
         .map(|at| {
-            let (node, acknowledged, stopping) =
-                (nodes[at].clone(), Arc::clone(&acknowledged), Arc::clone(&stopping));
+            let node = nodes[at].clone();
+            let acknowledged = Arc::clone(&acknowledged);
+            let stopping = Arc::clone(&stopping);
             tokio::spawn(async move {
                 let mut number = 0;
                 while !stopping.load(std::sync::atomic::Ordering::Relaxed) {
                     number += 1;
-                    let (key, value) = (format!("of/{at}"), number.to_string());
+                    let key = format!("of/{at}");
+                    let value = number.to_string();
                     match set(&node, &key, &value).await {
                         Ok(version) => acknowledged.lock().unwrap().push((version.0, key, value)),
                         Err(error) => assert!(
@@ -406,7 +410,8 @@ async fn requests_and_acknowledgements_appear_on_the_control_topic() {
     let version = set(observer, "feature", "true").await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
     for reports in &mut reports {
-        let (mut asked, mut acked) = (Vec::new(), BTreeSet::new());
+        let mut asked = Vec::new();
+        let mut acked = BTreeSet::new();
         while let Ok(Some(pubsub::TopicEvent::Message(message))) = reports.try_recv() {
             match ConfigWriteStep::read(&message).unwrap() {
                 ConfigWriteStep::Requested { id, key } => {

@@ -181,7 +181,8 @@ async fn a_cancelled_wait_for_a_confirmation_leaves_nothing_behind() {
 async fn a_frozen_node_costs_a_bounded_buffer_and_learns_how_much_it_missed() {
     let world = SimulatedNetwork::new(204, NetworkConditions::default());
     let nodes = named_cluster(&world, 3).await;
-    let (mut frozen, mut lives) = (listen(&nodes[2], "a"), listen(&nodes[1], "a"));
+    let mut frozen = listen(&nodes[2], "a");
+    let mut lives = listen(&nodes[1], "a");
     wait_for_remote_subscribers(&nodes[0], "a", 2).await;
     publish(&nodes[0], "a", 1).await;
     let from = nodes[0].id().clone();
@@ -208,7 +209,8 @@ async fn a_frozen_node_costs_a_bounded_buffer_and_learns_how_much_it_missed() {
     wait_for_remote_subscribers(&nodes[0], "a", 2).await;
     number += 1;
     publish(&nodes[0], "a", number).await;
-    let (mut last, mut missed) = (1, 0);
+    let mut last = 1;
+    let mut missed = 0;
     while last + missed < number {
         match next_event(&mut frozen).await {
             ShortEvent::Message(by, received) => {
@@ -245,7 +247,8 @@ async fn a_broken_session_counts_all_losses_and_a_restarted_node_receives_all_an
     wait_for_remote_subscribers(&nodes[0], "a", 1).await;
     number += 1;
     publish(&nodes[0], "a", number).await;
-    let (mut last, mut missed) = (0, 0);
+    let mut last = 0;
+    let mut missed = 0;
     while last + missed < number {
         match next_event(&mut subscription).await {
             ShortEvent::Message(by, received) => {
@@ -296,7 +299,10 @@ async fn a_call_to_a_group_reaches_all_members_and_names_those_without_a_reply()
         assert!(!nodes[node].exchange().join(nodes[node].names(), &crew, holder.actor), "twice is once");
         holder
     };
-    let (a, b, c, silent) = (join(0, false), join(1, false), join(2, false), join(2, true));
+    let a = join(0, false);
+    let b = join(1, false);
+    let c = join(2, false);
+    let silent = join(2, true);
     let mut all = vec![a.clone(), b.clone(), c.clone(), silent.clone()];
     all.sort();
     for node in 0..3 {

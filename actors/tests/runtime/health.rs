@@ -86,7 +86,8 @@ async fn a_cluster_that_loses_a_node_is_degraded_until_it_is_back() {
     wait_for_health(&nodes.iter().collect::<Vec<_>>(), Status::Healthy, &[]).await;
     for events in &mut events {
         let changes = health_changes(events);
-        let (first, last) = (changes.first().unwrap(), changes.last().unwrap());
+        let first = changes.first().unwrap();
+        let last = changes.last().unwrap();
         assert_eq!((first.0, last.0), (Status::Degraded, Status::Healthy), "{changes:?}");
         let mut known = Vec::new();
         for (_, raised, cleared) in &changes {

@@ -81,7 +81,8 @@ async fn a_membership_that_crashed_comes_back_to_its_view() {
     lab.agree(&["a", "b", "c"]).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let seen = Arc::new(Mutex::new(Vec::new()));
-    let (mut views, written) = (lab.members("b").subscribe(), Arc::clone(&seen));
+    let mut views = lab.members("b").subscribe();
+    let written = Arc::clone(&seen);
     let watching = tokio::spawn(async move {
         while views.changed().await.is_ok() {
             written.lock().unwrap().push(views.borrow_and_update().live_nodes().len());
@@ -197,9 +198,11 @@ async fn discovered_addresses_are_dialled_and_discovery_repeats() {
     let mut lab = Lab::new(8);
     let found = Arc::new(Mutex::new(Vec::new()));
     let asked = Arc::new(AtomicUsize::new(0));
-    let (shown, counted) = (Arc::clone(&found), Arc::clone(&asked));
+    let shown = Arc::clone(&found);
+    let counted = Arc::clone(&asked);
     let discover: SeedDiscovery = Arc::new(move || {
-        let (found, times) = (shown.lock().unwrap().clone(), counted.fetch_add(1, Ordering::Relaxed));
+        let found = shown.lock().unwrap().clone();
+        let times = counted.fetch_add(1, Ordering::Relaxed);
         assert!(times != 1, "users' code may panic once");
         Box::pin(async move { found })
     });

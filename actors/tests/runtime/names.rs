@@ -74,7 +74,9 @@ async fn exactly_one_of_several_concurrent_claims_succeeds() {
     for round in 0..20 {
         let wanted = name(&format!("round/{round}"));
         let claims = nodes.iter().flat_map(|node| [node, node]).map(|node| {
-            let (names, holder, wanted) = (node.names().clone(), actor(node), wanted.clone());
+            let names = node.names().clone();
+            let holder = actor(node);
+            let wanted = wanted.clone();
             async move { (holder.clone(), names.claim(holder.actor, &wanted, Bytes::new(), WITHIN).await) }
         });
         let ended = futures_util::future::join_all(claims).await;
@@ -134,7 +136,8 @@ async fn a_name_is_free_after_its_release_or_its_actors_end_and_listeners_learn_
 async fn the_names_of_a_failed_node_disappear_on_the_others_and_can_be_claimed() {
     let world = SimulatedNetwork::new(104, NetworkConditions::default());
     let nodes = named_cluster(&world, 3).await;
-    let (here, gone) = (actor(&nodes[0]), actor(&nodes[2]));
+    let here = actor(&nodes[0]);
+    let gone = actor(&nodes[2]);
     for n in 0..30 {
         nodes[2].names().claim(gone.actor, &name(&format!("gone/{n}")), Bytes::new(), WITHIN).await.unwrap();
         nodes[0].names().claim(here.actor, &name(&format!("here/{n}")), Bytes::new(), WITHIN).await.unwrap();
@@ -201,9 +204,12 @@ async fn a_caller_can_wait_until_all_nodes_see_a_name_also_without_local_replica
 async fn a_monitor_learns_how_an_actor_ended_and_never_confuses_it_with_a_later_one() {
     let world = SimulatedNetwork::new(107, NetworkConditions::default());
     let nodes = named_cluster(&world, 3).await;
-    let (ends, stays, unknown) = (actor(&nodes[1]), actor(&nodes[2]), actor(&nodes[1]));
+    let ends = actor(&nodes[1]);
+    let stays = actor(&nodes[2]);
+    let unknown = actor(&nodes[1]);
     let watch = |node: &Runtime, holder: &ActorAddress| {
-        let (names, holder) = (node.names().clone(), holder.clone());
+        let names = node.names().clone();
+        let holder = holder.clone();
         tokio::spawn(async move { names.monitor(&holder).await })
     };
     let watched = [watch(&nodes[0], &ends), watch(&nodes[1], &ends), watch(&nodes[2], &ends)];

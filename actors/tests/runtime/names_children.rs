@@ -159,7 +159,8 @@ async fn a_factory_that_refuses_fails_panics_or_never_returns_leaves_nothing() {
 async fn a_caller_waits_for_a_slow_start_until_its_deadline_and_the_start_continues() {
     let world = SimulatedNetwork::new(212, NetworkConditions::default());
     let nodes = named_cluster(&world, 3).await;
-    let (names, second) = (nodes[0].names(), Duration::from_secs(1));
+    let names = nodes[0].names();
+    let second = Duration::from_secs(1);
     let slow = || spec("slow", Restart::Permanent);
     let patient = names.start_with_timeouts(&name("patient"), slow(), Bytes::new(), second, 6 * second).await;
     patient.expect("it takes five seconds, and was waited for six");
@@ -352,7 +353,8 @@ async fn a_users_placement_runs_on_the_directorys_primary_and_starts_nothing_if_
     let own = || Spec { placing: "last".parse().unwrap(), ..spec("", Restart::Permanent) };
     let snapshot = nodes[0].snapshots().newest().unwrap();
     let leads = |text: &str| snapshot.primary_of(directory_of(&name(text))).unwrap().0.clone();
-    let (mut ran, mut refused) = (0, 0);
+    let mut ran = 0;
+    let mut refused = 0;
     for n in 0..24 {
         let text = format!("c/{n}");
         let started = nodes[n % 4].names().start(&name(&text), own(), Bytes::new(), WITHIN).await;

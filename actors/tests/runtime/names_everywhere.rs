@@ -52,7 +52,8 @@ async fn metadata_is_put_read_and_deleted_from_any_node_and_is_no_name() {
     nodes.push(start_without_replicas(&world, 6).await);
     all_ready(&nodes).await;
     for (at, node) in nodes.iter().enumerate() {
-        let (key, value) = (name(&format!("key/{at}")), Bytes::from(format!("value {at}")));
+        let key = name(&format!("key/{at}"));
+        let value = Bytes::from(format!("value {at}"));
         let number = node.names().put_meta(&key, value.clone(), WITHIN).await.unwrap();
         let meta = node.names().meta(&key).expect("whoever told it reads it at once");
         assert_eq!((meta.number, &meta.value), (number, &value));
@@ -77,7 +78,8 @@ async fn metadata_is_put_read_and_deleted_from_any_node_and_is_no_name() {
     // After many writes from all nodes, all of them see the same last value.
     let key = name("key/1");
     let puts = (0..60).map(|n| {
-        let (node, key) = (&nodes[n % 6], &key);
+        let node = &nodes[n % 6];
+        let key = &key;
         async move { node.names().put_meta(key, Bytes::from(n.to_string()), WITHIN).await.unwrap() }
     });
     let newest = futures_util::future::join_all(puts).await.into_iter().max().unwrap();
@@ -127,7 +129,8 @@ async fn transfer_large_directory(seed: u64, crash: bool) {
     };
     let primary = primary_of(&nodes[0], &name("big/0"));
     let holding = nodes.iter().find(|node| *node.id() != primary).unwrap().clone();
-    let (holder, value) = (actor(&holding), vec![b'v'; VALUE_LEN_MAX]);
+    let holder = actor(&holding);
+    let value = vec![b'v'; VALUE_LEN_MAX];
     let names: Vec<String> = of_it("big").take(NAMES).collect();
     for some in names.chunks(50) {
         futures_util::future::join_all(some.iter().map(|text| claim(&holding, &holder, text, &value))).await;
@@ -188,7 +191,8 @@ async fn a_transfer_of_a_directory_continues_with_its_next_primary() {
 async fn a_value_is_set_by_its_owner_only_and_seen_everywhere() {
     let world = SimulatedNetwork::new(705, NetworkConditions::default());
     let nodes = named_cluster(&world, 5).await;
-    let (owner, other) = (actor(&nodes[0]), actor(&nodes[1]));
+    let owner = actor(&nodes[0]);
+    let other = actor(&nodes[1]);
     for text in ["a", "b", "c"] {
         claim(&nodes[0], &owner, text, b"first").await;
     }
@@ -217,7 +221,8 @@ async fn queries_are_answered_while_all_other_nodes_are_frozen() {
     }
     until("all is seen", || nodes[0].names().table().count(b"user/", |_, _| true) == 30).await;
     nodes[1..].iter().for_each(|node| world.freeze(&node.id().node));
-    let (began, table) = (tokio::time::Instant::now(), nodes[0].names().table());
+    let began = tokio::time::Instant::now();
+    let table = nodes[0].names().table();
     let first: Vec<String> =
         table.select(b"user/1/", 3, |_, _| true).iter().map(|(it, _)| it.to_string()).collect();
     assert_eq!(first, ["user/1/0", "user/1/1", "user/1/2"]);
@@ -249,7 +254,8 @@ async fn listeners_on_every_node_learn_why_a_name_changed() {
     let mut nodes = named_cluster(&world, 5).await;
     nodes.push(start_without_replicas(&world, 6).await);
     all_ready(&nodes).await;
-    let (here, gone) = (actor(&nodes[0]), actor(&nodes[4]));
+    let here = actor(&nodes[0]);
+    let gone = actor(&nodes[4]);
     claim(&nodes[0], &here, "given_back", b"").await;
     claim(&nodes[0], &here, "crashed", b"").await;
     claim(&nodes[4], &gone, "node_down", b"").await;
@@ -286,7 +292,8 @@ async fn a_new_node_learns_the_names_of_a_cluster_that_shrank_and_grew_again() {
         nodes.push(Runtime::start(settings, kinds()).await.unwrap());
     }
     all_ready(&nodes).await;
-    let (writer, holder) = (nodes[0].clone(), actor(&nodes[0]));
+    let writer = nodes[0].clone();
+    let holder = actor(&nodes[0]);
     let claim_many = async |prefix: &str| {
         for n in 0..50 {
             claim(&writer, &holder, &format!("{prefix}/{n}"), b"").await;

@@ -104,10 +104,12 @@ async fn two_clusters_that_run_the_same_singleton_join_split_and_heal_and_one_re
             let names = node.names().clone();
             async move { names.start(&name("one"), spec("", Restart::Permanent), Bytes::new(), WITHIN).await }
         };
-        let (stays, goes) = (start(&nodes[0]).await.unwrap(), start(&nodes[1]).await.unwrap());
+        let stays = start(&nodes[0]).await.unwrap();
+        let goes = start(&nodes[1]).await.unwrap();
         assert_eq!((&stays.holder.node, &goes.holder.node), (nodes[0].id(), nodes[1].id()));
         let mut events = nodes[1].names().events();
-        let (names, loser) = (nodes[1].names().clone(), goes.holder.clone());
+        let names = nodes[1].names().clone();
+        let loser = goes.holder.clone();
         let watch = tokio::spawn(async move { names.monitor(&loser).await });
         connect(&nodes);
         wait_until_merged(&nodes).await;
@@ -153,7 +155,8 @@ async fn a_joining_node_claims_its_names_again_and_loses_those_that_are_taken() 
     for n in 0..300 {
         claim(&nodes[1], &holders[1], &format!("many/{n}")).await.unwrap();
     }
-    let (mut there, mut here) = (nodes[0].names().events(), nodes[1].names().events());
+    let mut there = nodes[0].names().events();
+    let mut here = nodes[1].names().events();
     let mut of_second = nodes[1].names().events();
     connect(&nodes);
     wait_until_merged(&nodes).await;
@@ -212,7 +215,8 @@ async fn children_continue_in_the_joined_cluster_except_temporary_ones() {
     let there =
         nodes[0].names().start(&name("mixed"), spec("that", Restart::Permanent), Bytes::new(), WITHIN).await;
     let there = there.unwrap();
-    let (mut events, mut mixed) = (nodes[1].names().events(), nodes[1].names().events());
+    let mut events = nodes[1].names().events();
+    let mut mixed = nodes[1].names().events();
     connect(&nodes);
     wait_until_merged(&nodes).await;
     for text in ["a", "b", "c", "d"] {
@@ -357,7 +361,8 @@ async fn a_node_that_was_not_alone_does_not_drop_its_cluster() {
 async fn a_node_whose_new_cluster_disappears_founds_another_and_keeps_its_names() {
     let world = SimulatedNetwork::new(760, NetworkConditions::default());
     let nodes = two_founders(&world).await;
-    let (left, holder) = (nodes[1].snapshots().cluster(), host(&nodes[1]));
+    let left = nodes[1].snapshots().cluster();
+    let holder = host(&nodes[1]);
     claim(&nodes[1], &holder, "mine").await.unwrap();
     let one = spec("", Restart::Permanent);
     nodes[1].names().start(&name("one"), one, Bytes::new(), WITHIN).await.unwrap();
@@ -387,7 +392,8 @@ async fn whenever_they_meet_each_name_has_one_holder_in_the_end() {
         let holders = [host(&nodes[0]), host(&nodes[1])];
         let mut events = [nodes[0].names().events(), nodes[1].names().events()];
         let work = |at: usize| {
-            let (node, holder) = (&nodes[at], &holders[at]);
+            let node = &nodes[at];
+            let holder = &holders[at];
             async move {
                 let mut held = Vec::new();
                 for n in 0..60 {

@@ -46,7 +46,8 @@ impl ChildHost for Recorder {
 /// Creates children that record their messages. The arguments say how later instances start: after three seconds,
 /// never, or with an error.
 fn recorders(log: &Log, first: &Arc<Mutex<BTreeSet<Name>>>) -> ChildKinds {
-    let (log, first) = (Arc::clone(log), Arc::clone(first));
+    let log = Arc::clone(log);
+    let first = Arc::clone(first);
     let start = move |info: ChildStartInfo| -> BoxFuture<'static, Result<Box<dyn ChildHost>, FactoryError>> {
         let log = Arc::clone(&log);
         let is_first = first.lock().unwrap().insert(info.name.clone());
@@ -65,7 +66,9 @@ fn recorders(log: &Log, first: &Arc<Mutex<BTreeSet<Name>>>) -> ChildKinds {
 
 async fn cluster(world: &SimulatedNetwork, n: usize) -> (Vec<Runtime>, Log) {
     crate::nodes::show_logs();
-    let (mut nodes, log, first) = (Vec::new(), Log::default(), Arc::default());
+    let mut nodes = Vec::new();
+    let log = Log::default();
+    let first = Arc::default();
     for at in 1..=n {
         let (seeds, min_nodes) = if at == 1 { (&[][..], n) } else { (&[1][..], 1) };
         let mut settings = named(world, at, seeds, min_nodes);
@@ -91,7 +94,8 @@ fn cast(node: &Runtime, text: &str, number: u64) -> Result<(), NameFailure> {
 
 /// Sends a call now, and waits for its answer in another task.
 async fn start_call(node: &Runtime, text: &str, number: u64, within: Duration) -> JoinHandle<CallResult> {
-    let (node, name) = (node.clone(), name(text));
+    let node = node.clone();
+    let name = name(text);
     let mut calling = Box::pin(async move {
         let body = Bytes::copy_from_slice(&number.to_le_bytes());
         node.names().call_with(&name, MessageId::of("record"), body, options(within)).await
@@ -125,7 +129,8 @@ async fn send_all(
     count: u64,
     mut between: impl FnMut(u64),
 ) -> (Vec<(u64, Result<(), NameFailure>)>, Vec<(u64, CallResult)>) {
-    let (mut casts, mut calls) = (Vec::new(), Vec::new());
+    let mut casts = Vec::new();
+    let mut calls = Vec::new();
     for number in 0..count {
         between(number);
         if number % 3 == 0 {

@@ -43,7 +43,8 @@ impl Prober {
     fn start(nodes: &[Runtime], text: &'static str) -> (Self, Vec<tokio::task::AbortHandle>) {
         let prober = Self::default();
         let probes = nodes.iter().map(|node| {
-            let (replies, node) = (Arc::clone(&prober.replies), node.clone());
+            let replies = Arc::clone(&prober.replies);
+            let node = node.clone();
             let probing = tokio::spawn(async move {
                 loop {
                     let one = name(text);
@@ -131,7 +132,8 @@ async fn split(seed: u64, count: usize, cut_off: usize) {
     }
     let all: Vec<String> = (0..1000).map(|n| format!("name/{n}")).collect();
     let claims = all.iter().enumerate().map(|(n, text)| {
-        let (node, holder) = (&nodes[n % count], &holders[n % count]);
+        let node = &nodes[n % count];
+        let holder = &holders[n % count];
         async move { node.names().claim(holder.actor, &name(text), Bytes::new(), WITHIN).await }
     });
     for claimed in futures_util::future::join_all(claims).await {
@@ -182,7 +184,8 @@ async fn split(seed: u64, count: usize, cut_off: usize) {
     until("the nodes are members again", || nodes.iter().all(|node| node.ready().is_ok())).await;
     let mut held = BTreeMap::new();
     for (n, text) in all.iter().enumerate() {
-        let (node, holder) = (&nodes[n % count], &holders[n % count]);
+        let node = &nodes[n % count];
+        let holder = &holders[n % count];
         match node.names().claim(holder.actor, &name(text), Bytes::new(), WITHIN).await {
             Ok(_) => held.insert(text.clone(), holder.clone()),
             Err(NameFailure::Refused(_)) => held.insert(text.clone(), heir.clone()),

@@ -311,7 +311,8 @@ async fn no_reader_ever_sees_half_of_two_tables() {
         Arc::new(RoutingTable::new(&snapshot))
     };
     let tables: Vec<_> = (1..=50).map(table).collect();
-    let (cell, over) = (ArcSwap::new(Arc::clone(&tables[0])), AtomicBool::new(false));
+    let cell = ArcSwap::new(Arc::clone(&tables[0]));
+    let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let read = || {
             while !over.load(Ordering::Relaxed) {

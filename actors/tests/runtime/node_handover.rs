@@ -127,7 +127,9 @@ async fn state_transfers_wait_for_their_turn_are_listed_and_give_equal_replicas(
     nodes.push(start(3, &[1], 1).await);
     let mut events = nodes[2].replication().transfer_events();
     let members: Vec<_> = nodes.iter().map(|node| node.id().node.clone()).collect();
-    let (mut most, mut waited, mut arrived) = (0, false, BTreeSet::new());
+    let mut most = 0;
+    let mut waited = false;
+    let mut arrived = BTreeSet::new();
     let begun = tokio::time::Instant::now();
     while nodes[2].ready().is_err() {
         let (shown, silent) = nodes[1].replication().transfers_of(&members).await;

@@ -76,11 +76,10 @@ fn names(of: &str, count: usize) -> Set {
 #[tokio::test(start_paused = true)]
 async fn the_states_of_two_clusters_merge_while_requests_continue() {
     for (seed, mode) in [(51, Mode::Async), (52, Mode::Sync)] {
-        let (left, joined) = (
-            SimulatedNetwork::new(seed, NetworkConditions::default()),
-            SimulatedNetwork::new(seed + 10, NetworkConditions::default()),
-        );
-        let (theirs, ours) = (cluster(&left, 3, mode).await, cluster(&joined, 3, mode).await);
+        let left = SimulatedNetwork::new(seed, NetworkConditions::default());
+        let joined = SimulatedNetwork::new(seed + 10, NetworkConditions::default());
+        let theirs = cluster(&left, 3, mode).await;
+        let ours = cluster(&joined, 3, mode).await;
         for partition in partitions().skip(1) {
             for n in 0..20 {
                 ask(&theirs[0], partition, gather(), &format!("theirs {n}")).await.unwrap();
@@ -163,7 +162,8 @@ fn large() -> Set {
 async fn a_state_of_many_megabytes_arrives_complete() {
     let world = SimulatedNetwork::new(53, NetworkConditions::default());
     let ours = cluster(&world, 3, Mode::Sync).await;
-    let (partition, set) = (PartitionId::user(3), large());
+    let partition = PartitionId::user(3);
+    let set = large();
     let state = written(&set);
     assert!(state.len() > 11 << 20, "more than a message may have");
     ask(&ours[0], partition, gather(), "ours").await.unwrap();
@@ -188,7 +188,8 @@ async fn a_state_of_many_megabytes_arrives_complete() {
 async fn states_that_cannot_be_merged_are_dropped_and_counted() {
     let world = SimulatedNetwork::new(54, NetworkConditions::default());
     let ours = cluster(&world, 3, Mode::Sync).await;
-    let (partition, other) = (PartitionId::user(3), PartitionId::user(4));
+    let partition = PartitionId::user(3);
+    let other = PartitionId::user(4);
     let at = primary_of(&ours, partition);
     let padding = "x".repeat(300 << 10);
     let of = |names: &[&str]| written(&names.iter().map(ToString::to_string).collect());
@@ -255,9 +256,11 @@ async fn the_next_primary_receives_the_rest_of_an_interrupted_merge() {
         let world = SimulatedNetwork::new(seed, NetworkConditions::default());
         let mut ours = cluster(&world, 4, mode).await;
         three_of_them_vote(&ours).await;
-        let (partition, set) = (PartitionId::user(5), large());
+        let partition = PartitionId::user(5);
+        let set = large();
         let dying = ours.remove(primary_of(&ours, partition));
-        let (router, state) = (ours[0].router().clone(), written(&set));
+        let router = ours[0].router().clone();
+        let state = written(&set);
         let bringing =
             tokio::spawn(async move { router.transfer_states(vec![(partition, gatherer(), state)]).await });
         match mode {

@@ -258,7 +258,8 @@ async fn a_call_succeeds_although_a_failover_lost_its_session() {
     let world = SimulatedNetwork::new(21, NetworkConditions::default());
     let nodes = replicated(&world, 4, Mode::Async).await;
     three_of_them_vote(&nodes).await;
-    let (primary, client) = (&nodes[2], &nodes[3]);
+    let primary = &nodes[2];
+    let client = &nodes[3];
     let snapshot = client.snapshots().newest().unwrap();
     let has_no_replica_on_client = |name: &String| {
         let partition = client.router().routing_table().locate(name.as_bytes()).unwrap().partition;
@@ -285,7 +286,8 @@ async fn with_short_lease(world: &SimulatedNetwork) -> Vec<Runtime> {
     for (n, seeds, min_nodes) in [(1, &[][..], 3), (2, &[1], 1), (3, &[1], 1)] {
         let mut settings = crate::nodes::settings(world, n, seeds, min_nodes);
         crate::nodes::replicate(&mut settings, Mode::Sync);
-        let (lease, consensus) = (&mut settings.coordinator.lease, &mut settings.consensus);
+        let lease = &mut settings.coordinator.lease;
+        let consensus = &mut settings.consensus;
         consensus.heartbeat = Duration::from_millis(40);
         consensus.ack_every = Duration::from_millis(50);
         consensus.election_timeout_min = Duration::from_millis(120);
@@ -305,7 +307,8 @@ async fn a_call_to_a_frozen_primary_is_retried_when_another_node_takes_over() {
     for has_session in [false, true] {
         let world = SimulatedNetwork::new(22, NetworkConditions::default());
         let nodes = with_short_lease(&world).await;
-        let (client, name) = (&nodes[1], name_on(&nodes, &nodes[2], "frozen"));
+        let client = &nodes[1];
+        let name = name_on(&nodes, &nodes[2], "frozen");
         if has_session {
             assert_eq!(send(client, add(), &name, options()).await, Ok(1));
         }

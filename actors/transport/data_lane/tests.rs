@@ -39,8 +39,10 @@ fn lane(socket: Socket, requests_max: usize, window: usize) -> Arc<DataLane> {
 /// Runs a lane that sends requests, and one that serves them.
 async fn pair(server: impl Serve) -> Arc<DataLane> {
     let (ours, theirs) = sockets().await;
-    let (requesting, serving) = (lane(ours, 1000, DATA_LEN_MAX), lane(theirs, 1000, DATA_LEN_MAX));
-    let (it, all) = (Arc::clone(&requesting), All(Arc::new(echo)));
+    let requesting = lane(ours, 1000, DATA_LEN_MAX);
+    let serving = lane(theirs, 1000, DATA_LEN_MAX);
+    let it = Arc::clone(&requesting);
+    let all = All(Arc::new(echo));
     tokio::spawn(async move {
         run(&all, &it).await;
         it.close();
@@ -195,7 +197,8 @@ async fn a_peer_that_reads_nothing_costs_bounded_memory() {
     // No lane runs at the other end, as if its process were frozen.
     let (ours, _theirs) = sockets().await;
     let lane = lane(ours, 500, DATA_LEN_MAX);
-    let (it, all) = (Arc::clone(&lane), All(Arc::new(echo)));
+    let it = Arc::clone(&lane);
+    let all = All(Arc::new(echo));
     tokio::spawn(async move { run(&all, &it).await });
     let mut taken = 0;
     while lane

@@ -117,7 +117,8 @@ impl RelayedLink {
         let id = pending.last_id;
         pending.requests.insert(id, (service, done));
         drop(pending);
-        let (envelope, via) = (self.envelope(service), self.route.via.clone());
+        let envelope = self.envelope(service);
+        let via = self.route.via.clone();
         let mut encode = |buffer: &mut BytesMut| {
             envelope.write(buffer);
             encode(buffer);

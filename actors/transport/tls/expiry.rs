@@ -109,7 +109,9 @@ fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 }
 
 fn format_time(seconds: u64) -> String {
-    let (mut day, hour, minute) = (seconds / DAY_SECONDS, seconds / 3600 % 24, seconds / 60 % 60);
+    let mut day = seconds / DAY_SECONDS;
+    let hour = seconds / 3600 % 24;
+    let minute = seconds / 60 % 60;
     for ((year, month), days) in months() {
         if day < days {
             return format!("{year}-{month:02}-{:02} {hour:02}:{minute:02} UTC", day + 1);

@@ -68,8 +68,10 @@ pub(super) async fn flood(nodes: &CallingNode, time: Duration) -> Result<FloodFi
     let (start, started) = watch::channel(false);
     let callers: Vec<_> = (0..CALLERS)
         .map(|number| {
-            let (nodes, stopping, total, mut started) =
-                (nodes.clone(), Arc::clone(&stopping), Arc::clone(&total), started.clone());
+            let nodes = nodes.clone();
+            let stopping = Arc::clone(&stopping);
+            let total = Arc::clone(&total);
+            let mut started = started.clone();
             tokio::spawn(async move {
                 let mut outcomes = CallOutcomes::default();
                 // The flood begins when all callers exist, so that their own memory is not counted.
@@ -93,7 +95,8 @@ pub(super) async fn flood(nodes: &CallingNode, time: Duration) -> Result<FloodFi
     tokio::time::sleep(Duration::from_millis(200)).await;
     let before = resident_mb();
     start.send_replace(true);
-    let (begun, mut peak) = (Instant::now(), before);
+    let begun = Instant::now();
+    let mut peak = before;
     while begun.elapsed() < time {
         tokio::time::sleep(SAMPLE_EVERY).await;
         peak = peak.max(resident_mb());

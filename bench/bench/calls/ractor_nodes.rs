@@ -92,7 +92,8 @@ fn open_stream(stream: TcpStream, peer_addr: SocketAddr) -> std::io::Result<Netw
 /// Starts the `ractor_cluster` node of this process. Its own listener is unused, because this module accepts and opens the
 /// connections.
 pub(in crate::bench) async fn start_node(name: &str) -> Result<ActorRef<NodeServerMessage>, String> {
-    let (name, cookie) = (name.to_owned(), "bench".to_owned());
+    let name = name.to_owned();
+    let cookie = "bench".to_owned();
     let mode = (Some(IncomingEncryptionMode::Raw), Some(NodeConnectionMode::Isolated));
     let server = NodeServer::new(0, cookie, name, "localhost".to_owned(), mode.0, mode.1)
         .with_listen_addr(std::net::Ipv4Addr::LOCALHOST.into());

@@ -61,14 +61,16 @@ pub(in crate::bench) async fn run_relay(
 async fn forward(stream: TcpStream, to: &[String]) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let (reading, writing) = stream.into_split();
-    let (caller, unanswered) = (spawn_writer(writing), Arc::<Mutex<HashSet<u64>>>::default());
+    let caller = spawn_writer(writing);
+    let unanswered = Arc::<Mutex<HashSet<u64>>>::default();
     let mut echoes = Vec::new();
     for address in to {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (reading, writing) = stream.into_split();
         echoes.push(spawn_writer(writing));
-        let (caller, unanswered) = (caller.clone(), Arc::clone(&unanswered));
+        let caller = caller.clone();
+        let unanswered = Arc::clone(&unanswered);
         tokio::spawn(read_frames(reading, move |id, body| {
             let is_first = unanswered.lock().remove(&id);
             if is_first {

@@ -82,7 +82,9 @@ async fn time_reads(node: &Node, keys: u64, times: u64, parsed: bool) -> Result<
 }
 
 fn read_round(node: &Node, all: &[String], times: u64, parsed: bool) -> Result<f64, String> {
-    let (begun, mut at, mut found) = (Instant::now(), 0, 0_u64);
+    let begun = Instant::now();
+    let mut at = 0;
+    let mut found = 0_u64;
     for _ in 0..times {
         // The stride visits all keys in an order that defeats the caches.
         at = (at + 79) % all.len();

@@ -110,7 +110,8 @@ struct Client {
 
 impl Caller for Client {
     async fn call(&self, number: u64) -> Result<(), String> {
-        let (at, message) = ((number % KEYS) as usize, Numbers([number; 8]));
+        let at = (number % KEYS) as usize;
+        let message = Numbers([number; 8]);
         let reply = match self.operation {
             Operation::Query => self.busy[at].query(message).await,
             Operation::Write => self.busy[at].call(message).await,
@@ -128,7 +129,8 @@ impl Caller for Client {
 /// Returns the seconds until entities have sent and handled `count` messages.
 async fn send(client: &Client, count: u64, hops: u64) -> Result<f64, String> {
     let relayed = async || client.twins[0].relayed().await.map_err(|why| why.to_string());
-    let (end, begun) = (relayed().await? + count, Instant::now());
+    let end = relayed().await? + count;
+    let begun = Instant::now();
     let begin = move |client: Client, number: u64| async move {
         let twin = &client.twins[(number % KEYS) as usize];
         twin.begin(Numbers([number; 8]), hops).await.map_err(|why| why.to_string())

@@ -260,7 +260,8 @@ async fn measure_handover(node: &Node) -> Result<RoundTripFigures, String> {
 
 async fn measure_idle(node: &Node) -> Result<RoundTripFigures, String> {
     let mut pongs = node.runtime().hub().subscribe(&control(), QUEUE_LEN);
-    let (begun, mut trips) = (Instant::now(), Vec::new());
+    let begun = Instant::now();
+    let mut trips = Vec::new();
     for number in 0.. {
         if begun.elapsed() > IDLE_TIME {
             break;
@@ -293,7 +294,8 @@ async fn measure_round_trip(
     number: u64,
     within: Duration,
 ) -> Result<Option<(Duration, bool)>, String> {
-    let (sent, number) = (Instant::now(), number.to_string());
+    let sent = Instant::now();
+    let number = number.to_string();
     let ping = [PING, number.as_bytes()].concat();
     node.runtime().hub().publish(&control(), ping.into()).map_err(|why| why.to_string())?;
     let reply = async {

@@ -81,7 +81,8 @@ impl Writers {
     /// The system cannot start another thread.
     pub(super) fn start(nodes: &[String], partitions: u32) -> std::io::Result<Self> {
         let gap = || {
-            let (longest, cut_over) = (Duration::ZERO, Duration::ZERO);
+            let longest = Duration::ZERO;
+            let cut_over = Duration::ZERO;
             Mutex::new(Gap { last: Instant::now(), epoch: None, longest, cut_over })
         };
         let shared = Arc::new(Shared {
@@ -91,7 +92,8 @@ impl Writers {
             gaps: (0..partitions).map(|_| gap()).collect(),
         });
         let start = |(number, key): (usize, String)| {
-            let (shared, node) = (Arc::clone(&shared), nodes[number % nodes.len()].clone());
+            let shared = Arc::clone(&shared);
+            let node = nodes[number % nodes.len()].clone();
             let run = move || shared.run(number, &node, &key);
             std::thread::Builder::new().name(format!("writer-{number}")).spawn(run)
         };

@@ -164,7 +164,9 @@ impl Client {
         let begun = Instant::now();
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).map_err(|why| why.to_string())?;
         let waits = affected.iter().map(|number| {
-            let (client, number, node) = (self.clone(), *number, node.clone());
+            let client = self.clone();
+            let number = *number;
+            let node = node.clone();
             tokio::spawn(async move { client.wait_for_reply_elsewhere(number, &node).await })
         });
         let waits: Vec<_> = waits.collect();
@@ -201,7 +203,9 @@ impl Client {
             tokio::time::sleep(Duration::from_millis(20)).await;
             mover.0.move_child(mover.1.as_bytes()).await.map_err(|why| why.to_string())
         });
-        let (begun, mut longest, mut last) = (Instant::now(), Duration::ZERO, Instant::now());
+        let begun = Instant::now();
+        let mut longest = Duration::ZERO;
+        let mut last = Instant::now();
         let mut moved_at: Option<Instant> = None;
         while moved_at.is_none_or(|at| at.elapsed() < Duration::from_millis(50)) {
             let node = self.call_child(number).await?;
@@ -222,7 +226,9 @@ impl Client {
 /// Time to find one of these names in nanoseconds, in an order that defeats the caches. The names are fetched beforehand, so
 /// that fetching them is not timed.
 fn time_lookups(all: &[Name], times: u64, find: impl Fn(&Name) -> bool) -> Result<f64, String> {
-    let (mut took, mut found, mut at) = (Duration::ZERO, 0_u64, 0_usize);
+    let mut took = Duration::ZERO;
+    let mut found = 0_u64;
+    let mut at = 0_usize;
     let mut batch: Vec<Name> = Vec::with_capacity(BATCH_LEN);
     for _ in 0..times / BATCH_LEN as u64 {
         batch.clear();

@@ -74,8 +74,8 @@ pub(in crate::bench) async fn run_commands(
         None => builder,
     };
     let node = builder.start().await.map_err(to_text)?;
-    let (topic, group) =
-        (node.topic::<String>("bench").map_err(to_text)?, node.group::<Say>("bench").map_err(to_text)?);
+    let topic = node.topic::<String>("bench").map_err(to_text)?;
+    let group = node.group::<Say>("bench").map_err(to_text)?;
     let counters = MessageCounters::new();
     let mut members = Vec::new();
     if is_subscriber {

@@ -200,7 +200,8 @@ async fn execute(node: &Node, order: Order) -> Result<f64, String> {
             for_each_number(node, 0..count, 1024, write).await
         }
         Order::Relay { hops } => {
-            let (runner, begun) = (|number: u64| node.entity::<Runner>(number.to_string()), Instant::now());
+            let runner = |number: u64| node.entity::<Runner>(number.to_string());
+            let begun = Instant::now();
             runner(hops).run(SystemTime::now(), hops).await.map_err(|why| why.to_string())?;
             let mut seconds = Vec::new();
             while (seconds.len() as u64) < hops {

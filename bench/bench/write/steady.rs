@@ -53,7 +53,8 @@ pub(super) fn measure(
 
 fn measure_cluster(writes: u64, setting: ReplicationSettings) -> Result<MemoryRun, WriteError> {
     let mut cluster = Cluster::start(setting.clone(), &[])?;
-    let (mut seen, mut seconds) = (vec![take_sample(&cluster, 0)], 0.0);
+    let mut seen = vec![take_sample(&cluster, 0)];
+    let mut seconds = 0.0;
     let part = writes.div_ceil(PARTS);
     for at in 1..=PARTS {
         let command = BenchCommand::Many { outstanding: OUTSTANDING, count: part };
@@ -70,7 +71,8 @@ fn measure_cluster(writes: u64, setting: ReplicationSettings) -> Result<MemoryRu
         seen.push(now);
     }
     let sum = |seen: &MemorySample| seen.rss_mb.iter().sum::<f64>();
-    let (warm, end) = (seen.get(WARM_PARTS).map_or(0.0, sum), seen.last().map_or(0.0, sum));
+    let warm = seen.get(WARM_PARTS).map_or(0.0, sum);
+    let end = seen.last().map_or(0.0, sum);
     let writes = part * PARTS;
     let per_s = (writes as f64 / seconds).round();
     cluster.forget();

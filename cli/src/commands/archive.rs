@@ -273,7 +273,8 @@ impl Archive {
     pub(super) fn check(&self, info: &FileInfo, read: impl Fn(u64)) -> Result<(), CliError> {
         let path = self.dir.join(&info.name);
         let mut file = File::open(&path).map_err(file_error(&path))?;
-        let (mut hash, mut buffer) = (Sha256::new(), vec![0; CHUNK_LEN]);
+        let mut hash = Sha256::new();
+        let mut buffer = vec![0; CHUNK_LEN];
         loop {
             match file.read(&mut buffer).map_err(file_error(&path))? {
                 0 => break,
@@ -320,7 +321,8 @@ pub(super) struct Records<R> {
 impl<R: BufRead> Records<R> {
     /// Returns the next lines and their number, or `None` at the end of the file. A state is one piece.
     pub(super) fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, CliError> {
-        let (mut chunk, mut records) = (Vec::new(), 0);
+        let mut chunk = Vec::new();
+        let mut records = 0;
         if self.is_state {
             let len = self.lines.read_to_end(&mut chunk).map_err(file_error(&self.path))?;
             return Ok((len > 0).then_some((chunk, 1)));

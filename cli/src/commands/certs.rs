@@ -73,7 +73,8 @@ fn validity(expiry: &Expiry) -> String {
 pub(super) fn run(CertsArgs { dir, command }: CertsArgs) -> ExitCode {
     let result = match command {
         CertsCommand::Init { days } => authority::init(&dir, days).map(|files| {
-            let (cert, key) = (files.cert.display(), files.key.display());
+            let cert = files.cert.display();
+            let key = files.key.display();
             format!("created {cert} and {key}; keep the key off the nodes\nnext, for each node: tumen certs issue NAME --host HOST")
         }),
         CertsCommand::Issue { name, host, days, force } => authority::issue(&dir, &[name], &host, days, force).map(|(files, expiry)| {

@@ -575,7 +575,8 @@ mod tests {
     #[test]
     fn the_token_reaches_other_hosts_only_over_https() {
         let is_shared = |base: &str, member| {
-            let (token, timeout) = (Some("token".into()), Duration::from_secs(1));
+            let token = Some("token".into());
+            let timeout = Duration::from_secs(1);
             let client = Client { agent: Agent::new_with_defaults(), base: base.into(), token, timeout };
             let member = client.for_member(member, timeout).ok()?;
             assert_eq!(member.token, None);

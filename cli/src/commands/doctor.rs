@@ -278,7 +278,8 @@ fn findings(
         let nodes = cluster.nodes.iter().filter(|node| node.weight > 0 && states.contains(&&*node.state));
         nodes.map(|node| &*node.name).collect()
     };
-    let (leaving, absent) = (storing(&["leaving"]), storing(&["lost", "away"]));
+    let leaving = storing(&["leaving"]);
+    let absent = storing(&["lost", "away"]);
     if config.replication > holders {
         let what = format!(
             "Each partition should have {} replicas, but only {holders} nodes can store them",
@@ -451,7 +452,9 @@ mod tests {
 
     fn cluster(states: &[&str]) -> Cluster {
         let nodes = states.iter().enumerate().map(|(at, state)| node(&format!("node-{at}"), state)).collect();
-        let (name, id, mode) = ("c".into(), Some("0".into()), "async".into());
+        let name = "c".into();
+        let id = Some("0".into());
+        let mode = "async".into();
         Cluster { name, id, version: 1, term: 1, leader: Some("node-0".into()), mode, nodes }
     }
 

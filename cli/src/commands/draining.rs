@@ -169,7 +169,8 @@ impl Bar {
 
     fn show(&self, progress: &DrainProgress) {
         let Some(bar) = &self.0 else { return };
-        let (moved, left) = (progress.moved.unwrap_or(0), progress.primaries + progress.replicas);
+        let moved = progress.moved.unwrap_or(0);
+        let left = progress.primaries + progress.replicas;
         bar.set_length(u64::from(moved + left));
         bar.set_position(u64::from(moved));
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);

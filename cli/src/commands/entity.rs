@@ -187,7 +187,8 @@ fn list(client: &Client, args: &ListArgs) -> Result<(), CliError> {
             table(["KIND", "ENTITIES"], all.kinds.iter().map(|one| [one.kind.clone(), one.count.to_string()]))
         });
     };
-    let (mut keys, mut more) = (Vec::new(), true);
+    let mut keys = Vec::new();
+    let mut more = true;
     while more && (keys.len() as u64) < args.limit {
         let after = encoded(keys.last().or(args.after.as_ref()).map_or("", String::as_str));
         let limit = PAGE_LEN.min(args.limit - keys.len() as u64);

@@ -27,8 +27,10 @@ pub(super) fn run(client: &Client, args: &WatchArgs) -> Result<(), CliError> {
         let query = after.map(|id| format!("?after={}", encoded(id))).unwrap_or_default();
         format!("{}/events{query}", args.entity.path())
     };
-    let (mut last, mut left) = (args.after.map(|id| id.to_string()), args.count);
-    let (mut stream, json) = (client.events(&path(last.as_ref()))?, args.entity.common.json);
+    let mut last = args.after.map(|id| id.to_string());
+    let mut left = args.count;
+    let mut stream = client.events(&path(last.as_ref()))?;
+    let json = args.entity.common.json;
     while left != Some(0) {
         let cause = match stream.next() {
             Some(Ok(StreamEvent { name, data, .. })) if name == "failed" => {

@@ -145,7 +145,9 @@ async fn end_while_starting(mut signals: Signals) {
 fn print_ready(node: &Node) {
     let scheme = node.config().http_scheme();
     let http = node.http_address().map(|address| format!(", {scheme}://{address}")).unwrap_or_default();
-    let (name, cluster, address) = (node.name(), &node.config().cluster, node.address());
+    let name = node.name();
+    let cluster = &node.config().cluster;
+    let address = node.address();
     // The node continues even if nobody reads stdout.
     drop(print_line(format_args!("{name} is ready: cluster {cluster}, {address}{http}")));
 }

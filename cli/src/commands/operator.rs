@@ -352,7 +352,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     if json {
         let because = unready.as_deref();
         let lost = lost.iter().map(|partition| &*partition.id).collect();
-        let (cluster, ready) = (&cluster, because.is_none());
+        let cluster = &cluster;
+        let ready = because.is_none();
         let status = Status {
             cluster,
             violations,
@@ -462,7 +463,8 @@ fn voter_list(nodes: &[Node]) -> String {
 
 fn nodes(client: &Client, json: bool) -> Result<(), CliError> {
     let response = client.get::<Cluster>("/cluster")?;
-    let (nodes, cluster) = (all_nodes(&response), response.value);
+    let nodes = all_nodes(&response);
+    let cluster = response.value;
     if json {
         let all = serde_json::json!({ "nodes": cluster.nodes, "count": cluster.nodes.len() });
         return Ok(print_line(all)?);
@@ -548,7 +550,8 @@ fn stats_table(stats: &PartitionStats) -> String {
     names.dedup();
     let count = |counts: &BTreeMap<_, u32>, name| counts.get(name).copied().unwrap_or(0);
     let rows = names.into_iter().map(|name| {
-        let (primary, replica) = (count(primaries, name), count(replicas, name));
+        let primary = count(primaries, name);
+        let replica = count(replicas, name);
         [name.clone(), primary.to_string(), replica.to_string(), (primary + replica).to_string()]
     });
     format!("{}\n{total_partitions} partitions", table(["NODE", "PRIMARIES", "REPLICAS", "TOTAL"], rows))

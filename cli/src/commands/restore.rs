@@ -174,7 +174,8 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
             "{left} records were not written, because other clients wrote to their keys in the meantime"
         ))?;
     }
-    let (dir, seconds) = (dir.display(), begun.elapsed().as_secs_f32());
+    let dir = dir.display();
+    let seconds = begun.elapsed().as_secs_f32();
     Ok(print_line(format_args!("{dir}: restored {} in {seconds:.1} s", written_text(&counts)))?)
 }
 
@@ -380,7 +381,8 @@ fn check_others(
             continue;
         }
         let mut records = archive.records(file, piece_len(file))?;
-        let (mut different, mut example) = (0, None);
+        let mut different = 0;
+        let mut example = None;
         while let Some((lines, _)) = records.next()? {
             let result =
                 post_piece(client, &format!("{}?existing=count{}", path(file), scope.query()), &lines)?;

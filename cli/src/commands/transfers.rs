@@ -33,7 +33,8 @@ pub(super) fn catch_up_text(catch_up: &NodeCatchUp) -> String {
     let lacks = format!("{node} lacks {partitions} partition{}", if *partitions == 1 { "" } else { "s" });
     let Some(seconds) = *seconds_left else { return format!("{lacks}: nothing was sent in the last 10 s") };
     let time = if seconds < 120 { format!("{seconds} s") } else { format!("{} min", seconds.div_ceil(60)) };
-    let (left, rate) = (megabytes(*bytes_left), megabytes(*bytes_per_second));
+    let left = megabytes(*bytes_left);
+    let rate = megabytes(*bytes_per_second);
     format!("{lacks}: about {left:.1} MB, {time} left at {rate:.1} MB/s")
 }
 

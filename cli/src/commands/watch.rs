@@ -90,7 +90,8 @@ fn event_text(event: &Event) -> String {
         Event::NodeUp { node, boot, rejoined: None } => format!("node up           {node} (boot {boot})"),
         Event::NodeUp { node, boot, rejoined: Some(rejoined) } => {
             let away = Duration::from_millis(rejoined.away_ms).show();
-            let (led, had) = (rejoined.primaries_held, rejoined.replicas_held);
+            let led = rejoined.primaries_held;
+            let had = rejoined.replicas_held;
             format!(
                 "node up           {node} (boot {boot}), back after {away}; it had {led} primaries and {had} other replicas"
             )
@@ -106,14 +107,16 @@ fn event_text(event: &Event) -> String {
             format!("snapshot          version {version} by {leader} in term {term}")
         }
         Event::PartitionMoved { partition, from, to, epoch, version, reason, .. } => {
-            let (from, to) = (node(from), node(to));
+            let from = node(from);
+            let to = node(to);
             let why = if reason.is_empty() { String::new() } else { format!(": {reason}") };
             format!(
                 "partition moved   {partition} from {from} to {to} (epoch {epoch}, version {version}){why}"
             )
         }
         Event::PartitionCopies { partition, added, removed, version, .. } => {
-            let (added, removed) = (names(added), names(removed));
+            let added = names(added);
+            let removed = names(removed);
             format!(
                 "partition copies  {partition}: added on {added}, removed from {removed} (version {version})"
             )

@@ -258,7 +258,8 @@ impl<'b, 'a> CycleSearch<'b, 'a> {
     /// Adds the changes of one cycle.
     fn collect_moves(&self, start: u32, moves: &mut Vec<ReplicaMove>) {
         let mut vertex = start;
-        let (mut drops, mut takes) = (Vec::new(), Vec::new());
+        let mut drops = Vec::new();
+        let mut takes = Vec::new();
         loop {
             let parent = self.parent[vertex as usize];
             if parent > self.pivot() && vertex < self.pivot() {

@@ -67,7 +67,8 @@ pub(super) struct LayoutDraft<'a> {
 
 impl<'a> LayoutDraft<'a> {
     pub(super) fn new(live: &'a LiveNodes<'a>, problem: &Problem<'_>) -> Self {
-        let (nodes, partitions) = (live.nodes.len(), problem.partitions);
+        let nodes = live.nodes.len();
+        let partitions = problem.partitions;
         let claims: Vec<Claim> = (live.nodes.iter().zip(&live.zones))
             .map(|(node, zone)| Claim { weight: node.weight, cap: partitions, zone: *zone })
             .collect();
@@ -166,7 +167,8 @@ impl<'a> LayoutDraft<'a> {
     pub(super) fn to_layout(&self, primaries: &[u32]) -> Layout {
         let mut row = Vec::with_capacity(self.row_width);
         self.live.build_layout(self.partitions, |partition, layout| {
-            let (members, primary) = (self.row(partition), primaries[partition as usize]);
+            let members = self.row(partition);
+            let primary = primaries[partition as usize];
             row.clear();
             row.push(primary);
             let previous = self.previous.row(partition);

@@ -71,7 +71,8 @@ impl PrimaryCandidates {
         let may_be_primary = |node: &u32| draft.live.may_be_primary[*node as usize];
         let mut costs = Vec::with_capacity(draft.partitions as usize * draft.row_width);
         for partition in 0..draft.partitions {
-            let (row, previous) = (draft.row(partition), draft.previous.row(partition));
+            let row = draft.row(partition);
+            let previous = draft.previous.row(partition);
             let warm = |node: &u32| {
                 previous.contains(node)
                     && in_sync.as_ref().is_none_or(|synced| synced.row(partition).contains(node))
@@ -90,7 +91,8 @@ impl PrimaryCandidates {
             }));
             costs.resize((partition as usize + 1) * draft.row_width, FORBIDDEN);
         }
-        let (nodes, rows) = (draft.load.len(), draft.partitions as usize);
+        let nodes = draft.load.len();
+        let rows = draft.partitions as usize;
         Self { costs, group_of_node: vec![0; nodes], group_of_row: vec![0; rows], group_count: 1 }
     }
 
@@ -109,7 +111,8 @@ impl PrimaryCandidates {
                 possible_counts[*node as usize] += u32::from(*cost != FORBIDDEN);
             }
         }
-        let (mut low, mut high) = (possible_counts.clone(), possible_counts.clone());
+        let mut low = possible_counts.clone();
+        let mut high = possible_counts.clone();
         for group in 0..self.group_count {
             let members: Vec<usize> =
                 (0..possible_counts.len()).filter(|node| self.group_of_node[*node] == group).collect();
@@ -143,7 +146,8 @@ impl PrimaryCandidates {
             if primary_places[partition as usize] != NO_PRIMARY {
                 continue;
             }
-            let (row, costs) = (draft.row(partition), self.costs_of(draft, partition));
+            let row = draft.row(partition);
+            let costs = self.costs_of(draft, partition);
             let least = costs.iter().min().copied().unwrap_or(FORBIDDEN);
             let place = (0..row.len()).filter(|place| costs[*place] == least).max_by_key(|place| {
                 let node = row[*place] as usize;
@@ -171,7 +175,8 @@ impl PrimaryCandidates {
             self.group_count += 1;
         }
         for partition in 0..draft.partitions {
-            let (row, at) = (draft.row(partition), partition as usize);
+            let row = draft.row(partition);
+            let at = partition as usize;
             self.group_of_row[at] = self.group_of_node[row[usize::from(primary_places[at])] as usize];
             for (place, node) in row.iter().enumerate() {
                 if self.group_of_node[*node as usize] != self.group_of_row[at] {

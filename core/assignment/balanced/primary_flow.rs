@@ -233,7 +233,8 @@ impl<'b> PrimaryFlow<'b> {
             return Some((pivot, None));
         }
         while let Some(partition) = self.partitions_by_primary[from as usize].get(*index).copied() {
-            let (row, costs) = (self.draft.row(partition), self.costs_of(partition));
+            let row = self.draft.row(partition);
+            let costs = self.costs_of(partition);
             let own = costs[usize::from(self.primary_places[partition as usize])];
             while let Some(node) = row.get(usize::from(*place)).copied() {
                 let cost = costs[usize::from(*place)];
@@ -253,7 +254,8 @@ impl<'b> PrimaryFlow<'b> {
     /// Moves one role along each step of a path.
     fn move_along(&mut self, walk: &mut Walk, path: &[u32]) {
         for pair in path.windows(2) {
-            let (from, to) = (pair[0], pair[1]);
+            let from = pair[0];
+            let to = pair[1];
             match walk.reached_by[to as usize] {
                 Some((partition, place)) => {
                     let at = &mut walk.next_steps[from as usize];

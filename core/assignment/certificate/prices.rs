@@ -163,7 +163,8 @@ impl<'a> Market<'a> {
     /// The minimum total cost if each row chooses independently, limited only by different nodes and the caps of the
     /// zones.
     fn independent_cost(&self, old: &[Vec<usize>]) -> i64 {
-        let (mut best, mut total) = (Vec::new(), 0);
+        let mut best = Vec::new();
+        let mut total = 0;
         for old in old {
             best.clear();
             for (at, pool) in self.pools.iter().enumerate() {

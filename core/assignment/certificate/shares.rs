@@ -29,7 +29,8 @@ impl Shares {
             .collect();
         full.sort_by(|a, b| compare(a.0, b.0).then(a.1.cmp(&b.1)));
         let mut levels = vec![(0, 1); count];
-        let (mut remaining_nodes, mut left): (Vec<usize>, u64) = ((0..weights.len()).collect(), total);
+        let mut remaining_nodes: Vec<usize> = (0..weights.len()).collect();
+        let mut left: u64 = total;
         let mut common = level(weights, &caps, remaining_nodes.clone(), left);
         for (own, zone) in full {
             if compare(own, common).is_ge() {
@@ -52,7 +53,8 @@ impl Shares {
     }
 
     fn from_levels(weights: &[u32], caps: &[u32], levels: &[Level], total: u64) -> Self {
-        let (mut floor, mut has_remainder) = (Vec::new(), Vec::new());
+        let mut floor = Vec::new();
+        let mut has_remainder = Vec::new();
         for ((weight, cap), level) in weights.iter().zip(caps).zip(levels) {
             let share = u128::from(level.0) * u128::from(*weight);
             let denominator = u128::from(level.1);
@@ -83,7 +85,8 @@ impl Shares {
     /// in the zones and by the total.
     pub(super) fn min_moves(&self, held: &[u32]) -> u64 {
         let count = self.zones.iter().max().map_or(0, |last| last + 1);
-        let (mut room, mut eligible) = (vec![self.zone_cap; count], vec![0; count]);
+        let mut room = vec![self.zone_cap; count];
+        let mut eligible = vec![0; count];
         let mut kept = 0;
         for (node, zone) in self.zones.iter().enumerate() {
             room[*zone] = room[*zone].saturating_sub(u64::from(self.floor[node]));
@@ -103,9 +106,11 @@ fn level(weights: &[u32], caps: &[u32], mut pool: Vec<usize>, total: u64) -> Lev
         let full = |x: usize, y: usize| u64::from(caps[x]) * u64::from(weights[y]);
         full(*a, *b).cmp(&full(*b, *a)).then(a.cmp(b))
     });
-    let (mut left, mut weight) = (total, pool.iter().map(|node| u64::from(weights[*node])).sum::<u64>());
+    let mut left = total;
+    let mut weight = pool.iter().map(|node| u64::from(weights[*node])).sum::<u64>();
     for node in pool {
-        let (own, cap) = (u128::from(weights[node]), u128::from(caps[node]));
+        let own = u128::from(weights[node]);
+        let cap = u128::from(caps[node]);
         if u128::from(left) * own < cap * u128::from(weight) {
             break;
         }

@@ -85,7 +85,8 @@ impl DiskUsage {
         let limit = used.saturating_add(free);
         let reserve = (limit / 4).clamp(RESERVE_MIN, DISK_RESERVE_MAX);
         // A state is deleted only after its successor is written, and another one may arrive meanwhile.
-        let (available, needed) = (free.saturating_add(reusable), unsaved + 2 * largest);
+        let available = free.saturating_add(reusable);
+        let needed = unsaved + 2 * largest;
         let room = available.saturating_add(logs).saturating_sub(needed + reserve);
         let slack = available.saturating_sub(needed + reserve / 2).min(free.saturating_sub(reserve / 4));
         Budget {
@@ -104,7 +105,8 @@ impl MemoryWatch {
         let used = resident.min(self.resident_peak.saturating_sub(self.held_peak - held));
         let reserve = (limit / 4).clamp(RESERVE_MIN, MEMORY_RESERVE_MAX);
         // A state snapshot takes two copies, and a transfer may run beside it.
-        let (free, needed) = (limit.saturating_sub(resident), used + 4 * largest);
+        let free = limit.saturating_sub(resident);
+        let needed = used + 4 * largest;
         let room = limit.saturating_add(logs).saturating_sub(needed + reserve);
         let slack = limit.saturating_sub(needed + reserve / 2).min(free.saturating_sub(reserve / 4));
         Budget::new((Resource::Memory, former), (limit, free, reserve), (room, slack, logs))

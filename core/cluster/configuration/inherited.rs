@@ -25,7 +25,8 @@ impl Configuration {
         if version == ConfigVersion::ZERO {
             return Vec::new();
         }
-        let (mut pieces, mut room) = (vec![Inherited { version, entries: Vec::new() }], cost_max);
+        let mut pieces = vec![Inherited { version, entries: Vec::new() }];
+        let mut room = cost_max;
         for (key, entry) in &self.entries {
             let costs = cost(key, &entry.value);
             let last = pieces.len() - 1;
@@ -76,7 +77,8 @@ mod tests {
     use super::*;
 
     fn write(all: &mut Configuration, id: u64, key: &str, value: Option<&str>) -> Result<(), Refused> {
-        let (key, value) = (Key::new(key).unwrap(), value.map(|value| Json::new(value).unwrap()));
+        let key = Key::new(key).unwrap();
+        let value = value.map(|value| Json::new(value).unwrap());
         let write = Write { id, known: all.version(), key, expected: ExpectedVersion::Anything, value };
         all.write(&write).map(drop)
     }

@@ -12,7 +12,8 @@ fn json(json: &str) -> Json {
 }
 
 fn set(id: u64, at: &str, value: &str) -> Write {
-    let (known, expected) = (ConfigVersion(u64::MAX), ExpectedVersion::Anything);
+    let known = ConfigVersion(u64::MAX);
+    let expected = ExpectedVersion::Anything;
     Write { id, known, key: key(at), expected, value: Some(json(value)) }
 }
 
@@ -278,8 +279,10 @@ proptest! {
     /// A watcher that exists since the first change can rebuild the map from its events.
     #[test]
     fn a_watchers_events_reproduce_the_configuration(writes in writes(), pauses in prop::collection::vec(any::<bool>(), 80)) {
-        let (mut all, mut watcher) = (Configuration::default(), Watcher::new(String::new()));
-        let (mut map, mut count) = (BTreeMap::new(), 0);
+        let mut all = Configuration::default();
+        let mut watcher = Watcher::new(String::new());
+        let mut map = BTreeMap::new();
+        let mut count = 0;
         prop_assert!(watcher.take_events(&all).is_empty());
         for (write, pause) in writes.iter().zip(pauses.iter().chain(std::iter::repeat(&false))) {
             // A rejected write changes nothing.

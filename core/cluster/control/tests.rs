@@ -35,7 +35,10 @@ fn founding(id: u64) -> Founding {
 
 fn member(name: &str, boot: u64) -> Member {
     let id = NodeBoot::new(NodeName::new(name).unwrap(), Boot(boot));
-    let (address, http, zone, services) = (format!("{name}:1"), None, None, Vec::new());
+    let address = format!("{name}:1");
+    let http = None;
+    let zone = None;
+    let services = Vec::new();
     let info = NodeInfo { id, address, http, zone, weight: 100, services, protocol: 1 };
     Member { info, status: Status::Up }
 }
@@ -101,7 +104,8 @@ fn a_configuration_needs_a_founding_and_leaves_snapshots_alone() {
     use crate::cluster::configuration::{ExpectedVersion, Json, Key, Refused, Write};
     use crate::ids::ConfigVersion;
     let write = |id, expected| {
-        let (key, value) = (Key::new("feature").unwrap(), Some(Json::new("true").unwrap()));
+        let key = Key::new("feature").unwrap();
+        let value = Some(Json::new("true").unwrap());
         Command::Configure(Write { id, known: ConfigVersion::ZERO, key, expected, value })
     };
     let mut state = ControlState::default();
@@ -130,7 +134,8 @@ fn a_cluster_begins_with_what_it_inherited_before_it_was_founded() {
     use crate::ids::ConfigVersion;
     let mut former = Configuration::default();
     let write = |id, key: &str| {
-        let (key, value) = (Key::new(key).unwrap(), Some(Json::new("true").unwrap()));
+        let key = Key::new(key).unwrap();
+        let value = Some(Json::new("true").unwrap());
         Write { id, known: ConfigVersion(id - 1), key, expected: ExpectedVersion::Anything, value }
     };
     for (id, key) in [(1, "a"), (2, "b"), (3, "a")] {
@@ -172,7 +177,8 @@ fn a_founding_names_the_users_partitions() {
 fn snapshots_follow_each_other_and_the_slower_of_two_is_refused() {
     let mut state = founded();
     assert_eq!(state.apply(&publish(0, first(7))), Outcome::Published { version: Version(1) });
-    let (mine, yours) = (after(&first(7), 0), after(&first(7), 1));
+    let mine = after(&first(7), 0);
+    let yours = after(&first(7), 1);
     assert_eq!(state.apply(&publish(1, mine.clone())), Outcome::Published { version: Version(2) });
     assert_eq!(state.apply(&publish(1, yours)), Outcome::Conflict { version: Version(2) });
     assert_eq!(state.snapshot.as_deref(), Some(&mine));

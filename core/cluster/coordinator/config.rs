@@ -136,7 +136,8 @@ mod tests {
             services: listens_on.map(Loopback::service).into_iter().collect(),
             protocol: 1,
         };
-        let (own, silent) = (node("127.0.0.1:1", Some(here)), node("127.0.0.1:1", None));
+        let own = node("127.0.0.1:1", Some(here));
+        let silent = node("127.0.0.1:1", None);
         let elsewhere = node("127.0.0.1:1", Some(Loopback::new("machine", "net:[2]")));
         let public = node("192.0.2.1:1", Some(here));
         assert!(CrashDetection::Loopback.proves(Some(here), &own));

@@ -81,7 +81,8 @@ impl DepartureTracker {
 
     /// A node departs, on its own request or an operator's. If it was not expected back before, a stop does not change that.
     pub(super) fn request(&mut self, id: &NodeBoot, departure: Departure) {
-        let (known, for_good) = (self.get(id), Departure::Stop { grace: Duration::ZERO });
+        let known = self.get(id);
+        let for_good = Departure::Stop { grace: Duration::ZERO };
         let left = known == Some(for_good) || known == Some(Departure::Drain { leave: true });
         let departure =
             if left && matches!(departure, Departure::Stop { .. }) { for_good } else { departure };

@@ -404,7 +404,8 @@ impl Coordinator {
         previous: Option<&Layout>,
         in_sync: Option<&Layout>,
     ) -> Result<Layout, AskError> {
-        let (mut nodes, waits) = (self.candidates(members), self.failbacks.waiting_filter(members));
+        let mut nodes = self.candidates(members);
+        let waits = self.failbacks.waiting_filter(members);
         if spec.replication == 1 && !spec.replicated {
             // The only node of a partition is its primary.
             nodes

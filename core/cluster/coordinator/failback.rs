@@ -81,7 +81,8 @@ impl Failbacks {
             if member.status == Status::Lost && is_recent && served() {
                 let before = self.nodes.get(member.name()).map_or(0, |failures| failures.count);
                 let factor = before.checked_sub(1).map_or(0, |doublings| 1 << doublings.min(DOUBLINGS_MAX));
-                let (count, pause) = (before.saturating_add(1), first_pause * factor);
+                let count = before.saturating_add(1);
+                let pause = first_pause * factor;
                 let failures =
                     Failures { count, pause, phase: Phase::Absent, phase_ends_at: now.moment + ABSENT_MAX };
                 self.nodes.insert(member.name().clone(), failures);

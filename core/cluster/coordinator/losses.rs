@@ -112,7 +112,9 @@ impl Coordinator {
         if self.losses.pending.len() >= LOSSES_MAX {
             return Err(AskError::TooManyLosses(LOSSES_MAX));
         }
-        let (from, epoch, deadline) = (primary.id().clone(), assignment.epoch, now.moment + ACCEPT_WITHIN);
+        let from = primary.id().clone();
+        let epoch = assignment.epoch;
+        let deadline = now.moment + ACCEPT_WITHIN;
         let loss = PendingLoss {
             primary: from.clone(),
             epoch,
@@ -191,7 +193,8 @@ impl Coordinator {
             Ok(proposal) => {
                 self.losses.proposed = Some((partition, next.version));
                 self.proposed_snapshot = Some(((&next).into(), Some(proposal)));
-                let (based_on, outline) = (self.control.version(), ProposedSnapshot::of(next));
+                let based_on = self.control.version();
+                let outline = ProposedSnapshot::of(next);
                 vec![Effect::Propose(Command::AcceptLoss { based_on, outline, partition, survivors })]
             }
             Err(held) => {

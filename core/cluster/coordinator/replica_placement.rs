@@ -32,8 +32,8 @@ impl Coordinator {
     fn handover_filter(&self, members: &[Member]) -> impl Fn(&Member) -> bool {
         let could_hold =
             || members.iter().filter(|member| member.info.weight > 0 && !self.departs_for_good(member));
-        let (any_stays, any_undrained) =
-            (could_hold().next().is_some(), could_hold().any(|member| !self.is_drained(member)));
+        let any_stays = could_hold().next().is_some();
+        let any_undrained = could_hold().any(|member| !self.is_drained(member));
         move |member: &Member| {
             (any_stays && self.departs_for_good(member)) || (any_undrained && self.is_drained(member))
         }

@@ -63,7 +63,8 @@ fn snapshot(members: &[(&str, Status)], rows: &[&[u32]]) -> Snapshot {
 }
 
 fn carry_out(all: &mut Configuration, order: NodeOrder) {
-    let (id, known) = (all.version().0 + 1, all.version());
+    let id = all.version().0 + 1;
+    let known = all.version();
     let NodeOrder { key, expected, value } = order;
     all.write(&Write { id, known, key, expected, value }).unwrap();
 }

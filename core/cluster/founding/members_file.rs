@@ -82,7 +82,8 @@ impl MembersFile {
 
 fn parse_member(text: &str) -> Option<KnownMember> {
     let mut words = text.split(' ');
-    let (name, address) = (NodeName::new(words.next()?).ok()?, words.next()?.to_owned());
+    let name = NodeName::new(words.next()?).ok()?;
+    let address = words.next()?.to_owned();
     let durable = words.next() != Some("memory");
     Some(KnownMember { name, address, durable, local: words.next() == Some("here") })
 }
@@ -99,7 +100,8 @@ impl fmt::Display for MembersFile {
             writeln!(f, "data {data_dir}")?;
         }
         self.members.iter().try_for_each(|KnownMember { name, address, durable, local }| {
-            let (kept, at) = (if *durable { "disk" } else { "memory" }, if *local { " here" } else { "" });
+            let kept = if *durable { "disk" } else { "memory" };
+            let at = if *local { " here" } else { "" };
             writeln!(f, "member {name} {address} {kept}{at}")
         })
     }

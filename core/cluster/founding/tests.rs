@@ -70,7 +70,8 @@ fn a_node_that_nobody_can_know_founds_at_once_and_another_listens_first() {
 
 #[test]
 fn silence_of_a_former_member_never_founds() {
-    let (a, c) = (member("a", false), member("c", true));
+    let a = member("a", false);
+    let c = member("c", true);
     let mut decision = founding(ALONE, &[a.clone(), c.clone()]);
     assert!(
         (0..10_000)

@@ -36,7 +36,8 @@ fn greeting(node: &str, boot: u64) -> Greeting {
 
 #[test]
 fn nodes_with_equal_settings_accept_each_other() {
-    let (a, b) = (greeting("a", 1), greeting("b", 1));
+    let a = greeting("a", 1);
+    let b = greeting("b", 1);
     assert_eq!((a.check_peer(&b), b.check_peer(&a)), (Ok(()), Ok(())));
 }
 
@@ -55,7 +56,8 @@ fn a_setting_that_only_one_node_has_is_no_difference() {
 
 #[test]
 fn every_setting_in_which_two_nodes_differ_is_named_with_both_values() {
-    let (a, mut b) = (greeting("a", 1), greeting("b", 1));
+    let a = greeting("a", 1);
+    let mut b = greeting("b", 1);
     let spec = &mut b.groups[0].1;
     spec.partitions = 32;
     spec.replication = 2;
@@ -122,7 +124,8 @@ fn another_mode_is_named_once_though_names_have_it_too() {
 
 #[test]
 fn in_a_cluster_only_fixed_settings_must_be_equal() {
-    let (mut member, mut other) = (greeting("a", 1), greeting("b", 1));
+    let mut member = greeting("a", 1);
+    let mut other = greeting("b", 1);
     member.member_of = summary(3, 3, true);
     let spec = &mut other.groups[0].1;
     (spec.mode, spec.replication, spec.strategy) = (Mode::Strong, 5, "rotation".into());
@@ -168,7 +171,8 @@ fn of_several_reasons_the_one_that_explains_the_others_is_reported() {
 
 fn summary(id: u64, members: u32, acknowledged: bool) -> Option<ClusterSummary> {
     let founded_at = UnixMillis(id);
-    let (generation, version) = (Generation::ZERO, Version(1));
+    let generation = Generation::ZERO;
+    let version = Version(1);
     Some(ClusterSummary {
         id: ClusterId(id),
         founded_at,
@@ -196,14 +200,16 @@ fn two_clusters_that_neither_can_drop_refuse_each_other() {
             MeetingOutcome::TheyYield => MeetingOutcome::Yield,
             same => same,
         };
-        let (a, b) = (ours.as_ref().unwrap(), theirs.as_ref().unwrap());
+        let a = ours.as_ref().unwrap();
+        let b = theirs.as_ref().unwrap();
         assert_eq!((a.meet(b), b.meet(a)), (meeting, opposite));
         let name = ClusterName::new("prod").unwrap();
         let refused = |ours, theirs| match meeting {
             MeetingOutcome::Conflict => Err(PeerRefusal::TwoClusters { name: name.clone(), ours, theirs }),
             _ => Ok(()),
         };
-        let (ids, one) = ((a.id, b.id), Greeting { member_of: ours.clone(), ..greeting("a", 1) });
+        let ids = (a.id, b.id);
+        let one = Greeting { member_of: ours.clone(), ..greeting("a", 1) };
         let other = Greeting { member_of: theirs.clone(), ..greeting("b", 1) };
         assert_eq!(one.check_peer(&other), refused(ids.0, ids.1));
         assert_eq!(other.check_peer(&one), refused(ids.1, ids.0));

@@ -86,7 +86,8 @@ pub(super) fn between(before: Option<&Assessment>, after: &Assessment) -> Vec<Ch
             .collect::<BTreeSet<_>>()
     };
     let none = Assessment::default();
-    let (was, is) = (of(before.unwrap_or(&none)), of(after));
+    let was = of(before.unwrap_or(&none));
+    let is = of(after);
     let key = |reason: &Reason| (reason.code(), reason.node().cloned());
     let without = |reasons: &[Reason], known: &BTreeSet<_>| -> Vec<Reason> {
         reasons.iter().filter(|reason| !known.contains(&key(reason))).cloned().collect()
@@ -108,7 +109,8 @@ fn node_changes(before: &Assessment, after: &Assessment) -> Vec<Change> {
         at.ok().map(|at| &after.nodes[at])
     };
     let change = |was: &NodeHealth| {
-        let (node, from) = (was.id.node.clone(), was.status);
+        let node = was.id.node.clone();
+        let from = was.status;
         match now(&node) {
             Some(is) if is.status == from => None,
             Some(is) => Some(Change::Node { node, from, to: Some(is.status), reasons: is.reasons.clone() }),

@@ -651,7 +651,9 @@ impl fmt::Display for Reason {
                 write!(f, "the disk of {node} is stalled, and too few disks are left for writes")
             }
             Self::ShortOfRoom { node, resource, is_full: true, limit, .. } => {
-                let (what, limit, advice) = (resource.name(), ByteSize(*limit), resource.advice());
+                let what = resource.name();
+                let limit = ByteSize(*limit);
+                let advice = resource.advice();
                 write!(
                     f,
                     "the {what} of {node} is full (limit {limit}), so its partitions refuse writes that need room; {advice}"
@@ -665,7 +667,9 @@ impl fmt::Display for Reason {
                 resource.advice()
             ),
             Self::ShortOfRoom { node, resource, room, limit, .. } => {
-                let (what, room, limit) = (resource.name(), ByteSize(*room), ByteSize(*limit));
+                let what = resource.name();
+                let room = ByteSize(*room);
+                let limit = ByteSize(*limit);
                 write!(
                     f,
                     "the {what} of {node} is almost full, {room} of {limit} are left for data; {}",
@@ -709,7 +713,8 @@ impl fmt::Display for Reason {
                 write!(f, "nobody took {letters} {noun}; `tumen messages dead` lists the dead letters")
             }
             Self::EntitiesUnreadable { entities, kinds } => {
-                let (noun, kinds) = (if *entities == 1 { "entity" } else { "entities" }, kinds.join(", "));
+                let noun = if *entities == 1 { "entity" } else { "entities" };
+                let kinds = kinds.join(", ");
                 write!(
                     f,
                     "{entities} {noun} ({kinds}) cannot be read; `tumen entity unreadable KIND` lists the keys"

@@ -456,7 +456,9 @@ proptest! {
     #[test]
     fn each_change_is_reported_once(looks in prop::collection::vec(looks(), 1..20)) {
         let mut scene = Scene::of(&[UP; 3]);
-        let (mut now, mut known, mut status) = (0, BTreeSet::new(), None);
+        let mut now = 0;
+        let mut known = BTreeSet::new();
+        let mut status = None;
         let key = |reason: &Reason| (reason.code(), reason.node().cloned());
         for look in looks {
             now += look.after;

@@ -62,7 +62,8 @@ fn workers_are_numbered_by_name_then_the_entities_and_later_kinds_have_no_number
 fn snapshots_and_greetings_carry_any_numbering() {
     let long = "x".repeat(NAME_LEN_MAX);
     for names in [&[][..], &["1:a", "2", "kv", &long]] {
-        let (mut snapshot, expected) = (cluster(&[&[NEW], &[NEW]]), numbering(names));
+        let mut snapshot = cluster(&[&[NEW], &[NEW]]);
+        let expected = numbering(names);
         numbering(&["former"]).record_in([&mut snapshot.members[1].info]);
         expected.record_in(snapshot.members.iter_mut().map(|member| &mut member.info));
         assert_eq!(Numbering::recorded_in(&snapshot).as_ref(), Some(&expected));
@@ -89,7 +90,8 @@ fn without_a_running_older_node_the_numbering_follows_from_its_services() {
 
 #[test]
 fn a_witness_infers_the_numbering_by_the_program_of_a_peer() {
-    let (former, mut witness) = (cluster(&[&["cache", "credits"]]), program(&["kv"], &[]));
+    let former = cluster(&[&["cache", "credits"]]);
+    let mut witness = program(&["kv"], &[]);
     assert!(matches!(witness.numbering_of(&former), Err(UnknownNumbering::Removed { .. })));
     let upgraded = cluster(&[&[], &["bonus", "cache", "credits", NEW]]);
     witness.handle_peer_up(&greeting(&upgraded, 1, &["bonus", "credits"]));
@@ -110,8 +112,8 @@ fn a_running_older_node_tells_which_of_its_workers_are_replicated() {
 
 #[test]
 fn older_nodes_that_differ_are_an_error_unless_one_is_gone_or_a_witness() {
-    let (mut snapshot, known) =
-        (cluster(&[&["credits"], &["bonus", "credits"]]), program(&["bonus", "credits"], &[]));
+    let mut snapshot = cluster(&[&["credits"], &["bonus", "credits"]]);
+    let known = program(&["bonus", "credits"], &[]);
     let why = known.numbering_of(&snapshot).unwrap_err().to_string();
     assert!(why.contains("[credits] on a and [bonus, credits] on b"), "{why}");
     snapshot.members[1].status = Status::Away;
@@ -124,7 +126,8 @@ fn older_nodes_that_differ_are_an_error_unless_one_is_gone_or_a_witness() {
 fn under_an_older_witness_as_leader_peers_or_the_disk_tell_the_numbering() {
     let mut snapshot = cluster(&[&["kv"], &["bonus", "credits", NEW], &["bonus", "credits", NEW]]);
     snapshot.members[0].info.weight = 0;
-    let (mut known, credits) = (program(&["bonus", "credits"], &[]), numbering(&["credits"]));
+    let mut known = program(&["bonus", "credits"], &[]);
+    let credits = numbering(&["credits"]);
     let mut with_disk = known.clone();
     with_disk.handle_stored(Arc::new(cluster(&[&["credits"]])));
     assert_eq!(with_disk.numbering_of(&snapshot).as_ref(), Ok(&credits));
@@ -142,7 +145,8 @@ fn a_node_never_changes_its_numbering_within_a_cluster() {
         numbering(names).record_in([&mut snapshot.members[0].info]);
         snapshot
     };
-    let (mut known, me) = (program(&[], &[]), boot("a", 1));
+    let mut known = program(&[], &[]);
+    let me = boot("a", 1);
     known.handle_stored(Arc::new(recorded(&["credits"])));
     let mut other = recorded(&["bonus"]);
     assert!(matches!(known.handle_snapshot(&other, &me), Err(UnknownNumbering::Contradicted { .. })));
@@ -153,7 +157,8 @@ fn a_node_never_changes_its_numbering_within_a_cluster() {
 
 #[test]
 fn an_older_node_with_other_replicated_workers_is_refused() {
-    let (mut snapshot, credits) = (cluster(&[&[NEW], &[], &[NEW]]), numbering(&["credits"]));
+    let mut snapshot = cluster(&[&[NEW], &[], &[NEW]]);
+    let credits = numbering(&["credits"]);
     credits.record_in([&mut snapshot.members[0].info]);
     let ours = greeting(&snapshot, 0, &["bonus", "credits"]).with_numbering(snapshot.cluster, &credits);
     let verdict = |peer: &Greeting| {
@@ -174,10 +179,11 @@ fn an_older_node_with_other_replicated_workers_is_refused() {
 
 #[test]
 fn a_later_kind_and_the_first_log_wait_until_no_older_node_is_left() {
-    let (credits, replicates) = (numbering(&["credits"]), Mark::Replicates.service());
+    let credits = numbering(&["credits"]);
+    let replicates = Mark::Replicates.service();
     let runs = |snapshot: &Snapshot, name| snapshot.kind_obstacle(&credits, &kind(name), None).is_none();
-    let (mut mixed, mut upgraded) =
-        (cluster(&[&[NEW, &replicates], &[]]), cluster(&[&[NEW, &replicates], &[NEW]]));
+    let mut mixed = cluster(&[&[NEW, &replicates], &[]]);
+    let mut upgraded = cluster(&[&[NEW, &replicates], &[NEW]]);
     assert!(runs(&mixed, "credits") && !runs(&mixed, "bonus") && runs(&upgraded, "bonus"));
     (mixed.groups[0].spec.replicated, upgraded.groups[0].spec.replicated) = (false, false);
     assert!(!mixed.gets_replicated_state() && upgraded.gets_replicated_state());

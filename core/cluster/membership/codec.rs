@@ -110,7 +110,8 @@ fn decode<T>(
 ) -> Result<T, PacketError> {
     // foca documents that its buffers are contiguous.
     let mut reader = Reader(buf.chunk());
-    let (before, value) = (reader.0.len(), read(&mut reader)?);
+    let before = reader.0.len();
+    let value = read(&mut reader)?;
     let consumed = before - reader.0.len();
     buf.advance(consumed);
     Ok(value)

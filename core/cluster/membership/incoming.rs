@@ -212,7 +212,8 @@ impl Membership {
 
     /// Another node reports another boot or revival of this very node.
     fn receive_own_state(&mut self, update: &Update<'_>) -> Result<(), PacketError> {
-        let (boot, revival) = (self.swim.identity().boot(), self.swim.identity().revival());
+        let boot = self.swim.identity().boot();
+        let revival = self.swim.identity().revival();
         if update.identity.boot > boot {
             let other = update.identity.decode()?.id().clone();
             if self.superseded_by.as_ref().is_none_or(|known| *known < other) {

@@ -189,7 +189,8 @@ impl Membership {
     }
 
     fn apply_swim_member(&mut self, now: Moment, member: &Member<Identity>, source: Source) {
-        let (identity, incarnation) = (member.id().clone(), member.incarnation());
+        let identity = member.id().clone();
+        let incarnation = member.incarnation();
         let name = identity.name().clone();
         let state = match member.state() {
             foca::State::Alive => State::Alive,
@@ -217,7 +218,8 @@ impl Membership {
         if self.sessions.get(&name).is_some_and(|session| session.boot < known.identity.boot()) {
             self.schedule_update(now, name.clone());
         }
-        let (removed, added) = (before.as_ref().map_or((0, 0), KnownNode::digest_part), known.digest_part());
+        let removed = before.as_ref().map_or((0, 0), KnownNode::digest_part);
+        let added = known.digest_part();
         self.digest.0 = self.digest.0.wrapping_sub(removed.0).wrapping_add(added.0);
         self.digest.1 = self.digest.1 - removed.1 + added.1;
         self.known_nodes.insert(name.clone(), known);

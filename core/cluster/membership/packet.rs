@@ -267,7 +267,8 @@ impl RawIdentity<'_> {
         let _len = reader.u16()?;
         let (name, boot, revival) = reader.key()?;
         let node = NodeName::new(name).map_err(|_| PacketError::Malformed("a node name"))?;
-        let (protocol, weight) = (reader.u16()?, reader.u32()?);
+        let protocol = reader.u16()?;
+        let weight = reader.u32()?;
         if weight > WEIGHT_MAX {
             return Err(PacketError::Malformed("a weight"));
         }

@@ -76,7 +76,8 @@ fn a_killed_node_is_down_everywhere_once_the_suspicion_has_run_out() {
 fn a_frozen_node_is_down_within_the_time_stated_and_back_when_it_thaws() {
     for (count, seed) in [(2, 0), (3, 1), (3, 2), (3, 3), (5, 4), (5, 5), (50, 6)] {
         let mut world = settled(seed, count);
-        let (frozen, start) = (count - 1, world.now);
+        let frozen = count - 1;
+        let start = world.now;
         world.freeze(frozen, start + ms(12_000));
         let limit = world.config.detection_max(count);
         let noticed = |world: &World| (0..count - 1).all(|at| !state(world, frozen, at).0.is_alive());
@@ -264,8 +265,10 @@ fn a_new_membership_of_the_same_boot_replaces_the_former_one() {
 fn the_older_of_two_processes_with_one_name_learns_that_it_is_superseded() {
     let newcomer = NodeBoot::new(name(1), Boot(9));
     let start = |info: NodeInfo| Membership::new(Config::default(), info, None, 3, at(0)).unwrap().0;
-    let (mut old, mut new, mut b, mut c) =
-        (start(info(1, 1)), start(info(1, 9)), start(info(2, 1)), start(info(3, 1)));
+    let mut old = start(info(1, 1));
+    let mut new = start(info(1, 9));
+    let mut b = start(info(2, 1));
+    let mut c = start(info(3, 1));
     connect(at(1), &mut old, &mut b);
     connect(at(1), &mut new, &mut c);
     connect(at(200), &mut b, &mut c);

@@ -288,7 +288,8 @@ impl World {
         if self.cuts.contains(&pair) || self.rng.below(1000) < self.loss {
             return;
         }
-        let (at, boots) = (self.arrival(from, to), (self.boot(from), self.boot(to)));
+        let at = self.arrival(from, to);
+        let boots = (self.boot(from), self.boot(to));
         self.push(at, Event::Packet { from, to, boots, packet });
     }
 

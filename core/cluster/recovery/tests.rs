@@ -11,7 +11,10 @@ use crate::partitioner::Partitioner;
 
 fn node(name: &str) -> NodeInfo {
     let id = NodeBoot::new(NodeName::new(name).unwrap(), Boot(1));
-    let (address, http, zone, services) = (format!("{name}:1"), None, None, Vec::new());
+    let address = format!("{name}:1");
+    let http = None;
+    let zone = None;
+    let services = Vec::new();
     NodeInfo { id, address, http, zone, weight: 100, services, protocol: 1 }
 }
 
@@ -73,7 +76,8 @@ fn held(index: u32, node: &str, sequence: u64, is_in_sync: bool) -> HeldReplica 
 fn the_next_generation_has_the_survivor_alone_and_goes_on_from_there() {
     let former = snapshot_with(&[&["a", "b", "c"], &["a", "b"]]);
     let mut state = ControlState::default();
-    let (key, value) = (Key::new("switch").unwrap(), Json::new("1").unwrap());
+    let key = Key::new("switch").unwrap();
+    let value = Json::new("1").unwrap();
     let write = Write {
         id: 1,
         known: ConfigVersion::ZERO,
@@ -82,7 +86,8 @@ fn the_next_generation_has_the_survivor_alone_and_goes_on_from_there() {
         value: Some(value),
     };
     Arc::make_mut(&mut state.configuration).write(&write).unwrap();
-    let (me, mine) = (node("c"), [held(0, "c", 10, true)]);
+    let me = node("c");
+    let mine = [held(0, "c", 10, true)];
     let mut next = state.recovered(&former, &me, &mine, Term(LEAP), (77, UnixMillis(8)));
     let snapshot = next.snapshot.clone().unwrap();
     snapshot.validate().unwrap();

@@ -45,7 +45,8 @@ fn the_side_that_kept_the_majority_stays_and_a_stranded_side_joins_a_serving_one
 #[test]
 fn the_first_node_of_a_stranded_side_founds_a_cluster_and_the_others_wait_for_it() {
     let lost = Some(side(1, 0, 4, true));
-    let (first, second) = (name("c"), name("d"));
+    let first = name("c");
+    let second = name("d");
     let check_repeatedly = |monitor: &mut SideMonitor, me: &NodeName, others: &[Neighbour]| {
         (0..STRANDED_AFTER_CHECKS).map(|_| monitor.check(me, false, lost.as_ref(), others)).last().unwrap()
     };
@@ -88,8 +89,8 @@ fn no_node_founds_a_cluster_while_a_neighbour_serves() {
 #[test]
 fn each_side_gets_its_own_later_generation() {
     let first = next_generation(Generation::ZERO, ClusterId(7));
-    let (second, other) =
-        (next_generation(first, ClusterId(1)), next_generation(Generation::ZERO, ClusterId(8)));
+    let second = next_generation(first, ClusterId(1));
+    let other = next_generation(Generation::ZERO, ClusterId(8));
     assert!(Generation::ZERO < first && first < second);
     assert!(first != other && other < second);
     assert!(next_generation(Generation::ZERO, ClusterId(u64::MAX)) < second, "what is drawn does not count");

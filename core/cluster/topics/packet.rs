@@ -49,8 +49,8 @@ impl<'a> Packet<'a> {
         match kind {
             0 if rest.is_empty() => Ok(Self::Begin { instance }),
             1 => {
-                let (series, number) =
-                    (u64::from_le_bytes(array(&mut rest)?), u64::from_le_bytes(array(&mut rest)?));
+                let series = u64::from_le_bytes(array(&mut rest)?);
+                let number = u64::from_le_bytes(array(&mut rest)?);
                 if number == 0 {
                     return Err(PacketError::Malformed("a number"));
                 }

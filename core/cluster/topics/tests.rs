@@ -34,7 +34,9 @@ impl Net {
     fn new(count: usize) -> Self {
         let node = |at| (id(at, 1), Topics::new(id(at, 1), 1));
         let nodes = (0..count).map(node).collect();
-        let (full, inbox, wakes) = (BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
+        let full = BTreeSet::new();
+        let inbox = BTreeMap::new();
+        let wakes = BTreeSet::new();
         let mut net = Self { nodes, full, inbox, wakes, now: Moment::ZERO };
         for a in 0..count {
             (0..count).filter(|b| a != *b).for_each(|b| net.connect_one_way(a, b));
@@ -343,7 +345,8 @@ proptest! {
                     let of = messages.iter().filter(|message| message.publisher == id(publisher, 1));
                     of.map(|message| text(message).parse().unwrap()).collect()
                 };
-                let (values, messages) = (numbers(&kept), numbers(&received));
+                let values = numbers(&kept);
+                let messages = numbers(&received);
                 prop_assert!(values.is_sorted_by(|a, b| a < b), "{values:?}");
                 prop_assert!(messages.is_sorted_by(|a, b| a < b), "{messages:?}");
                 prop_assert_eq!(values.last().copied().unwrap_or(0), *count);

@@ -146,7 +146,9 @@ impl<T> PendingRequests<T> {
     fn remove(&mut self, index: u32) -> Option<T> {
         let slot = &mut self.slots[index as usize];
         let value = slot.value.take();
-        let (previous, next, due) = (slot.previous, slot.next, slot.due);
+        let previous = slot.previous;
+        let next = slot.next;
+        let due = slot.due;
         slot.generation = slot.generation.wrapping_add(1);
         slot.next = self.free;
         self.free = index;
@@ -219,7 +221,8 @@ mod tests {
         fn every_request_leaves_once_by_reply_or_by_deadline(steps in proptest::collection::vec(step(), 1..300)) {
             let mut pending = PendingRequests::new();
             let mut model: BTreeMap<u64, (u32, Moment)> = BTreeMap::new();
-            let (mut now, mut next) = (at(3_600_000), 0_u32);
+            let mut now = at(3_600_000);
+            let mut next = 0_u32;
             for step in steps {
                 match step {
                     Step::Insert(wait) => {

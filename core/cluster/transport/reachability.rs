@@ -165,7 +165,8 @@ mod tests {
 
     #[test]
     fn refusals_name_both_sides_as_the_dialling_node_sees_them() {
-        let (shop, bar) = (ClusterName::new("shop").unwrap(), ClusterName::new("bar").unwrap());
+        let shop = ClusterName::new("shop").unwrap();
+        let bar = ClusterName::new("bar").unwrap();
         let refusal = PeerRefusal::Cluster { ours: shop, theirs: bar };
         assert!(describe_refusal(&refusal, false).contains("cluster shop and this node to bar"));
         assert!(describe_refusal(&refusal, true).contains("cluster bar and this node to shop"));

@@ -15,7 +15,8 @@ fn name(name: &str) -> NodeName {
 
 /// A member that is up, connected, and has reported its store id.
 fn up(node: &str, store_id: u64) -> MemberState {
-    let (status, store_id) = (Status::Up, Some(Life(store_id)));
+    let status = Status::Up;
+    let store_id = Some(Life(store_id));
     MemberState { name: name(node), status, zone: None, store_id, reachable: true }
 }
 

@@ -26,7 +26,8 @@ impl<'a> Parser<'a> {
     fn value(&mut self) -> Result<Value, Error> {
         let start = self.reader.input;
         let head = self.reader.head()?;
-        let (depth, mut children) = (self.reader.depth, Vec::new());
+        let depth = self.reader.depth;
+        let mut children = Vec::new();
         if self.reader.is_level(&head) {
             self.reader.enter()?;
         }

@@ -102,7 +102,8 @@ impl KeptData {
 
     /// Sets the notes of the present state. The latest source of each value counts.
     fn annotate(&self, state: &Arc<Value>, types: Rewrites) -> Result<Option<Error>, Error> {
-        let (mut places, mut carrier) = (Places::default(), Carrier::default());
+        let mut places = Places::default();
+        let mut carrier = Carrier::default();
         if !self.changes.is_empty() {
             places.add(state, 0, false);
         }

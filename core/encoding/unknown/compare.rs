@@ -23,7 +23,8 @@ pub(super) fn find_unknown(
     if stored == known {
         return Ok(None);
     }
-    let (stored, known) = (parse(stored)?, parse(known)?);
+    let stored = parse(stored)?;
+    let known = parse(known)?;
     Comparison { stored: &stored, known: &known, rewrite, trials: BTreeMap::new() }.compare(&stored, &known);
     Ok(known.seal().then_some(known))
 }
@@ -79,7 +80,9 @@ impl Comparison<'_> {
     }
 
     fn compare_fields(&mut self, stored: &Value, fields: &[Arc<Value>], known: &Value) {
-        let (mut unmatched, mut others, mut unknown) = (known.fields(), Vec::new(), Vec::new());
+        let mut unmatched = known.fields();
+        let mut others = Vec::new();
+        let mut unknown = Vec::new();
         let meaning = |comparison: &mut Self, field: &Arc<Value>| {
             let twice = || Value::new(known.form.clone(), fields.iter().chain([field]).cloned().collect());
             comparison.trial((known.shape(), field.name_hash()), stored, twice)

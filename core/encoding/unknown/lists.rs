@@ -75,13 +75,15 @@ impl<'a> Pairs<'a> {
     /// partner, although the handler may have kept it.
     pub(super) fn pair_changed(&mut self) -> bool {
         let hash = |element: &Value| Some(element.hash);
-        let (before, after) = (count_by(self.before, hash), count_by(self.after, hash));
+        let before = count_by(self.before, hash);
+        let after = count_by(self.after, hash);
         // Equal elements keep their order. If their number differs, their positions say more.
         self.pair_in_place(|one, other| one.hash == other.hash && before[&one.hash] != after[&one.hash]);
         self.pair_by(hash);
         self.pair_by(|element| Some(element.unordered));
 
-        let (before, after) = (count_by(self.before, label), count_by(self.after, label));
+        let before = count_by(self.before, label);
+        let after = count_by(self.after, label);
         self.pair_by(|element| {
             label(element).filter(|it| before.get(it) == Some(&1) && after.get(it) == Some(&1))
         });
@@ -95,7 +97,8 @@ impl<'a> Pairs<'a> {
 
     fn are_removals_certain(&self) -> bool {
         // A gap is the stretch between two paired elements.
-        let (mut added, mut gap) = (BTreeMap::<usize, Vec<&Value>>::new(), 0);
+        let mut added = BTreeMap::<usize, Vec<&Value>>::new();
+        let mut gap = 0;
         for (element, is_taken) in self.after.iter().zip(&self.is_taken) {
             if *is_taken {
                 gap += 1;

@@ -101,7 +101,9 @@ fn unknown_variants_survive_at_any_depth() {
 
 #[test]
 fn unknown_fields_follow_the_elements_of_a_list() {
-    let (tea, rye, oat) = (item("tea", 1, "a"), item("rye", 2, "b"), item("oat", 3, "c"));
+    let tea = item("tea", 1, "a");
+    let rye = item("rye", 2, "b");
+    let oat = item("oat", 3, "c");
     let stored = vec![tea.clone(), rye.clone(), oat.clone()];
     let after = |change: fn(&mut Vec<OldItem>)| changed_by(&stored, change).unwrap();
     let counted = after(|list| list.iter_mut().for_each(|item| item.count += 1));
@@ -178,8 +180,8 @@ fn types_with_flatten_tag_and_untagged_keep_unknown_data_and_follow_aliases() {
         any: Untagged,
     }
     let any = json!({ "name": "rye", "count": 1, "note": "b" });
-    let (paid, refund) =
-        (json!({ "type": "Paid", "sum": 1, "by": "ann" }), json!({ "type": "Refund", "cents": 2 }));
+    let paid = json!({ "type": "Paid", "sum": 1, "by": "ann" });
+    let refund = json!({ "type": "Refund", "cents": 2 });
     let stored = json!({ "name": "tea", "count": 1, "note": "a", "log": [paid, refund], "any": any });
     let changed: Json = changed_by(&stored, |old: &mut Old| {
         old.item.count = 2;
@@ -378,7 +380,8 @@ fn a_replica_keeps_the_unknown_data_of_its_state_and_of_later_changes() {
 #[test]
 fn a_primary_adds_unknown_data_to_a_change_that_replaces_it_or_refuses_the_change() {
     let stored = (1..=2).map(|key| (key, order(1, "first", refunded(key.into())))).collect();
-    let (mut primary, mut replica) = (Replica::new(&stored), Replica::new(&stored));
+    let mut primary = Replica::new(&stored);
+    let mut replica = Replica::new(&stored);
     for count in 2..4 {
         let mut changed = primary.0[&2].clone();
         changed.item.count = count;
@@ -432,7 +435,8 @@ fn a_change_that_replaces_a_list_or_map_keeps_the_unknown_fields_of_its_elements
     };
     // The state of a replica of the new version, and that of the old primary.
     let mut new = encode(&Carts::from([(1, cart("green")), (2, cart("black"))])).unwrap();
-    let (mut old, mut kept) = ((types.state)(&new).unwrap(), KeptData::new(new.len(), Some(&new)));
+    let mut old = (types.state)(&new).unwrap();
+    let mut kept = KeptData::new(new.len(), Some(&new));
     let mut commit = |edit: Edit<Item>| {
         let change = (types.change)(&encode(&edit).unwrap()).unwrap();
         let logged = kept.complete(&change, || Ok(old.clone()), || applied::<OldItem>(&old, &change), types);

@@ -55,7 +55,8 @@ impl Inboxes {
     pub fn push(&mut self, number: Number, letter: &Bytes) {
         let Some(Letter { to, .. }) = Letter::decode(letter) else { return };
         if !self.by_id.contains_key(to) {
-            let (id, letters): (Arc<str>, _) = (to.into(), VecDeque::new());
+            let id: Arc<str> = to.into();
+            let letters = VecDeque::new();
             self.ready.push_back(Arc::clone(&id));
             let inbox = Inbox {
                 id: Arc::clone(&id),

@@ -61,14 +61,18 @@ impl<'a> Letter<'a> {
     /// Reads a letter. `None`: it is damaged, or has a later format.
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut rest = bytes.strip_prefix(&[FORMAT])?;
-        let (message, since) =
-            (MessageId(rest.try_get_u64_le().ok()?), UnixMillis(rest.try_get_u64_le().ok()?));
+        let message = MessageId(rest.try_get_u64_le().ok()?);
+        let since = UnixMillis(rest.try_get_u64_le().ok()?);
         let mut text = || {
             let len = usize::from(rest.try_get_u16_le().ok()?);
             std::str::from_utf8(rest.split_off(..len)?).ok()
         };
-        let (to, from, name, trace, rejection, cause) =
-            (text()?, text()?, text()?, text()?, text()?, text()?);
+        let to = text()?;
+        let from = text()?;
+        let name = text()?;
+        let trace = text()?;
+        let rejection = text()?;
+        let cause = text()?;
         let has_ids = split_id(to).is_some() && (from.is_empty() || split_id(from).is_some());
         has_ids.then_some(Self { to, from, message, name, since, trace, rejection, cause, body: rest })
     }

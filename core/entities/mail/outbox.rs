@@ -71,7 +71,8 @@ impl Outbox {
 
     /// Returns the batches to send, each with its target. One without letters only asks for a receipt.
     pub fn take_batches(&mut self, now: Moment) -> Vec<(u32, Vec<(Number, Bytes)>)> {
-        let (mut batches, Self { lanes, idle, replicated }) = (Vec::new(), self);
+        let mut batches = Vec::new();
+        let Self { lanes, idle, replicated } = self;
         idle.retain(|target| {
             let Some(lane) = lanes.get_mut(target) else { return false };
             let is_due = now >= lane.wake_at;
@@ -103,7 +104,8 @@ impl Outbox {
         receipt: Option<Receipt>,
     ) -> Vec<(Tray, Number)> {
         let Some(lane) = self.lanes.get_mut(&target) else { return Vec::new() };
-        let (sent, mut confirmed) = (lane.sent.take().unwrap_or(0), Vec::new());
+        let sent = lane.sent.take().unwrap_or(0);
+        let mut confirmed = Vec::new();
         if let Some(Receipt { full }) = receipt {
             for (number, letter) in lane.letters.drain(..sent) {
                 lane.len -= letter.len();

@@ -10,7 +10,8 @@ use crate::table::collections::decode_items;
 use crate::{Moment, UnixMillis};
 
 const fn letter<'a>(to: &'a str, body: &'a [u8]) -> Letter<'a> {
-    let (message, since) = (MessageId(7), UnixMillis(5));
+    let message = MessageId(7);
+    let since = UnixMillis(5);
     Letter { to, from: "a/1", message, name: "Pay", since, trace: "", rejection: "", cause: "", body }
 }
 
@@ -38,7 +39,8 @@ fn moves_and_marks_read_back() {
     };
     let added = trays.map(|tray| (tray, Bytes::new())).into();
     let moves = Moves { added, marks: marks.clone(), ..Moves::default() };
-    let (mut found, mut mark_rows) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut mark_rows = Vec::new();
     for change in moves.changes(Number(100)) {
         let read = decode_items(&change, |id, row| match Tray::of_key(id, row.key()) {
             Some(place) => found.push(place),
@@ -78,7 +80,9 @@ fn a_lane_that_fails_or_has_a_full_receiver_delays_no_other_letter() {
 
 #[test]
 fn pauses_grow_and_end_with_their_letter() {
-    let (mut inboxes, mut now, mut pauses) = (Inboxes::default(), at(0), Vec::new());
+    let mut inboxes = Inboxes::default();
+    let mut now = at(0);
+    let mut pauses = Vec::new();
     (1..=2).for_each(|number| inboxes.push(Number(number), &letter("b/2", b"").encode()));
     for _ in 0..12 {
         assert_eq!(inboxes.take_ready().as_deref(), Some("b/2"));
@@ -97,7 +101,8 @@ fn pauses_grow_and_end_with_their_letter() {
 
 #[test]
 fn an_inbox_is_full_by_its_bytes_and_opens_again() {
-    let (mut inboxes, large) = (Inboxes::default(), letter("b/2", &vec![0; MESSAGE_LEN_MAX]).encode());
+    let mut inboxes = Inboxes::default();
+    let large = letter("b/2", &vec![0; MESSAGE_LEN_MAX]).encode();
     let fills = (0..32).map(|number| {
         inboxes.push(Number(number), &large);
         inboxes.full().get("b/2").copied()

@@ -103,7 +103,8 @@ proptest! {
                 }
                 Action::Retry => {
                     for (from, to) in std::mem::take(&mut world.awaiting_retry) {
-                        let (name, id) = (world.nodes[to].0.node.clone(), world.nodes[from].0.clone());
+                        let name = world.nodes[to].0.node.clone();
+                        let id = world.nodes[from].0.clone();
                         if let Some(batch) = world.nodes[from].1.handle_retry(NOW, &name) {
                             world.in_flight.push((from, to, id, batch));
                         }

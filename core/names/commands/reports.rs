@@ -110,7 +110,8 @@ impl StartCommands {
         number: FencingToken,
         why: &ChildStartError,
     ) -> Change {
-        let (name, reason) = (name.clone(), Reason::StartFailed(why.to_string()));
+        let name = name.clone();
+        let reason = Reason::StartFailed(why.to_string());
         let released = |reason| Change::Released { name: name.clone(), number, reason };
         match (&child.status, why) {
             (ChildStatus::Stopping { moves: false, .. }, _) => released(Reason::Normal),
@@ -139,8 +140,8 @@ impl StartCommands {
         exit: Option<Exit>,
         handed: Option<Bytes>,
     ) -> Change {
-        let (owned, moved) =
-            (name.clone(), matches!(child.status, ChildStatus::Stopping { moves: true, .. }));
+        let owned = name.clone();
+        let moved = matches!(child.status, ChildStatus::Stopping { moves: true, .. });
         if moved {
             self.failures.entry(owned.clone()).or_default().moved_from = child.status.node().cloned();
             return Change::Unassigned { name: owned, number, reason: Reason::Moved, handed };
@@ -174,7 +175,8 @@ impl StartCommands {
         why: &str,
         handed: Option<Bytes>,
     ) -> Change {
-        let (spec, name) = (&child.spec, name.clone());
+        let spec = &child.spec;
+        let name = name.clone();
         let failures: &mut FailureHistory = self.failures.entry(name.clone()).or_default();
         if failures.times.back().is_some_and(|last| now.since(*last) >= spec.window) {
             failures.consecutive = 0;

@@ -116,7 +116,8 @@ impl TestPrimary {
 
     fn report_ended(&mut self, now: Moment, exit: Exit) {
         let claim = self.claim().unwrap();
-        let (runs_on, number) = (claim.node().unwrap().clone(), claim.number);
+        let runs_on = claim.node().unwrap().clone();
+        let number = claim.number;
         let answer = NodeReport::Ended { name: name(), number, exit: Some(exit), handed: None };
         let effects = self.commands.handle_report(now, &self.directory, &runs_on, answer);
         self.perform(now, effects);

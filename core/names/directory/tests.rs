@@ -42,7 +42,8 @@ fn claim(
 #[test]
 fn a_key_is_unique_and_a_second_claim_returns_the_holder() {
     let mut directory = Directory::default();
-    let (first, second) = (holder(1, 1), holder(2, 1));
+    let first = holder(1, 1);
+    let second = holder(2, 1);
     assert_eq!(claim(&mut directory, "a", &first).unwrap().len(), 1);
     let refused = claim(&mut directory, "a", &second).unwrap_err();
     let number = FencingToken(1);
@@ -179,7 +180,8 @@ fn changes() -> impl Strategy<Value = Change> {
         (0..9_u64).prop_map(|at| Change::Clock { at: UnixMillis(at) }),
         (which(), on(), proptest::option::of(number()), any::<bool>()).prop_map(
             |(name, node, in_place_of, child)| {
-                let (value, since) = (Bytes::new(), UnixMillis(3));
+                let value = Bytes::new();
+                let since = UnixMillis(3);
                 let spec = child.then(|| spec(Restart::Permanent));
                 let brought =
                     TransferredClaim { name, holder: ActorAddress { node, actor: 5 }, value, spec, since };
@@ -195,7 +197,8 @@ proptest! {
     /// After any changes the indexes match the claims, and the serialised directory is restored completely.
     #[test]
     fn indexes_fit_and_a_directory_is_read_back_as_it_was(changes in proptest::collection::vec(changes(), 0..60)) {
-        let (mut directory, mut indexed) = (Directory::default(), Directory::default().indexed());
+        let mut directory = Directory::default();
+        let mut indexed = Directory::default().indexed();
         for change in &changes {
             let before = directory.last_number();
             prop_assert_eq!(indexed.apply(change), directory.apply(change));

@@ -96,7 +96,8 @@ impl Directory {
         match winner {
             Some(Resolution::Comes) => Ok(vec![transferred_change(transferred, Some(claim.number))]),
             None if !involves_child => {
-                let (name, number) = (transferred.name.clone(), claim.number);
+                let name = transferred.name.clone();
+                let number = claim.number;
                 let refused = Refused::AlreadyRegistered { name: name.clone(), holder: None, number };
                 Err((vec![Change::Released { name, number, reason: Reason::Conflict(None) }], refused))
             }
@@ -107,7 +108,8 @@ impl Directory {
     fn claimant(&self, claim: &Claim) -> Claimant {
         // An instance that has not started yet counts as the youngest.
         let since = if claim.holder().is_some() { claim.since } else { UnixMillis(u64::MAX) };
-        let (node, kind) = (claim.node().cloned(), claim.kind().cloned());
+        let node = claim.node().cloned();
+        let kind = claim.kind().cloned();
         Claimant { node, kind, value: claim.value.clone(), since }
     }
 
@@ -195,7 +197,8 @@ mod tests {
     }
 
     fn transferred_claim(holder: ActorAddress, spec: Option<Arc<Spec>>, since: u64) -> TransferredClaim {
-        let (name, value) = (Name::new("a").unwrap(), Bytes::from_static(b"said"));
+        let name = Name::new("a").unwrap();
+        let value = Bytes::from_static(b"said");
         TransferredClaim { name, holder, value, spec, since: UnixMillis(since) }
     }
 
@@ -222,10 +225,8 @@ mod tests {
     #[test]
     fn a_transferred_claim_gets_a_free_name_and_contests_a_held_one() {
         for spec in [None, Some(spec("cart"))] {
-            let (here, comes) = (
-                transferred_claim(holder(1, 1), spec.clone(), 5),
-                transferred_claim(holder(2, 1), spec.clone(), 3),
-            );
+            let here = transferred_claim(holder(1, 1), spec.clone(), 5);
+            let comes = transferred_claim(holder(2, 1), spec.clone(), 3);
             let mut directory = directory_with(&here);
             let Ok(TransferCheck::Contested(conflict)) = directory.validate_transfer(&comes, |_| true) else {
                 panic!("it is held")
@@ -255,8 +256,8 @@ mod tests {
 
     #[test]
     fn without_a_resolution_a_name_becomes_free_and_a_child_stays() {
-        let (here, comes) =
-            (transferred_claim(holder(1, 1), None, 5), transferred_claim(holder(2, 1), None, 3));
+        let here = transferred_claim(holder(1, 1), None, 5);
+        let comes = transferred_claim(holder(2, 1), None, 3);
         let mut directory = directory_with(&here);
         let (changes, refused) = directory.resolve_transfer(&comes, None).unwrap_err();
         assert!(matches!(refused, Refused::AlreadyRegistered { holder: None, .. }));
@@ -264,10 +265,8 @@ mod tests {
         assert!(matches!(&events[..], [DirectoryEvent::Unregistered { reason: Reason::Conflict(None), .. }]));
         assert!(directory.is_empty());
 
-        let (here, comes) = (
-            transferred_claim(holder(1, 1), Some(spec("cart")), 5),
-            transferred_claim(holder(2, 1), None, 3),
-        );
+        let here = transferred_claim(holder(1, 1), Some(spec("cart")), 5);
+        let comes = transferred_claim(holder(2, 1), None, 3);
         let (changes, _) = directory_with(&here).resolve_transfer(&comes, None).unwrap_err();
         assert!(changes.is_empty());
     }

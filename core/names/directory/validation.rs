@@ -85,7 +85,9 @@ impl Directory {
             // The holder's node is no longer a member, but the directory has not applied its removal yet.
             Some(Claim { owner: Owner::Actor(present), number, .. }) if !is_member(&present.node) => {
                 check_len(value)?;
-                let (name, number, reason) = (name.clone(), *number, Reason::NodeDown);
+                let name = name.clone();
+                let number = *number;
+                let reason = Reason::NodeDown;
                 Ok(vec![Change::Released { name, number, reason }, claimed()])
             }
             Some(claim) => Err(already_registered(name, claim)),
@@ -162,7 +164,8 @@ impl Directory {
     pub fn validate_terminate(&self, name: &Name) -> Result<Option<Change>, Refused> {
         let claim = self.get(name).ok_or_else(|| Refused::NotFound(name.clone()))?;
         let child = claim.child().ok_or_else(|| Refused::NotFound(name.clone()))?;
-        let (name, number) = (name.clone(), claim.number);
+        let name = name.clone();
+        let number = claim.number;
         Ok(match child.status {
             ChildStatus::Waiting => Some(Change::Released { name, number, reason: Reason::Normal }),
             ChildStatus::Stopping { moves: false, .. } => None,

@@ -164,7 +164,8 @@ proptest! {
     fn nothing_is_carried_out_after_a_later_one(acts in proptest::collection::vec(event(), 0..200)) {
         let mut queue = MessageQueue::<u64>::default();
         let mut holder = instance(1);
-        let (mut came, mut failed) = (0, BTreeSet::new());
+        let mut came = 0;
+        let mut failed = BTreeSet::new();
         let mut done: Vec<u64> = Vec::new();
         // Messages under way. They are carried out in the order of sending, as on one connection.
         let mut in_flight: Vec<(SendPermit, u64)> = Vec::new();

@@ -63,7 +63,8 @@ impl Digest {
         if self.root != other.root || self.fields.iter().any(differs) {
             return false;
         }
-        let (here, there) = (self.values_missing_in(other), other.values_missing_in(self));
+        let here = self.values_missing_in(other);
+        let there = other.values_missing_in(self);
         let (fewer, more) = if here.len() <= there.len() { (here, there) } else { (there, here) };
         let mut more = more.iter();
         fewer.iter().all(|hash| more.any(|other| other == hash))
@@ -93,8 +94,9 @@ impl Digest {
 
     /// Reads a digest from the beginning of `bytes` and removes it. `None`: it is truncated.
     pub fn decode(bytes: &mut impl Buf) -> Option<Self> {
-        let (root, source, len) =
-            (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?, bytes.try_get_u8().ok()?);
+        let root = bytes.try_get_u64_le().ok()?;
+        let source = bytes.try_get_u64_le().ok()?;
+        let len = bytes.try_get_u8().ok()?;
         let fields = (0..len).map(|_| Some((bytes.try_get_u32_le().ok()?, bytes.try_get_u32_le().ok()?)));
         Some(Self { root, source, fields: fields.collect::<Option<_>>()? })
     }

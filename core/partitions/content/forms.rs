@@ -21,7 +21,9 @@ impl Content {
         self.0.add_field_names(&mut names);
         let single = names.iter().map(|name| [*name, ""]);
         let pairs = names.iter().flat_map(|one| names.range(..*one).map(move |other| [*one, *other]));
-        let (mut tries, mut encoded, mut bytes) = (0, 0, Vec::new());
+        let mut tries = 0;
+        let mut encoded = 0;
+        let mut bytes = Vec::new();
         for omitted in [["", ""]].into_iter().chain(single).chain(pairs) {
             for order in 0.. {
                 let choice = Choice { omitted, order: Cell::new(order) };

@@ -10,7 +10,8 @@ fn digest(message: &impl Serialize) -> Digest {
 }
 
 fn is_same(one: &impl Serialize, other: &impl Serialize) -> bool {
-    let (one, other) = (digest(one), digest(other));
+    let one = digest(one);
+    let other = digest(other);
     assert_eq!(one.matches(&other), other.matches(&one));
     one.matches(&other)
 }

@@ -399,7 +399,8 @@ fn read_number(from: &mut Bytes) -> Result<u64, DecodeError> {
 fn long_number(from: &[u8]) -> Result<(u64, usize), DecodeError> {
     let mut number = 0;
     for at in 0..10 {
-        let (byte, shift) = (*from.get(at).ok_or(DecodeError::Short)?, 7 * at);
+        let byte = *from.get(at).ok_or(DecodeError::Short)?;
+        let shift = 7 * at;
         let bits = u64::from(byte & 0x7f);
         number |= bits << shift;
         // Each number has exactly one encoding, without lost high bits or superfluous zeros.

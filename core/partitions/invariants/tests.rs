@@ -50,8 +50,12 @@ fn two_boots_at_one_moment_are_two_primaries() {
 
 #[test]
 fn replicas_are_on_distinct_nodes_and_in_separate_zones() {
-    let (a, b, c, d) = (name("a"), name("b"), name("c"), name("d"));
-    let (east, west) = (Zone("east".into()), Zone("west".into()));
+    let a = name("a");
+    let b = name("b");
+    let c = name("c");
+    let d = name("d");
+    let east = Zone("east".into());
+    let west = Zone("west".into());
     let holders = [
         ReplicaLocation { node: &a, zone: Some(&east) },
         ReplicaLocation { node: &b, zone: Some(&east) },
@@ -123,7 +127,8 @@ fn snapshot(version: u64, epochs: &[u64], copies: &[u32]) -> Snapshot {
 #[test]
 fn versions_and_epochs_never_fall() {
     let mut checker = InvariantChecker::new();
-    let (a, b) = (name("a"), name("b"));
+    let a = name("a");
+    let b = name("b");
     checker.handle_applied(&a, &snapshot(1, &[1, 1], &[0, 1]), true);
     checker.handle_applied(&a, &snapshot(2, &[2, 1], &[0, 1]), true);
     // Another node still applies an older snapshot.

@@ -181,7 +181,8 @@ impl Scenario {
             let (Effect::Stop { partition, .. } | Effect::Start { partition, .. }) = effect else {
                 panic!("a plan asks for no release: {effect:?}");
             };
-            let (was, is) = (former.primary_of(*partition), self.snapshots[at].primary_of(*partition));
+            let was = former.primary_of(*partition);
+            let is = self.snapshots[at].primary_of(*partition);
             assert_ne!(was, is, "{effect:?}, and nothing changed");
         }
         self.newest_received = self.newest_received.max(at);

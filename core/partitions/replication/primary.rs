@@ -471,8 +471,9 @@ impl<E: Payload> Primary<E> {
         if self.opening_sequence == 0 {
             return;
         }
-        let (fence, quorum_index, heartbeat_every) =
-            (self.fence, self.quorum_index, self.config.heartbeat_every);
+        let fence = self.fence;
+        let quorum_index = self.quorum_index;
+        let heartbeat_every = self.config.heartbeat_every;
         for peer in self.peers.iter_mut().filter(|peer| peer.is_idle(now, heartbeat_every)) {
             let request = peer.append((now, fence), (&self.own.log, quorum_index), &self.record, (0, 0));
             let to = || peer.node.clone();
@@ -498,7 +499,8 @@ impl<E: Payload> Primary<E> {
 
     /// Sends a seal request to all replicas that have not sealed yet, unless one is under way.
     fn send_seal_requests(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
-        let (fence, retry_every) = (self.fence, self.config.retry_every);
+        let fence = self.fence;
+        let retry_every = self.config.retry_every;
         for peer in self.peers.iter_mut().filter(|peer| !peer.sealed) {
             if peer.retry_timer.is_none_or(|sent| now.since(sent) >= retry_every) {
                 peer.retry_timer = Some(now);

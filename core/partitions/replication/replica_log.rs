@@ -121,7 +121,8 @@ impl<E: Payload> ReplicaLog<E> {
     pub fn restore(stored: SavedReplica<E>, acks: AckPolicy, is_complete: bool, new_store_id: Life) -> Self {
         let mut log = Log::new(stored.start);
         stored.entries.into_iter().for_each(|entry| log.push(entry));
-        let (mut id, mut former_store_ids) = (stored.id, stored.former_store_ids);
+        let mut id = stored.id;
+        let mut former_store_ids = stored.former_store_ids;
         if !is_complete && acks != AckPolicy::AfterDisk {
             former_store_ids.push(std::mem::replace(&mut id.life, new_store_id));
             let surplus = former_store_ids.len().saturating_sub(FORMER_MAX);
@@ -331,8 +332,10 @@ impl<E: Payload> ReplicaLog<E> {
     }
 
     fn reply_behind(&self, prev: LogPosition) -> DeferredReply<E> {
-        let (fence, replica) = (self.sealed_fence, self.id.clone());
-        let (last, commit_position) = (self.log.last(), self.commit_position());
+        let fence = self.sealed_fence;
+        let replica = self.id.clone();
+        let last = self.log.last();
+        let commit_position = self.commit_position();
         DeferredReply {
             after: self.write_for_ack(),
             reply: Reply::Behind { fence, replica, prev, last, commit_position },
@@ -350,11 +353,13 @@ impl<E: Payload> ReplicaLog<E> {
         last: LogPosition,
         shared: LogPosition,
     ) -> DeferredReply<E> {
-        let (fence, replica) = (self.sealed_fence, self.id.clone());
+        let fence = self.sealed_fence;
+        let replica = self.id.clone();
         let prev = [last, shared, LogPosition::ZERO].into_iter().find(|prev| self.log.contains(*prev));
         let reply = match prev {
             Some(prev) => {
-                let (entries_max, bytes_max) = (config.fetch_entries_max, config.fetch_bytes_max);
+                let entries_max = config.fetch_entries_max;
+                let bytes_max = config.fetch_bytes_max;
                 let entries = self.log.batch(prev.sequence + 1, u64::MAX, entries_max, bytes_max);
                 Reply::Tail { fence, replica, prev, entries }
             }

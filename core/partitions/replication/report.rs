@@ -63,7 +63,8 @@ pub enum CopyState {
 impl<E: Payload> Primary<E> {
     /// Report about the partition, if only the nodes in `alive` can answer.
     pub fn report(&self, alive: impl Fn(&NodeName) -> bool) -> Report {
-        let (record, progress) = (self.record(), self.seal_progress());
+        let record = self.record();
+        let progress = self.seal_progress();
         let member_report = |id: &ReplicaId| {
             let is_available = id.node == self.own_replica().id().node || alive(&id.node);
             let state = match () {
@@ -76,7 +77,8 @@ impl<E: Payload> Primary<E> {
         };
         let copies: Vec<CopyReport> = record.members.iter().map(member_report).collect();
         let answered = copies.iter().filter(|copy| copy.state == CopyState::Here).count();
-        let (write_quorum, seal_quorum) = (record.write_quorum(), record.seal_quorum());
+        let write_quorum = record.write_quorum();
+        let seal_quorum = record.seal_quorum();
         let present = copies.iter().filter(|copy| alive(&copy.id.node)).count();
         let state = match self.phase() {
             Phase::Sealing if progress.is_lost(&alive) => State::Lost,

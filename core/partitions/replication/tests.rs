@@ -86,7 +86,8 @@ fn an_append_shows_its_fence_when_it_is_made() {
 fn the_removal_of_a_gone_member_is_urgent_only_without_a_write_quorum() {
     let nodes = |names: &[&str]| names.iter().copied().map(name).collect::<Vec<_>>();
     let mut three = serving(Config::default());
-    let (drop_b, drop_c) = (Change::Drop(id("b", 1)), Change::Drop(id("c", 1)));
+    let drop_b = Change::Drop(id("b", 1));
+    let drop_c = Change::Drop(id("c", 1));
     three.handle_assignment(NOW, nodes(&["a", "b", "c"]), nodes(&["c"]));
     assert!(!three.is_urgent(&drop_c), "two of three are there");
     assert!(three.is_urgent(&Change::Swap(id("c", 1), id("d", 1))), "somebody joins");
@@ -443,7 +444,8 @@ fn commit(primary: &mut Primary<Bytes>, count: usize, len: usize) -> LogPosition
 
 #[test]
 fn entries_are_repeated_only_if_their_acknowledgement_cannot_arrive() {
-    let (mut primary, later) = (serving(Config::default()), Moment::from_millis(60_000));
+    let mut primary = serving(Config::default());
+    let later = Moment::from_millis(60_000);
     primary.append(&fence(1), data()).unwrap();
     primary.take_batch(NOW, &name("b"), 8, 1 << 20).unwrap();
     primary.handle_timer_with(later, |_, awaited| awaited == Awaited::Ack { sent_by: NOW });
@@ -454,7 +456,8 @@ fn entries_are_repeated_only_if_their_acknowledgement_cannot_arrive() {
 
 #[test]
 fn a_replica_that_lacks_few_large_entries_does_not_count_yet() {
-    let (mut primary, c) = (serving(Config::default()), name("c"));
+    let mut primary = serving(Config::default());
+    let c = name("c");
     commit(&mut primary, 3, 100_000);
     assert_eq!(primary.handle_reply(NOW, sealed(id("c", 2), &[], 1, LogPosition::ZERO)), []);
     primary.take_batch(NOW, &c, 3, usize::MAX).unwrap();

@@ -66,7 +66,8 @@ fn a_key_is_located_where_its_partition_is_served() {
 
 #[test]
 fn keys_and_partitions_without_a_snapshot_or_a_primary_have_no_route() {
-    let (empty, table) = (RoutingTable::default(), RoutingTable::new(&snapshot()));
+    let empty = RoutingTable::default();
+    let table = RoutingTable::new(&snapshot());
     assert_eq!(
         (empty.version(), empty.nodes(), empty.partitions(GroupId::Users)),
         (Version::ZERO, &[][..], None)

@@ -364,7 +364,8 @@ impl SessionClient {
     /// Records a request as sent, if the session is open and its window has room.
     fn assign_number(&mut self, now: Moment, ticket: RequestTicket) -> Option<NumberedRequest> {
         debug_assert!(self.sent.back().is_none_or(|last| last.ticket < ticket), "tickets rise");
-        let (lowest, is_left) = (self.lowest(), self.is_stale(now) || self.is_held_back());
+        let lowest = self.lowest();
+        let is_left = self.is_stale(now) || self.is_held_back();
         let open =
             self.open.as_mut().filter(|open| !is_left && open.next_number - lowest < self.limits.window)?;
         let number = open.next_number;

@@ -69,7 +69,8 @@ impl KeyRow {
     }
 
     fn decode(mut value: Bytes) -> Option<Self> {
-        let (_time, fingerprint) = (value.try_get_u64_le().ok()?, Fingerprint(value.try_get_u64_le().ok()?));
+        let _time = value.try_get_u64_le().ok()?;
+        let fingerprint = Fingerprint(value.try_get_u64_le().ok()?);
         let note = if value.try_get_u8().ok()? == 0 { None } else { Some(KeyNote::decode(&mut value)?) };
         let result = if value.is_empty() {
             RecordedResult::InDoubt

@@ -102,7 +102,8 @@ mod tests {
     proptest! {
         #[test]
         fn they_are_as_in_a_sorted_map(steps in prop::collection::vec((0_u64..40, any::<bool>()), 1..200)) {
-            let (mut answers, mut map) = (RecordedResults::default(), BTreeMap::new());
+            let mut answers = RecordedResults::default();
+            let mut map = BTreeMap::new();
             for (n, (number, forget)) in (0_u64..).zip(steps) {
                 if forget {
                     let number = number / 4;

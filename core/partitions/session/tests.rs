@@ -33,7 +33,8 @@ fn record(identity: RequestIdentity, reply: &'static [u8]) -> Entry {
 
 /// State with one session, opened at position 1, and `count` recorded requests with the same reply.
 fn with_records(count: u64, reply: &'static [u8]) -> (Sessions, SessionId) {
-    let (mut sessions, session) = (Sessions::default(), SessionId(at(1)));
+    let mut sessions = Sessions::default();
+    let session = SessionId(at(1));
     sessions.apply(at(1), &Entry::OpenSession { nonce: 5 });
     (1..=count).for_each(|n| sessions.apply(at(1 + n), &record(numbered(session, n, 1), reply)));
     (sessions, session)
@@ -113,7 +114,8 @@ fn the_idle_time_starts_when_this_primary_first_checks() {
 #[test]
 fn a_key_is_forgotten_after_its_age_and_not_before() {
     let limits = SessionLimits { key_age: Duration::from_secs(160), ..SessionLimits::default() };
-    let (mut sessions, mut requests) = (Sessions::default(), OpenRequests::new(limits));
+    let mut sessions = Sessions::default();
+    let mut requests = OpenRequests::new(limits);
     let mut first_uses = BTreeMap::new();
     for second in 0..1000 {
         let now = seconds(second);
@@ -180,7 +182,8 @@ fn entries() -> impl Strategy<Value = Vec<Entry>> {
 proptest! {
     #[test]
     fn a_snapshot_in_the_middle_changes_nothing(entries in entries(), cut: prop::sample::Index) {
-        let (mut one, mut other) = (Sessions::default(), Sessions::default());
+        let mut one = Sessions::default();
+        let mut other = Sessions::default();
         let cut = cut.index(entries.len());
         for (sequence, entry) in (1..).zip(&entries) {
             one.apply(at(sequence), entry);

@@ -39,7 +39,8 @@ fn a_transfer_that_was_overtaken_often_has_its_turn() {
     queue.handle_requested(at(0), handover(1, 8, 2));
     // This transfer needs node 1 and node 2 at the same time, while others keep requesting one of them each.
     queue.handle_requested(at(1), handover(100, 1, 2));
-    let (mut left, mut right) = (handover(0, 1, 9), handover(1, 8, 2));
+    let mut left = handover(0, 1, 9);
+    let mut right = handover(1, 8, 2);
     for round in 1..=2 * OVERTAKEN_MAX {
         queue.handle_requested(at(1), handover(10 + 2 * round, 1, 9));
         queue.handle_requested(at(1), handover(11 + 2 * round, 8, 2));
@@ -160,7 +161,8 @@ proptest! {
     ) {
         let mut now = Moment::from_nanos(5);
         let mut bucket = TokenBucket::new(now, Some(rate), burst);
-        let (begin, mut sent) = (now, 0_u128);
+        let begin = now;
+        let mut sent = 0_u128;
         for (wait, wanted) in steps {
             now += Duration::from_nanos(wait);
             match bucket.take(now, wanted) {

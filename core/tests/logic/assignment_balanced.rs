@@ -70,7 +70,8 @@ fn events(kind: Kind) -> impl Strategy<Value = Event> {
     let nodes = || candidates(kind, 1..11);
     (nodes(), nodes(), any::<u16>(), any::<u16>(), 1..14_u32, 1..5_u32).prop_map(
         |(before, other, stay, change, partitions, replication)| {
-            let (mut was, mut is) = (before.clone(), before);
+            let mut was = before.clone();
+            let mut is = before;
             was.retain(|node| stay & (1 << number(node)) != 0 || number(node).is_multiple_of(3));
             for new in other {
                 match is.iter_mut().find(|node| node.name == new.name) {

@@ -265,7 +265,8 @@ fn a_leader_that_was_cut_off_waits_for_the_members_that_return_late() {
 #[test]
 fn a_restarted_node_keeps_its_replicas_and_serves_only_under_newer_epochs() {
     let mut world = cluster_of(3, 6);
-    let (before, victim) = (world.snapshot().clone(), world.boot_of(&name(2)).unwrap());
+    let before = world.snapshot().clone();
+    let victim = world.boot_of(&name(2)).unwrap();
     world.kill(&victim);
     let back = world.start(2);
     world.pass(ms(5000));
@@ -474,7 +475,8 @@ fn an_unreadable_replica_is_primary_only_if_no_other_can_be() {
             "all of them count"
         );
     }
-    let (before, unreadable) = (placements(&world), of(&world, &[1, 2, 3]));
+    let before = placements(&world);
+    let unreadable = of(&world, &[1, 2, 3]);
     world.report_unreadable(&unreadable);
     world.pass(Duration::from_secs(8));
     assert_eq!(placements(&world), before, "nobody else could read them either");

@@ -112,9 +112,12 @@ fn push_uuid(key: &mut Vec<u8>, state: &mut u64) {
         let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         x ^ (x >> 31)
     };
-    let (a, b) = (next(), next());
-    let (time, version) = ((a >> 16) & 0xffff, 0x4000 | (a & 0x0fff));
-    let (variant, node) = (0x8000 | ((b >> 48) & 0x3fff), b & 0xffff_ffff_ffff);
+    let a = next();
+    let b = next();
+    let time = (a >> 16) & 0xffff;
+    let version = 0x4000 | (a & 0x0fff);
+    let variant = 0x8000 | ((b >> 48) & 0x3fff);
+    let node = b & 0xffff_ffff_ffff;
     push(key, format_args!("{:08x}-{time:04x}-{version:04x}-{variant:04x}-{node:012x}", a >> 32));
 }
 
@@ -168,7 +171,8 @@ fn locating_a_key_allocates_nothing() {
         computed_at: UnixMillis(0),
         hash: 0,
     });
-    let (longest, too_long) = (vec![b'k'; KEY_LEN_MAX], vec![b'k'; KEY_LEN_MAX + 1]);
+    let longest = vec![b'k'; KEY_LEN_MAX];
+    let too_long = vec![b'k'; KEY_LEN_MAX + 1];
     let before = ALLOCATIONS.get();
     for key in [&b""[..], b"user:1001", &longest] {
         let located = table.locate(key).unwrap();

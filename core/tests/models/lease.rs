@@ -170,7 +170,9 @@ fn catches(mutant: Mutant, property: &str, world: World) {
     let broken = broken.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     let found = broken.discoveries();
     let checked = world.checker().spawn_bfs().join();
-    let (states, steps, depth) = (checked.unique_state_count(), checked.state_count(), checked.max_depth());
+    let states = checked.unique_state_count();
+    let steps = checked.state_count();
+    let depth = checked.max_depth();
     eprintln!(
         "{mutant:?}: {} states until caught; without the mutant: {states} states, {steps} steps, depth {depth}",
         broken.unique_state_count()

@@ -116,7 +116,9 @@ fn a_replica_refuses_fences_older_than_the_one_it_sealed() {
 fn in_strong_an_acknowledgement_waits_for_the_disk() {
     let budget = Budget { promotions: 1, crashes: 1, lapses: 1, ..NONE };
     let prelude = vec![Do(Append(0))];
-    let (candidates, crashing_nodes, slow_disks) = (vec![2], vec![1], vec![1]);
+    let candidates = vec![2];
+    let crashing_nodes = vec![1];
+    let slow_disks = vec![1];
     let world = World {
         mode: Mode::Strong,
         acks: AckPolicy::AfterDisk,
@@ -252,7 +254,8 @@ fn a_replica_may_promise_before_its_disk_write_if_a_crash_ends_its_store_id() {
 #[test]
 fn after_all_processes_are_killed_no_promise_is_broken() {
     let budget = Budget { appends: 1, promotions: 1, crashes: 1, lapses: 1, ..NONE };
-    let (slow_disks, crashing_nodes) = (vec![0, 1, 2], vec![0, 1, 2]);
+    let slow_disks = vec![0, 1, 2];
+    let crashing_nodes = vec![0, 1, 2];
     let world = World { acks: AckPolicy::BeforeDisk, slow_disks, crashing_nodes, ..three(budget) };
     let prelude =
         vec![Do(Append(0)), DeliverTo(1), Do(Kill(0)), Do(Kill(1)), Do(Kill(2)), Do(Promote(2)), Forget];
@@ -308,7 +311,9 @@ fn two(budget: Budget) -> World {
 /// Explores the whole world up to the depth.
 fn holds(what: &str, world: World) {
     let checked = explored(world, depth(), TIME_MAX);
-    let (states, steps, depth) = (checked.unique_state_count(), checked.state_count(), checked.max_depth());
+    let states = checked.unique_state_count();
+    let steps = checked.state_count();
+    let depth = checked.max_depth();
     eprintln!("{what}: {states} states, {steps} steps, depth {depth}");
     checked.assert_properties();
 }
@@ -342,7 +347,9 @@ fn catches(mutant: Mutant, properties: &[&str], world: World) {
         .join();
     let found = broken.discoveries();
     let checked = explored(world, depth(), TIME_MAX);
-    let (states, steps, depth) = (checked.unique_state_count(), checked.state_count(), checked.max_depth());
+    let states = checked.unique_state_count();
+    let steps = checked.state_count();
+    let depth = checked.max_depth();
     eprintln!(
         "{mutant:?}: {} states until caught; without the mutant: {states} states, {steps} steps, depth {depth}",
         broken.unique_state_count()

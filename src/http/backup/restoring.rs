@@ -88,7 +88,8 @@ async fn write_each<T, F>(records: Vec<T>, write: impl Fn(T) -> F) -> Result<Res
 where
     F: Future<Output = Result<(String, PresentValue, bool)>>,
 {
-    let (mut done, mut failed) = (Restored::default(), None);
+    let mut done = Restored::default();
+    let mut failed = None;
     let mut writes = stream::iter(records).map(write).buffer_unordered(CONCURRENCY);
     while let Some(written) = writes.next().await {
         match written {
@@ -133,7 +134,8 @@ async fn restore_config(
         String::from_utf8(bytes.to_vec())
             .map_err(|_| Error::rejected("keys and values of the configuration must be UTF-8 text"))
     };
-    let (key, value) = (text(&record.key.0)?, text(&record.value.0)?);
+    let key = text(&record.key.0)?;
+    let value = text(&record.value.0)?;
     if existing == Existing::Remove {
         node.write_cluster_wide(&key, ExpectedVersion::Anything, None).await?;
     }
@@ -159,7 +161,8 @@ async fn restore_meta(
     record: ValueRecord,
     existing: Existing,
 ) -> Result<(String, PresentValue, bool)> {
-    let (key, value) = (Name::new(&record.key.0)?, record.value.0);
+    let key = Name::new(&record.key.0)?;
+    let value = record.value.0;
     if existing == Existing::Remove {
         node.delete_meta(key.as_bytes()).await?;
     }

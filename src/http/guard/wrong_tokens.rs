@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn different_wrong_tokens_lock_their_network_until_the_window_ends() {
-        let (mut wrong, now) = (WrongTokens::default(), Instant::now());
+        let mut wrong = WrongTokens::default();
+        let now = Instant::now();
         let address = |text: &str| text.parse().ok();
         for guess in 0..WRONG_MAX {
             assert!(!wrong.is_locked(now, address("fd00::1")));

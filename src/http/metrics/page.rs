@@ -9,7 +9,8 @@ pub(super) struct Seconds(pub(super) u64);
 
 impl Display for Seconds {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (whole, rest) = (self.0 / 1_000_000, self.0 % 1_000_000);
+        let whole = self.0 / 1_000_000;
+        let rest = self.0 % 1_000_000;
         if rest == 0 {
             return write!(f, "{whole}");
         }

@@ -72,7 +72,8 @@ const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
 #[tokio::test]
 async fn silent_and_idle_connections_end() {
-    let (head_within, idle_within) = (Duration::from_millis(50), Duration::from_millis(200));
+    let head_within = Duration::from_millis(50);
+    let idle_within = Duration::from_millis(200);
     let server = server(Limits { head_within, idle_within, ..Limits::default() }).await;
     for (begun, within) in [(&b""[..], head_within), (b"GET / HT", head_within), (REQUEST, idle_within)] {
         let since = Instant::now();

@@ -41,7 +41,8 @@ pub(in crate::node) fn start(node: &Node, callbacks: Callbacks, stopping: &Cance
         // The callbacks also receive the events from before this call.
         let events =
             EventSource { listener: node.event_log().listen_after(0), names: Some(node.names().events()) };
-        let (handle, stopping) = (Handle::current(), stopping.clone());
+        let handle = Handle::current();
+        let stopping = stopping.clone();
         let thread = std::thread::Builder::new().name(format!("tumen-events-{number}"));
         let spawned = thread.spawn(move || call(&handle, events, callback, &stopping));
         if let Err(error) = spawned {

@@ -58,7 +58,8 @@ impl AbsentNodes {
     fn take(&mut self, now: Instant, name: &NodeName) -> Option<Rejoined> {
         let AbsentNode { since, mut primaries, mut replicas } = self.nodes.remove(name)?;
         let away = now.duration_since(since);
-        let (primaries_held, replicas_held) = (primaries.len() as u64, replicas.len() as u64);
+        let primaries_held = primaries.len() as u64;
+        let replicas_held = replicas.len() as u64;
         primaries.truncate(NAMED_MAX);
         replicas.truncate(NAMED_MAX);
         Some(Rejoined { away, primaries_held, replicas_held, primaries, replicas })
@@ -117,7 +118,8 @@ pub(super) fn differences(
 ) -> (Vec<EventKind>, Moves) {
     let mut events = Vec::new();
     let mut moves = Moves { count: 0, trigger: RebalanceTrigger::Balance, nodes: Vec::new() };
-    let (mut arrived, mut departed) = (Vec::new(), Vec::new());
+    let mut arrived = Vec::new();
+    let mut departed = Vec::new();
     for member in before.iter().flat_map(|before| &before.members) {
         if let Some(event) = member_down(member, after) {
             // Each node is reported as down only once.
@@ -199,7 +201,8 @@ fn partition_event(
     let names = |snapshot: &Snapshot, of: &Assignment| -> Vec<NodeName> {
         of.copies.iter().map(|at| snapshot.members[*at as usize].name().clone()).collect()
     };
-    let (had, has) = (names(before, was), names(after, is));
+    let had = names(before, was);
+    let has = names(after, is);
     let added: Vec<_> = has.iter().filter(|name| !had.contains(name)).cloned().collect();
     let removed: Vec<_> = had.iter().filter(|name| !has.contains(name)).cloned().collect();
     // Nodes that may serve and already held a replica provide the data for the others.
@@ -207,7 +210,8 @@ fn partition_event(
     let copies_from = had.iter().filter(holds_data).cloned().collect();
     let partition = PartitionRef::of(after, id);
     let primary = |snapshot: &Snapshot, of: &Assignment| snapshot.primary(of).map(|one| one.name().clone());
-    let (from, to) = (primary(before, was), primary(after, is));
+    let from = primary(before, was);
+    let to = primary(after, is);
     let version = after.version;
     let count = added.len() as u64;
     // The same node may become primary in a new epoch. That is a different worker.

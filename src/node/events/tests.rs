@@ -109,7 +109,8 @@ async fn a_plan_is_told_by_what_it_changed() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_cut_off_tells_once_who_is_down_and_who_is_back() {
     let first = test_snapshot(Partitioner::Hash);
-    let (mut absent, ids) = (AbsentNodes::default(), first.members.iter().map(|one| one.id().clone()));
+    let mut absent = AbsentNodes::default();
+    let ids = first.members.iter().map(|one| one.id().clone());
     let ids: Vec<_> = ids.collect();
     let contact = |cut_off, reached: &[usize]| Connectivity {
         cut_off,

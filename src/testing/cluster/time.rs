@@ -37,7 +37,8 @@ impl TestCluster {
     /// they stand still, a drain or a change of settings makes no progress, and a lost node comes no closer to its removal.
     pub async fn advance(&self, duration: Duration) {
         self.record(format_args!("advance by {duration:?}"));
-        let (end, mut stability) = (Instant::now() + duration, Stability::new());
+        let end = Instant::now() + duration;
+        let mut stability = Stability::new();
         while Instant::now() + UPKEEP_AT_END < end {
             if self.is_at_rest(stability.check(self).is_ok()) {
                 let _standstill = Standstill::begin(self);
@@ -114,9 +115,11 @@ pub(super) async fn pause_clock() {
 
 /// Searches for the longest sleep that ends with the next tick. A paused clock moves by whole ticks.
 async fn time_to_next_tick() -> Duration {
-    let (mut reaches, mut exceeds) = (Duration::ZERO, TICK + Duration::from_nanos(1));
+    let mut reaches = Duration::ZERO;
+    let mut exceeds = TICK + Duration::from_nanos(1);
     while (exceeds - reaches).as_nanos() > 1 {
-        let (tried, begun) = ((reaches + exceeds) / 2, Instant::now());
+        let tried = (reaches + exceeds) / 2;
+        let begun = Instant::now();
         sleep(tried).await;
         *(if begun.elapsed() <= TICK { &mut reaches } else { &mut exceeds }) = tried;
     }

@@ -107,7 +107,8 @@ async fn a_backup_under_load_is_restored_in_any_order_and_replaces_later_changes
 #[tokio::test]
 async fn a_backup_fails_rather_than_mixing_two_moments_of_an_entity() {
     let cluster = loaded(3).await;
-    let (primary, request) = (cluster.primary_of("large"), "GET /backup/kinds/tumen.entities/partition-0");
+    let primary = cluster.primary_of("large");
+    let request = "GET /backup/kinds/tumen.entities/partition-0";
     let response = HttpClient::at(&cluster, (primary + 1) % 3).open(request, &[], "").await;
     cluster.crash(primary).await;
     cluster.settle().await;

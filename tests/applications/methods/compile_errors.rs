@@ -18,7 +18,8 @@ fn newest_library(folder: &Path, name: &str) -> PathBuf {
 
 /// Returns the line and the whole text of each error.
 fn errors_of(file: &Path) -> Vec<(usize, String)> {
-    let (program, output) = (std::env::current_exe().unwrap(), tempfile::tempdir().unwrap());
+    let program = std::env::current_exe().unwrap();
+    let output = tempfile::tempdir().unwrap();
     let libraries = program.parent().unwrap();
     let mut rustc = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
     rustc.args(["--edition=2024", "--crate-type=lib", "--emit=metadata", "--error-format=json", "--out-dir"]);
@@ -35,7 +36,8 @@ fn errors_of(file: &Path) -> Vec<(usize, String)> {
 
 fn check(name: &str) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/applications/methods/mistakes").join(name);
-    let (source, errors) = (std::fs::read_to_string(&file).unwrap(), errors_of(&file));
+    let source = std::fs::read_to_string(&file).unwrap();
+    let errors = errors_of(&file);
     let marked = source.lines().zip(1..).filter_map(|(text, line)| Some((line, text.split_once("//~ ")?.1)));
     let marked: Vec<(usize, &str)> = marked.collect();
     assert!(!marked.is_empty());

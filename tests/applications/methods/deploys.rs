@@ -127,7 +127,8 @@ async fn deploy_methods_and_take_them_back(sends_paths: bool) -> Result<()> {
         }
     };
     let cluster = TestCluster::new(3).start(version(false)).await;
-    let (mut has_methods, mut total) = ([false; 3], 100);
+    let mut has_methods = [false; 3];
+    let mut total = 100;
     for (restarted, methods) in [(0, true), (1, true), (2, true), (0, false), (1, false), (2, false)] {
         cluster.deploy(version(methods));
         cluster.stop(restarted).await;

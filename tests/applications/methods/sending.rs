@@ -161,7 +161,8 @@ async fn rejections_come_back_and_other_errors_are_retried() -> Result<()> {
 #[tokio::test]
 async fn a_message_that_no_method_takes_back_is_a_dead_letter() -> Result<()> {
     let cluster = start().await;
-    let (node, shop) = (cluster.node(0), cluster.node(0).entity::<Shop>("shop"));
+    let node = cluster.node(0);
+    let shop = cluster.node(0).entity::<Shop>("shop");
     shop.pay().await?;
     tokio::time::sleep(SECOND).await;
     let dead = node.admin().dead_letters("", 10).await?;
@@ -177,7 +178,8 @@ async fn a_message_that_no_method_takes_back_is_a_dead_letter() -> Result<()> {
 #[tokio::test]
 async fn methods_are_sent_from_outside() -> Result<()> {
     let cluster = start().await;
-    let (ann, idempotency_key) = (cluster.node(0).entity::<Account>("ann"), IdempotencyKey::new("once").ok());
+    let ann = cluster.node(0).entity::<Account>("ann");
+    let idempotency_key = IdempotencyKey::new("once").ok();
     ann.sender().deposit(1).await?;
     ann.sender_after(5 * SECOND).deposit(10).await?;
     let keyed = ann.sender_with(Duration::ZERO, CallOptions { idempotency_key, ..CallOptions::default() });

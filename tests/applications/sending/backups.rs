@@ -12,7 +12,8 @@ async fn number(cluster: &TestCluster, request: &str, body: &str, field: &str) -
 
 /// Reads one partition after the other, slowly.
 async fn back_up(cluster: &TestCluster) -> Vec<String> {
-    let (cut, mut lines) = (number(cluster, "POST /backup/cuts", "", "cut").await, Vec::new());
+    let cut = number(cluster, "POST /backup/cuts", "", "cut").await;
+    let mut lines = Vec::new();
     for partition in 0..8 {
         let request = format!("GET /backup/kinds/tumen.entities/partition-{partition}?cut={cut}");
         lines.extend(http(cluster, 1, &request, &[], "").await.1.lines().map(String::from));
@@ -93,7 +94,8 @@ async fn delayed_failing_and_dead_messages_are_restored_as_they_were() {
 async fn a_cut_that_a_failover_has_lost_is_not_read() {
     let cluster = TestCluster::new(3).seed(5).start(|node| desks(node).partitions(1)).await;
     desk(&cluster, "ann").call(pass("ben", ["1"])).await.unwrap();
-    let (cut, primary) = (number(&cluster, "POST /backup/cuts", "", "cut").await, cluster.primary_of("ann"));
+    let cut = number(&cluster, "POST /backup/cuts", "", "cut").await;
+    let primary = cluster.primary_of("ann");
     cluster.crash(primary).await;
     let request = format!("GET /backup/kinds/tumen.entities/partition-0?cut={cut}");
     let (status, why) = http(&cluster, (primary + 1) % 3, &request, &[], "").await;

@@ -109,10 +109,12 @@ pub(super) async fn pay_during<T>(
     pause: Duration,
     work: impl Future<Output = T>,
 ) -> (T, usize) {
-    let (is_done, paid) = (Cell::new(false), Cell::new(0));
+    let is_done = Cell::new(false);
+    let paid = Cell::new(0);
     let client = async |_| {
         while !is_done.get() {
-            let (node, amount) = (cluster.node(cluster.random(3)), cluster.random(9) as u64 + 1);
+            let node = cluster.node(cluster.random(3));
+            let amount = cluster.random(9) as u64 + 1;
             let result = pay(&node, cluster.random(ACCOUNTS), cluster.random(ACCOUNTS + 1), amount).await;
             paid.set(paid.get() + usize::from(result.is_ok()));
             sleep(pause).await;

@@ -25,7 +25,8 @@ async fn fill(cluster: &TestCluster, from: &str, to: &str) -> usize {
 #[tokio::test]
 async fn a_full_receiver_refuses_its_senders_and_no_others() {
     let cluster = TestCluster::new(1).seed(1).start(|node| desks(node).partitions(1)).await;
-    let (ann, ben) = (desk(&cluster, "ann"), desk(&cluster, "ben"));
+    let ann = desk(&cluster, "ann");
+    let ben = desk(&cluster, "ben");
     ben.call(Set(true, false)).await.unwrap();
     assert_eq!(fill(&cluster, "ann", "ben").await, 10);
     assert_eq!(ben.send(Note("outside".into())).await.unwrap_err().code(), "backlog_full");
@@ -54,7 +55,9 @@ async fn messages_for_a_partition_without_a_primary_wait_up_to_a_limit() {
     let cluster = TestCluster::new(3).seed(2).disks().start(|node| desks(node).replication(1)).await;
     let key_on =
         |node| (0..).map(|nth| format!("k{nth}")).find(|key| cluster.primary_of(key) == node).unwrap();
-    let (sender, other, away) = (key_on(0), key_on(1), key_on(2));
+    let sender = key_on(0);
+    let other = key_on(1);
+    let away = key_on(2);
     cluster.freeze(2);
     sleep(5 * SECOND).await;
     assert_eq!(fill(&cluster, &sender, &away).await, 10);

@@ -131,7 +131,8 @@ async fn cost_of(cluster: &TestCluster, duration: Duration) -> Duration {
 #[tokio::test]
 async fn reminders_timers_deactivations_and_sleeps_happen_at_their_times() {
     let cluster = start(3).await;
-    let (node, begun) = (cluster.node(0), Instant::now());
+    let node = cluster.node(0);
+    let begun = Instant::now();
     let wall_clock = node.now();
     node.entity::<Bell>("a").call(Remind("first".into(), 4 * MINUTE)).await.unwrap();
     node.entity::<Bell>("b").call(Every(7 * MINUTE)).await.unwrap();
@@ -168,7 +169,8 @@ async fn a_day_is_quick_and_changes_no_role() {
         node.start_singleton::<Bell>("one", Duration::ZERO).await.unwrap();
         node.entity::<Bell>("a").call(Every(HOUR)).await.unwrap();
         let roles = || (node.current_epoch(), node.runtime().term(), node.lookup("one").unwrap());
-        let (before, _) = (roles(), EVENTS.take());
+        let before = roles();
+        let _ = EVENTS.take();
         assert!(cost_of(&cluster, DAY + SECOND).await < 2 * SECOND);
         assert_eq!(EVENTS.take().len(), 24);
         for _ in 0..100 {

@@ -42,7 +42,8 @@ async fn run(seed: u64) -> (u64, u64) {
     let client = async |number: usize| {
         let mut sum = 0;
         while !is_done.get() {
-            let (node, key) = (cluster.node(number), cluster.random(10));
+            let node = cluster.node(number);
+            let key = cluster.random(10);
             let reply = match key {
                 0 => node.call_name("one", Add(1)).await,
                 _ => node.entity::<Counter>(key.to_string()).call(Pass((key - 1).to_string())).await,

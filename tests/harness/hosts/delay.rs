@@ -21,7 +21,8 @@ pub(super) fn start(name: &str, least: Duration, jitter: Duration) {
     let mut writer = reader.try_clone().unwrap();
     let (queue, queued) = mpsc::sync_channel(PACKETS_MAX);
     thread::spawn(move || {
-        let (mut buffer, random) = (vec![0; 1 << 16], RandomState::new());
+        let mut buffer = vec![0; 1 << 16];
+        let random = RandomState::new();
         while let Ok(len) = reader.read(&mut buffer) {
             let now = Instant::now();
             let due = now + least + jitter * (random.hash_one(now) % 1000) as u32 / 1000;

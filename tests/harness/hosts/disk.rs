@@ -52,7 +52,8 @@ impl Disk {
     pub fn lose_power(&self) {
         fs::remove_dir_all(&self.data).unwrap();
         fs::rename(self.data.with_extension("content"), &self.data).unwrap();
-        let (random, id) = ("/proc/sys/kernel/random", self.data.with_extension("boot"));
+        let random = "/proc/sys/kernel/random";
+        let id = self.data.with_extension("boot");
         super::run(None, &format!("cat {random}/uuid > {id:?}; mount --bind {id:?} {random}/boot_id"));
     }
 }

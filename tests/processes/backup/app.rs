@@ -164,7 +164,8 @@ pub fn run() {
             node = node.register::<Diary>();
         }
         let node = node.child::<Billing>(|billing| billing.receives::<ShowTerms>()).start().await.unwrap();
-        let (asked, runtime) = (node.clone(), tokio::runtime::Handle::current());
+        let asked = node.clone();
+        let runtime = tokio::runtime::Handle::current();
         std::thread::spawn(move || {
             for line in std::io::stdin().lock().lines().map_while(std::result::Result::ok) {
                 let answer = runtime.block_on(answer(&asked, &line));

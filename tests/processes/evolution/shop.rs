@@ -178,7 +178,8 @@ pub fn run<I: Item>() {
         // On a loaded machine a healthy node may be silent for longer than a short lease.
         let node = node.bootstrap_expect(3).set("lease", "5s").env();
         let node = node.replicated::<Shop<I>>(|shop| shop.handles::<I::Add>()).start().await.unwrap();
-        let (asked, runtime) = (node.clone(), tokio::runtime::Handle::current());
+        let asked = node.clone();
+        let runtime = tokio::runtime::Handle::current();
         std::thread::spawn(move || {
             for line in std::io::stdin().lock().lines().map_while(std::result::Result::ok) {
                 println!("=> {}", runtime.block_on(answer::<I>(&asked, &line)));
@@ -200,7 +201,8 @@ async fn answer<I: Item>(node: &Node, line: &str) -> String {
         "add" => add::<I>(node, number(1), number(2)).await,
         "get" => add::<I>(node, number(1), 0).await,
         "fill" => {
-            let (writes, keys) = (number(1), number(2));
+            let writes = number(1);
+            let keys = number(2);
             stream::iter(0..writes)
                 .for_each_concurrent(256, |at| async move {
                     while !add::<I>(node, at % keys, 1).await.starts_with("total") {}

@@ -121,8 +121,10 @@ pub fn record(
     trouble: impl FnOnce(&mut Cluster),
 ) -> (Recorded, RequestSummary) {
     let nodes: Vec<String> = (0..cluster.len()).map(|number| cluster.node(number).http.clone()).collect();
-    let (stop, values) = (AtomicBool::new(false), AtomicU64::new(1));
-    let (mut history, mut summary) = (Recorded::new(), RequestSummary::default());
+    let stop = AtomicBool::new(false);
+    let values = AtomicU64::new(1);
+    let mut history = Recorded::new();
+    let mut summary = RequestSummary::default();
     thread::scope(|scope| {
         let clients: Vec<_> = (0..load.clients)
             .map(|number| {
@@ -131,7 +133,8 @@ pub fn record(
                 let at = if stays { load.staying.1 } else { number };
                 let mut client = client::Client::new(&nodes, at, seed, &values);
                 client.stays = stays;
-                let (stop, load) = (&stop, &load);
+                let stop = &stop;
+                let load = &load;
                 scope.spawn(move || {
                     client.run(stop, &load.keys, load.think_max_us);
                     client.into_parts()

@@ -24,7 +24,8 @@ enum Trouble {
 /// Injects faults for the given time, then waits until all nodes run and serve everything. Returns a list of the faults.
 pub fn rage(cluster: &mut Cluster, seed: u64, lasting: Duration) -> Vec<String> {
     let mut chance = Chance::new(seed);
-    let (begun, mut done) = (Instant::now(), Vec::new());
+    let begun = Instant::now();
+    let mut done = Vec::new();
     while begun.elapsed() < lasting {
         done.push(format!("{:?}: {}", begun.elapsed(), strike(cluster, &mut chance)));
     }

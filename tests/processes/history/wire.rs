@@ -63,7 +63,8 @@ impl Wire {
         };
         let lost = |why: std::io::Error| Lost::Sent(why.to_string());
         stream.get_ref().set_write_timeout(Some(within)).map_err(lost)?;
-        let (own, len) = (&self.headers, body.len());
+        let own = &self.headers;
+        let len = body.len();
         let mut bytes =
             format!("{method} {path} HTTP/1.1\r\n{own}content-length: {len}\r\n{headers}\r\n").into_bytes();
         bytes.extend_from_slice(body);
@@ -89,7 +90,8 @@ fn read(stream: &mut BufReader<TcpStream>, until: Instant) -> std::io::Result<An
     let line = read_line(stream, until)?;
     let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
     let status = status.ok_or_else(|| broken(&line))?;
-    let (mut etag, mut len) = (None, 0);
+    let mut etag = None;
+    let mut len = 0;
     loop {
         let line = read_line(stream, until)?;
         let Some((name, value)) = line.split_once(": ") else { break };

@@ -93,10 +93,12 @@ fn delay_loss_and_a_busy_processor_cause_no_failover() {
         return;
     }
     let (mut cluster, lease) = start();
-    let (seconds, loss) = (env_number("TUMEN_HOSTS_SECONDS", 15), env_number("TUMEN_HOSTS_LOSS", 1));
+    let seconds = env_number("TUMEN_HOSTS_SECONDS", 15);
+    let loss = env_number("TUMEN_HOSTS_LOSS", 1);
     cluster.hosts().delay(Duration::from_millis(1), Duration::from_millis(4));
     cluster.hosts().lose(loss as u32);
-    let (keys, before) = (writer::each_partition(&cluster), alarms(&cluster));
+    let keys = writer::each_partition(&cluster);
+    let before = alarms(&cluster);
     let (writes, after) = with_checked_history(&mut cluster, |cluster| {
         writer::write_during(cluster, &[0], keys, |cluster| {
             keep_busy(env_number("TUMEN_HOSTS_BUSY", 2), Duration::from_secs(seconds));

@@ -48,7 +48,8 @@ fn assert_running(cluster: &Cluster) {
 /// Writes until that is refused, and returns the stored keys.
 fn fill(cluster: &Cluster) -> Vec<usize> {
     in_parallel(5000, |key| {
-        let (mut refused_since, value) = (None, value(key));
+        let mut refused_since = None;
+        let value = value(key);
         wait_until("a write is stored or refused", PATIENCE, || {
             assert_running(cluster);
             let answer = cluster.http.put(&cluster.node(key % 3).http, &format!("/kv/{key}"), &value)?;
@@ -80,7 +81,8 @@ fn fills_restarts_and_resumes(mut cluster: Cluster, resource: &str, stored_min: 
         tumen.env("TUMEN_HTTP_TOKEN", &token).args([command, "--http", &cluster.node(0).http]);
         String::from_utf8(tumen.output().unwrap().stdout).unwrap()
     };
-    let (doctor, status) = (run("doctor"), run("status"));
+    let doctor = run("doctor");
+    let status = run("status");
     eprintln!("{doctor}{status}");
     assert!(
         doctor.contains(&format!("the {resource} of node-")) && status.contains(&format!("{resource} FULL"))
@@ -90,7 +92,8 @@ fn fills_restarts_and_resumes(mut cluster: Cluster, resource: &str, stored_min: 
     cluster.start_all();
     cluster.wait_until_settled();
     in_parallel(keys.len(), |at| {
-        let (node, path) = (&cluster.node(at % 3).http, format!("/kv/{}", keys[at]));
+        let node = &cluster.node(at % 3).http;
+        let path = format!("/kv/{}", keys[at]);
         wait_until("a value is read", PATIENCE, || {
             let answer = cluster.http.get(node, &path)?;
             check(answer.body == value(keys[at]), || answer.status.to_string())

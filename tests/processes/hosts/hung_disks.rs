@@ -41,7 +41,8 @@ fn hang_one(offset: usize) {
     let (mut cluster, disks) = start();
     let hung = (cluster.leader(0) + offset) % 3;
     let others = [(hung + 1) % 3, (hung + 2) % 3];
-    let (keys, name) = (writer::each_partition(&cluster), cluster.node(hung).name.clone());
+    let keys = writer::each_partition(&cluster);
+    let name = cluster.node(hung).name.clone();
     let (writes, (named, moved, after_move)) = with_checked_history(&mut cluster, |cluster| {
         let outcome = writer::write_during(cluster, &others, keys, |cluster| {
             disks[hung].hang();

@@ -75,7 +75,8 @@ impl Clients {
 
 /// Runs `act` with each number below `count`, and prints the rate.
 fn in_parallel(what: &str, count: usize, act: impl Fn(usize) + Sync) {
-    let (next, begun) = (AtomicUsize::new(0), Instant::now());
+    let next = AtomicUsize::new(0);
+    let begun = Instant::now();
     let run = || {
         let numbers = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         numbers.take_while(|number| *number < count).for_each(&act);
@@ -107,7 +108,9 @@ fn disk(cluster: &Cluster) -> Vec<u64> {
 }
 
 fn print_sizes(cluster: &Cluster, when: &str) {
-    let (now, peak, disk) = (memory(cluster, "VmRSS"), memory(cluster, "VmHWM"), disk(cluster));
+    let now = memory(cluster, "VmRSS");
+    let peak = memory(cluster, "VmHWM");
+    let disk = disk(cluster);
     eprintln!("  {when}: memory {now:?} MB, peak {peak:?} MB, disk {disk:?} MB");
 }
 
@@ -160,7 +163,8 @@ fn capped_nodes_store_ten_times_their_memory_survive_a_kill_and_add_a_node() {
     setrlimit(Resource::Data, Rlimit { current: Some(500 * MB), maximum: None }).unwrap();
     let mut cluster = Cluster::prepare(3, options());
     start(&mut cluster);
-    let (clients, count) = (Clients::of(&cluster), large_count());
+    let clients = Clients::of(&cluster);
+    let count = large_count();
     clients.fill(count, LEN);
     print_sizes(&cluster, "written");
     in_parallel("checked reads", count, |key| clients.check(key));
@@ -174,7 +178,9 @@ fn capped_nodes_store_ten_times_their_memory_survive_a_kill_and_add_a_node() {
     wait_for_copies(&cluster);
     print_sizes(&cluster, &format!("restarted in {:.1?}", begun.elapsed()));
 
-    let (is_done, added, begun) = (AtomicBool::new(false), AtomicUsize::new(0), Instant::now());
+    let is_done = AtomicBool::new(false);
+    let added = AtomicUsize::new(0);
+    let begun = Instant::now();
     let load = || {
         while !is_done.load(Ordering::Relaxed) {
             let nth = added.fetch_add(1, Ordering::Relaxed);
@@ -193,7 +199,8 @@ fn capped_nodes_store_ten_times_their_memory_survive_a_kill_and_add_a_node() {
     let added = added.into_inner();
     print_sizes(&cluster, &format!("a node joined in {:.1?} during {added} writes", begun.elapsed()));
 
-    let (token, begun) = (hosts::authorization().unwrap().replace("Bearer ", ""), Instant::now());
+    let token = hosts::authorization().unwrap().replace("Bearer ", "");
+    let begun = Instant::now();
     wait_until("all replicas are equal", Duration::from_secs(300), || {
         let mut tumen = bare();
         tumen.env("TUMEN_HTTP_TOKEN", &token).args([
@@ -245,11 +252,13 @@ fn small_keys_overwrites_and_deletions_leave_little_memory_and_disk() {
 fn failover_and_restart(count: usize) -> [Duration; 2] {
     let mut cluster = fresh_cluster();
     Clients::of(&cluster).fill(count, LEN);
-    let (mut failovers, mut restarts) = (Vec::new(), Vec::new());
+    let mut failovers = Vec::new();
+    let mut restarts = Vec::new();
     for round in 0..5 {
         wait_for_copies(&cluster);
         let victim = (cluster.leader(0) + 1 + round % 2) % 3;
-        let (key, begun) = (cluster.key_of(victim), Instant::now());
+        let key = cluster.key_of(victim);
+        let begun = Instant::now();
         cluster.kill9(victim);
         cluster.put((victim + 1) % 3, &key, "written");
         failovers.push(begun.elapsed());

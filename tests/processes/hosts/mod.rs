@@ -32,7 +32,8 @@ fn wait_until_whole(cluster: &Cluster) {
 
 fn is_whole(cluster: &Cluster, asked: usize) -> Result<(), String> {
     let shown = cluster.try_get(asked, "/health/partitions")?;
-    let (healthy, total) = (&shown["healthy_replicas"], &shown["total_replicas"]);
+    let healthy = &shown["healthy_replicas"];
+    let total = &shown["total_replicas"];
     check(healthy == total, || format!("{healthy} of {total} replicas are complete"))
 }
 

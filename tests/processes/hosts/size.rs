@@ -19,7 +19,8 @@ fn an_idle_cluster_keeps_its_snapshot_and_settles_after_a_join_and_a_crash() {
     let mut cluster = Cluster::prepare(nodes, super::options().flags(&["--partitions", "512"]));
     super::start(&mut cluster);
     std::thread::sleep(Duration::from_secs(2));
-    let (leader, version) = (cluster.leader(0), cluster.version(0));
+    let leader = cluster.leader(0);
+    let version = cluster.version(0);
     let mut costs = idle_costs(&cluster);
     assert_eq!(cluster.version(0), version, "an idle cluster changes nothing");
     eprintln!("\n  {nodes} nodes, the leader sends {}", describe(costs.remove(leader)));
@@ -30,7 +31,8 @@ fn an_idle_cluster_keeps_its_snapshot_and_settles_after_a_join_and_a_crash() {
     let begun = Instant::now();
     cluster.launch(added);
     super::wait_until_whole(&cluster);
-    let (join, begun) = (begun.elapsed(), Instant::now());
+    let join = begun.elapsed();
+    let begun = Instant::now();
     cluster.kill9(added);
     cluster.wait_until_settled();
     eprintln!("  {nodes} nodes, a join settled after {join:.2?}, a crash after {:.2?}", begun.elapsed());
@@ -43,7 +45,8 @@ fn idle_costs(cluster: &Cluster) -> Vec<[f64; 3]> {
         let traffic = cluster.hosts().traffic(number);
         [traffic.sent_packets, traffic.sent_bytes, ticks(cluster.node(number).id().unwrap())]
     };
-    let (before, begun): (Vec<_>, _) = ((0..cluster.len()).map(totals).collect(), Instant::now());
+    let before: Vec<_> = (0..cluster.len()).map(totals).collect();
+    let begun = Instant::now();
     std::thread::sleep(IDLE_FOR);
     let rates = |(number, before): (usize, [u64; 3])| {
         let after = totals(number);

@@ -105,7 +105,9 @@ fn copy_to(cluster: &mut Cluster, receiver: usize) {
 fn time_copy(cluster: &mut Cluster, receiver: usize, share: u64) -> (Option<Duration>, u64) {
     let sent =
         |cluster: &Cluster| (0..cluster.len()).map(|n| cluster.hosts().traffic(n).sent_bytes).sum::<u64>();
-    let (sent_before, before, begun) = (sent(cluster), cluster.hosts().traffic(receiver), Instant::now());
+    let sent_before = sent(cluster);
+    let before = cluster.hosts().traffic(receiver);
+    let begun = Instant::now();
     cluster.launch(receiver);
     let took = time_until(begun, Duration::from_secs(45), || {
         // Health alone may still describe the cluster without the receiver. Partitions differ a little in size.
@@ -132,7 +134,8 @@ fn probe_during<T>(
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let probes = scope.spawn(|| {
-            let (http, mut unready) = (Http::new(), Vec::new());
+            let http = Http::new();
+            let mut unready = Vec::new();
             while !stop.load(Ordering::SeqCst) {
                 for address in &addresses {
                     let ready = http.get(address, "/ready");

@@ -164,7 +164,8 @@ async fn a_configuration_as_large_as_it_may_be_survives_a_restart() {
     let value = Json::new(&format!("\"{}\"", "x".repeat(VALUE_LEN_MAX - 2))).unwrap();
     let mut refused = 0;
     for index in 1..100 {
-        let (key, value) = (Key::new(&format!("key/{index}")).unwrap(), Some(value.clone()));
+        let key = Key::new(&format!("key/{index}")).unwrap();
+        let value = Some(value.clone());
         let known = machine.state.configuration.version();
         let write = Write { id: index, known, key, expected: ExpectedVersion::Anything, value };
         let command = Arc::new(Command::Configure(write));

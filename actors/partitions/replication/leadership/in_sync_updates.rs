@@ -92,7 +92,8 @@ mod tests {
 
     fn requested(partition: u32, epoch: u64, is_urgent: bool) -> RequestedUpdate {
         let gone = ReplicaId { node: NodeName::new("gone").unwrap(), life: Life(1) };
-        let (epoch, revision) = (Epoch(epoch), Revision::ZERO);
+        let epoch = Epoch(epoch);
+        let revision = Revision::ZERO;
         let update = InSyncUpdate {
             partition: PartitionId::user(partition),
             epoch,

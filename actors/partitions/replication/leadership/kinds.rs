@@ -122,7 +122,9 @@ impl ReplicatedKinds {
         let replicated = kinds.iter().filter_map(|kind| match &kind.factory {
             WorkerFactory::Replicated(factory) => {
                 let messages = kind.messages.as_slice().into();
-                let (name, can_merge, mode) = (kind.name.clone(), kind.can_merge, kind.mode);
+                let name = kind.name.clone();
+                let can_merge = kind.can_merge;
+                let mode = kind.mode;
                 Some(ReplicatedKind { name, can_merge, factory: Arc::clone(factory), messages, mode })
             }
             WorkerFactory::Unreplicated(_) => None,

@@ -221,9 +221,11 @@ impl LocalReplica {
         config: Config,
         kinds: ReplicatedKinds,
     ) -> Self {
-        let (applied, role) = (state.applied(), Role::Secondary(Box::new(replica_log)));
+        let applied = state.applied();
+        let role = Role::Secondary(Box::new(replica_log));
         let state_error = (!state.is_numbered()).then_some(StateError::Unnumbered);
-        let (table, state) = (state.table().clone(), Arc::new(Mutex::new(state)));
+        let table = state.table().clone();
+        let state = Arc::new(Mutex::new(state));
         let inner = Inner {
             role,
             state,
@@ -662,8 +664,9 @@ impl LocalReplica {
             Role::Changing => unreachable!("seen from outside the lock"),
         };
         let is_in_sync = is_primary || inner.in_sync_store_id == Some(replica_log.id().life);
-        let (id, former, last) =
-            (replica_log.id().clone(), replica_log.former_store_ids().to_vec(), replica_log.last());
+        let id = replica_log.id().clone();
+        let former = replica_log.former_store_ids().to_vec();
+        let last = replica_log.last();
         HeldReplica {
             partition: self.partition,
             replica: id,
@@ -785,7 +788,8 @@ impl Inner {
 
     fn save_snapshot(&mut self) -> Vec<Effect<Bytes>> {
         self.apply_committed();
-        let (now, applied) = (Moment::ZERO, self.applied);
+        let now = Moment::ZERO;
+        let applied = self.applied;
         match &mut self.role {
             Role::Primary(primary) => {
                 primary.logic.handle_state_snapshot_saved(now, applied).unwrap_or_default()

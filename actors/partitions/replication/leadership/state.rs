@@ -99,8 +99,10 @@ impl State {
     }
 
     fn with_rows(kinds: ReplicatedKinds, partition: PartitionId, rows: Rows) -> Self {
-        let (table, numbering) = (Table::of(rows), kinds.numbering());
-        let (mut state_machines, mut table_parts) = (Vec::new(), Vec::new());
+        let table = Table::of(rows);
+        let numbering = kinds.numbering();
+        let mut state_machines = Vec::new();
+        let mut table_parts = Vec::new();
         for kind in kinds.iter() {
             let mut machine = (kind.factory)();
             machine.attach_to_replica(partition);
@@ -145,7 +147,8 @@ impl State {
 
     /// Reads the bytes that waited for the cluster's numbering.
     pub(crate) fn read_again(&mut self) -> Result<(), StateError> {
-        let (kinds, partition) = (self.kinds.clone(), self.partition);
+        let kinds = self.kinds.clone();
+        let partition = self.partition;
         *self = match self.unread.clone() {
             Some(image) => Self::restore(kinds, partition, image)?,
             None => Self::new(kinds, partition),
@@ -279,7 +282,8 @@ impl State {
         let mergeable = self.kinds.iter().zip(&self.state_machines).filter(|(kind, _)| kind.can_merge);
         let serialised = mergeable.filter_map(|(kind, machine)| {
             let serialise = || {
-                let (bytes, empty) = (machine.snapshot()?, (kind.factory)().snapshot()?);
+                let bytes = machine.snapshot()?;
+                let empty = (kind.factory)().snapshot()?;
                 Ok((bytes != empty).then_some(bytes))
             };
             let panicked =

@@ -213,7 +213,8 @@ impl WorkerLog {
             let why = "the session request is malformed";
             return delivery.reply(Err(CallError::Rejected(why.into())));
         };
-        let (now, mut out) = (self.replication.now(), ReplicaActions::default());
+        let now = self.replication.now();
+        let mut out = ReplicaActions::default();
         match request {
             SessionControl::Open { nonce } => {
                 let encode = |position| {
@@ -261,7 +262,8 @@ impl LockedLog<'_> {
         changes: Changes,
         record: Option<&EntityRecord>,
     ) -> Result<(), CallError> {
-        let (fence, kind) = (&self.log.fence, self.log.kind);
+        let fence = &self.log.fence;
+        let kind = self.log.kind;
         self.log.charge(&changes);
         let Some((delivery, reply)) = request else {
             return if changes.is_empty() {

@@ -44,7 +44,8 @@ impl Backlog {
 
     /// Returns whether acknowledgements have to wait for the disk.
     pub(super) fn check(&self) -> bool {
-        let (age, was_too_old) = (self.age(), self.is_too_old.load(Ordering::Relaxed));
+        let age = self.age();
+        let was_too_old = self.is_too_old.load(Ordering::Relaxed);
         let is_too_old = age >= if was_too_old { AGE_MAX / 2 } else { AGE_MAX };
         self.is_too_old.store(is_too_old, Ordering::Relaxed);
         match (was_too_old, is_too_old) {

@@ -65,7 +65,8 @@ impl Replication {
             return Ok(());
         }
         let written = disk.store.submit(batch).await;
-        let (this, disk) = (self.clone(), Arc::clone(disk));
+        let this = self.clone();
+        let disk = Arc::clone(disk);
         task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
             let result = written.done().await;
             drop(permit);

@@ -70,7 +70,8 @@ struct JournalWriter {
 
 impl Journal {
     fn new(dir: DataDir, run: Boot, writer: JournalWriter) -> Self {
-        let (machine_boot, writer) = (dir.machine_boot().unwrap_or_default(), Mutex::new(writer));
+        let machine_boot = dir.machine_boot().unwrap_or_default();
+        let writer = Mutex::new(writer);
         let (sync_lock, synced, activity) = Default::default();
         Self { dir, run, machine_boot, writer, sync_lock, synced, activity }
     }

@@ -195,7 +195,10 @@ pub(super) async fn open(
     aside: Option<PathBuf>,
 ) -> Result<LoadedReplicas, LoadFailure> {
     let is_simulated = matches!(dir, DataDir::Simulated(_));
-    let (dir, node, replicated_kinds, config) = (dir.clone(), node.clone(), kinds.clone(), config.clone());
+    let dir = dir.clone();
+    let node = node.clone();
+    let replicated_kinds = kinds.clone();
+    let config = config.clone();
     let read =
         move || Reader::open(dir, &node, budget, clock, aside)?.read(&replicated_kinds, &config, clock);
     let Contents { disk, replicas, cluster, cleanup } = if is_simulated {
@@ -505,7 +508,9 @@ impl Reader {
             .iter()
             .filter(|partition| !replicas.contains_key(*partition))
             .for_each(|partition| journal.add_deletion(*partition));
-        let (rebuilt, previous, is_whole) = (damaged.len() as u64, self.store.previous(), self.is_whole);
+        let rebuilt = damaged.len() as u64;
+        let previous = self.store.previous();
+        let is_whole = self.is_whole;
         tracing::info!(replicas = replicas.len(), rebuilt, ?previous, is_whole, "replicas loaded from disk");
         let mut disk =
             Disk::new(self.store, (journal, trimming), (self.files, self.named_files), newest, rebuilt);
@@ -536,7 +541,8 @@ impl Reader {
         replicas: &BTreeMap<PartitionId, Arc<LocalReplica>>,
         mut batch: Batch,
     ) -> Result<Journal, LoadFailure> {
-        let (run, mut writes) = (self.store.boot(), Vec::new());
+        let run = self.store.boot();
+        let mut writes = Vec::new();
         let journal = Journal::with_run_files(self.dir.clone(), run)?;
         for replica in replicas.values().filter(|_| !self.is_whole) {
             let ticket;

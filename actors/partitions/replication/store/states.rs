@@ -85,7 +85,8 @@ impl Disk {
         stored: Option<Arc<Stored>>,
     ) -> Result<StateRecord, StoreError> {
         let number = self.last_state_number.fetch_add(1, Ordering::SeqCst) + 1;
-        let (mut batch, mut chunk) = (Batch::new(), 0);
+        let mut batch = Batch::new();
+        let mut chunk = 0;
         let parts = StateParts(stored.iter().map(|stored| stored.manifest()).chain(parts).collect());
         if let Some(stored) = stored {
             self.named_files.insert(partition, number, stored);
@@ -157,7 +158,8 @@ impl Replication {
     }
 
     pub(in super::super) async fn write_state(&self, disk: &Disk, replica: &Arc<LocalReplica>) {
-        let (partition, files) = (replica.partition, Arc::clone(&disk.files));
+        let partition = replica.partition;
+        let files = Arc::clone(&disk.files);
         let first_lens = self.may_use_files(disk).then(|| self.lens_for_first_files());
         replica.begin_state_write();
         files.wait_for_disk().await;

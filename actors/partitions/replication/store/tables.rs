@@ -53,7 +53,9 @@ impl Replication {
 
     /// Requests checkpoints for as long as the node runs.
     pub(in super::super) async fn run_checkpoints(&self, disk: Arc<Disk>) {
-        let (budget, mut inherited, mut unsaved_since) = (self.shared.budget, u64::MAX, BTreeMap::new());
+        let budget = self.shared.budget;
+        let mut inherited = u64::MAX;
+        let mut unsaved_since = BTreeMap::new();
         loop {
             upkeep::timeout(ROUND_EVERY, disk.checkpoint_wake.notified()).await;
             let begun = Instant::now();
@@ -154,7 +156,8 @@ impl Replication {
                 upkeep::timeout(ROUND_EVERY, disk.merge_wake.notified()).await;
                 continue;
             };
-            let (len, begun) = (merge.len(), Instant::now());
+            let len = merge.len();
+            let begun = Instant::now();
             match disk.files.write(move || merge.run()).await {
                 Ok(()) => tracing::debug!(%partition, len, took = ?begun.elapsed(), "runs of a table merged"),
                 Err(TableError::Failed(why)) => return self.handle_disk_failed(&disk, &disk.failure_of(why)),
@@ -185,7 +188,8 @@ impl Replication {
         };
         let mut tables: Vec<_> = self.replicas().into_iter().filter_map(with_files).collect();
         tables.sort_by_key(|(sizes, ..)| std::cmp::Reverse(sizes.runs));
-        let (is_short, now) = (self.is_disk_short(), upkeep::now());
+        let is_short = self.is_disk_short();
+        let now = upkeep::now();
         if is_short && len_max <= SMALL_MERGE_LEN && self.room_for_files() < 2 * SMALL_MERGE_LEN {
             // Two merges at once could take the journal's room.
             return None;

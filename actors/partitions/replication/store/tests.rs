@@ -75,8 +75,9 @@ impl World {
         let kinds =
             ReplicatedKindsByGroup::new(&KindsByGroup { users: none(), names: none() }, cluster_kinds);
         let empty = |index| (PartitionId::user(index), Promises { versions: vec![None], journaled: 0 });
-        let (medium, clock, model) =
-            (SimulatedDisk::default(), Clock::simulated(), (0..PARTITIONS).map(empty).collect());
+        let medium = SimulatedDisk::default();
+        let clock = Clock::simulated();
+        let model = (0..PARTITIONS).map(empty).collect();
         Self {
             medium,
             kinds,
@@ -158,11 +159,11 @@ impl World {
 
     fn replica(&mut self, partition: PartitionId) -> Arc<LocalReplica> {
         if !self.replicas.contains_key(&partition) {
-            let (id, mode) =
-                (ReplicaId { node: name(), life: Life(clock::random_u64()) }, mode_of(partition));
+            let id = ReplicaId { node: name(), life: Life(clock::random_u64()) };
+            let mode = mode_of(partition);
             self.store_ids.push(id.life);
-            let (config, kinds) =
-                (Config { mode, ..Config::default() }, self.kinds.of(partition.group).clone());
+            let config = Config { mode, ..Config::default() };
+            let kinds = self.kinds.of(partition.group).clone();
             self.replicas
                 .insert(partition, Arc::new(LocalReplica::new(partition, id, acks_of(mode), config, kinds)));
             self.record_change(partition);
@@ -179,8 +180,10 @@ impl World {
         let prev = log.entry(after).map_or(log.start(), |entry| LogPosition::new(entry.epoch, after));
         let entry =
             |_| Entry { epoch, body: Body::Data(vec![random(256) as u8; 1 + random(300) as usize].into()) };
-        let (fence, store_id) = (Fence { epoch, ..*log.sealed_fence() }, log.id().life);
-        let (entries, commit_index) = ((0..random(4)).map(entry).collect(), after + random(2));
+        let fence = Fence { epoch, ..*log.sealed_fence() };
+        let store_id = log.id().life;
+        let entries = (0..random(4)).map(entry).collect();
+        let commit_index = after + random(2);
         let request = Request::Append {
             fence,
             store_id,
@@ -201,13 +204,15 @@ impl World {
     /// Writes the state at the commit index, or installs one from beyond the log.
     async fn write_state(&mut self, partition: PartitionId) -> Result<(), StoreError> {
         let replica = self.replica(partition);
-        let (log, out) = (replica.log(), &mut ReplicaActions::default());
+        let log = replica.log();
+        let out = &mut ReplicaActions::default();
         let bytes = Bytes::from(vec![7; 1 + random(1000) as usize]);
         let record = self.disk().write_state(partition, bytes.clone().into(), None).await?;
         if random(2) == 0 || log.sealed_fence().epoch == Epoch::ZERO {
             replica.handle_state_written(Moment::ZERO, log.commit_position(), record, out);
         } else {
-            let (fence, store_id) = (*log.sealed_fence(), log.id().life);
+            let fence = *log.sealed_fence();
+            let store_id = log.id().life;
             let position = LogPosition::new(fence.epoch, log.last().sequence + 1 + random(3));
             let header = StateSnapshotHeader { fence, store_id, in_sync_store_id: Some(store_id), position };
             replica.handle_state_snapshot(Moment::ZERO, header, bytes.into(), Some(record), out).unwrap();
@@ -236,7 +241,8 @@ impl World {
         match random(40) {
             0..20 => self.append(partition),
             20..28 => {
-                let (replica, journal) = (self.replica(partition), &self.disk().journal);
+                let replica = self.replica(partition);
+                let journal = &self.disk().journal;
                 journal.write_changes([&replica]).map_err(|error| journal.error(&error))?;
                 if replica.log().acks() == AckPolicy::BeforeDisk {
                     let promises = self.model.get_mut(&partition).unwrap();
@@ -279,7 +285,8 @@ impl World {
 /// `TUMEN_JOURNAL_SEEDS` sets the number of seeds.
 #[tokio::test(start_paused = true)]
 async fn kills_and_power_cuts_before_during_and_after_the_migration_break_no_promise() {
-    let (mut migrations_interrupted, mut freed) = (0, 0);
+    let mut migrations_interrupted = 0;
+    let mut freed = 0;
     for seed in 0..std::env::var("TUMEN_JOURNAL_SEEDS").map_or(90, |seeds| seeds.parse().unwrap()) {
         let mut world = World::new(seed);
         for run in 0..20 {
@@ -308,7 +315,8 @@ async fn kills_and_power_cuts_before_during_and_after_the_migration_break_no_pro
 #[tokio::test(start_paused = true)]
 async fn a_damaged_or_missing_segment_never_shows_an_older_replica_under_a_store_id_that_counts() {
     let mut remnants = 0;
-    let (mut lost, mut kept) = (0, 0);
+    let mut lost = 0;
+    let mut kept = 0;
     for seed in 0..150 {
         let mut world = World::filled(seed, 150).await;
         if seed % 4 > 1 {
@@ -317,8 +325,10 @@ async fn a_damaged_or_missing_segment_never_shows_an_older_replica_under_a_store
         }
         let lens: Vec<_> = world.disk().journal.segment_lens().into_iter().collect();
         world.medium.kill();
-        let (dir, (number, len)) = (world.dir(), lens[random(lens.len() as u64) as usize]);
-        let (file, at) = (segments::file_name(number), random(len) as usize);
+        let dir = world.dir();
+        let (number, len) = lens[random(lens.len() as u64) as usize];
+        let file = segments::file_name(number);
+        let at = random(len) as usize;
         let mut bytes = dir.read(&file).unwrap();
         match seed % 4 {
             0 => bytes[at] ^= 1 << random(8),
@@ -425,7 +435,8 @@ async fn a_failed_fsync_counts_as_a_power_cut_at_the_next_start_only() {
 async fn idle_replicas_keep_no_old_segments_and_the_store_has_only_the_named_states() {
     let world = World::filled(1, 4000).await;
     world.trim().await.unwrap();
-    let (disk, lens) = (world.disk(), world.disk().journal.segment_lens());
+    let disk = world.disk();
+    let lens = world.disk().journal.segment_lens();
     let logs: u64 = world.replicas.values().map(|replica| replica.disk_usage().log_len).sum();
     let earlier: u64 = lens.values().rev().skip(2).sum();
     assert!(lens.keys().all(|number| *number > 20) && earlier <= LIMITS.spare_len + 2 * logs, "{lens:?}");

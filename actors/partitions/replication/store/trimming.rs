@@ -86,7 +86,8 @@ impl Disk {
         let Some(file) = self.journal.run(|journal| journal.prepare_segment(1)).await? else {
             return Ok(false);
         };
-        let (salt, machine_boot) = (clock::random_u64(), self.journal.machine_boot.clone());
+        let salt = clock::random_u64();
+        let machine_boot = self.journal.machine_boot.clone();
         let manifest = Manifest { salt, first: 1, last: 1, records: 0, machine_boot, is_migrating: true };
         self.store.write(self.store.put_segments_format(manifest.put(Batch::new()))).await?;
         self.journal.continue_in(&manifest, file).map_err(|error| self.journal.error(&error))?;
@@ -150,7 +151,8 @@ impl Disk {
         }
         self.store.write(next.put(batch)).await?;
         stale.into_iter().for_each(|(partition, numbers)| self.named_files.release(partition, numbers));
-        let (former, first) = (std::mem::replace(stored, next), stored.first);
+        let former = std::mem::replace(stored, next);
+        let first = stored.first;
         if let Some(file) = file {
             self.journal.continue_in(stored, file).map_err(|error| self.journal.error(&error))?;
         }

@@ -154,7 +154,8 @@ fn unpack_now(bytes: &[u8], len: usize) -> Result<Bytes, String> {
 }
 
 fn decompress_frame(bytes: &[u8], len_max: usize) -> io::Result<Vec<u8>> {
-    let (mut decoder, mut state) = (FrameDecoder::new(bytes), Vec::with_capacity(len_max));
+    let mut decoder = FrameDecoder::new(bytes);
+    let mut state = Vec::with_capacity(len_max);
     while let block @ [_, ..] = decoder.fill_buf()? {
         let block_len = block.len();
         if block_len > len_max - state.len() {

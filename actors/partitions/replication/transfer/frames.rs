@@ -75,7 +75,8 @@ pub(super) fn take_requests(mut frame: Bytes) -> Result<Vec<Request<Bytes>>, Mal
 fn take_request(frame: &mut Bytes) -> Result<Request<Bytes>, MalformedMessage> {
     match frame.try_get_u8()? {
         APPEND => {
-            let (fence, to) = (take_fence(frame)?, Life(frame.try_get_u64_le()?));
+            let fence = take_fence(frame)?;
+            let to = Life(frame.try_get_u64_le()?);
             let counts = match (frame.try_get_u8()?, frame.try_get_u64_le()?) {
                 (0, 0) => None,
                 (1, store_id) => Some(Life(store_id)),
@@ -157,7 +158,8 @@ fn put_fence(into: &mut BytesMut, Fence { generation, epoch, partition }: &Fence
 }
 
 fn take_fence(frame: &mut Bytes) -> Result<Fence, MalformedMessage> {
-    let (generation, epoch) = (Generation(frame.try_get_u64_le()?), Epoch(frame.try_get_u64_le()?));
+    let generation = Generation(frame.try_get_u64_le()?);
+    let epoch = Epoch(frame.try_get_u64_le()?);
     let group = match frame.try_get_u8()? {
         0 => GroupId::Users,
         1 => GroupId::Names,

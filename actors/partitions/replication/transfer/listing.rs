@@ -22,7 +22,8 @@ impl Replication {
         let mut transfers = self.shared.transfers.list(now);
         for replica in self.replicas() {
             for backlog in replica.backlogs().into_iter().filter(|backlog| self.is_connected(&backlog.node)) {
-                let (partition, from) = (replica.partition, self.shared.me.clone());
+                let partition = replica.partition;
+                let from = self.shared.me.clone();
                 transfers.push(Shown {
                     handover: Handover { partition, from, to: backlog.node },
                     waits: false,

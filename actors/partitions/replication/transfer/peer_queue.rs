@@ -224,8 +224,10 @@ impl Replication {
     ) {
         let now = self.now();
         let burst = queue.with(|state| *state.burst(now));
-        let (mut len, mut backlog_len) = (0, 0);
-        let (mut sent, mut parked) = (Vec::with_capacity(ready.len()), Vec::new());
+        let mut len = 0;
+        let mut backlog_len = 0;
+        let mut sent = Vec::with_capacity(ready.len());
+        let mut parked = Vec::new();
         requests.reserve(ready.len());
         for replica in ready {
             if len >= FRAME_LEN_MAX {
@@ -279,7 +281,8 @@ impl Replication {
             self.shared.transfers.meters().handle_sent(now, &queue.node, len as u64);
         }
         let Some(mut window) = spent else { return };
-        let (this, queue) = (self.clone(), Arc::clone(queue));
+        let this = self.clone();
+        let queue = Arc::clone(queue);
         task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
             this.finish_burst(&queue.node, &mut window).await;
             queue.begin_burst(this.now(), window);
@@ -303,7 +306,8 @@ impl Replication {
         let encode = |buffer: &mut BytesMut| {
             requests.iter().for_each(|request| frames::put_request(buffer, request));
         };
-        let (this, answered) = (self.clone(), Arc::clone(queue));
+        let this = self.clone();
+        let answered = Arc::clone(queue);
         self.shared.transport.request(&queue.node, Service::Replication, within, encode, move |answer| {
             drop(permit);
             // An answer may lead to the next fetch.

@@ -54,7 +54,9 @@ impl Source<'_> {
     /// Takes the next block, and returns its kind and its bytes after decompression.
     async fn take_block(&mut self, incoming: &mut IncomingTransfer<'_>) -> Result<(u8, Bytes), String> {
         let mut header = self.take(BLOCK_HEADER_LEN, drop).await?;
-        let (kind, len, uncompressed_len) = (header.get_u8(), header.get_u32_le(), header.get_u32_le());
+        let kind = header.get_u8();
+        let len = header.get_u32_le();
+        let uncompressed_len = header.get_u32_le();
         let len_max = if kind == STATE { STATE_LEN_MAX } else { FRAME_LEN_MAX };
         if ![ROWS, STATE].contains(&kind) || len.max(uncompressed_len) as usize > len_max {
             return Err("one of its blocks is malformed".to_owned());
@@ -87,7 +89,8 @@ impl Replication {
         if !self.shared.replicas.is_of_this_side(&header.fence) {
             return Err("it belongs to another side of the cluster".to_owned());
         }
-        let (partition, from) = (header.fence.partition, stream.from().node.clone());
+        let partition = header.fence.partition;
+        let from = stream.from().node.clone();
         let handover = Handover { partition, from, to: self.shared.me.clone() };
         let mut incoming = IncomingTransfer::begin(self, handover, len);
         let mut source = Source { stream: &mut stream, chunk: Bytes::new() };
@@ -202,7 +205,8 @@ impl Replication {
             None => None,
         };
         let replica = self.shared.replicas.get_or_create(partition);
-        let (now, moved_replica) = (self.now(), Arc::clone(&replica));
+        let now = self.now();
+        let moved_replica = Arc::clone(&replica);
         // Decoding a large state takes long.
         let installing = task::spawn_blocking(move || {
             let mut out = ReplicaActions::default();

@@ -63,7 +63,8 @@ impl Replication {
     ) -> Sent {
         purpose.check_needed(replica, &header.fence, &handover.to)?;
         let window = BurstWindow::default();
-        let (burst_left, started_at) = (window.burst_len(), None);
+        let burst_left = window.burst_len();
+        let started_at = None;
         let mut sender = Sender {
             replication: self,
             replica,
@@ -103,7 +104,9 @@ impl Replication {
 
 impl Sender<'_> {
     async fn send_state(&mut self) -> Sent {
-        let (this, fence, to) = (self.replication, self.header.fence, &self.handover.to);
+        let this = self.replication;
+        let fence = self.header.fence;
+        let to = &self.handover.to;
         let snapshot = this.shared.newest_snapshot.load_full().filter(|snapshot| snapshot.has_tables());
         let receiver = snapshot.as_ref().and_then(|snapshot| snapshot.member(to.as_str()));
         let has_streams = receiver.is_some_and(|member| member.info.has(Feature::TableFiles));
@@ -175,7 +178,8 @@ impl Sender<'_> {
 
     async fn send_stream(&mut self, leaving: &Leaving, after: Option<Vec<u8>>) -> Sent {
         let Leaving { id, position, since, parts, rows, .. } = leaving;
-        let (partition, to) = (self.handover.partition, &self.handover.to);
+        let partition = self.handover.partition;
+        let to = &self.handover.to;
         tracing::debug!(%partition, %to, %position, ?since, resumes = after.is_some(), "sending a table as a stream");
         let len = rows.stream_len(*since) + parts.len() as u64;
         let snapshot = StateSnapshotHeader { position: *position, ..self.header };
@@ -207,7 +211,8 @@ impl Sender<'_> {
     }
 
     async fn open(&mut self, header: Bytes, len: u64) -> Result<BulkSink, TransferError> {
-        let (shared, to) = (&self.replication.shared, &self.handover.to);
+        let shared = &self.replication.shared;
+        let to = &self.handover.to;
         let sink = shared.transport.open_bulk(to, Service::Handover, header).await?;
         self.len = len;
         shared.transfers.handle_send_progress(self.handover, 0, len);
@@ -222,7 +227,8 @@ impl Sender<'_> {
         mut progress: usize,
         mut bytes: Bytes,
     ) -> Result<(), TransferError> {
-        let (this, to) = (self.replication, &self.handover.to);
+        let this = self.replication;
+        let to = &self.handover.to;
         while !bytes.is_empty() {
             if self.burst_left == 0 {
                 this.finish_burst(to, &mut self.window).await;

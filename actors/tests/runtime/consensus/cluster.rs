@@ -321,7 +321,9 @@ async fn a_change_of_voters_that_was_left_in_the_middle_is_finished() {
     let leader = world.handle("n1");
     let next = world.voters_of(&["n1", "n4", "n5"]);
     let change = {
-        let (leader, next, soon) = (leader.clone(), next.clone(), world.deadline());
+        let leader = leader.clone();
+        let next = next.clone();
+        let soon = world.deadline();
         tokio::spawn(async move { leader.set_voters(&next, soon).await })
     };
     // The leader stops as soon as its log has the joint configuration.

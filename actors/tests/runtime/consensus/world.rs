@@ -60,7 +60,9 @@ impl RaftPort for Port {
         if state.cut.contains(&(self.from.clone(), to.clone())) {
             return Ok(());
         }
-        let (from, to, net) = (self.from.clone(), to.clone(), Arc::clone(&self.net));
+        let from = self.from.clone();
+        let to = to.clone();
+        let net = Arc::clone(&self.net);
         let delay = state.delay;
         tokio::spawn(async move {
             // A timer of the real clock would take at least a millisecond.
@@ -230,7 +232,8 @@ impl World {
 
     fn describe_nodes(&self) -> Vec<String> {
         let describe = |(name, node): (&String, &Node)| {
-            let (led, metrics) = (node.handle.leadership(), node.handle.metrics());
+            let led = node.handle.leadership();
+            let metrics = node.handle.metrics();
             format!("{name}: {:?} {:?}", led.borrow().clone(), metrics.borrow().clone())
         };
         self.nodes.iter().map(describe).collect()
@@ -280,7 +283,9 @@ pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 fn spec() -> GroupSpec {
-    let (strategy, mode, partitioner) = ("balanced".to_owned(), Mode::Async, Partitioner::Hash);
+    let strategy = "balanced".to_owned();
+    let mode = Mode::Async;
+    let partitioner = Partitioner::Hash;
     GroupSpec { partitions: 4, replication: 1, strategy, mode, partitioner, replicated: false }
 }
 

@@ -188,7 +188,9 @@ impl TestNode {
             }
             // Runs in the background. The answer is added to the log.
             ["copy", "held", to, chunks] => {
-                let (transport, to, log) = (self.transport.clone(), to.to_owned(), Arc::clone(&self.log));
+                let transport = self.transport.clone();
+                let to = to.to_owned();
+                let log = Arc::clone(&self.log);
                 let chunks = chunks.parse().expect("a number");
                 tokio::spawn(async move {
                     let answer = copy(&transport, &to, "a held copy", chunks).await;
@@ -232,7 +234,8 @@ impl TestNode {
     /// Sends on both lanes until each of them refuses a message. Returns the number of bytes that were accepted.
     fn flood(&self, to: &NodeName, len: usize) -> String {
         let body = vec![7_u8; len];
-        let (mut casts, mut requests) = (0, 0);
+        let mut casts = 0;
+        let mut requests = 0;
         while self.transport.cast(to, Channel::Topic, &body).is_ok() {
             casts += 1;
         }

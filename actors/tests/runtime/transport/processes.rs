@@ -60,7 +60,8 @@ impl Lab for Processes {
             .stdout(Stdio::piped())
             .spawn()
             .expect("it starts");
-        let (input, output) = (child.stdin.take().expect("piped"), child.stdout.take().expect("piped"));
+        let input = child.stdin.take().expect("piped");
+        let output = child.stdout.take().expect("piped");
         let process = Process { child, input, output: BufReader::new(output) };
         if let Some(mut former) = self.nodes.insert(label.to_owned(), process) {
             former.end();

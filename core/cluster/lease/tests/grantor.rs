@@ -79,7 +79,8 @@ fn only_members_are_leased_and_only_their_boots() {
 #[test]
 fn a_node_with_an_expired_lease_waits_until_the_snapshot_is_committed_and_applied() {
     let mut grantor = leading_grantor();
-    let (before, after) = (snapshot(1, [1, 1], "b", 1), snapshot(2, [1, 1], "a", 2));
+    let before = snapshot(1, [1, 1], "b", 1);
+    let after = snapshot(2, [1, 1], "a", 2);
     decide(&mut grantor, at(0), &request(boot("b", 1), 1), &before);
     let held = ProposalError::Partition { holder: boot("b", 1), partition: PARTITION, epoch: Epoch(1) };
     assert_eq!(grantor.approve_proposal(at(1649), &before, &after), Err(held));
@@ -102,7 +103,8 @@ fn a_node_with_an_expired_lease_waits_until_the_snapshot_is_committed_and_applie
 #[test]
 fn a_failed_proposal_lets_nodes_with_expired_leases_renew_them() {
     let mut grantor = leading_grantor();
-    let (before, after) = (snapshot(1, [1, 1], "b", 1), snapshot(2, [1, 1], "a", 2));
+    let before = snapshot(1, [1, 1], "b", 1);
+    let after = snapshot(2, [1, 1], "a", 2);
     let first = grantor.approve_proposal(at(1650), &before, &after).unwrap();
     let second = grantor.approve_proposal(at(1651), &before, &after).unwrap();
     grantor.handle_quorum_ack(Term(1), at(1660));
@@ -196,7 +198,8 @@ fn a_returned_lease_or_a_proven_crash_ends_the_lease() {
 #[test]
 fn a_live_node_that_counted_as_crashed_gets_a_lease_once_it_applied_the_snapshot_that_deposed_it() {
     let mut grantor = leading_grantor();
-    let (current, deposed) = (snapshot(1, [1, 1], "b", 1), snapshot(2, [1, 1], "a", 2));
+    let current = snapshot(1, [1, 1], "b", 1);
+    let deposed = snapshot(2, [1, 1], "a", 2);
     let from_b = |applied_snapshot| request(boot("b", 1), applied_snapshot);
     decide(&mut grantor, at(0), &from_b(1), &current);
     grantor.handle_crash_proof(boot("b", 1));
@@ -222,7 +225,8 @@ fn a_leader_knows_when_the_next_lease_ends() {
 #[test]
 fn no_new_epoch_is_allowed_before_a_leader_is_ready() {
     let mut grantor = Grantor::new(Config::default());
-    let (before, after) = (snapshot(1, [1, 1], "b", 1), snapshot(2, [1, 1], "a", 2));
+    let before = snapshot(1, [1, 1], "b", 1);
+    let after = snapshot(2, [1, 1], "a", 2);
     grantor.handle_elected(at(0), Term(3));
     assert!(!grantor.allows_new_epoch(at(90_000), &boot("b", 1), PARTITION, Epoch(1)));
     let founding = Snapshot { members: vec![], groups: vec![], ..snapshot(0, [1, 1], "", 0) };

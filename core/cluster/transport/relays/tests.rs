@@ -13,7 +13,8 @@ fn name(text: &str) -> NodeName {
 fn greeting(node: &NodeName) -> Greeting {
     let services =
         if node.as_str().starts_with("old") { Vec::new() } else { vec![Feature::Relays.service()] };
-    let (id, address) = (NodeBoot::new(node.clone(), Boot(1)), format!("{node}:1"));
+    let id = NodeBoot::new(node.clone(), Boot(1));
+    let address = format!("{node}:1");
     Greeting {
         protocol: 1,
         cluster: ClusterName::new(if node.as_str() == "z" { "other" } else { "shop" }).unwrap(),
@@ -64,7 +65,8 @@ impl World {
             match effect {
                 Effect::Send { to, frame } => {
                     assert!(self.nodes[&at].relay_for(&to).is_some(), "{at} sends {frame:?} to {to}");
-                    let (from, ours) = (greeting(&at).info.id, frame.needs_greeting().then(|| greeting(&to)));
+                    let from = greeting(&at).info.id;
+                    let ours = frame.needs_greeting().then(|| greeting(&to));
                     let effects = self.nodes.get_mut(&to).unwrap().handle_frame(self.now, &from, frame, ours);
                     queue.extend(effects.into_iter().map(|effect| (to.clone(), effect)));
                 }
@@ -116,7 +118,9 @@ fn a_relay_is_used_after_a_direct_session_had_its_time_and_until_one_is_up() {
 fn a_missing_message_ends_the_session_and_no_later_one_is_delivered() {
     let mut world = World::new(&[("a", "r"), ("b", "r")]);
     world.pass(3000);
-    let (first, _lost, third) = (world.cast(1), world.cast(2), world.cast(3));
+    let first = world.cast(1);
+    let _lost = world.cast(2);
+    let third = world.cast(3);
     world.run(&name("a"), [first, third].concat());
     assert_eq!(world.pass(0), ["b: 1 from a", "b: a Closed", "a: b Closed"]);
     assert_eq!(world.pass(100), ["b: a via r", "a: b via r"]);

@@ -47,7 +47,8 @@ impl Places {
         touched: &BTreeSet<u64>,
         changed_state: &impl Fn() -> Result<Vec<u8>, Error>,
     ) -> Result<Vec<Replacement>, Error> {
-        let (mut replaced, mut candidates) = (self.replaced_by(change, &Keys::default()), Vec::new());
+        let mut replaced = self.replaced_by(change, &Keys::default());
+        let mut candidates = Vec::new();
         collect(change, &Keys::default(), (0, 0), &replaced, &mut candidates);
         let mut changed: Option<Self> = None;
         for Candidate { list, position, mut paths } in candidates {

@@ -49,7 +49,8 @@ fn commands(directory: &Directory) -> StartCommands {
 #[test]
 fn a_change_that_was_not_logged_is_retried_after_a_pause() {
     let mut directory = Directory::default().indexed();
-    let (name, holder) = (Name::new("one").unwrap(), ActorAddress { node: node(2), actor: 7 });
+    let name = Name::new("one").unwrap();
+    let holder = ActorAddress { node: node(2), actor: 7 };
     directory.apply(&Change::Claimed { name, holder, value: bytes::Bytes::new() });
     let mut commands = commands(&directory);
     let gone = Change::NodeRemoved { node: node(2) };

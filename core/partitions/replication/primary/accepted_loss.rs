@@ -87,7 +87,9 @@ impl<E: Payload> Primary<E> {
 
     /// A member that has lost its store counts as present, because the primary restores it.
     fn check_stalled(&self, alive: impl Fn(&NodeName) -> bool) -> Result<SealProgress, LossNotAccepted> {
-        let (own, last, needed) = (self.own.id(), self.own.last(), self.record.write_quorum());
+        let own = self.own.id();
+        let last = self.own.last();
+        let needed = self.record.write_quorum();
         let (present, awaited): (Vec<_>, Vec<_>) = self
             .record
             .members

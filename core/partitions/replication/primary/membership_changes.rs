@@ -40,7 +40,9 @@ impl<E: Payload> Primary<E> {
         if !due {
             return;
         }
-        let (epoch, revision, change) = (self.record.epoch, self.record.revision, pending.change.clone());
+        let epoch = self.record.epoch;
+        let revision = self.record.revision;
+        let change = pending.change.clone();
         effects.push(Effect::RequestInSyncUpdate { epoch, revision, change });
         if let Some(pending) = &mut self.pending {
             pending.requested_at = Some(now);

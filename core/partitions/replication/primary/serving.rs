@@ -64,7 +64,9 @@ impl<E: Payload> Primary<E> {
         entries_max: usize,
         bytes_max: usize,
     ) -> Option<Request<E>> {
-        let (end, commit_index, window) = (self.own.log.end(), self.quorum_index, self.config.window_entries);
+        let end = self.own.log.end();
+        let commit_index = self.quorum_index;
+        let window = self.config.window_entries;
         let fence = self.is_replicating().then_some(self.fence)?;
         let peer = self.peers.iter_mut().find(|peer| peer.node == *node)?;
         if !has_room(peer, end, window) {
@@ -81,7 +83,8 @@ impl<E: Payload> Primary<E> {
     /// A message with only the commit index for the replica on this node, if the replica does not have it yet and no
     /// entries wait for it. If further appends follow soon, it may as well travel with them.
     pub fn take_commit_update(&mut self, now: Moment, node: &NodeName) -> Option<Request<E>> {
-        let (end, commit_index) = (self.own.log.end(), self.quorum_index);
+        let end = self.own.log.end();
+        let commit_index = self.quorum_index;
         let fence = self.is_replicating().then_some(self.fence)?;
         let peer = self.peers.iter_mut().find(|peer| peer.node == *node)?;
         let needs_commit_index = peer.lacks_commit_index(commit_index) && peer.next > end;
@@ -91,8 +94,9 @@ impl<E: Payload> Primary<E> {
 
     /// Nodes for which [`Self::take_batch`] has entries.
     pub fn ready_peers(&self) -> impl Iterator<Item = &NodeName> {
-        let (end, window, is_replicating) =
-            (self.own.log.end(), self.config.window_entries, self.is_replicating());
+        let end = self.own.log.end();
+        let window = self.config.window_entries;
+        let is_replicating = self.is_replicating();
         let ready = move |peer: &&Peer| is_replicating && has_room(peer, end, window);
         self.peers.iter().filter(ready).map(|peer| &peer.node)
     }
@@ -211,7 +215,8 @@ impl<E: Payload> Primary<E> {
     /// Sequence number up to which W of these members have the log.
     pub(super) fn quorum_index_of(&self, record: &Record) -> u64 {
         let mut ends = [0; MEMBERS_MAX];
-        let (len, quorum) = (record.members.len(), record.write_quorum());
+        let len = record.members.len();
+        let quorum = record.write_quorum();
         if quorum > len || len > MEMBERS_MAX {
             return 0;
         }

@@ -75,7 +75,8 @@ impl<E: Payload> ReplicaLog<E> {
         if !self.has_writes() {
             return None;
         }
-        let (end, start) = (self.log.end(), self.log.start());
+        let end = self.log.end();
+        let start = self.log.start();
         let truncate_after = self.writes.collected.max(start.sequence);
         let number = WriteNumber(self.writes.last_issued.0 + 1);
         self.writes.last_issued = number;

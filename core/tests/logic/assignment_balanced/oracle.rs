@@ -71,7 +71,8 @@ fn shares(weights: &[u32], caps: &[u32], zones: &[usize], zone_cap: u32, total: 
         (0..weights.len()).filter(|n| zones[*n] == zone).map(|n| share(n, level)).sum()
     };
     let bisect = |sum: &dyn Fn(f64) -> f64, wanted: f64| {
-        let (mut low, mut high) = (0.0, 1e9);
+        let mut low = 0.0;
+        let mut high = 1e9;
         for _ in 0..200 {
             let middle = (low + high) / 2.0;
             if sum(middle) < wanted { low = middle } else { high = middle }
@@ -80,7 +81,8 @@ fn shares(weights: &[u32], caps: &[u32], zones: &[usize], zone_cap: u32, total: 
     };
     let whole = |level: f64| (0..count).map(|z| zone_sum(z, level).min(f64::from(zone_cap))).sum();
     let level = bisect(&whole, f64::from(total));
-    let (mut low, mut high) = (Vec::new(), Vec::new());
+    let mut low = Vec::new();
+    let mut high = Vec::new();
     for (node, zone) in zones.iter().copied().enumerate() {
         let own = if zone_sum(zone, level) > f64::from(zone_cap) + 1e-9 {
             bisect(&|level| zone_sum(zone, level), f64::from(zone_cap))
@@ -109,7 +111,8 @@ fn fewest(
     }
     let zone_count = zones.iter().max().unwrap() + 1;
     let mut flow = Flow::default();
-    let (source, sink) = (flow.vertex(), flow.vertex());
+    let source = flow.vertex();
+    let sink = flow.vertex();
     let node_vertices: Vec<usize> = nodes.iter().map(|_| flow.vertex()).collect();
     for (at, vertex) in node_vertices.iter().enumerate() {
         flow.bounded(*vertex, sink, low[at], high[at]);
@@ -143,7 +146,8 @@ pub(crate) fn cheapest_primaries(
     cost: impl Fn(u32, &NodeName) -> Option<i64>,
 ) -> Option<i64> {
     let mut flow = Flow::default();
-    let (source, sink) = (flow.vertex(), flow.vertex());
+    let source = flow.vertex();
+    let sink = flow.vertex();
     let node_vertices: Vec<usize> = layout.nodes().iter().map(|_| flow.vertex()).collect();
     for (at, vertex) in node_vertices.iter().enumerate() {
         flow.bounded(*vertex, sink, low[at], high[at]);
@@ -194,7 +198,8 @@ impl Flow {
     }
 
     fn cheapest(&mut self, source: usize, sink: usize) -> (u32, i64) {
-        let (mut sent, mut total) = (0, 0);
+        let mut sent = 0;
+        let mut total = 0;
         loop {
             let mut cost = vec![i64::MAX; self.out.len()];
             let mut via = vec![usize::MAX; self.out.len()];
@@ -216,7 +221,8 @@ impl Flow {
             if cost[sink] == i64::MAX {
                 return (sent, total);
             }
-            let (mut at, mut room) = (sink, u32::MAX);
+            let mut at = sink;
+            let mut room = u32::MAX;
             while at != source {
                 room = room.min(self.arcs[via[at]].1);
                 at = self.arcs[via[at] ^ 1].0;

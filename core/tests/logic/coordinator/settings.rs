@@ -146,7 +146,8 @@ fn storms_of_settings_end_with_the_last_requested_one() {
         world.elect();
         world.pass(Duration::from_secs(60));
         for pair in world.snapshots.windows(2) {
-            let (before, now) = (&pair[0], &pair[1]);
+            let before = &pair[0];
+            let now = &pair[1];
             if before.users().spec.mode != now.users().spec.mode {
                 for (partition, assignment) in now.partitions() {
                     let goes_on = before.epoch_of(partition) == Some(assignment.epoch);

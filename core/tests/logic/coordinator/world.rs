@@ -271,7 +271,9 @@ impl World {
     pub(crate) fn lead(&mut self, winner: &NodeBoot) {
         self.term = self.term.next();
         self.leader = Some(winner.clone());
-        let (now, term, control) = (self.clock(), self.term, self.control.clone());
+        let now = self.clock();
+        let term = self.term;
+        let control = self.control.clone();
         for id in self.alive().collect::<Vec<_>>() {
             let leader = Some(winner.node.clone());
             let node = self.nodes.get_mut(&id).unwrap();

@@ -67,7 +67,8 @@ pub(crate) struct State {
 
 impl State {
     fn apply(&mut self, mut change: Bytes) {
-        let (job, part) = (change.get_u64(), change.get_u8());
+        let job = change.get_u64();
+        let part = change.get_u8();
         *self.applied.entry((job, part)).or_default() += 1;
         if change.has_remaining() {
             if change.get_u64() != self.register {

@@ -230,7 +230,8 @@ impl Storm {
         }
         let ticket = tickets[self.rng.random_range(0..tickets.len())];
         if let Some((attempt, numbered)) = self.clients[client].retry(self.now, RequestTicket(ticket)) {
-            let (job, identity) = (self.jobs[&ticket], RequestIdentity::Numbered(numbered));
+            let job = self.jobs[&ticket];
+            let identity = RequestIdentity::Numbered(numbered);
             let request = RequestAttempt {
                 job,
                 identity,
@@ -284,7 +285,8 @@ impl Storm {
             match effect {
                 Effect::Open { nonce } => self.send(Message::Open { from: client, nonce }),
                 Effect::Send { ticket, numbered } => {
-                    let (job, identity) = (self.jobs[&ticket.0], RequestIdentity::Numbered(numbered));
+                    let job = self.jobs[&ticket.0];
+                    let identity = RequestIdentity::Numbered(numbered);
                     let attempt = Attempt(1);
                     let request = RequestAttempt {
                         job,
@@ -312,7 +314,8 @@ impl Storm {
     fn send(&mut self, mut message: Message) {
         match (self.rng.random_range(0..20), &mut message) {
             (0, Message::Open { from, nonce }) => {
-                let (from, nonce) = (*from, *nonce);
+                let from = *from;
+                let nonce = *nonce;
                 let effects = self.clients[from].handle_open_lost(nonce);
                 self.carry_out(from, effects);
                 return;
@@ -385,7 +388,8 @@ impl Storm {
     }
 
     fn replied(&mut self, request: &RequestAttempt, reply: Reply) {
-        let (job, client) = (request.job.id, request.from);
+        let job = request.job.id;
+        let client = request.from;
         self.check_repetition(request, &reply);
         if matches!(reply, Err(CallError::Stale { .. })) {
             self.epochs[client] = self.primary().epoch();
@@ -452,7 +456,8 @@ impl Storm {
         if primary.uncommitted_len() > 0 {
             return Ok(());
         }
-        let (ours, theirs) = (primary.sessions(), &primary.replica.sessions);
+        let ours = primary.sessions();
+        let theirs = &primary.replica.sessions;
         if ours != theirs || ours.digest() != theirs.digest() {
             return Err("two replicas that applied the same entries differ".into());
         }

@@ -161,7 +161,8 @@ impl World {
                 // The pending proposal is in the log before this entry, or can never be committed.
                 let kept = state.pending.take().filter(|_| *keeps);
                 state.log.extend(kept.map(|(_, small)| small));
-                let (newest, term) = (state.newest(), Term(state.term));
+                let newest = state.newest();
+                let term = Term(state.term);
                 let node = state.node(*leader);
                 node.applied = newest;
                 node.grantor.handle_first_entry_applied(term, node.applied_id());
@@ -295,7 +296,8 @@ impl World {
                 (*primary, *epoch) = (to, *epoch + 1);
             }
         }
-        let (old, new) = (self.snapshot(&previous), self.snapshot(&next));
+        let old = self.snapshot(&previous);
+        let new = self.snapshot(&next);
         let node = state.node(leader);
         let proposal = node.grantor.approve_proposal(node.now(), &old, &new).ok()?;
         if self.mutant == Mutant::GrantsBeforeTheOutcome {

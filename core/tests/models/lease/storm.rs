@@ -92,7 +92,8 @@ fn walk(world: &World, seed: u64, steps_max: u32) -> (Vec<Action>, Option<&'stat
     };
     let mood = std::array::from_fn(|_| [1, 4, 16][draw(3)]);
     let mut state: State = world.init_states().remove(0);
-    let (mut steps, mut actions) = (Vec::new(), Vec::new());
+    let mut steps = Vec::new();
+    let mut actions = Vec::new();
     let properties = world.properties();
     for _ in 0..steps_max {
         actions.clear();

@@ -175,7 +175,8 @@ impl World {
     }
 
     fn send(&self, state: &mut State) {
-        let (change, log) = (self.budget.sends - state.left.sends, &mut state.logs[SENDER]);
+        let change = self.budget.sends - state.left.sends;
+        let log = &mut state.logs[SENDER];
         state.left.sends -= 1;
         let counted = Number((log.entries.len() - log.inherited) as u128);
         let number = if self.is(Mutant::CountsAnewInEachEpoch) { counted } else { log.next_number() };
@@ -215,7 +216,8 @@ impl World {
     }
 
     fn accept(&self, state: &mut State, call: u8) {
-        let (batch, log) = (state.batches.remove(&call).unwrap(), &mut state.logs[RECEIVER]);
+        let batch = state.batches.remove(&call).unwrap();
+        let log = &mut state.logs[RECEIVER];
         let marks = if self.is(Mutant::IgnoresItsMark) { Marks::default() } else { log.marks() };
         let new = batch.new_for(&marks).unwrap();
         if let Some((last, _)) = new.last() {
@@ -235,7 +237,8 @@ impl World {
     }
 
     fn copy(&self, state: &mut State, side: usize) {
-        let (cut, log) = (state.cut.as_mut().unwrap(), &state.logs[side]);
+        let cut = state.cut.as_mut().unwrap();
+        let log = &state.logs[side];
         if side == SENDER {
             let mark = cut.mark.filter(|_| !self.is(Mutant::CopiesAcceptedLetters));
             cut.sender = Some((log.changes(), log.unaccepted(mark)));
@@ -343,7 +346,8 @@ impl Model for World {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(NOT_DOUBLED, |_, state: &State| {
-                let (sent, taken) = (state.logs[SENDER].changes(), state.logs[RECEIVER].changes());
+                let sent = state.logs[SENDER].changes();
+                let taken = state.logs[RECEIVER].changes();
                 taken.is_sorted_by(|one, next| one < next) && taken.iter().all(|change| sent.contains(change))
             }),
             Property::always(NOT_LOST, |_, state: &State| {

@@ -227,7 +227,8 @@ impl CaseRun {
 
     /// Writes an entry and continues until it is in the phase of this case. Returns its position and value.
     fn write(&mut self) -> (u64, Value) {
-        let (phase, replicas) = (self.case.phase, self.case.replicas());
+        let phase = self.case.phase;
+        let replicas = self.case.replicas();
         let value = Value(self.state.next_value);
         self.act(&Action::Append(FIRST));
         let sequence = self.primary(FIRST).unwrap().own_replica().last().sequence;
@@ -303,7 +304,8 @@ impl CaseRun {
     fn check_agreement(&self, among: &[u8]) {
         let log = |at: u8| {
             let node = &self.state.nodes[usize::from(at)];
-            let (last, committed) = (node.replica_log().last(), node.replica_log().commit_position());
+            let last = node.replica_log().last();
+            let committed = node.replica_log().commit_position();
             let entries: Vec<_> = (1..=last.sequence).map(|sequence| node.entry(sequence).cloned()).collect();
             (last, committed, entries)
         };
@@ -370,7 +372,9 @@ fn run(case: Case) -> bool {
 
 #[test]
 fn all_replicas_agree_whatever_phase_the_primary_fails_after() {
-    let (mut cases, mut kept, mut dropped) = (0, 0, 0);
+    let mut cases = 0;
+    let mut kept = 0;
+    let mut dropped = 0;
     for case in Case::all() {
         cases += 1;
         match run(case) {
@@ -401,7 +405,9 @@ fn a_write_on_w_replicas_stays_whether_its_primary_knew_or_not() {
 fn with_one_of_three_replicas_down_writes_are_committed() {
     for (mode, acks) in [(Mode::Sync, AckPolicy::WithoutDisk), (Mode::Strong, AckPolicy::AfterDisk)] {
         for down in [1, 2] {
-            let (phase, successor, fate) = (Phase::Committed, 3 - down, Fate::Dies);
+            let phase = Phase::Committed;
+            let successor = 3 - down;
+            let fate = Fate::Dies;
             let mut case_run = CaseRun::begin(Case {
                 replica_count: 3,
                 mode,

@@ -117,7 +117,8 @@ impl World {
             }
             Action::Grant(at) => state.nodes[*at as usize].lease = true,
             Action::Append(at) => {
-                let (now, value) = (state.now, Value(state.next_value));
+                let now = state.now;
+                let value = Value(state.next_value);
                 let Role::Primary(primary) = &mut state.nodes[*at as usize].role else { return None };
                 let fence = *primary.fence();
                 primary.append(&fence, value).ok()?;
@@ -364,11 +365,13 @@ impl World {
 
     /// Acts like a partition manager that receives a snapshot.
     fn learn(&self, state: &mut State, at: u8) {
-        let (now, register) = (state.now, state.register.clone());
+        let now = state.now;
+        let register = state.register.clone();
         let gone = || register.gone.iter().map(|at| name(*at)).collect::<Vec<_>>();
         let leaving = || register.leaving.iter().map(|at| name(*at)).collect::<Vec<_>>();
         let wanted = self.wanted(&register);
-        let (epoch, replication) = (register.record.epoch, Some(wanted.len() as u32));
+        let epoch = register.record.epoch;
+        let replication = Some(wanted.len() as u32);
         let record =
             self.mutant.bend_record(&register, &state.nodes, &self.wanted_sets[register.wanted_set as usize]);
         let node = &mut state.nodes[at as usize];

@@ -149,7 +149,8 @@ fn walk(seed: u64, mutant: Mutant) -> Walk {
     // Some walks lose everything. There is no guarantee then, except that replicas do not contradict each other.
     let ruins = chance.draw(8) == 0;
     let mut state: State = world.init_states().remove(0);
-    let (mut steps, mut actions) = (0, Vec::new());
+    let mut steps = 0;
+    let mut actions = Vec::new();
     for _ in 0..STEPS {
         actions.clear();
         world.actions(&state, &mut actions);
@@ -194,19 +195,26 @@ fn walk(seed: u64, mutant: Mutant) -> Walk {
             state.net.remove(&lost.unwrap());
         }
         if let Some(broken) = state.broken {
-            let (broken, opened) = (Some(broken.to_owned()), state.served.len());
+            let broken = Some(broken.to_owned());
+            let opened = state.served.len();
             return Walk { steps, broken, opened, promised: 0, accepted: 0, given_up: 0 };
         }
     }
     let promised = state.promised.len();
     let broken = world.heals(&mut state).err();
-    let (opened, accepted, given_up) = (state.served.len(), state.accepted, state.given_up.len());
+    let opened = state.served.len();
+    let accepted = state.accepted;
+    let given_up = state.given_up.len();
     Walk { steps, broken, opened, promised, accepted, given_up }
 }
 
 #[test]
 fn random_walks_keep_all_rules() {
-    let (mut steps, mut opened, mut promised, mut accepted, mut given_up) = (0, 0, 0, 0, 0);
+    let mut steps = 0;
+    let mut opened = 0;
+    let mut promised = 0;
+    let mut accepted = 0;
+    let mut given_up = 0;
     let seeds = crate::storms::seeds(2500);
     let storms = seeds.end - seeds.start;
     for seed in seeds {

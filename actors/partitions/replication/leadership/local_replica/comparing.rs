@@ -33,7 +33,8 @@ impl LocalReplica {
             if inner.table.damage().is_some() {
                 return None;
             }
-            let (last_sequence, expires_at) = (inner.applied.sequence, now + within);
+            let last_sequence = inner.applied.sequence;
+            let expires_at = now + within;
             inner.hold = Some(Hold { last_sequence, since: now, expires_at });
             inner.state_error.is_none().then_some(inner.applied)
         })
@@ -60,7 +61,8 @@ impl LocalReplica {
         let with_rows = if inner.kinds.has_streams() { WithRows::Resident } else { WithRows::All };
         drop(inner);
         let state = shared.lock();
-        let (applied, bytes) = (state.applied(), state.snapshot_for_comparison(with_rows));
+        let applied = state.applied();
+        let bytes = state.snapshot_for_comparison(with_rows);
         let rows = (with_rows == WithRows::Resident).then(|| state.table().committed().without_resident());
         drop(state);
         self.with(out, |inner, _, _| inner.hold = None);

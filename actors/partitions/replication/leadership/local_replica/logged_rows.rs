@@ -36,7 +36,8 @@ pub(super) struct Keys<'a> {
 impl LoggedRows {
     /// Begins the overlay of an epoch with the entries that the state has not applied yet.
     pub(super) fn begin(state: &State, entries: &[(LogPosition, Entry)]) -> Self {
-        let (overlay, kinds) = (state.table().begin_overlay(), state.table_kinds().clone());
+        let overlay = state.table().begin_overlay();
+        let kinds = state.table_kinds().clone();
         entries.iter().for_each(|(position, entry)| overlay.log(*position, kinds.changes_in(entry), None));
         let clock = KeyClock::after(overlay.table().read().key_time());
         Self { overlay, kinds, clock }
@@ -59,7 +60,8 @@ impl LoggedRows {
     /// Returns the entries that delete expired keys, and that tell the next primary the age of the others.
     pub(super) fn take_expiry(&mut self, retention: Duration) -> Vec<Entry> {
         let reader = self.overlay.table().read();
-        let (mut keys, before) = (reader.keys_by_time().peekable(), self.clock.expired_before(retention));
+        let mut keys = reader.keys_by_time().peekable();
+        let before = self.clock.expired_before(retention);
         let clock = keys.peek().and_then(|_| self.clock.take_due_row(retention));
         let expired = keys.take_while(|(time, _)| *time < before).take(EXPIRED_AT_ONCE);
         let rows: Vec<_> =

@@ -263,8 +263,8 @@ impl LocalReplica {
     /// The part of the disk that this replica needs.
     pub(crate) fn disk_usage(&self) -> DiskUsage {
         let inner = self.lock();
-        let (log, contents) =
-            (inner.replica_log(), inner.disk_state.as_ref().map(|disk_state| &disk_state.contents));
+        let log = inner.replica_log();
+        let contents = inner.disk_state.as_ref().map(|disk_state| &disk_state.contents);
         DiskUsage {
             oldest_segment: contents.and_then(|contents| contents.spans.oldest()),
             log_len: log.wire_len() as u64,

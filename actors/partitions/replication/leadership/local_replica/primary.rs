@@ -112,7 +112,8 @@ impl LocalReplica {
         }
         let state = inner.state.lock();
         let mut machine = state.fork(kind).map_err(|why| CallError::WorkerFailed(why.to_string()))?;
-        let (replica_log, applied) = (primary.logic.own_replica(), state.applied().sequence);
+        let replica_log = primary.logic.own_replica();
+        let applied = state.applied().sequence;
         for sequence in applied + 1..=replica_log.last().sequence {
             let Some(Body::Data(data)) = replica_log.entry(sequence).map(|entry| &entry.body) else {
                 continue;
@@ -380,7 +381,8 @@ impl Inner {
             let Body::Data(data) = &at.body else { return None };
             Some((LogPosition::new(at.epoch, sequence), Entry::decode(data.clone()).ok()?))
         });
-        let (mut sessions, unapplied) = (state.sessions().clone(), unapplied.collect::<Vec<_>>());
+        let mut sessions = state.sessions().clone();
+        let unapplied = unapplied.collect::<Vec<_>>();
         unapplied.iter().for_each(|(position, entry)| sessions.apply(*position, entry));
         (primary.sessions, primary.rows) = (Some(sessions), Some(LoggedRows::begin(&state, &unapplied)));
         primary.phase_progress = Some(PhaseProgress::at(primary.logic.quorum_index()));

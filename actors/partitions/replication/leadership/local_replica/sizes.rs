@@ -38,7 +38,8 @@ impl LocalReplica {
         let inner = self.lock();
         let is_usable = inner.state_error.is_none() && inner.applied.sequence > 0;
         let disk_state = inner.disk_state.as_ref().filter(|it| is_usable && !it.is_closed())?;
-        let ((log_len, is_writing), (_, state_len)) = (disk_state.unsaved(), disk_state.lens());
+        let (log_len, is_writing) = disk_state.unsaved();
+        let (_, state_len) = disk_state.lens();
         Some(TableUsage {
             table: inner.table.sizes(),
             log_len,
@@ -52,8 +53,9 @@ impl LocalReplica {
     pub(crate) fn add_to_stored(&self, stored: &mut Stored) {
         let inner = self.lock();
         let (unsaved, snapshot) = inner.disk_state.as_ref().map_or((0, 0), DiskState::lens);
-        let (log, lens, sizes) =
-            (inner.replica_log().wire_len() as u64, inner.table.lens(), inner.table.sizes());
+        let log = inner.replica_log().wire_len() as u64;
+        let lens = inner.table.lens();
+        let sizes = inner.table.sizes();
         lens.iter().for_each(|(kind, len)| *stored.kinds.entry(kind.clone()).or_default() += len);
         // Only a state snapshot shows the size of replicated workers.
         let len = lens.iter().map(|(_, len)| len).sum::<u64>().max(snapshot);

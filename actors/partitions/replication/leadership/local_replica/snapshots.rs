@@ -33,7 +33,8 @@ impl LocalReplica {
         let table = self.lock().table.clone();
         table.write_frozen()?;
         let (position, parts, table) = self.serialise(out, |state| {
-            let (table, sizes) = (state.table().clone(), state.table().sizes());
+            let table = state.table().clone();
+            let sizes = state.table().sizes();
             if sizes.runs.is_none() && !first_lens.is_some_and(|lens| lens.contains(&sizes.buffered)) {
                 return Ok((state.applied(), state.snapshot(WithRows::All)?, None));
             }
@@ -54,7 +55,8 @@ impl LocalReplica {
         out: &mut ReplicaActions,
     ) -> Result<StateCopy, StateError> {
         self.serialise(out, |state| {
-            let (position, table) = (state.applied(), state.table());
+            let position = state.applied();
+            let table = state.table();
             let sizes = table.sizes();
             let is_stream = sizes.runs.is_some() || has_streams && sizes.is_large();
             let parts = state.snapshot(if is_stream { WithRows::Resident } else { WithRows::All })?;

@@ -64,7 +64,8 @@ impl KindData {
     ) -> (Option<StoredState>, impl Iterator<Item = Option<Change>>) {
         let mut rest = Bytes::from(self.changes);
         let take_change = move |rest: &mut Bytes| {
-            let (encoding, len) = (take_encoding(rest)?, rest.try_get_u32_le().ok()?);
+            let encoding = take_encoding(rest)?;
+            let len = rest.try_get_u32_le().ok()?;
             Some(Change { kind: kind.clone(), encoding, bytes: take(rest, len.into())? })
         };
         (self.state, std::iter::from_fn(move || rest.has_remaining().then(|| take_change(&mut rest))))

@@ -44,7 +44,8 @@ impl State {
     }
 
     fn serialise(&self, with_data: WithData, with_rows: WithRows) -> Result<StateParts, StateError> {
-        let (rows, unwritable) = (self.table.committed(), |why: String| StateError::Unwritable(why));
+        let rows = self.table.committed();
+        let unwritable = |why: String| StateError::Unwritable(why);
         if with_rows == WithRows::All && rows.stored().is_some() {
             return Err(unwritable("its rows are in files".into()));
         }

@@ -328,7 +328,9 @@ pub(in super::super) fn intact_contents(bytes: &[u8]) -> Option<&[u8]> {
 /// Returns partition, length and checksum of the record with this number, if `bytes` begin with its head.
 fn read_head(mut bytes: &[u8], salt: u64, number: u64) -> Option<(PartitionId, usize, u32)> {
     let mut next = || bytes.try_get_u32_le().ok();
-    let (len, head, contents) = (next()? as usize, next()?, next()?);
+    let len = next()? as usize;
+    let head = next()?;
+    let contents = next()?;
     let key = bytes.get(..KEY_LEN)?;
     (len >= KEY_LEN && head == segments::head_checksum(salt, number, len, key)).then_some(())?;
     Some((records::partition_of(key)?, len, contents))

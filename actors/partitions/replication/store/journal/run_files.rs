@@ -68,7 +68,8 @@ impl Journal {
         writer.write()?;
         let ahead_of_store = std::mem::take(&mut writer.ahead_of_store);
         if writer.count > writer.records_before {
-            let (number, records_before) = (writer.number + 1, writer.count);
+            let number = writer.number + 1;
+            let records_before = writer.count;
             let machine_boot = self.machine_boot.clone();
             let header = FileHeader { format: FORMAT, run: self.run, machine_boot, records_before };
             // Without a new file, the next run skips the records that the store has, wherever in a file they end.
@@ -155,7 +156,8 @@ pub(in super::super) fn recover(dir: &DataDir, store: &Store) -> Result<MissingW
     let machine_boot = dir.machine_boot().ok_or("the system provides no boot id")?;
     let files: Vec<String> =
         files(dir).into_iter().filter(|((run, _), _)| *run == followed.boot).map(|(_, path)| path).collect();
-    let (mut missing, mut count) = (MissingWrites::new(), None);
+    let mut missing = MissingWrites::new();
+    let mut count = None;
     for (at, path) in files.iter().enumerate() {
         let mut bytes = Bytes::from(dir.read(path).map_err(|error| format!("{path}: {error}"))?);
         let is_last = at + 1 == files.len();
@@ -213,7 +215,8 @@ fn take_record(bytes: &mut Bytes, number: u64) -> Result<Option<Bytes>, String> 
         return Ok(None);
     }
     let mut head = bytes.slice(..RECORD_HEADER_LEN);
-    let (len, sum) = (head.get_u32_le() as usize, head.get_u64_le());
+    let len = head.get_u32_le() as usize;
+    let sum = head.get_u64_le();
     if bytes.len() - RECORD_HEADER_LEN < len {
         return Ok(None);
     }

@@ -172,8 +172,9 @@ impl Journal {
             segments.zeroed_len = from + ZEROS.len() as u64;
         }
         segments.synced_len = *len;
-        let (files, salt, count) =
-            ([segments.unsynced.take(), Some(Arc::clone(file))], segments.salt, *count);
+        let files = [segments.unsynced.take(), Some(Arc::clone(file))];
+        let salt = segments.salt;
+        let count = *count;
         drop(writer);
         let begun = Instant::now();
         let result = files.iter().flatten().try_for_each(|file| file.sync());
@@ -229,7 +230,8 @@ impl Journal {
     /// Copies the segments into another directory. None may be freed meanwhile.
     pub(in super::super) fn copy_segments(&self, to: &DataDir) -> io::Result<()> {
         for (number, len) in self.segment_lens() {
-            let (bytes, copy) = (self.dir.read(&file_name(number))?, to.create(&file_name(number))?);
+            let bytes = self.dir.read(&file_name(number))?;
+            let copy = to.create(&file_name(number))?;
             copy.write_at(&bytes[..bytes.len().min(len as usize)], 0)?;
             copy.sync()?;
         }
@@ -245,7 +247,8 @@ impl JournalWriter {
         earlier: BTreeMap<u64, u64>,
         unsynced: Option<Arc<DataFile>>,
     ) -> io::Result<()> {
-        let (salt, number) = (manifest.salt, manifest.last);
+        let salt = manifest.salt;
+        let number = manifest.last;
         (self.number, self.len, self.buffer.segment) = (number, 0, Some(number));
         self.segments = Some(Segments { salt, earlier, unsynced, synced_len: 0, zeroed_len: 0 });
         self.append(&stamp(START, (salt, number), self.count))

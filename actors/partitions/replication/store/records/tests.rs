@@ -96,8 +96,12 @@ proptest! {
         steps in proptest::collection::vec(step(), 1..60),
     ) {
         let store = Store::memory(&name(), &Clock::system());
-        let (mut replica_log, mut contents, mut epoch, mut number) = (new_replica_log(), StoredContents::default(), 1, 0);
-        let (mut expected, mut state) = (None, None::<Bytes>);
+        let mut replica_log = new_replica_log();
+        let mut contents = StoredContents::default();
+        let mut epoch = 1;
+        let mut number = 0;
+        let mut expected = None;
+        let mut state = None::<Bytes>;
         let config = Config::default();
         for step in steps {
             match step {
@@ -162,7 +166,8 @@ proptest! {
 /// Creates a file with one replica: a state in chunks, and a log in several records.
 fn create_file(dir: &Path) -> SavedReplica<Bytes> {
     let store = open(dir).unwrap();
-    let (mut replica_log, mut contents) = (new_replica_log(), StoredContents::default());
+    let mut replica_log = new_replica_log();
+    let mut contents = StoredContents::default();
     let config = Config::default();
     for sequence in 1..40_u8 {
         let last = replica_log.last();

@@ -55,7 +55,8 @@ impl World {
         partition: PartitionId,
         assignment: &Assignment,
     ) -> Option<Change> {
-        let (record, mine) = (assignment.record(), replica_of(me));
+        let record = assignment.record();
+        let mine = replica_of(me);
         if record.members.is_empty() {
             return Some(Change::Add(mine));
         }
@@ -72,7 +73,8 @@ impl World {
         let missing =
             missing.filter(|replica| !record.contains(replica) && self.is_running(replica)).cloned();
         for replica in missing.collect::<Vec<_>>() {
-            let (now, pause) = (self.now, Duration::from_millis(u64::from(self.chance(150))));
+            let now = self.now;
+            let pause = Duration::from_millis(u64::from(self.chance(150)));
             let transfers = &mut self.nodes.get_mut(me).unwrap().transfers.0;
             if now < *transfers.entry((partition, replica.clone())).or_insert(now + pause) {
                 continue;

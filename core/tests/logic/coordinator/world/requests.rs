@@ -105,7 +105,8 @@ impl World {
 
     fn apply_node_order(&mut self, order: Result<Option<NodeOrder>, NodeOrderError>) {
         let Ok(Some(NodeOrder { key, expected, value })) = order else { return };
-        let (id, known) = (u64::from(self.chance(u32::MAX)), self.control.configuration.version());
+        let id = u64::from(self.chance(u32::MAX));
+        let known = self.control.configuration.version();
         self.control.apply(&Command::Configure(Write { id, known, key, expected, value }));
         let control = self.control.clone();
         for id in self.alive().collect::<Vec<_>>() {

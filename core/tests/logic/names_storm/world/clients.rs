@@ -15,7 +15,8 @@ use super::{World, kind, name};
 impl World {
     pub(super) fn send_client_request(&mut self) {
         let asked = self.rng.random_range(0..5);
-        let (child, plain) = (name(asked), name(100 + asked));
+        let child = name(asked);
+        let plain = name(100 + asked);
         match self.rng.random_range(0..10) {
             0..5 => {
                 let restart = [Restart::Permanent, Restart::Transient, Restart::Temporary][asked % 3];

@@ -84,7 +84,8 @@ impl World {
                 self.check()?;
             }
             let newest = self.snapshots.len() - 1;
-            let (now, members) = (self.now, self.members(newest));
+            let now = self.now;
+            let members = self.members(newest);
             let primary = self.primary.as_mut().unwrap();
             let effects =
                 primary.commands.handle_members(now, &primary.committed, Version(newest as u64), members);

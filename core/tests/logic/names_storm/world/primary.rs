@@ -74,7 +74,8 @@ impl World {
 
     pub(super) fn apply_up_to(&mut self, end: usize) {
         loop {
-            let (now, waits_for_next) = (self.now, self.chance(2));
+            let now = self.now;
+            let waits_for_next = self.chance(2);
             let primary = self.primary.as_mut().unwrap();
             if primary.committed_len >= end {
                 return;

@@ -43,7 +43,8 @@ impl LockedPrimary<'_> {
         let commit_index = position_of(primary.logic.own_replica(), primary.logic.commit_index());
         let verdict = match &mut *identity {
             RequestIdentity::Keyed(keyed) => {
-                let (keys, note) = (rows.keys(primary.room_in_sessions()), key_note.take().map(|note| *note));
+                let keys = rows.keys(primary.room_in_sessions());
+                let note = key_note.take().map(|note| *note);
                 let checked =
                     primary.open_requests.check_keyed((sessions, &keys), commit_index, *keyed, note);
                 let verdict;

@@ -149,10 +149,13 @@ proptest! {
         says_less in any::<bool>(),
     ) {
         let store = Store::memory(&name(), &Clock::system());
-        let (disk_state, records, followed) = (DiskState::default(), Vec::new(), vec![0]);
+        let disk_state = DiskState::default();
+        let records = Vec::new();
+        let followed = vec![0];
         let mut replica =
             TestReplica { store, replica_log: new_replica_log(PARTITION), disk_state, records, followed, state: None, expected: None };
-        let (mut epoch, mut number) = (1, 0);
+        let mut epoch = 1;
+        let mut number = 0;
         for step in steps {
             match step {
                 Step::Append { back, bytes, marks } => {
