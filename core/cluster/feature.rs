@@ -44,11 +44,13 @@ pub enum Feature {
     TableFiles,
     /// The node sets replicas aside instead of deleting them, repairs damaged ranges, and keeps the floor of write quorums.
     Repairs,
+    /// The node supervises users' code by its kind's policy, reports troubled actors, and knows callers.
+    Supervision,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -65,6 +67,7 @@ impl Feature {
         Self::Relays,
         Self::TableFiles,
         Self::Repairs,
+        Self::Supervision,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -86,6 +89,7 @@ impl Feature {
             Self::Relays => "relays",
             Self::TableFiles => "table-files",
             Self::Repairs => "repairs",
+            Self::Supervision => "supervision",
         }
     }
 
