@@ -42,6 +42,7 @@ pub mod private_files;
 pub mod restore_pause;
 pub mod store;
 pub mod subscription;
+pub mod supervision;
 pub mod table;
 mod task;
 pub mod trace;

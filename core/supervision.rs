@@ -11,6 +11,13 @@
 //!
 //! Strategies, restart types and intensity follow Erlang/OTP (`supervisor`, "Design Principles"). The back-off is an
 //! addition: OTP restarts without a delay.
+//!
+//! This supervises the node's own actors. Those of the application follow their kind's [`Supervision`].
+
+mod actor;
+mod policy;
+mod streak;
+mod troubles;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -18,6 +25,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::actor::{Activity, ActorName, Role};
+pub use self::policy::Supervision;
+pub use self::streak::Streak;
+pub use self::troubles::{Case, Finding, Trouble, TroubleReport, TroubledKind, shortened};
 use crate::time::Moment;
 
 /// Condition for the restart of a child that stopped.

@@ -17,6 +17,7 @@ use tumen_core::partitions::request::CallError;
 use super::serving_log::ServingLog;
 use crate::clock::Clock;
 use crate::restore_pause::RestorePause;
+use crate::supervision::Overseer;
 
 /// After this time without a lease, calls return `NoQuorum` instead of `NotReady`.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
@@ -39,13 +40,16 @@ pub struct LeaseGuard {
     clock: Clock,
     serving_log: ServingLog,
     restore_pause: RestorePause,
+    overseer: Overseer,
 }
 
 impl LeaseGuard {
     /// Creates a guard that blocks replies until [`Self::set_lease_end`] opens it.
     pub fn closed(clock: Clock, serving_log: ServingLog) -> Self {
+        let lease_end = Arc::default();
         Self {
-            lease_end: Arc::default(),
+            overseer: Overseer::new(clock, Arc::clone(&lease_end)),
+            lease_end,
             reliance: Arc::default(),
             is_moving: Arc::default(),
             created_at: clock.now(),
@@ -70,6 +74,12 @@ impl LeaseGuard {
     fn open_until(&self, lease_end: Moment) {
         self.serving_log.log_lease(lease_end);
         self.lease_end.store(lease_end.as_nanos(), Ordering::SeqCst);
+        self.overseer.handle_lease_changed();
+    }
+
+    /// The overseer, which polls the application's handlers only while this guard is open.
+    pub const fn overseer(&self) -> &Overseer {
+        &self.overseer
     }
 
     /// The node's clock.

@@ -13,6 +13,7 @@ use crate::ids::{NodeName, PartitionId};
 use crate::partitions::damage;
 use crate::partitions::session::SessionLimits;
 use crate::partitions::session::keys::KEYS_FULL;
+use crate::supervision::Trouble;
 
 /// Maximum number of cut links in one text.
 const LINKS_NAMED_MAX: usize = 8;
@@ -303,6 +304,20 @@ pub enum Reason {
     },
     /// A replicated worker in these partitions has data that its version doesn't know, and refuses changes sooner or later.
     UnknownData(Troubled),
+    /// Actors of the application hang, fail or do not run.
+    #[non_exhaustive]
+    ActorsTroubled {
+        /// The member that reports them.
+        node: NodeName,
+        /// What is wrong with them.
+        trouble: Trouble,
+        /// Their number.
+        actors: u64,
+        /// Age of the oldest trouble.
+        seconds: u64,
+        /// One actor of each of the first kinds, with its message or error, for people.
+        details: Vec<String>,
+    },
 }
 
 impl Reason {
@@ -335,6 +350,7 @@ impl Reason {
             Self::ZonesShared { .. } => "zones_shared",
             Self::KeysFull(_) => "keys_full",
             Self::UnknownData(_) => "unknown_data",
+            Self::ActorsTroubled { trouble, .. } => trouble.code(),
             Self::DiskStalled { .. } => "disk_stalled",
             Self::ShortOfRoom { resource: Resource::Disk, is_full: false, .. } => "disk_low",
             Self::ShortOfRoom { resource: Resource::Disk, is_full: true, .. }
@@ -385,6 +401,7 @@ impl Reason {
             | Self::FullAndLeftOut { .. }
             | Self::CertificateExpired { .. }
             | Self::LinkCut { .. }
+            | Self::ActorsTroubled { .. }
             | Self::NodeRestarted { .. }
             | Self::FailbackPaused(_)
             | Self::VotersSlow { .. }
@@ -419,6 +436,7 @@ impl Reason {
             | Self::FullAndLeftOut { node, .. }
             | Self::NodeRestarted { node }
             | Self::TablesDamaged { node, .. }
+            | Self::ActorsTroubled { node, .. }
             | Self::FailbackPaused(PausedFailback { node, .. })
             | Self::NodeLost { node }
             | Self::NodeAway { node }
@@ -489,6 +507,7 @@ impl Reason {
             }
             Self::FullAndLeftOut { limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", 0)],
             Self::ShortOfRoom { room, limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", *room)],
+            Self::ActorsTroubled { actors, seconds, .. } => vec![("actors", *actors), ("seconds", *seconds)],
             Self::DeadLetters { letters } => vec![("letters", *letters)],
             Self::CertificateExpires { expires_at, .. } | Self::CertificateExpired { expires_at, .. } => {
                 vec![("expires_at", *expires_at)]
@@ -683,6 +702,7 @@ impl fmt::Display for Reason {
                     more => write!(f, "; and in {more} more partitions"),
                 }
             }
+            Self::ActorsTroubled { node, details, .. } => write!(f, "{node} reports: {}", details.join("; ")),
             Self::UnknownData(one) => write!(
                 f,
                 "a replicated worker in {} keeps data that its version doesn't know, and refuses changes now or soon",

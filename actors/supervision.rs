@@ -1,0 +1,24 @@
+//! Watches the application's code on one node.
+//!
+//! ```text
+//!  actor ─ watch ─▶ Watched ─ run(handler) ─▶ Run: lease, time limit, panic, injected fault
+//!    │                 └ what runs, since when ─┐
+//!    └ report, count ─▶ Overseer ◀──────────────┘
+//!                          └─▶ Watchdog, on the control threads ─▶ log, and the node's report for health
+//! ```
+
+mod ledger;
+mod overseer;
+mod reported;
+mod run;
+mod stop_signal;
+mod watchdog;
+mod watched;
+
+pub use self::ledger::{Count, KindCount};
+pub use self::overseer::{Fault, Injector, KindMailboxes, Overseer};
+pub use self::reported::Reported;
+pub use self::run::{Interrupted, Run};
+pub use self::stop_signal::StopSignal;
+pub use self::watchdog::Watchdog;
+pub use self::watched::Watched;

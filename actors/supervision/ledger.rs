@@ -1,0 +1,136 @@
+//! What has happened to the actors of each kind: totals for the metrics, and recent failures for health.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tumen_core::Moment;
+use tumen_core::supervision::{ActorName, Case, Role, Streak, Trouble, shortened};
+
+/// Number of kinds of one role that are kept apart. Further ones share the kind [`OTHER_KINDS`].
+const KINDS_MAX: usize = 1024;
+const OTHER_KINDS: &str = "(other)";
+/// Each count of each kind may cause [`LINES_MAX`] lines of the log within this time.
+const LINES_WINDOW: Duration = Duration::from_secs(10);
+const LINES_MAX: u32 = 20;
+
+/// An event that the metrics count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Count {
+    /// An actor was restarted.
+    Restart,
+    /// A start failed.
+    FailedStart,
+    /// An actor exceeded its limit of restarts.
+    GiveUp,
+    /// An accepted cast was not handled, for this reason.
+    DroppedCast(&'static str),
+    /// A handler or hook panicked.
+    Panic,
+    /// A handler or hook exceeded its time limit.
+    Timeout,
+    /// A handler or hook was dropped because its actor had to end.
+    Kill,
+}
+
+/// The total of one event for one kind, since the node's start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KindCount {
+    /// Role of the kind.
+    pub role: Role,
+    /// The kind.
+    pub kind: String,
+    /// The event.
+    pub count: Count,
+    /// Number of such events.
+    pub total: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    kinds: BTreeMap<Role, BTreeMap<String, KindRecord>>,
+}
+
+#[derive(Default)]
+struct KindRecord {
+    totals: BTreeMap<Count, Total>,
+    failures: BTreeMap<Trouble, Failures>,
+}
+
+struct Total {
+    events: u64,
+    window_start: Moment,
+    lines: u32,
+}
+
+struct Failures {
+    streak: Streak,
+    last_name: String,
+    last_error: String,
+}
+
+impl Ledger {
+    /// Adds events. Returns whether they may be logged.
+    pub(super) fn count(&mut self, now: Moment, actor: &ActorName, count: Count, events: u64) -> bool {
+        let total = self.record(actor).totals.entry(count).or_insert(Total {
+            events: 0,
+            window_start: now,
+            lines: 0,
+        });
+        total.events += events;
+        if now.since(total.window_start) >= LINES_WINDOW {
+            total.window_start = now;
+            total.lines = 0;
+        }
+        total.lines = total.lines.saturating_add(1);
+        total.lines <= LINES_MAX
+    }
+
+    /// Adds a failure that amounts to `trouble` if it repeats.
+    pub(super) fn add_failure(&mut self, now: Moment, actor: &ActorName, trouble: Trouble, error: &str) {
+        let first =
+            || Failures { streak: Streak::new(now), last_name: String::new(), last_error: String::new() };
+        let entry = self.record(actor).failures.entry(trouble);
+        let failures = entry.and_modify(|it| it.streak.handle_failure(now)).or_insert_with(first);
+        failures.last_name.clone_from(&actor.name);
+        // An overloaded actor comes here for each message, always with the same text.
+        if failures.last_error != error {
+            failures.last_error = shortened(error);
+        }
+    }
+
+    fn record(&mut self, actor: &ActorName) -> &mut KindRecord {
+        let kinds = self.kinds.entry(actor.role).or_default();
+        if kinds.contains_key(&actor.kind) {
+            return kinds.get_mut(&actor.kind).expect("it was just found");
+        }
+        let kind = if kinds.len() < KINDS_MAX { &actor.kind } else { OTHER_KINDS };
+        kinds.entry(kind.to_owned()).or_default()
+    }
+
+    pub(super) fn counts(&self) -> Vec<KindCount> {
+        let mut counts = Vec::new();
+        for (&role, kinds) in &self.kinds {
+            for (kind, record) in kinds {
+                for (&count, total) in &record.totals {
+                    counts.push(KindCount { role, kind: kind.clone(), count, total: total.events });
+                }
+            }
+        }
+        counts
+    }
+
+    /// The kinds whose failures repeat, each with the actor that failed last.
+    pub(super) fn troubles(&self, now: Moment) -> Vec<(Trouble, Case)> {
+        let mut found = Vec::new();
+        for (&role, kinds) in &self.kinds {
+            for (kind, record) in kinds {
+                for (&trouble, Failures { streak, last_name, last_error }) in &record.failures {
+                    let Some(age) = streak.troubled_for(now) else { continue };
+                    let detail = format!("{last_error} ({} failures of its kind)", streak.failures());
+                    found.push((trouble, Case { actor: ActorName::new(role, kind, last_name), detail, age }));
+                }
+            }
+        }
+        found
+    }
+}

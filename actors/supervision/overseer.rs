@@ -1,0 +1,232 @@
+//! The list of a node's actors, and the place where their supervisors report and count.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use slab::Slab;
+use tumen_core::ids::PartitionId;
+use tumen_core::partitions::message_names::short_name;
+use tumen_core::partitions::request::MessageId;
+use tumen_core::supervision::{Activity, ActorName, Role, Supervision, Trouble};
+
+use super::ledger::{Count, KindCount, Ledger};
+use super::reported::{Reported, ReportedTroubles};
+use super::stop_signal::StopSignal;
+use super::watched::{Instance, Watched};
+use crate::clock::Clock;
+
+/// Chooses the fault, if any, that a test injects into a handler or hook.
+pub type Injector = Arc<dyn Fn(&ActorName, Activity) -> Option<Fault> + Send + Sync>;
+
+/// A fault that a test injects before a handler or hook runs.
+pub enum Fault {
+    /// It ends as if it had panicked with this text.
+    Panic(String),
+    /// It ends as if it had returned this error.
+    Fail(String),
+    /// It begins after this future has ended.
+    Wait(BoxFuture<'static, ()>),
+}
+
+/// The mailboxes of one kind on one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KindMailboxes {
+    /// Role of the kind.
+    pub role: Role,
+    /// The kind.
+    pub kind: String,
+    /// Number of messages in all of them.
+    pub messages: u64,
+    /// Number of messages in the fullest one.
+    pub longest: u64,
+}
+
+/// Watches the application's code on one node. Cheap to clone.
+#[derive(Clone)]
+pub struct Overseer(pub(super) Arc<Shared>);
+
+pub(super) struct Shared {
+    /// The clock of the lease.
+    lease_clock: Clock,
+    lease_end: Arc<AtomicU64>,
+    /// True if a handler may be waiting for the lease.
+    is_lease_awaited: AtomicBool,
+    message_names: Mutex<BTreeMap<MessageId, &'static str>>,
+    /// The clock that the application sees. It differs from the lease's in a simulation.
+    pub(super) clock: Clock,
+    pub(super) instances: Mutex<Slab<Arc<Instance>>>,
+    pub(super) ledger: Mutex<Ledger>,
+    pub(super) reported: ReportedTroubles,
+    pub(super) injector: OnceLock<Injector>,
+}
+
+impl Overseer {
+    /// Creates the overseer of the node whose lease guard maintains `lease_end`.
+    pub(crate) fn new(clock: Clock, lease_end: Arc<AtomicU64>) -> Self {
+        Self(Arc::new(Shared {
+            lease_clock: clock,
+            lease_end,
+            is_lease_awaited: AtomicBool::new(false),
+            message_names: Mutex::default(),
+            clock: clock.running(),
+            instances: Mutex::default(),
+            ledger: Mutex::default(),
+            reported: ReportedTroubles::default(),
+            injector: OnceLock::new(),
+        }))
+    }
+
+    /// Registers one instance of an actor.
+    pub fn watch(&self, actor: ActorName, policy: Supervision) -> Watched {
+        self.watch_with(actor, policy, StopSignal::default())
+    }
+
+    /// As [`Self::watch`], with a signal that exists already.
+    pub fn watch_with(&self, actor: ActorName, policy: Supervision, signal: StopSignal) -> Watched {
+        Watched::register(self.clone(), actor, policy, signal)
+    }
+
+    /// Reports a trouble until the result is dropped. A further report about it replaces the detail and keeps the age.
+    pub fn report(&self, actor: ActorName, trouble: Trouble, detail: impl Into<String>) -> Reported {
+        self.0.reported.add(self.0.clock.now(), actor, trouble, &detail.into())
+    }
+
+    /// Records a failure. Health reports those that repeat.
+    pub fn record_failure(&self, actor: &ActorName, why: &str) {
+        self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::KeepsFailing, why);
+    }
+
+    /// Records that a full mailbox refused a message, or that a call expired in it. Health reports it if it repeats.
+    pub fn record_overload(&self, actor: &ActorName) {
+        let why = "its mailbox is full, or calls expire in it";
+        self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
+    }
+
+    /// Counts an event.
+    pub fn count(&self, actor: &ActorName, count: Count) {
+        self.count_many(actor, count, 1);
+    }
+
+    /// Counts several events.
+    pub fn count_many(&self, actor: &ActorName, count: Count, events: u64) {
+        if events > 0
+            && self.count_for_log(actor, count, events)
+            && let Count::DroppedCast(reason) = count
+        {
+            tracing::warn!(%actor, reason, casts = events, "accepted casts dropped");
+        }
+    }
+
+    /// Counts events, and returns whether they may be logged.
+    pub(super) fn count_for_log(&self, actor: &ActorName, count: Count, events: u64) -> bool {
+        self.0.ledger.lock().count(self.0.clock.now(), actor, count, events)
+    }
+
+    /// The totals, sorted by role, kind and event.
+    pub fn counts(&self) -> Vec<KindCount> {
+        self.0.ledger.lock().counts()
+    }
+
+    /// The mailboxes, sorted by role and kind.
+    pub fn mailboxes(&self) -> Vec<KindMailboxes> {
+        let instances = self.instances(|_| true);
+        let mut kinds = BTreeMap::new();
+        for instance in &instances {
+            let Some(len) = instance.mailbox_len() else { continue };
+            let ActorName { role, kind, .. } = &instance.actor;
+            let empty = || KindMailboxes { role: *role, kind: kind.clone(), messages: 0, longest: 0 };
+            let mailboxes = kinds.entry((role, kind)).or_insert_with(empty);
+            mailboxes.messages = mailboxes.messages.saturating_add(len as u64);
+            mailboxes.longest = mailboxes.longest.max(len as u64);
+        }
+        kinds.into_values().collect()
+    }
+
+    /// Restarts a worker or child for an operator. Returns whether this node runs it, or is the one to start it.
+    pub fn restart(&self, is_meant: impl Fn(&ActorName) -> bool) -> bool {
+        let running = self.instances(|it| is_meant(&it.actor) && !it.is_replaced());
+        let mut is_found = false;
+        for instance in running {
+            is_found |= instance.restart();
+        }
+        self.0.reported.start_now(is_meant) || is_found
+    }
+
+    /// Drops an entity's handler and object for an operator. Returns whether this node runs the entities of its partition.
+    pub fn restart_entity(&self, entity: &ActorName, partition: PartitionId) -> bool {
+        let worker = ActorName::entities(partition);
+        let running = self.instances(|it| it.actor == worker && !it.is_replaced());
+        running.iter().for_each(|it| it.restart_entity(entity));
+        self.0.reported.start_now(|it| it == entity) || !running.is_empty()
+    }
+
+    /// Adds the names by which reports call these types of messages.
+    pub fn name_messages(&self, names: impl IntoIterator<Item = &'static str>) {
+        let mut known = self.0.message_names.lock();
+        for name in names {
+            if !known.contains_key(&MessageId::of(name)) {
+                known.extend(MessageId::all_of(name).map(|(id, _)| (id, name)));
+            }
+        }
+    }
+
+    /// The name of a type of message without its modules, or its id if it is unknown.
+    pub fn message_name(&self, message: MessageId) -> String {
+        let known = self.0.message_names.lock();
+        let moved = || known.get(&message.find_moved(known.iter().map(|(id, name)| (*id, *name)))?);
+        known.get(&message).or_else(moved).map_or_else(|| message.to_string(), |name| short_name(name))
+    }
+
+    /// Names a handler or hook for people.
+    pub fn describe(&self, activity: Activity) -> String {
+        match activity {
+            Activity::Message(message) => format!("message {}", self.message_name(message)),
+            Activity::Timer => "a timer".to_owned(),
+            Activity::Start => "its start".to_owned(),
+            Activity::HandOver => "its handover hook".to_owned(),
+            Activity::Stop => "its stop hook".to_owned(),
+            Activity::Other => "a function of the application".to_owned(),
+        }
+    }
+
+    /// Lets a test inject faults. Only the first call has an effect.
+    pub fn set_injector(&self, injector: Injector) {
+        self.0.injector.get_or_init(|| injector);
+    }
+
+    /// Wakes the handlers that wait for the lease, if it is valid now.
+    pub(crate) fn handle_lease_changed(&self) {
+        if self.has_lease() && self.0.is_lease_awaited.swap(false, Ordering::SeqCst) {
+            self.instances(Instance::is_busy).iter().for_each(|it| it.waiting.lock().wake());
+        }
+    }
+
+    /// Returns whether the lease is valid. If not, the next lease wakes all waiting handlers.
+    pub(super) fn has_or_awaits_lease(&self) -> bool {
+        if self.has_lease() {
+            return true;
+        }
+        self.0.is_lease_awaited.store(true, Ordering::SeqCst);
+        // A lease that arrived just now has not seen the flag.
+        self.has_lease()
+    }
+
+    fn has_lease(&self) -> bool {
+        self.0.lease_clock.now().as_nanos() < self.0.lease_end.load(Ordering::SeqCst)
+    }
+
+    /// Copies some instances, so that their locks and functions are used without the lock of the list.
+    pub(super) fn instances(&self, is_wanted: impl Fn(&Instance) -> bool) -> Vec<Arc<Instance>> {
+        self.0.instances.lock().iter().map(|(_, it)| it).filter(|it| is_wanted(it)).cloned().collect()
+    }
+}
+
+impl fmt::Debug for Overseer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Overseer").finish_non_exhaustive()
+    }
+}

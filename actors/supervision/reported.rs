@@ -1,0 +1,99 @@
+//! Troubles that the supervisor of an actor reports. Each lasts as long as a value, so none outlives its supervisor.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tumen_core::Moment;
+use tumen_core::supervision::{ActorName, Finding, Trouble, TroubleReport, shortened};
+
+type StartNow = Arc<dyn Fn() + Send + Sync>;
+
+/// The reported troubles of a node. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct ReportedTroubles(Arc<Mutex<BTreeMap<Subject, Entry>>>);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Subject {
+    actor: ActorName,
+    trouble: Trouble,
+}
+
+struct Entry {
+    since: Moment,
+    detail: String,
+    /// Number of [`Reported`] values.
+    holders: usize,
+    start_now: Option<StartNow>,
+}
+
+impl ReportedTroubles {
+    pub(super) fn add(&self, now: Moment, actor: ActorName, trouble: Trouble, detail: &str) -> Reported {
+        let subject = Subject { actor, trouble };
+        let mut entries = self.0.lock();
+        let new = Entry { since: now, detail: String::new(), holders: 0, start_now: None };
+        let entry = entries.entry(subject.clone()).or_insert(new);
+        entry.holders += 1;
+        entry.detail = shortened(detail);
+        Reported { troubles: self.clone(), subject }
+    }
+
+    /// Summarises these troubles together with others.
+    pub(super) fn report_with(&self, now: Moment, others: &[Finding<'_>]) -> TroubleReport {
+        let entries = self.0.lock();
+        let own = entries.iter().map(|(subject, entry)| Finding {
+            actor: &subject.actor,
+            trouble: subject.trouble,
+            detail: &entry.detail,
+            age: now.since(entry.since),
+        });
+        TroubleReport::new(own.chain(others.iter().copied()))
+    }
+
+    /// Starts actors that pause or are given up. Returns whether there are any.
+    pub(super) fn start_now(&self, is_meant: impl Fn(&ActorName) -> bool) -> bool {
+        let entries = self.0.lock();
+        let meant = entries.iter().filter(|(subject, _)| is_meant(&subject.actor));
+        let starts: Vec<_> = meant.filter_map(|(_, entry)| entry.start_now.clone()).collect();
+        // A function may end its trouble.
+        drop(entries);
+        starts.iter().for_each(|start| start());
+        !starts.is_empty()
+    }
+}
+
+/// Keeps a trouble in health and metrics until it is dropped.
+#[must_use = "the trouble ends when this is dropped"]
+pub struct Reported {
+    troubles: ReportedTroubles,
+    subject: Subject,
+}
+
+impl Reported {
+    /// Sets the function that starts the actor when an operator restarts it.
+    pub fn on_restart(self, start_now: impl Fn() + Send + Sync + 'static) -> Self {
+        let start_now: StartNow = Arc::new(start_now);
+        // A function may own other reports, so it is dropped without the lock.
+        let _former = self.troubles.0.lock().get_mut(&self.subject).map(|it| it.start_now.replace(start_now));
+        self
+    }
+}
+
+impl Drop for Reported {
+    fn drop(&mut self) {
+        let mut entries = self.troubles.0.lock();
+        let Some(entry) = entries.get_mut(&self.subject) else { return };
+        entry.holders -= 1;
+        if entry.holders == 0 {
+            let _ended = entries.remove(&self.subject);
+            drop(entries);
+        }
+    }
+}
+
+impl fmt::Debug for Reported {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.subject.fmt(f)
+    }
+}

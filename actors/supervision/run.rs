@@ -1,0 +1,316 @@
+//! One run of a handler or hook.
+//!
+//! ```text
+//!  first poll ─ ready ─▶ done, without a clock or an allocation
+//!      └ waits ─▶ at each wake: lease? ─▶ replaced or restarted? ─▶ poll ─▶ over its limit?
+//! ```
+//!
+//! The stop hook runs without a lease and after a replacement, because it frees what the instance holds on this node.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, Sleep};
+use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::{Activity, Supervision, shortened};
+
+use super::ledger::Count;
+use super::overseer::{Fault, Injector};
+use super::watched::{Waiter, Watched};
+use crate::partitions::worker::panic_text;
+
+/// Why a handler or hook did not return.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Interrupted {
+    /// It panicked with this text.
+    #[error("it panicked: {0}")]
+    Panicked(String),
+    /// It exceeded this limit.
+    #[error("it did not return within {0:?}")]
+    TimedOut(Duration),
+    /// An operator restarted its actor.
+    #[error("an operator restarted it")]
+    Restarted,
+    /// A test injected this error in its place.
+    #[error("{0}")]
+    Failed(String),
+    /// Another instance may run.
+    #[error("another instance has replaced it")]
+    Replaced,
+    /// Its actor's time to stop is over.
+    #[error("it was killed, because it did not stop in time")]
+    Killed,
+}
+
+impl Interrupted {
+    /// The answer for the handler's caller.
+    pub fn call_error(&self) -> CallError {
+        match self {
+            Self::Replaced | Self::Killed => CallError::Timeout { maybe_applied: true },
+            Self::Failed(why) => CallError::Rejected(why.clone()),
+            Self::Panicked(_) | Self::TimedOut(_) | Self::Restarted => {
+                CallError::WorkerFailed(self.to_string())
+            }
+        }
+    }
+}
+
+/// The future of [`Watched::run`].
+#[must_use = "a future does nothing unless it is polled"]
+pub struct Run<'a, F> {
+    /// `None` after an interruption.
+    future: Option<F>,
+    guard: Guard<'a>,
+}
+
+/// The part of a run that does not depend on the future's type.
+struct Guard<'a> {
+    watched: &'a Watched,
+    activity: Activity,
+    entity: Option<&'a Arc<str>>,
+    limit: Option<Duration>,
+    stuck_limit: Duration,
+    needs_lease: bool,
+    /// Its key among the instance's waiters.
+    waiter: Option<usize>,
+    timer: Option<Pin<Box<Sleep>>>,
+    injected_wait: Option<BoxFuture<'static, ()>>,
+}
+
+/// What a run may do at one wake.
+struct Turn {
+    may_poll: bool,
+    limit_at: Option<Instant>,
+    kill_at: Option<Instant>,
+}
+
+impl<'a, F: Future + Unpin> Run<'a, F> {
+    #[inline]
+    pub(super) fn new(watched: &'a Watched, activity: Activity, future: F) -> Self {
+        let guard = Guard {
+            watched,
+            activity,
+            entity: None,
+            limit: limit_of(activity, watched.policy()),
+            stuck_limit: watched.policy().stuck_limit(),
+            needs_lease: activity != Activity::Stop,
+            waiter: None,
+            timer: None,
+            injected_wait: None,
+        };
+        Self { future: Some(future), guard }
+    }
+
+    /// Makes it the run of one of the actor's entities, with the limits of that entity's kind.
+    #[inline]
+    pub fn of_entity(mut self, id: &'a Arc<str>, policy: &Supervision) -> Self {
+        self.guard.entity = Some(id);
+        self.guard.limit = limit_of(self.guard.activity, policy);
+        self.guard.stuck_limit = policy.stuck_limit();
+        self
+    }
+
+    /// Replaces the policy's time limit.
+    #[inline]
+    pub fn within(mut self, limit: Duration) -> Self {
+        self.guard.limit = Some(limit);
+        self
+    }
+
+    /// Polls it without a lease too.
+    #[inline]
+    pub fn without_lease(mut self) -> Self {
+        self.guard.needs_lease = false;
+        self
+    }
+
+    #[inline]
+    fn poll_guarded(&mut self, cx: &mut Context<'_>) -> Poll<Result<F::Output, Interrupted>> {
+        let polls_at_once = self.guard.waiter.is_none() && self.guard.begin()?;
+        if polls_at_once && let Poll::Ready(output) = self.poll_future(cx) {
+            return Poll::Ready(output);
+        }
+        let turn = self.guard.take_turn(cx)?;
+        if turn.may_poll
+            && !polls_at_once
+            && let Poll::Ready(output) = self.poll_future(cx)
+        {
+            return Poll::Ready(output);
+        }
+        self.guard.poll_deadlines(&turn, cx).map(Err)
+    }
+
+    #[inline]
+    fn poll_future(&mut self, cx: &mut Context<'_>) -> Poll<Result<F::Output, Interrupted>> {
+        let guard = &mut self.guard;
+        if let Some(wait) = &mut guard.injected_wait {
+            ready!(wait.poll_unpin(cx));
+            guard.injected_wait = None;
+        }
+        let future = self.future.as_mut().expect("a run is not polled after its end");
+        let poll = || catch_unwind(AssertUnwindSafe(|| future.poll_unpin(cx)));
+        match guard.watched.instance().polls.record(guard.activity, guard.entity, poll) {
+            Ok(polled) => polled.map(Ok),
+            Err(panic) => Poll::Ready(Err(Interrupted::Panicked(panic_text(&*panic)))),
+        }
+    }
+}
+
+impl<F: Future + Unpin> Future for Run<'_, F> {
+    type Output = Result<F::Output, Interrupted>;
+
+    #[inline]
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let output = ready!(self.poll_guarded(cx));
+        if let Err(why) = &output {
+            self.guard.record(why);
+            // Destructors are the application's code too.
+            drop(catch_unwind(AssertUnwindSafe(|| self.future = None)));
+        }
+        self.guard.end();
+        Poll::Ready(output)
+    }
+}
+
+impl Guard<'_> {
+    /// Returns whether the first poll needs no check of the lease.
+    #[inline]
+    fn begin(&mut self) -> Result<bool, Interrupted> {
+        self.check_replaced()?;
+        if let Some(injector) = self.watched.overseer().0.injector.get() {
+            self.inject(injector)?;
+        }
+        Ok(!self.needs_lease || matches!(self.activity, Activity::Message(_) | Activity::Timer))
+    }
+
+    #[inline]
+    fn check_replaced(&self) -> Result<(), Interrupted> {
+        if self.watched.is_replaced() && self.activity != Activity::Stop {
+            return Err(Interrupted::Replaced);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn inject(&mut self, injector: &Injector) -> Result<(), Interrupted> {
+        let actor = self.watched.instance().name_of(self.entity);
+        if actor.is_built_in() {
+            return Ok(());
+        }
+        match injector(&actor, self.activity) {
+            Some(Fault::Panic(why)) => return Err(Interrupted::Panicked(why)),
+            Some(Fault::Fail(why)) => return Err(Interrupted::Failed(why)),
+            Some(Fault::Wait(wait)) => self.injected_wait = Some(wait),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Leaves the waker for later orders, and reads the present ones.
+    fn take_turn(&mut self, cx: &Context<'_>) -> Result<Turn, Interrupted> {
+        let instance = self.watched.instance();
+        let key = *self.waiter.get_or_insert_with(|| {
+            instance.add_waiter(Waiter {
+                activity: self.activity,
+                entity: self.entity.cloned(),
+                since: Instant::now(),
+                held_since: None,
+                stuck_limit: self.stuck_limit,
+                is_restarted: false,
+                waker: cx.waker().clone(),
+            })
+        });
+        let is_stop_hook = self.activity.is_stop_hook();
+        let mut waiting = instance.waiting.lock();
+        let kill_at = waiting.kill_at.filter(|_| !is_stop_hook);
+        let waiter = &mut waiting.waiters[key];
+        waiter.waker.clone_from(cx.waker());
+        // A replacement precedes the next lease, so it is read after the lease.
+        let may_poll = !self.needs_lease || self.watched.overseer().has_or_awaits_lease();
+        self.check_replaced()?;
+        if waiter.is_restarted || (!is_stop_hook && self.entity.is_none() && self.watched.take_restart()) {
+            return Err(Interrupted::Restarted);
+        }
+        // The time without a lease is not the handler's fault. A stop must end in time all the same.
+        if !may_poll && !is_stop_hook {
+            waiter.held_since.get_or_insert_with(Instant::now);
+            return Ok(Turn { may_poll, limit_at: None, kill_at });
+        }
+        if let Some(held_since) = waiter.held_since.take() {
+            waiter.since += held_since.elapsed();
+        }
+        Ok(Turn { may_poll, limit_at: self.limit.and_then(|limit| waiter.since.checked_add(limit)), kill_at })
+    }
+
+    fn poll_deadlines(&mut self, turn: &Turn, cx: &mut Context<'_>) -> Poll<Interrupted> {
+        let Some(at) = turn.limit_at.into_iter().chain(turn.kill_at).min() else { return Poll::Pending };
+        let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(at)));
+        if timer.deadline() != at {
+            timer.as_mut().reset(at);
+        }
+        // A handler that uses up the task's budget at each poll would otherwise hide the timer.
+        ready!(tokio::task::unconstrained(timer).poll_unpin(cx));
+        Poll::Ready(match self.limit {
+            Some(limit) if turn.limit_at == Some(at) => Interrupted::TimedOut(limit),
+            _ => Interrupted::Killed,
+        })
+    }
+
+    /// Logs and counts an interruption.
+    #[cold]
+    fn record(&self, why: &Interrupted) {
+        let count = match why {
+            Interrupted::Failed(_) => return,
+            // It has never begun.
+            Interrupted::Replaced if self.waiter.is_none() => return,
+            Interrupted::Panicked(_) => Count::Panic,
+            Interrupted::TimedOut(_) => Count::Timeout,
+            Interrupted::Restarted | Interrupted::Replaced | Interrupted::Killed => Count::Kill,
+        };
+        let overseer = self.watched.overseer();
+        let actor = self.watched.instance().name_of(self.entity);
+        let running = overseer.describe(self.activity);
+        let error = shortened(&why.to_string());
+        // A failed stop fails no call, and a supervisor reports a failed start itself. An entity has no supervisor.
+        let is_reported = self.activity == Activity::Start && self.entity.is_none();
+        if count != Count::Kill && !self.activity.is_stop_hook() && !is_reported {
+            overseer.record_failure(&actor, &format!("in {running}, {error}"));
+        }
+        if !overseer.count_for_log(&actor, count, 1) {
+            return;
+        }
+        if count == Count::Panic {
+            tracing::warn!(%actor, running, error, "handler panicked");
+        } else {
+            tracing::warn!(%actor, running, error, "handler killed");
+        }
+    }
+
+    #[inline]
+    fn end(&mut self) {
+        if let Some(key) = self.waiter.take() {
+            self.watched.instance().remove_waiter(key);
+        }
+    }
+}
+
+impl Drop for Guard<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+#[inline]
+const fn limit_of(activity: Activity, policy: &Supervision) -> Option<Duration> {
+    match activity {
+        Activity::Start => Some(policy.start_limit()),
+        Activity::HandOver | Activity::Stop => Some(policy.stop_limit()),
+        Activity::Message(_) | Activity::Timer | Activity::Other => policy.handler_limit(),
+    }
+}

@@ -1,0 +1,127 @@
+//! Finds the handlers that are stuck or block their thread, and logs the beginning and the end of each trouble.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::supervision::{Case, Finding, Trouble, TroubleReport, TroubledKind};
+
+use super::overseer::Overseer;
+use super::watched::Instance;
+
+/// A poll of this length blocks its thread. A node whose threads are all blocked ends its sessions after 10 s, and the report
+/// must leave before that.
+const BLOCKING_AFTER: Duration = Duration::from_secs(3);
+/// Number of actors of one kind that one check logs.
+const LINES_MAX: usize = 5;
+
+/// Checks the actors of one node. It must run on a thread that the application cannot block.
+pub struct Watchdog {
+    overseer: Overseer,
+    /// The polls that ran at the last check, at most one for each thread.
+    polls: Vec<SeenPoll>,
+    last: Arc<TroubleReport>,
+}
+
+struct SeenPoll {
+    instance: Arc<Instance>,
+    number: u64,
+    /// Counted in checks, so that a frozen process blames no handler.
+    age: Duration,
+}
+
+impl Watchdog {
+    /// Interval between two checks.
+    pub const CHECK_EVERY: Duration = Duration::from_millis(500);
+
+    /// Creates a watchdog that has seen nothing yet.
+    pub fn new(overseer: Overseer) -> Self {
+        Self { overseer, polls: Vec::new(), last: Arc::default() }
+    }
+
+    /// Returns the node's present troubles, and logs what has changed.
+    pub fn check(&mut self) -> Arc<TroubleReport> {
+        let busy = self.overseer.instances(Instance::is_busy);
+        self.follow_polls(&busy);
+        let now = self.overseer.0.clock.now();
+        let mut found = self.overseer.0.ledger.lock().troubles(now);
+        found.extend(self.blocking().map(|case| (Trouble::Blocking, case)));
+        found.extend(self.stuck(&busy).into_iter().map(|case| (Trouble::Stuck, case)));
+        let findings: Vec<_> = found
+            .iter()
+            .map(|(trouble, Case { actor, detail, age })| Finding {
+                actor,
+                trouble: *trouble,
+                detail,
+                age: *age,
+            })
+            .collect();
+        let report = Arc::new(self.overseer.0.reported.report_with(now, &findings));
+        log_changes(&self.last, &report);
+        self.last = Arc::clone(&report);
+        report
+    }
+
+    fn follow_polls(&mut self, busy: &[Arc<Instance>]) {
+        let former = std::mem::take(&mut self.polls);
+        for instance in busy {
+            let Some(number) = instance.polls.present() else { continue };
+            let same = former.iter().find(|it| Arc::ptr_eq(&it.instance, instance) && it.number == number);
+            let age = same.map_or(Duration::ZERO, |it| it.age + Self::CHECK_EVERY);
+            self.polls.push(SeenPoll { instance: Arc::clone(instance), number, age });
+        }
+    }
+
+    fn blocking(&self) -> impl Iterator<Item = Case> {
+        self.polls.iter().filter(|it| it.age >= BLOCKING_AFTER).map(|SeenPoll { instance, age, .. }| Case {
+            actor: instance.name_of(instance.polls.entity().as_ref()),
+            detail: format!("it does not yield in {}", self.overseer.describe(instance.polls.activity())),
+            age: *age,
+        })
+    }
+
+    fn stuck(&self, busy: &[Arc<Instance>]) -> Vec<Case> {
+        let now = Instant::now();
+        let mut cases = Vec::new();
+        for instance in busy {
+            for (_, waiter) in &instance.waiting.lock().waiters {
+                let age = waiter.held_since.unwrap_or(now).saturating_duration_since(waiter.since);
+                if age >= waiter.stuck_limit {
+                    let detail =
+                        format!("it has not returned from {}", self.overseer.describe(waiter.activity));
+                    cases.push(Case { actor: instance.name_of(waiter.entity.as_ref()), detail, age });
+                }
+            }
+        }
+        cases
+    }
+}
+
+fn log_changes(before: &TroubleReport, after: &TroubleReport) {
+    for kind in &after.kinds {
+        let former = before.kinds.iter().find(|it| it.has_subject_of(kind));
+        // These two name whichever actor failed last.
+        if former.is_some() && matches!(kind.trouble, Trouble::KeepsFailing | Trouble::Overloaded) {
+            continue;
+        }
+        let is_new = |case: &&Case| former.is_none_or(|it| it.cases().all(|it| it.actor != case.actor));
+        kind.cases().filter(is_new).take(LINES_MAX).for_each(|case| log_case(kind, case));
+    }
+    for ended in before.kinds.iter().filter(|kind| !after.kinds.iter().any(|it| it.has_subject_of(kind))) {
+        let actor = &ended.oldest.actor;
+        tracing::info!(role = %actor.role, kind = actor.kind, trouble = ended.trouble.as_str(), "trouble of actors ended");
+    }
+}
+
+fn log_case(TroubledKind { trouble, actors, .. }: &TroubledKind, Case { actor, detail, age }: &Case) {
+    let for_ms = age.as_millis() as u64;
+    // The log limits the lines of each call site, and a flood of one trouble must not hide another.
+    match trouble {
+        Trouble::Blocking => tracing::warn!(%actor, detail, for_ms, actors, "actor blocks its thread"),
+        Trouble::Stuck => tracing::warn!(%actor, detail, for_ms, actors, "actor is stuck"),
+        Trouble::GivenUp | Trouble::LacksKind | Trouble::CrashesNode => {
+            tracing::error!(%actor, detail, actors, "actor {trouble}");
+        }
+        _ => tracing::warn!(%actor, detail, for_ms, actors, "actor {trouble}"),
+    }
+}

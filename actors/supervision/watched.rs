@@ -1,0 +1,322 @@
+//! One instance of an actor: what it runs, and the orders that must reach it while it does not read its mailbox.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::Waker;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slab::Slab;
+use tokio::time::Instant;
+use tumen_core::supervision::{Activity, ActorName, Supervision};
+
+use super::ledger::Count;
+use super::overseer::Overseer;
+use super::run::Run;
+use super::stop_signal::StopSignal;
+
+type OnRestart = Box<dyn Fn(&ActorName) + Send + Sync>;
+
+/// One instance of an actor. The overseer knows it until the last clone is dropped.
+#[derive(Clone)]
+pub struct Watched(Arc<Registration>);
+
+struct Registration {
+    overseer: Overseer,
+    key: usize,
+    instance: Arc<Instance>,
+    policy: Supervision,
+    signal: StopSignal,
+}
+
+/// The part of a [`Watched`] that the overseer sees.
+pub(super) struct Instance {
+    pub(super) actor: ActorName,
+    pub(super) polls: Polls,
+    pub(super) waiting: Mutex<Waiting>,
+    /// Lets the watchdog pass an idle actor without its lock.
+    has_waiters: AtomicBool,
+    is_replaced: AtomicBool,
+    is_restart_wanted: AtomicBool,
+    on_restart: OnceLock<OnRestart>,
+    mailbox: OnceLock<Box<dyn Fn() -> usize + Send + Sync>>,
+}
+
+/// The poll that occupies a thread now. A poll reads no clock: the watchdog notices a number that stays the same.
+#[derive(Default)]
+pub(super) struct Polls {
+    /// Odd during a poll.
+    number: AtomicU64,
+    activity: AtomicU64,
+    is_of_entity: AtomicBool,
+    entity: Mutex<Option<Arc<str>>>,
+}
+
+/// The handlers and hooks that did not end at their first poll.
+#[derive(Default)]
+pub(super) struct Waiting {
+    pub(super) waiters: Slab<Waiter>,
+    pub(super) kill_at: Option<Instant>,
+}
+
+pub(super) struct Waiter {
+    pub(super) activity: Activity,
+    pub(super) entity: Option<Arc<str>>,
+    /// Time of its first wait, plus the time that it was held.
+    pub(super) since: Instant,
+    /// Set while it waits for the lease.
+    pub(super) held_since: Option<Instant>,
+    pub(super) stuck_limit: Duration,
+    /// True if an operator has restarted its entity.
+    pub(super) is_restarted: bool,
+    pub(super) waker: Waker,
+}
+
+impl Watched {
+    pub(super) fn register(
+        overseer: Overseer,
+        actor: ActorName,
+        policy: Supervision,
+        signal: StopSignal,
+    ) -> Self {
+        let instance = Arc::new(Instance {
+            actor,
+            polls: Polls::default(),
+            waiting: Mutex::default(),
+            has_waiters: AtomicBool::new(false),
+            is_replaced: AtomicBool::new(false),
+            is_restart_wanted: AtomicBool::new(false),
+            on_restart: OnceLock::new(),
+            mailbox: OnceLock::new(),
+        });
+        let key = overseer.0.instances.lock().insert(Arc::clone(&instance));
+        Self(Arc::new(Registration { overseer, key, instance, policy, signal }))
+    }
+
+    /// Runs a handler or hook. The caller checks the lease before a message or a timer.
+    #[inline]
+    pub fn run<F: Future + Unpin>(&self, activity: Activity, future: F) -> Run<'_, F> {
+        Run::new(self, activity, future)
+    }
+
+    /// Raises the stop signal.
+    pub fn request_stop(&self) {
+        self.0.signal.request();
+    }
+
+    /// Raises the stop signal, and drops all but stop hooks that still wait at this time. The earliest time counts.
+    pub fn kill_at(&self, at: Instant) {
+        self.request_stop();
+        let mut waiting = self.instance().waiting.lock();
+        waiting.kill_at = Some(waiting.kill_at.map_or(at, |former| former.min(at)));
+        waiting.wake();
+    }
+
+    /// Another instance may run from now on, so nothing but the stop hook is polled again. Call it before the node's next
+    /// lease is valid.
+    pub fn replace(&self) {
+        self.instance().is_replaced.store(true, Ordering::SeqCst);
+        self.request_stop();
+        self.instance().waiting.lock().wake();
+    }
+
+    /// Logs and counts that the caller is about to kill the actor.
+    pub fn record_kill(&self, why: &str) {
+        if self.overseer().count_for_log(self.actor(), Count::Kill, 1) {
+            tracing::warn!(actor = %self.actor(), running = self.running(), why, "actor killed");
+        }
+    }
+
+    /// See [`Overseer::record_overload`].
+    pub fn record_overload(&self) {
+        self.overseer().record_overload(self.actor());
+    }
+
+    /// Sets, once, the function that wakes the actor when an operator restarts it or one of its entities. The function must
+    /// not own this value.
+    pub fn on_restart(&self, wake: impl Fn(&ActorName) + Send + Sync + 'static) {
+        self.instance().on_restart.get_or_init(|| Box::new(wake));
+    }
+
+    /// Returns, once, that an operator has restarted the actor. A handler that waits takes the order first.
+    #[inline]
+    pub fn take_restart(&self) -> bool {
+        let is_wanted = &self.instance().is_restart_wanted;
+        is_wanted.load(Ordering::Relaxed) && is_wanted.swap(false, Ordering::Relaxed)
+    }
+
+    /// Sets, once, the function that returns the length of the mailbox. The function must not own this value.
+    pub fn set_mailbox(&self, len: impl Fn() -> usize + Send + Sync + 'static) {
+        self.instance().mailbox.get_or_init(|| Box::new(len));
+    }
+
+    /// Names the handler or hook that has run longest, for people.
+    pub fn running(&self) -> Option<String> {
+        let Instance { polls, waiting, .. } = self.instance();
+        let waiting = waiting.lock();
+        let Some((_, oldest)) = waiting.waiters.iter().min_by_key(|(_, it)| it.since) else {
+            return polls.present().map(|_| self.overseer().describe(polls.activity()));
+        };
+        let of =
+            oldest.entity.as_ref().map(|id| format!(" of {}", ActorName::entity(id))).unwrap_or_default();
+        Some(format!("{}{of} for {:.1?}", self.overseer().describe(oldest.activity), oldest.since.elapsed()))
+    }
+
+    /// Returns whether a handler or hook runs.
+    pub fn is_busy(&self) -> bool {
+        self.instance().is_busy()
+    }
+
+    /// Returns whether [`Self::replace`] was called.
+    #[inline]
+    pub fn is_replaced(&self) -> bool {
+        self.instance().is_replaced()
+    }
+
+    /// The signal for the actor's context.
+    pub fn stop_signal(&self) -> StopSignal {
+        self.0.signal.clone()
+    }
+
+    /// Name of the actor.
+    pub fn actor(&self) -> &ActorName {
+        &self.instance().actor
+    }
+
+    /// Policy of its kind.
+    #[inline]
+    pub fn policy(&self) -> &Supervision {
+        &self.0.policy
+    }
+
+    /// Overseer of its node.
+    #[inline]
+    pub fn overseer(&self) -> &Overseer {
+        &self.0.overseer
+    }
+
+    #[inline]
+    pub(super) fn instance(&self) -> &Instance {
+        &self.0.instance
+    }
+}
+
+impl fmt::Debug for Watched {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Watched({})", self.actor())
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        // Tasks that the actor has started may wait for the signal, also after a failure.
+        self.signal.request();
+        self.overseer.0.instances.lock().remove(self.key);
+    }
+}
+
+impl Instance {
+    pub(super) fn add_waiter(&self, waiter: Waiter) -> usize {
+        let mut waiting = self.waiting.lock();
+        self.has_waiters.store(true, Ordering::Release);
+        // Most actors never have a second one, and a node may run 100,000 of them.
+        if waiting.waiters.capacity() == 0 {
+            waiting.waiters.reserve_exact(1);
+        }
+        waiting.waiters.insert(waiter)
+    }
+
+    pub(super) fn remove_waiter(&self, key: usize) {
+        let mut waiting = self.waiting.lock();
+        waiting.waiters.remove(key);
+        self.has_waiters.store(!waiting.waiters.is_empty(), Ordering::Release);
+    }
+
+    /// Returns whether anything will act on the order.
+    pub(super) fn restart(&self) -> bool {
+        let wake = self.on_restart.get();
+        if wake.is_none() && !self.is_busy() {
+            return false;
+        }
+        self.is_restart_wanted.store(true, Ordering::Relaxed);
+        self.waiting.lock().wake();
+        if let Some(wake) = wake {
+            wake(&self.actor);
+        }
+        true
+    }
+
+    pub(super) fn restart_entity(&self, entity: &ActorName) {
+        let id = entity.entity_id();
+        for (_, waiter) in &mut self.waiting.lock().waiters {
+            if waiter.entity.as_deref() == Some(id.as_str()) {
+                waiter.is_restarted = true;
+                waiter.waker.wake_by_ref();
+            }
+        }
+        if let Some(wake) = self.on_restart.get() {
+            wake(entity);
+        }
+    }
+
+    /// Names one of its entities, or else the actor itself.
+    pub(super) fn name_of(&self, entity: Option<&Arc<str>>) -> ActorName {
+        entity.map_or_else(|| self.actor.clone(), |id| ActorName::entity(id))
+    }
+
+    pub(super) fn mailbox_len(&self) -> Option<usize> {
+        self.mailbox.get().map(|len| len())
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.polls.present().is_some() || self.has_waiters.load(Ordering::Acquire)
+    }
+
+    #[inline]
+    pub(super) fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Ordering::SeqCst)
+    }
+}
+
+impl Polls {
+    /// Records a poll while it runs. `poll` must not unwind.
+    #[inline]
+    pub(super) fn record<T>(
+        &self,
+        activity: Activity,
+        entity: Option<&Arc<str>>,
+        poll: impl FnOnce() -> T,
+    ) -> T {
+        if let Some(entity) = entity {
+            *self.entity.lock() = Some(Arc::clone(entity));
+        }
+        self.is_of_entity.store(entity.is_some(), Ordering::Relaxed);
+        self.activity.store(activity.to_bits(), Ordering::Relaxed);
+        // Plain stores are enough. If polls overlap, the last one still leaves an even number.
+        let number = self.number.load(Ordering::Relaxed) | 1;
+        self.number.store(number, Ordering::Release);
+        let output = poll();
+        self.number.store(number + 1, Ordering::Release);
+        output
+    }
+
+    /// Number of the poll that runs now.
+    pub(super) fn present(&self) -> Option<u64> {
+        Some(self.number.load(Ordering::Acquire)).filter(|number| number & 1 == 1)
+    }
+
+    pub(super) fn activity(&self) -> Activity {
+        Activity::from_bits(self.activity.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn entity(&self) -> Option<Arc<str>> {
+        self.entity.lock().clone().filter(|_| self.is_of_entity.load(Ordering::Relaxed))
+    }
+}
+
+impl Waiting {
+    pub(super) fn wake(&self) {
+        self.waiters.iter().for_each(|(_, waiter)| waiter.waker.wake_by_ref());
+    }
+}

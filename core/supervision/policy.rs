@@ -1,0 +1,155 @@
+//! The policy of one kind of actor for restarts, stops and slow handlers.
+
+use std::time::Duration;
+
+/// Longer times count as this one, so that no deadline overflows.
+const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
+/// Shorter pauses count as this one, so that an actor that always fails cannot occupy a thread.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// How the runtime restarts, stops and watches the actors of one kind. A kind sets it as its constant `SUPERVISION`, such as
+/// `Supervision::new().restart_after(Duration::from_secs(30))`. Times above a year count as a year.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Supervision {
+    first_pause: Duration,
+    longest_pause: Duration,
+    start_limit: Duration,
+    stop_limit: Duration,
+    stuck_limit: Duration,
+    handler_limit: Option<Duration>,
+}
+
+impl Supervision {
+    /// After an instance has run for this time, its next failure has the first pause again.
+    pub const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+    /// Returns the default policy.
+    pub const fn new() -> Self {
+        Self {
+            first_pause: Duration::from_millis(20),
+            longest_pause: Duration::from_secs(5),
+            start_limit: Duration::from_secs(20),
+            stop_limit: Duration::from_secs(8),
+            stuck_limit: Duration::from_secs(10),
+            handler_limit: None,
+        }
+    }
+
+    /// Sets the pauses before restarts. They double with each failure in a row. Default 20 ms to 5 s. `first` is raised to
+    /// 1 ms, and `longest` to `first`.
+    #[must_use]
+    pub const fn pauses(mut self, first: Duration, longest: Duration) -> Self {
+        self.first_pause = bounded(first, PAUSE_MIN);
+        self.longest_pause = bounded(longest, self.first_pause);
+        self
+    }
+
+    /// Sets the time after which a start has failed. Default 20 s.
+    #[must_use]
+    pub const fn start_within(mut self, limit: Duration) -> Self {
+        self.start_limit = bounded(limit, Duration::ZERO);
+        self
+    }
+
+    /// Sets the time that a running handler has to return once a stop is wanted, as OTP's `shutdown` does. Each stop hook
+    /// has the same time again. Default 8 s.
+    #[must_use]
+    pub const fn stop_within(mut self, limit: Duration) -> Self {
+        self.stop_limit = bounded(limit, Duration::ZERO);
+        self
+    }
+
+    /// Sets the time after which log, health and metrics report a handler or hook that has not returned. It keeps running.
+    /// Default 10 s.
+    #[must_use]
+    pub const fn stuck_after(mut self, limit: Duration) -> Self {
+        self.stuck_limit = bounded(limit, Duration::ZERO);
+        self
+    }
+
+    /// Sets the time after which a handler is dropped at its present `await`, and its actor restarts. By default there is no
+    /// such limit.
+    #[must_use]
+    pub const fn restart_after(mut self, limit: Duration) -> Self {
+        self.handler_limit = Some(bounded(limit, Duration::ZERO));
+        self
+    }
+
+    /// Returns the pause after this number of failures in a row, counted from 1. `random` takes up to half of it off, so
+    /// that actors that failed together do not start together.
+    pub const fn pause(&self, failures: u32, random: u64) -> Duration {
+        let factor = 2_u64.saturating_pow(failures.saturating_sub(1));
+        let grown = (self.first_pause.as_nanos() as u64).saturating_mul(factor);
+        let longest = self.longest_pause.as_nanos() as u64;
+        let full = if grown < longest { grown } else { longest };
+        Duration::from_nanos(full - random % (full / 2))
+    }
+
+    /// The first of the [pauses](Self::pauses).
+    pub const fn first_pause(&self) -> Duration {
+        self.first_pause
+    }
+
+    /// The longest of the [pauses](Self::pauses).
+    pub const fn longest_pause(&self) -> Duration {
+        self.longest_pause
+    }
+
+    /// The time of [`Self::start_within`].
+    pub const fn start_limit(&self) -> Duration {
+        self.start_limit
+    }
+
+    /// The time of [`Self::stop_within`].
+    pub const fn stop_limit(&self) -> Duration {
+        self.stop_limit
+    }
+
+    /// The time of [`Self::stuck_after`].
+    pub const fn stuck_limit(&self) -> Duration {
+        self.stuck_limit
+    }
+
+    /// The time of [`Self::restart_after`], if it is set.
+    pub const fn handler_limit(&self) -> Option<Duration> {
+        self.handler_limit
+    }
+}
+
+impl Default for Supervision {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+const fn bounded(time: Duration, least: Duration) -> Duration {
+    if time.as_nanos() < least.as_nanos() {
+        least
+    } else if time.as_nanos() > TIME_MAX.as_nanos() {
+        TIME_MAX
+    } else {
+        time
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_double_up_to_the_longest_and_jitter_takes_at_most_half() {
+        let policy = Supervision::new();
+        let pauses = [1, 2, 3, 9, u32::MAX].map(|failures| policy.pause(failures, 0).as_millis());
+        assert_eq!(pauses, [20, 40, 80, 5000, 5000]);
+        for random in [1, 2_499_999_999, u64::MAX] {
+            assert!((2500..5000).contains(&policy.pause(9, random).as_millis()));
+        }
+    }
+
+    #[test]
+    fn extreme_times_are_bounded() {
+        assert_eq!(Supervision::new().pauses(Duration::ZERO, Duration::ZERO).pause(7, 0), PAUSE_MIN);
+        assert_eq!(Supervision::new().pauses(Duration::MAX, Duration::ZERO).pause(70, 0), TIME_MAX);
+        assert_eq!(Supervision::new().stop_within(Duration::MAX).stop_limit(), TIME_MAX);
+    }
+}

@@ -1,0 +1,70 @@
+//! Decides when single failures amount to a trouble, and when that has ended.
+
+use std::time::Duration;
+
+use crate::time::Moment;
+
+/// Number of failures from which a streak is a trouble.
+const FAILURES_MIN: u64 = 3;
+/// A failure after a longer gap begins a new streak.
+const GAP_MAX: Duration = Duration::from_secs(30);
+/// The trouble ends after this time without a failure, or after twice the last gap if that is longer.
+const CALM_AFTER: Duration = Duration::from_secs(10);
+
+/// Failures that follow each other closely.
+#[derive(Clone, Copy, Debug)]
+pub struct Streak {
+    first: Moment,
+    last: Moment,
+    last_gap: Duration,
+    failures: u64,
+}
+
+impl Streak {
+    /// Begins a streak with its first failure.
+    pub const fn new(now: Moment) -> Self {
+        Self { first: now, last: now, last_gap: Duration::ZERO, failures: 1 }
+    }
+
+    /// Adds a failure.
+    pub fn handle_failure(&mut self, now: Moment) {
+        let last_gap = now.since(self.last);
+        *self = if last_gap > GAP_MAX {
+            Self::new(now)
+        } else {
+            Self { first: self.first, last: now, last_gap, failures: self.failures + 1 }
+        };
+    }
+
+    /// Returns the age of the streak while it is a trouble.
+    pub fn troubled_for(&self, now: Moment) -> Option<Duration> {
+        let is_calm = now.since(self.last) >= (2 * self.last_gap).clamp(CALM_AFTER, GAP_MAX);
+        (self.failures >= FAILURES_MIN && !is_calm).then(|| now.since(self.first))
+    }
+
+    /// Number of its failures.
+    pub const fn failures(&self) -> u64 {
+        self.failures
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_trouble(failures: &[u64], now: u64) -> bool {
+        let at = |second: u64| Moment::from_millis(1000 * second);
+        let mut streak = Streak::new(at(failures[0]));
+        failures[1..].iter().for_each(|second| streak.handle_failure(at(*second)));
+        streak.troubled_for(at(now)).is_some()
+    }
+
+    #[test]
+    fn three_close_failures_are_a_trouble_until_it_is_calm() {
+        assert!(!is_trouble(&[1, 2], 2));
+        assert!(is_trouble(&[1, 2, 3], 12));
+        assert!(!is_trouble(&[1, 2, 3], 13));
+        assert!(!is_trouble(&[1, 2, 40], 40));
+        assert!(is_trouble(&[0, 20, 40], 59), "regular failures do not flap");
+    }
+}

@@ -1,0 +1,233 @@
+//! The troubles of one node's actors, as it reports them to the cluster.
+//!
+//! ```text
+//!  findings ─ by trouble and kind, the oldest first ─▶ TroubleReport ─ one for each trouble ─▶ reasons of health
+//! ```
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::ActorName;
+use crate::cluster::health::Reason;
+use crate::ids::NodeName;
+
+/// Number of actors that one report names. Further ones are only counted.
+const NAMED_MAX: usize = 128;
+/// Number of kinds that one reason of health names.
+const KINDS_NAMED_MAX: usize = 8;
+/// Number of characters of a detail that are kept.
+const DETAIL_LEN_MAX: usize = 400;
+
+/// What is wrong with an actor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Trouble {
+    /// A handler or hook has occupied its thread for seconds without an `await`.
+    Blocking,
+    /// A handler or hook has not returned within its kind's `stuck_after`.
+    Stuck,
+    /// Actors of its kind fail again and again.
+    KeepsFailing,
+    /// Its mailbox is full, or calls expire in it.
+    Overloaded,
+    /// Its start fails, and is tried again.
+    FailsToStart,
+    /// It has exceeded its limit of restarts, and does not run.
+    GivenUp,
+    /// A node that should run it has not registered its kind.
+    LacksKind,
+    /// Its code was running at several crashes of a process.
+    CrashesNode,
+}
+
+impl Trouble {
+    /// Its name for programs.
+    pub fn as_str(self) -> &'static str {
+        self.code().trim_start_matches("actor_")
+    }
+
+    /// The code of its reason of health.
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Blocking => "actor_blocking",
+            Self::Stuck => "actor_stuck",
+            Self::KeepsFailing => "actor_keeps_failing",
+            Self::Overloaded => "actor_overloaded",
+            Self::FailsToStart => "actor_fails_to_start",
+            Self::GivenUp => "actor_given_up",
+            Self::LacksKind => "actor_lacks_kind",
+            Self::CrashesNode => "actor_crashes_node",
+        }
+    }
+}
+
+impl fmt::Display for Trouble {
+    /// The words that follow the actor in a sentence.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Blocking => "blocks its thread",
+            Self::Stuck => "is stuck",
+            Self::KeepsFailing => "keeps failing",
+            Self::Overloaded => "is overloaded",
+            Self::FailsToStart => "fails to start",
+            Self::GivenUp => "is given up",
+            Self::LacksKind => "is not registered",
+            Self::CrashesNode => "crashes its node",
+        })
+    }
+}
+
+/// One trouble of one actor, before it is part of a report.
+#[derive(Clone, Copy, Debug)]
+pub struct Finding<'a> {
+    /// The actor.
+    pub actor: &'a ActorName,
+    /// Its trouble.
+    pub trouble: Trouble,
+    /// The message or the error, for people.
+    pub detail: &'a str,
+    /// Time since the trouble began.
+    pub age: Duration,
+}
+
+/// An actor that a report names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Case {
+    /// The actor.
+    pub actor: ActorName,
+    /// The message or the error, for people.
+    pub detail: String,
+    /// Time since the trouble began.
+    pub age: Duration,
+}
+
+/// The actors of one kind that have the same trouble.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TroubledKind {
+    /// The trouble.
+    pub trouble: Trouble,
+    /// Number of the actors.
+    pub actors: u64,
+    /// The actor that has had it longest.
+    pub oldest: Case,
+    /// Some of the others, the oldest first.
+    pub others: Vec<Case>,
+}
+
+impl TroubledKind {
+    /// The actors that are named.
+    pub fn cases(&self) -> impl Iterator<Item = &Case> {
+        std::iter::once(&self.oldest).chain(&self.others)
+    }
+
+    /// Returns whether both are about the same trouble of the same kind.
+    pub fn has_subject_of(&self, other: &Self) -> bool {
+        self.trouble == other.trouble
+            && self.oldest.actor.role == other.oldest.actor.role
+            && self.oldest.actor.kind == other.oldest.actor.kind
+    }
+}
+
+impl fmt::Display for TroubledKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Case { actor, detail, age } = &self.oldest;
+        write!(f, "{actor} {} (for {} s", self.trouble, age.as_secs())?;
+        if self.actors > 1 {
+            write!(f, ", and {} more of its kind", self.actors - 1)?;
+        }
+        write!(f, "): {detail}")
+    }
+}
+
+/// The troubles that one node has found. Its size is bounded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TroubleReport {
+    /// Sorted by trouble, role and kind.
+    pub kinds: Vec<TroubledKind>,
+}
+
+impl TroubleReport {
+    /// Summarises findings. Of several about the same trouble of an actor, the oldest counts.
+    pub fn new<'a>(findings: impl Iterator<Item = Finding<'a>>) -> Self {
+        let mut by_kind: BTreeMap<_, Vec<Finding<'a>>> = BTreeMap::new();
+        for it in findings {
+            by_kind.entry((it.trouble, it.actor.role, &it.actor.kind)).or_default().push(it);
+        }
+        let named_each = (NAMED_MAX / by_kind.len().max(1)).max(1);
+        let summarise = |mut found: Vec<Finding<'a>>| {
+            found.sort_by_key(|it| (&it.actor.name, Reverse(it.age)));
+            found.dedup_by_key(|it| it.actor);
+            found.sort_by_key(|it| Reverse(it.age));
+            let mut cases = found.iter().take(named_each).map(|it| Case {
+                actor: it.actor.clone(),
+                detail: shortened(it.detail),
+                age: it.age,
+            });
+            let oldest = cases.next()?;
+            Some(TroubledKind {
+                trouble: found[0].trouble,
+                actors: found.len() as u64,
+                oldest,
+                others: cases.collect(),
+            })
+        };
+        Self { kinds: by_kind.into_values().take(NAMED_MAX).filter_map(summarise).collect() }
+    }
+
+    /// Returns whether both reports have the same troubles, kinds and numbers of actors.
+    pub fn resembles(&self, other: &Self) -> bool {
+        let mut pairs = self.kinds.iter().zip(&other.kinds);
+        self.kinds.len() == other.kinds.len()
+            && pairs.all(|(one, other)| one.has_subject_of(other) && one.actors == other.actors)
+    }
+
+    /// Returns one reason of health for each trouble. `node` has made the report.
+    pub fn reasons(&self, node: &NodeName) -> Vec<Reason> {
+        let reason = |kinds: &[TroubledKind]| Reason::ActorsTroubled {
+            node: node.clone(),
+            trouble: kinds[0].trouble,
+            actors: kinds.iter().map(|it| it.actors).sum(),
+            seconds: kinds.iter().map(|it| it.oldest.age.as_secs()).max().unwrap_or(0),
+            details: kinds.iter().take(KINDS_NAMED_MAX).map(ToString::to_string).collect(),
+        };
+        self.kinds.chunk_by(|one, next| one.trouble == next.trouble).map(reason).collect()
+    }
+}
+
+/// Returns the beginning of a text of the application, on one line.
+pub fn shortened(text: &str) -> String {
+    let mut letters = text.chars().map(|it| if it.is_control() { ' ' } else { it });
+    let mut short: String = letters.by_ref().take(DETAIL_LEN_MAX).collect();
+    short.extend(letters.next().map(|_| '…'));
+    short
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::supervision::Role;
+
+    #[test]
+    fn a_report_counts_all_actors_once_and_names_the_oldest_of_each_kind() {
+        let kind = |n| if n == 0 { "rare" } else { "common" };
+        let actors: Vec<_> = (0..1000).map(|n| ActorName::new(Role::Child, kind(n), n.to_string())).collect();
+        let detail = "é\n".repeat(1000);
+        let findings = actors.iter().zip(0..).map(|(actor, age)| Finding {
+            actor,
+            trouble: Trouble::Stuck,
+            detail: &detail,
+            age: Duration::from_secs(age),
+        });
+        let report = TroubleReport::new(findings.clone().chain(findings));
+        assert_eq!(report.kinds.iter().map(|it| it.actors).collect::<Vec<_>>(), [999, 1]);
+        assert!(report.kinds.iter().flat_map(TroubledKind::cases).count() <= NAMED_MAX);
+        let text = report.reasons(&NodeName::new("a").unwrap())[0].to_string();
+        assert!(text.contains("child 999 (kind common) is stuck (for 999 s, and 998 more"), "{text}");
+        assert!(text.contains("kind rare") && text.len() < 1500 && !text.contains('\n'), "{text}");
+    }
+}
