@@ -9,7 +9,7 @@
 //! [`tumen_core::cluster::recovery`] makes the decisions. For the survivor the next generation is a snapshot like any other:
 //! its partitions, names and sessions continue.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,10 +88,10 @@ pub enum NotRecovered {
     /// Nodes that were confirmed as stopped can be reached, or are no members.
     #[error("{} answered or is not a member, so it cannot be confirmed as stopped; nothing was changed", listed(.0))]
     NotStopped(BTreeSet<NodeName>),
-    /// Another node has newer replicas.
+    /// Another node has newer or less damaged replicas.
     #[error(
-        "{node} has newer data of {partitions} partitions: recover from that node, or confirm that this data may be \
-         lost; nothing was changed"
+        "{node} has newer data of {partitions} partitions, or fewer damaged ones: recover from that node, or confirm that \
+         this data may be lost; nothing was changed"
     )]
     Better {
         /// The other node.
@@ -191,7 +191,14 @@ async fn survey_remains(
         snapshot.group(partition.group).is_some_and(|group| group.spec.mode != Mode::Async)
     };
     let remains = recovery::remaining_partitions(&snapshot, &held, &others, is_synchronous);
-    let better = recovery::best_survivor(&parts.id.node, &held, &others);
+    let mut damaged = BTreeMap::new();
+    for member in &snapshot.members {
+        let node = member.name();
+        if *node == parts.id.node || reachable.contains(node) && member.info.has(Feature::Supervision) {
+            damaged.insert(node.clone(), parts.runtime.replication.damaged_on(node).await);
+        }
+    }
+    let better = recovery::best_survivor(&parts.id.node, &held, &others, &damaged);
     let is_missing = |name: &NodeName| *name != parts.id.node && !reachable.contains(name);
     let missing = snapshot.members.iter().map(|member| member.name().clone()).filter(is_missing).collect();
     let lineage = Lineage::from(&*snapshot);

@@ -16,7 +16,7 @@ use crate::partitions::identity::LogPosition;
 /// Prefix of the service by which a snapshot records the losses.
 const RECORD_PREFIX: &str = "+losses=";
 /// Maximum number of recorded losses, which take about 15 bytes each. The oldest is forgotten first.
-const LOSSES_MAX: usize = 4096;
+pub(super) const LOSSES_MAX: usize = 4096;
 
 /// The accepted losses of a cluster, the newest last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -29,6 +29,15 @@ struct Loss {
     kept: LogPosition,
     /// The first epoch after the loss.
     epoch: Epoch,
+}
+
+/// A part of a log that was given up. A later one is greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Branch {
+    /// The first epoch after the loss.
+    pub ended_by: Epoch,
+    /// Sequence number of the last entry before it.
+    pub after: u64,
 }
 
 impl AcceptedLosses {
@@ -65,6 +74,19 @@ impl AcceptedLosses {
     /// The partition of each loss.
     pub fn partitions(&self) -> impl Iterator<Item = PartitionId> {
         self.0.iter().map(|loss| loss.partition)
+    }
+
+    /// The losses of one partition.
+    #[must_use]
+    pub fn of(&self, partition: PartitionId) -> Self {
+        Self(self.0.iter().filter(|loss| loss.partition == partition).copied().collect())
+    }
+
+    /// The branch of an entry in a log that has reached `epoch`. `None`: the entry was not given up.
+    pub fn branch_of(&self, partition: PartitionId, epoch: Epoch, sequence: u64) -> Option<Branch> {
+        let mut later = self.0.iter().filter(|loss| loss.partition == partition && loss.epoch > epoch);
+        let loss = later.find(|loss| sequence > loss.kept.sequence)?;
+        Some(Branch { ended_by: loss.epoch, after: loss.kept.sequence })
     }
 
     /// Returns whether a log that ends at `last` has entries that were given up.

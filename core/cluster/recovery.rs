@@ -11,14 +11,16 @@
 //! uses no number that the old one used, even if some of the old nodes still run for a while.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::accepted_losses::{AcceptedLosses, LOSSES_MAX};
 use crate::cluster::configuration::{Configuration, Inherited};
 use crate::cluster::control::{ControlState, Founding};
 use crate::cluster::greeting::ClusterSummary;
+use crate::cluster::mark::Mark;
 use crate::cluster::member::{Member, NodeInfo, Status};
 use crate::cluster::sides;
 use crate::cluster::snapshot::{Assignment, GroupPlan, Snapshot};
@@ -147,11 +149,13 @@ pub fn remaining_partitions(
     all
 }
 
-/// Returns another reachable node that has the newest replicas of more partitions than `me`, if there is one.
+/// Returns another reachable node that has the newest replicas of more partitions than `me`, if there is one. Among
+/// equals, fewer `damaged` replicas decide.
 pub fn best_survivor(
     me: &NodeName,
     mine: &[HeldReplica],
     others: &[(NodeName, Vec<HeldReplica>)],
+    damaged: &BTreeMap<NodeName, BTreeSet<PartitionId>>,
 ) -> Option<NodeName> {
     let all = || std::iter::once((me, mine)).chain(others.iter().map(|(node, held)| (node, &**held)));
     let mut newest: BTreeMap<PartitionId, LogPosition> = BTreeMap::new();
@@ -165,7 +169,9 @@ pub fn best_survivor(
         };
         held.iter().filter(is_newest).count()
     };
-    let best = all().min_by_key(|(node, held)| (Reverse(newest_count(held)), *node != me, *node))?;
+    let damaged_count = |node: &NodeName| damaged.get(node).map_or(0, BTreeSet::len);
+    let best = all()
+        .min_by_key(|(node, held)| (Reverse(newest_count(held)), damaged_count(node), *node != me, *node))?;
     (best.0 != me).then(|| best.0.clone())
 }
 
@@ -231,6 +237,10 @@ impl ControlState {
         };
         let mut members = vec![Member { info: survivor.clone(), status: Status::Up }];
         former_snapshot.switch_stage().record_in(&mut members);
+        // Without disks no replica can be set aside.
+        if !former_snapshot.members.iter().all(|member| member.info.shows(Mark::InMemory)) {
+            losses_after_recovery(former_snapshot, held).record_in(&mut members);
+        }
         let snapshot = Snapshot {
             generation,
             version: Version(former_snapshot.version.0 + LEAP),
@@ -255,6 +265,18 @@ impl ControlState {
             configuration: Arc::new(with_leapt_versions(&self.configuration)),
         }
     }
+}
+
+/// Records where the survivor's logs end. Later entries in the data that other nodes set aside are then known as lost.
+fn losses_after_recovery(former: &Snapshot, held: &[HeldReplica]) -> AcceptedLosses {
+    let ends: BTreeMap<_, _> = held.iter().map(|held| (held.partition, held.last)).collect();
+    let mut losses = AcceptedLosses::recorded_in(former);
+    for (index, assignment) in (0..).zip(&former.users().assignments).take(LOSSES_MAX) {
+        let partition = PartitionId::user(index);
+        let kept = ends.get(&partition).copied().unwrap_or_default();
+        losses.add(partition, kept, Epoch(assignment.epoch.0 + LEAP));
+    }
+    losses
 }
 
 /// Returns the same values under a version that no node knows yet. A node that followed the changes so far then requests all

@@ -241,6 +241,12 @@ impl Replication {
             ReplicaRequest::LostRows { partition, gives_up } => {
                 ReplicaRequestReply::LostRows(self.handle_lost_rows(partition, gives_up).await)
             }
+            ReplicaRequest::SetAside(partition) => {
+                ReplicaRequestReply::SetAside(self.handle_set_aside(partition).await)
+            }
+            ReplicaRequest::ListDamaged => {
+                ReplicaRequestReply::Damaged(self.damage_reports().into_keys().collect())
+            }
             ReplicaRequest::PauseApply(partition) => {
                 ReplicaRequestReply::AppliedThrough(self.hold_local_state(partition, HOLD_FOR))
             }

@@ -8,6 +8,7 @@
 
 mod fetching;
 mod giving_up;
+mod reading;
 mod scrub;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,7 +71,7 @@ struct Attempts {
     first_at: Moment,
     next_at: Moment,
     laggards: Laggards,
-    /// True once an operator has asked for rows that it could not fetch. Another replica may then give them up.
+    /// True once an operator has asked for rows that it could not fetch. A node of 0.1.3 may then give them up without notice.
     may_follow_loss: bool,
 }
 

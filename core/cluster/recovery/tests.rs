@@ -152,3 +152,26 @@ fn a_recovery_keeps_the_format_whichever_member_survives() {
         assert_eq!(next.snapshot.unwrap().switch_stage(), stage);
     }
 }
+
+#[test]
+fn damage_decides_between_survivors_with_equal_logs() {
+    let [me, other] = ["a", "b"].map(|name| NodeName::new(name).unwrap());
+    let others = [(other.clone(), vec![held(0, "b", 9, true)])];
+    let best = |sequence, node: &NodeName| {
+        let damaged = BTreeMap::from([(node.clone(), BTreeSet::from([PartitionId::user(0)]))]);
+        best_survivor(&me, &[held(0, "a", sequence, true)], &others, &damaged)
+    };
+    assert_eq!(best(9, &me).as_ref(), Some(&other));
+    assert_eq!(best(9, &other), None);
+    assert_eq!(best(10, &me), None);
+}
+
+#[test]
+fn entries_behind_the_survivors_logs_are_recorded_as_given_up() {
+    let losses = losses_after_recovery(&snapshot_with(&[&["a", "b"], &["b"]]), &[held(0, "a", 9, true)]);
+    let after = |index, epoch, sequence| {
+        losses.branch_of(PartitionId::user(index), Epoch(epoch), sequence).map(|branch| branch.after)
+    };
+    assert_eq!([after(0, 3, 9), after(0, 3, 10), after(0, 3 + LEAP, 10)], [None, Some(9), None]);
+    assert_eq!(after(1, 3, 1), Some(0));
+}

@@ -61,6 +61,12 @@ pub enum ReplicaRequest {
         /// True if an operator gives them up.
         gives_up: bool,
     },
+    /// Requests that the receiver sets a copy of its replica aside, because rows are about to be given up. It needs
+    /// [`Feature::Supervision`](crate::cluster::feature::Feature::Supervision). The reply is [`ReplicaRequestReply::SetAside`].
+    SetAside(PartitionId),
+    /// Asks for the replicas whose table files have a fault. It needs
+    /// [`Feature::Supervision`](crate::cluster::feature::Feature::Supervision). The reply is [`ReplicaRequestReply::Damaged`].
+    ListDamaged,
 }
 
 /// A reply to a [`ReplicaRequest`].
@@ -88,6 +94,10 @@ pub enum ReplicaRequestReply {
     Rows(RowsReply),
     /// The lost rows. `None`: the node has no damaged replica.
     LostRows(Option<LostRows>),
+    /// `Ok`: the copy is durable, or the node has nothing to copy.
+    SetAside(Result<(), String>),
+    /// The partitions of the damaged replicas.
+    Damaged(Vec<PartitionId>),
 }
 
 /// The rows of a table that a node need not receive.

@@ -54,6 +54,10 @@ enum Outcome {
 }
 
 impl Laggards {
+    pub(super) fn contains(&self, node: &NodeName) -> bool {
+        self.0.contains_key(node)
+    }
+
     fn may_catch_up(&mut self, now: Moment, node: &NodeName, position: LogPosition) -> bool {
         let known = self.0.entry(node.clone()).or_insert(Standstill { position, since: now });
         if known.position != position {

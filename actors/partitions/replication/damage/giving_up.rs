@@ -1,7 +1,7 @@
 //! An operator gives up the rows that no replica can read.
 //!
 //! ```text
-//!  the most advanced damaged replica ─▶ fetches all that others have ─▶ is set aside ─▶ takes its gaps for empty
+//!  the most advanced damaged replica ─▶ fetches all that others have ─▶ all replicas are set aside ─▶ takes its gaps for empty
 //! ```
 //!
 //! The other replicas then fill their gaps from that one, so no log entry is needed, and the partition need not be open. Every
@@ -12,12 +12,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::damage::{LostRows, RowsNotGivenUp};
+use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
 use tumen_core::table::KeyRange;
 
-use super::fetching::Fetched;
+use super::fetching::{Fetched, Laggards};
 use super::{Attempts, lock, on_thread};
 use crate::partitions::replication::leadership::local_replica::LocalReplica;
 use crate::partitions::replication::shared::Replication;
@@ -138,7 +140,9 @@ impl Replication {
         if gaps.missing.is_empty() {
             return Ok(Vec::new());
         }
-        attempts.may_follow_loss = true;
+        let snapshot = self.shared.newest_snapshot.load_full();
+        let snapshot = snapshot.ok_or_else(|| RowsNotGivenUp::Refused(format!("{me} has no snapshot")))?;
+        attempts.may_follow_loss = !snapshot.all_have(Feature::Supervision);
         obstacles.extend(gaps.has_read_errors.then(|| format!("{me} gets errors from its disk")));
         if !obstacles.is_empty() {
             let why = format!(
@@ -149,6 +153,7 @@ impl Replication {
         }
         let ranges: Vec<_> = gaps.missing.iter().map(ToString::to_string).collect();
         if gives_up {
+            self.set_others_aside(&snapshot, replica.partition, &attempts.laggards).await?;
             // The files have older versions of the rows, and damaged bytes that somebody may still decipher.
             let kept = self.set_aside(replica, "its damaged rows were given up").await;
             let set_aside = kept
@@ -158,6 +163,50 @@ impl Replication {
             given_up.map_err(|error| RowsNotGivenUp::Unfinished(format!("on {me}, {error}")))?;
         }
         Ok(ranges)
+    }
+
+    /// Another replica may have intact rows that no repair can use, because they are too old or lie under a gap. A copy of
+    /// this one is going to replace them.
+    async fn set_others_aside(
+        &self,
+        snapshot: &Snapshot,
+        partition: PartitionId,
+        laggards: &Laggards,
+    ) -> Result<(), RowsNotGivenUp> {
+        let mut others = self.possible_holders(snapshot, partition);
+        others.retain(|member| *member.name() != self.shared.me);
+        // A node of 0.1.3 sets only a damaged replica aside, and does that by itself.
+        if let Some(older) =
+            others.iter().find(|it| !it.info.has(Feature::Supervision) && laggards.contains(it.name()))
+        {
+            let why = format!(
+                "{} has older rows, which its version would overwrite; upgrade it first",
+                older.name()
+            );
+            return Err(RowsNotGivenUp::Refused(why));
+        }
+        others.retain(|member| member.info.has(Feature::Supervision));
+        for member in others {
+            let node = member.name();
+            let why = match self
+                .request_replica(node, ReplicaRequest::SetAside(partition), ANSWER_WITHIN)
+                .await
+            {
+                Ok(ReplicaRequestReply::SetAside(Ok(()))) => continue,
+                Ok(ReplicaRequestReply::SetAside(Err(why))) => format!("on {node}, {why}; make room there"),
+                Ok(_) | Err(_) => format!("{node} does not answer; retry later"),
+            };
+            return Err(RowsNotGivenUp::Refused(why));
+        }
+        Ok(())
+    }
+
+    /// Answers [`ReplicaRequest::SetAside`].
+    pub(in super::super) async fn handle_set_aside(&self, partition: PartitionId) -> Result<(), String> {
+        let replica = self.replica(partition).filter(|replica| replica.contents().last > LogPosition::ZERO);
+        let Some(replica) = replica else { return Ok(()) };
+        let kept = self.set_aside(&replica, "it may have rows that another replica gave up").await;
+        kept.map(drop).map_err(|error| error.to_string())
     }
 
     async fn give_up(

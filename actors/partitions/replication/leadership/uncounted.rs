@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tumen_core::cluster::accepted_losses::AcceptedLosses;
+use tumen_core::cluster::recovery::HeldReplica;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
@@ -109,11 +110,16 @@ impl Replication {
 
 /// Returns whether a replica has entries that an operator gave up.
 pub(super) fn is_given_up(snapshot: &Snapshot, replica: &LocalReplica) -> bool {
-    has_given_up_entries(snapshot, &AcceptedLosses::recorded_in(snapshot), replica)
+    // The record can be long, and a failover asks for each partition.
+    !is_counted(snapshot, &replica.contents())
+        && has_given_up_entries(snapshot, &AcceptedLosses::recorded_in(snapshot), replica)
 }
 
 fn has_given_up_entries(snapshot: &Snapshot, losses: &AcceptedLosses, replica: &LocalReplica) -> bool {
     let held = replica.contents();
-    let counts = snapshot.assignment(held.partition).is_some_and(|it| it.members.contains(&held.replica));
-    !counts && losses.gave_up(held.partition, held.last)
+    !is_counted(snapshot, &held) && losses.gave_up(held.partition, held.last)
+}
+
+fn is_counted(snapshot: &Snapshot, held: &HeldReplica) -> bool {
+    snapshot.assignment(held.partition).is_some_and(|it| it.members.contains(&held.replica))
 }
