@@ -198,6 +198,11 @@ impl Overseer {
         self.0.injector.get_or_init(|| injector);
     }
 
+    /// Returns whether a test may inject faults.
+    pub fn has_injector(&self) -> bool {
+        self.0.injector.get().is_some()
+    }
+
     /// Wakes the handlers that wait for the lease, if it is valid now.
     pub(crate) fn handle_lease_changed(&self) {
         if self.has_lease() && self.0.is_lease_awaited.swap(false, Ordering::SeqCst) {

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::entities::WORKER_KIND;
-use crate::ids::{GroupId, Kind, PartitionId};
+use crate::ids::{Kind, PartitionId};
 use crate::names::Name;
 use crate::partitions::request::MessageId;
 
@@ -96,10 +96,9 @@ impl ActorName {
         format!("{}/{}", self.kind, self.name)
     }
 
-    /// Returns whether this is a worker of the runtime itself.
+    /// Returns whether this is a worker of the runtime itself, such as a directory of names.
     pub fn is_built_in(&self) -> bool {
-        self.role == Role::Worker
-            && (self.kind.starts_with("tumen.") || self.name.starts_with(GroupId::Names.prefix()))
+        self.role == Role::Worker && (self.kind.starts_with("tumen.") || self.name.starts_with("names-"))
     }
 }
 
