@@ -83,7 +83,7 @@ class Api:
                 use = item.inner
                 name = use["name"]
                 item = self.find(item.crate, use["id"])
-                if not item and use["source"].startswith(("tumen_core", "tumen_actors")):
+                if not item and use["source"].startswith(("tumen_core", "tumen_base", "tumen_storage", "tumen_actors")):
                     sys.exit(f"the definition of {use['source']} was not found; nothing was compared")
                 if item and use["is_glob"]:
                     yield from self.exports_of(item, path)

@@ -1,4 +1,4 @@
-//! The runtime of tumen: all code that waits, sends, spawns tasks, or reads a clock.
+//! The runtime of tumen: its actors, its transport and replication.
 //!
 //! ```text
 //! NodeSupervisor  rest_for_one, in start order
@@ -27,9 +27,7 @@ pub mod actor_port;
 mod alarm;
 pub mod call_chain;
 pub mod capacity;
-pub mod clock;
 pub mod cluster;
-pub mod codec;
 pub mod entities;
 pub mod exchange;
 pub mod log_limit;
@@ -37,14 +35,12 @@ pub mod names;
 pub mod node;
 pub mod node_supervisor;
 pub mod partitions;
-pub mod platform;
-pub mod private_files;
 pub mod restore_pause;
-pub mod store;
 pub mod subscription;
-pub mod table;
-mod task;
 pub mod trace;
 pub mod transport;
 pub mod upkeep;
-pub mod watch;
+
+use tumen_base::task;
+pub use tumen_base::{clock, codec, platform, private_files, watch};
+pub use tumen_storage::{store, table};

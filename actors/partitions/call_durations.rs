@@ -6,7 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_core::partitions::request::CallError;
 
-use super::histogram::{BUCKETS, Histogram, HistogramCounts};
+pub use super::histogram::BUCKET_BOUNDS_US;
+use super::histogram::{Histogram, HistogramCounts};
 use crate::transport::Deadline;
 
 /// Calls whose deadlines are this close to that of a measured one belong to its burst.
@@ -20,12 +21,6 @@ thread_local! {
     /// Number of calls in bursts that no sample stands for yet.
     static UNCOUNTED: Cell<u64> = const { Cell::new(0) };
 }
-
-/// Upper bounds of the buckets, in microseconds.
-pub const BUCKET_BOUNDS_US: [u64; BUCKETS] = [
-    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 2_500_000,
-    10_000_000,
-];
 
 /// The end of a call or of an HTTP request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +106,7 @@ impl CallDurations {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::partitions::histogram::BUCKETS;
 
     #[tokio::test(start_paused = true)]
     async fn a_burst_is_sampled_and_hides_no_slow_call_and_no_failure() {

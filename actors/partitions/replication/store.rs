@@ -14,14 +14,13 @@
 
 mod backlog;
 mod copying;
-mod journal;
 pub(super) mod loading;
 pub mod offline;
 mod rebuilding;
-pub(super) mod records;
 mod remnants;
 mod scrubbing;
 mod setting_aside;
+mod snapshot;
 mod states;
 mod tables;
 #[cfg(test)]
@@ -43,10 +42,10 @@ use tumen_core::cluster::kinds::Numbering;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::store_rollback::{StoreMark, is_rolled_back};
 use tumen_core::ids::{ClusterId, PartitionId};
+pub(super) use tumen_storage::journal::records;
+use tumen_storage::journal::{self, legacy};
 
 use self::backlog::{Backlog, Unsynced};
-use self::journal::segments::SyncedWrites;
-use self::journal::{Journal, run_files};
 use self::records::OlderVersions;
 use self::states::NamedFiles;
 pub(super) use self::tables::SMALL_MERGE_LEN;
@@ -55,6 +54,9 @@ use super::leadership::local_replica::{LocalReplica, ReplicaActions};
 use super::shared::Replication;
 use crate::store::{Batch, DataDir, Store, StoreError};
 use crate::table::TableFiles;
+
+type Journal = journal::Journal<LocalReplica>;
+type SyncedWrites = journal::segments::SyncedWrites<LocalReplica>;
 
 /// Maximum number of batches that are on their way into `copies.redb`. While one is being written, the next one fills.
 const BATCHES_MAX: usize = 2;
@@ -125,7 +127,7 @@ impl Queue {
             batch = records::put_cluster(cluster, batch);
         }
         if let Some(snapshot) = &self.snapshot {
-            batch = records::put_snapshot(snapshot, batch);
+            batch = snapshot::put(snapshot, batch);
         }
         if let Some(older_versions) = self.older_versions {
             batch = records::put_older_versions(older_versions, batch);
@@ -342,7 +344,7 @@ impl Replication {
     /// The newest snapshot that was stored for the cluster of these replicas.
     pub fn stored_snapshot(&self) -> Option<Arc<Snapshot>> {
         let cluster = (*self.shared.replicas.cluster())?;
-        records::read_snapshot(&self.shared.disk.as_ref()?.store, cluster)
+        snapshot::read(&self.shared.disk.as_ref()?.store, cluster)
     }
 
     /// Progress mark of the store. Everything up to it is on disk.
@@ -497,7 +499,7 @@ impl Replication {
         let closed = closing.await;
         disk.files.close();
         match closed {
-            Ok(()) => run_files::remove_except(&disk.journal.dir, None),
+            Ok(()) => legacy::remove_except(&disk.journal.dir, None),
             // The next run sees a crash, and that is correct.
             Err(error) => {
                 tracing::warn!(

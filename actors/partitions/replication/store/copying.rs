@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use super::backlog::Unsynced;
-use super::journal::run_files::JournalRotation;
-use super::journal::segments::SyncedWrites;
-use super::{Disk, records};
+use super::journal::legacy::JournalRotation;
+use super::{Disk, SyncedWrites, records};
 use crate::partitions::replication::shared::Replication;
 use crate::store::{Batch, StoreError};
 use crate::task;
@@ -78,3 +77,6 @@ impl Replication {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -21,14 +21,15 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{AckPolicy, Config, ReplicaLog};
 use tumen_core::time::Moment;
 
-use super::journal::Journal;
+use super::journal::legacy::{self, MissingWrites};
 use super::journal::replay::{self, Found, Replayed};
-use super::journal::run_files::{self, MissingWrites};
 use super::journal::segments::{self, Manifest};
 use super::records::{self, DISTRUSTED_KEY, Damage, ReadError, StoredContents, StoredReplica};
+use super::snapshot;
 use super::states::NamedFiles;
 use super::trimming::Trimming;
 use super::{Disk, rebuilding, remnants, setting_aside};
+use super::{Journal, SyncedWrites};
 use crate::clock::{self, Clock};
 use crate::partitions::ClusterKinds;
 use crate::partitions::replication::leadership::kinds::{ReplicatedKinds, ReplicatedKindsByGroup};
@@ -373,8 +374,8 @@ impl Reader {
             );
         }
         // An error of the disk must end the start, because files that can't be used are removed.
-        run_files::files(&self.dir).values().try_for_each(|file| self.dir.read(file).map(drop))?;
-        match run_files::recover(&self.dir, &self.store) {
+        legacy::files(&self.dir).values().try_for_each(|file| self.dir.read(file).map(drop))?;
+        match legacy::recover(&self.dir, &self.store) {
             Ok(mut missing) if self.is_whole => {
                 missing.retain(|partition, _| !self.segments.replicas.contains_key(partition));
                 self.store.write_blocking(&missing_changes(&self.store, missing)?)?;
@@ -382,7 +383,7 @@ impl Reader {
             Ok(_) => {}
             Err(why) => self.distrust(&why),
         }
-        if !self.is_whole && !run_files::files(&self.dir).is_empty() {
+        if !self.is_whole && !legacy::files(&self.dir).is_empty() {
             self.set_aside("the journal of the last run cannot be used, and may have further changes")?;
         }
         Ok(())
@@ -451,7 +452,7 @@ impl Reader {
         clock: Clock,
     ) -> Result<Contents, LoadFailure> {
         let cluster = records::read_cluster(&self.store)?;
-        if let Some(snapshot) = cluster.and_then(|cluster| records::read_snapshot(&self.store, cluster)) {
+        if let Some(snapshot) = cluster.and_then(|cluster| snapshot::read(&self.store, cluster)) {
             kinds.cluster_kinds().handle_stored(snapshot);
         }
         let in_store: BTreeSet<PartitionId> = records::partitions(&self.store)?.into_iter().collect();
@@ -552,13 +553,13 @@ impl Reader {
         let followed = JournalPosition { boot: run, records: 0 };
         self.store.write_blocking(&self.store.put_journal_position(Some(followed), batch))?;
         confirm_writes(writes);
-        run_files::remove_except(&self.dir, Some(run));
+        legacy::remove_except(&self.dir, Some(run));
         Ok(journal)
     }
 }
 
 /// The disk has these writes. No request has reached their replicas yet, so there are no effects.
-fn confirm_writes(writes: segments::SyncedWrites) {
+fn confirm_writes(writes: SyncedWrites) {
     for (replica, ticket) in writes {
         replica.handle_written(Moment::ZERO, ticket, &mut ReplicaActions::default());
     }

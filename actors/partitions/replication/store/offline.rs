@@ -32,7 +32,8 @@ use tumen_core::table::Write;
 
 use self::logs::{Log, Logs};
 use self::rebuilding::{Rebuilt, Sources};
-use super::records::{self, SNAPSHOT_KEY};
+use super::records::SNAPSHOT_KEY;
+use super::snapshot;
 use crate::cluster::consensus::read_stored_state;
 use crate::partitions::replication::leadership::state::detached::{DetachedState, VALUES_KIND};
 pub use crate::partitions::replication::leadership::state::detached::{LoadValues, load_worker};
@@ -133,7 +134,7 @@ impl StoredNode {
         let read = |store: &Store| {
             let stored: Snapshot =
                 codec::decode(&store.read(Space::Node, SNAPSHOT_KEY).ok()??, usize::MAX).ok()?;
-            records::read_snapshot(store, stored.cluster)
+            snapshot::read(store, stored.cluster)
         };
         let stored = replicas.readings(Space::Node, |key| key == SNAPSHOT_KEY, read);
         self.snapshot =

@@ -19,6 +19,7 @@ use tumen_core::ids::{ClusterId, NodeName};
 
 use super::journal::segments::{MANIFEST_KEY, Manifest};
 use super::records::{self, CLUSTER_KEY, CLUSTER_SINCE_KEY, DISTRUSTED_KEY, SNAPSHOT_KEY};
+use super::snapshot;
 use crate::clock::Clock;
 use crate::codec;
 use crate::store::{Batch, NewReplicasFile, Pages, REPLICAS_FILE_NAME, Space, set_aside};
@@ -58,7 +59,7 @@ pub(super) fn rebuild(damaged: &Path, to: &Path, node: &NodeName, clock: Clock) 
     if let [cluster] = clusters[..] {
         batch = records::put_cluster(cluster, batch);
         if let Some(snapshot) = snapshots.last() {
-            batch = records::put_snapshot(snapshot, batch);
+            batch = snapshot::put(snapshot, batch);
         }
     }
     if let Some(since) = decoded::<u64>(&pages, CLUSTER_SINCE_KEY)?.into_iter().max() {

@@ -11,6 +11,7 @@ use tumen_core::partitions::replication::{AckPolicy, DiskWrite, ReplicaId, Write
 
 use super::journal::replay::Replayed;
 use super::records::{self, ReadError, Spans, StoredReplica};
+use super::snapshot;
 use crate::codec;
 use crate::store::Store;
 
@@ -38,7 +39,7 @@ pub(super) fn read(
 
 fn newest_state(store: &Store, partition: PartitionId) -> Result<Option<StoredReplica>, ReadError> {
     let generation = records::read_cluster(store)?
-        .and_then(|cluster| records::read_snapshot(store, cluster))
+        .and_then(|cluster| snapshot::read(store, cluster))
         .map_or(Generation::ZERO, |snapshot| snapshot.generation);
     for state in records::states(store, partition)?.into_iter().rev() {
         let bytes = unless_damaged(records::read_state(store, partition, state))?;

@@ -10,8 +10,9 @@ use tumen_core::ids::PartitionId;
 use tumen_core::partitions::fence::Fence;
 
 use super::Disk;
-use super::journal::{run_files, segments};
+use super::journal::{legacy, segments};
 use super::records::{self, RecordBuffer, StateRecord};
+use super::snapshot;
 use super::states::STATE_CHUNK_LEN;
 use crate::clock::Clock;
 use crate::partitions::replication::leadership::local_replica::{LocalReplica, ReplicaActions};
@@ -46,7 +47,7 @@ pub(super) fn keep_all_files(path: &Path, why: &str) -> io::Result<PathBuf> {
         for name in last.into_iter().chain([REPLICAS_FILE_NAME.to_owned()]) {
             set_aside::copy(&path.join(&name), &to.join(&name))?;
         }
-        for name in numbers.into_iter().map(segments::file_name).chain(run_files::files(&dir).into_values()) {
+        for name in numbers.into_iter().map(segments::file_name).chain(legacy::files(&dir).into_values()) {
             set_aside::link(&path.join(&name), &to.join(&name))?;
         }
         let tables = to.join(TABLES_DIR);
@@ -164,8 +165,8 @@ impl Disk {
         let mut file = NewReplicasFile::create(&to.join(REPLICAS_FILE_NAME), Batch::new())?;
         if let Some(cluster) = records::read_cluster(&self.store).map_err(io::Error::other)? {
             file.add(|batch| records::put_cluster(cluster, batch))?;
-            if let Some(snapshot) = records::read_snapshot(&self.store, cluster) {
-                file.add(|batch| records::put_snapshot(&snapshot, batch))?;
+            if let Some(snapshot) = snapshot::read(&self.store, cluster) {
+                file.add(|batch| snapshot::put(&snapshot, batch))?;
             }
         }
         let mut logs = RecordBuffer::default();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::journal::run_files;
+use super::journal::legacy;
 use super::journal::segments::Manifest;
 use super::{Disk, records};
 use crate::clock;
@@ -161,7 +161,7 @@ impl Disk {
         }
         let freeing = self.journal.run(move |journal| {
             journal.free_before(first);
-            run_files::remove_except(&journal.dir, None);
+            legacy::remove_except(&journal.dir, None);
             Ok(())
         });
         freeing.await
@@ -196,7 +196,9 @@ impl Disk {
                 Some(_) if usage.log_len > RECORD_LEN_MAX => {}
                 Some(_) | None => {
                     let rewritten = Arc::clone(replica);
-                    self.journal.run(move |journal| journal.rewrite(&rewritten)).await?;
+                    self.journal
+                        .run(move |journal| journal.write_with(|to| rewritten.rewrite_log(to)))
+                        .await?;
                     // The batch confirms the write to the replica, whose answers may wait for it.
                     self.queue_write(replica, false);
                 }
@@ -220,7 +222,8 @@ impl Replication {
         }
         // A state is replaced once the journal names the next one.
         let replicas = self.replicas();
-        disk.journal.run(move |journal| journal.write_all(&replicas)).await?;
+        let write_early = move |to: &mut _| replicas.iter().for_each(|replica| replica.write_early(to));
+        disk.journal.run(|journal| journal.write_with(write_early)).await?;
         disk.trim_to(if frees_segments { 0 } else { disk.limits().spare_len }, || self.replicas()).await?;
         disk.remove_unused_files().await;
         Ok(())

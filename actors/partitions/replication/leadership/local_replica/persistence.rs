@@ -10,6 +10,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::Reply as CopyReply;
 use tumen_core::partitions::replication::{AckPolicy, DiskWrite, Entry, Phase, ReplicaLog, WriteNumber};
 use tumen_core::time::Moment;
+use tumen_storage::journal::Journaled;
 
 use super::{Inner, LocalReplica, ReplicaActions, Role, acks_of};
 use crate::partitions::replication::leadership::state::StateError;
@@ -207,10 +208,8 @@ fn len_of<'a>(entries: impl IntoIterator<Item = &'a Entry<Bytes>>) -> u64 {
     entries.into_iter().map(|entry| entry.wire_len() as u64 + ENTRY_HEAD_LEN).sum()
 }
 
-impl LocalReplica {
-    /// Adds the replica's changes to the journal if it acknowledges before its disk has them. `is_saved_next`:
-    /// the store receives all changes next. Returns whether the store now lacks changes, and didn't before.
-    pub(crate) fn write_to_journal(&self, journal: &mut RecordBuffer, is_saved_next: bool) -> bool {
+impl Journaled for LocalReplica {
+    fn write_to_journal(&self, journal: &mut RecordBuffer, is_saved_next: bool) -> bool {
         let mut inner = self.lock();
         if is_saved_next && let Some(disk_state) = &mut inner.disk_state {
             disk_state.is_queued = false;
@@ -218,15 +217,16 @@ impl LocalReplica {
         inner.may_ack_before_disk() && inner.write_to_journal(self.partition, journal)
     }
 
-    /// Adds the replica's changes to a segment. Returns the last write that the next fsync brings to the disk.
-    pub(crate) fn write_for_sync(&self, journal: &mut RecordBuffer) -> Option<WriteNumber> {
+    fn write_for_sync(&self, journal: &mut RecordBuffer) -> Option<WriteNumber> {
         let mut inner = self.lock();
         inner.write_to_journal(self.partition, journal);
         let disk_state = inner.disk_state.as_mut()?;
         disk_state.is_queued = false;
         disk_state.unsynced.take()
     }
+}
 
+impl LocalReplica {
     /// Adds the replica's changes to a segment, ahead of the batch for which it is queued.
     pub(crate) fn write_early(&self, journal: &mut RecordBuffer) {
         self.lock().write_to_journal(self.partition, journal);

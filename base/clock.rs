@@ -1,0 +1,184 @@
+//! The runtime's clock, and the random numbers and ids made from it. The decision logic gets both passed in.
+
+use std::cell::RefCell;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rand::rngs::SmallRng;
+use rand::{RngCore, SeedableRng};
+use tumen_core::ids::{Boot, Life};
+use tumen_core::{Moment, UnixMillis};
+
+use crate::platform;
+use crate::upkeep::Standstills;
+
+/// Wall-clock time at the start of a simulation: 2030-01-01 00:00 UTC.
+const SIMULATION_START: Duration = Duration::from_secs(1_893_456_000);
+/// First moment of tokio's clock. Subtracting a timeout from it never reaches zero.
+const AT_ORIGIN: Duration = Duration::from_secs(3600);
+
+thread_local! {
+    static SEEDED: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
+}
+
+/// Source of the current time. Cheap to clone.
+#[derive(Clone, Copy, Debug)]
+pub struct Clock {
+    source: Source,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Source {
+    /// The operating system's clock. It also counts while the machine is suspended, so a lease expires during a
+    /// suspend as it does on the other nodes.
+    System,
+    /// tokio's clock, which tests can pause and advance. Its origin is the moment at which this `Clock` was created.
+    Tokio(tokio::time::Instant),
+    /// As `Tokio`. The wall clock follows it too.
+    Simulated(&'static Simulated),
+}
+
+/// A simulated clock. It is never freed, so that a clock stays `Copy`.
+#[derive(Clone, Copy, Debug)]
+struct Simulated {
+    origin: tokio::time::Instant,
+    /// The wall clock begins at [`SIMULATION_START`] plus this offset in milliseconds.
+    offset: Option<&'static AtomicI64>,
+    /// The times that [`Clock::now`] omits, and their length at the origin.
+    standstills: Option<(&'static Standstills, Duration)>,
+}
+
+impl From<Simulated> for Clock {
+    fn from(simulated: Simulated) -> Self {
+        Self { source: Source::Simulated(Box::leak(Box::new(simulated))) }
+    }
+}
+
+impl Clock {
+    /// The operating system's clock.
+    pub const fn system() -> Self {
+        Self { source: Source::System }
+    }
+
+    /// tokio's clock: virtual time in a test that paused it.
+    pub fn tokio() -> Self {
+        Self { source: Source::Tokio(tokio::time::Instant::now()) }
+    }
+
+    /// tokio's clock, also for the wall-clock time. All nodes of a simulation must share one such clock.
+    /// [`Self::now`] stands still with this thread's [upkeep](crate::upkeep), and the wall clock doesn't.
+    pub fn simulated() -> Self {
+        let standstills = Standstills::of_thread();
+        let standstills = Some((standstills, standstills.total()));
+        Simulated { origin: tokio::time::Instant::now(), offset: None, standstills }.into()
+    }
+
+    /// Returns this simulated clock with a wall clock of its own, for one node.
+    #[must_use]
+    pub fn settable(self) -> Self {
+        let Source::Simulated(simulated) = self.source else { return self };
+        Simulated { offset: Some(Box::leak(Box::default())), ..*simulated }.into()
+    }
+
+    /// Returns this clock without standstills, for waits that the application notices. The moments of the two clocks must
+    /// not be compared.
+    #[must_use]
+    pub fn running(self) -> Self {
+        let Source::Simulated(simulated) = self.source else { return self };
+        Simulated { standstills: None, ..*simulated }.into()
+    }
+
+    /// Sets the wall clock of a [`Self::settable`] clock and its copies. Other clocks don't change.
+    pub fn set_unix(&self, time: UnixMillis) {
+        if let Source::Simulated(Simulated { offset: Some(offset), .. }) = self.source {
+            offset.fetch_add(time.0.wrapping_sub(self.unix().0).cast_signed(), Ordering::Relaxed);
+        }
+    }
+
+    /// The present moment.
+    #[inline]
+    pub fn now(&self) -> Moment {
+        match self.source {
+            Source::System => Moment::ZERO + platform::lease_time(),
+            Source::Tokio(origin) => Moment::ZERO + AT_ORIGIN + origin.elapsed(),
+            Source::Simulated(Simulated { origin, standstills, .. }) => {
+                let omitted = standstills.map(|(all, before)| all.total().saturating_sub(before));
+                Moment::ZERO + AT_ORIGIN + origin.elapsed().saturating_sub(omitted.unwrap_or_default())
+            }
+        }
+    }
+
+    /// Returns the time left until `moment`, or zero if it has passed.
+    #[inline]
+    pub fn until(&self, moment: Moment) -> Duration {
+        moment.since(self.now())
+    }
+
+    /// Wall-clock time, for people to read and for reminders.
+    #[inline]
+    pub fn unix(&self) -> UnixMillis {
+        let (since, offset) = match self.source {
+            Source::Simulated(Simulated { origin, offset, .. }) => (
+                SIMULATION_START + origin.elapsed(),
+                offset.map_or(0, |offset| offset.load(Ordering::Relaxed)),
+            ),
+            Source::System | Source::Tokio(_) => {
+                (SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(), 0)
+            }
+        };
+        UnixMillis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_add_signed(offset))
+    }
+}
+
+/// Returns a random number that no other caller draws, for all practical purposes.
+pub fn random_u64() -> u64 {
+    SEEDED
+        .with_borrow_mut(|seeded| seeded.as_mut().map_or_else(|| rand::rng().next_u64(), SmallRng::next_u64))
+}
+
+/// Makes the results of [`random_u64`] on this thread follow from a seed, for a simulation. `None` ends that. Secrets never
+/// come from these numbers.
+pub fn seed_thread(seed: Option<u64>) {
+    SEEDED.set(seed.map(SmallRng::seed_from_u64));
+}
+
+/// Returns whether this thread runs a simulation that must follow from its seed.
+#[inline]
+pub fn is_seeded() -> bool {
+    SEEDED.with_borrow(Option::is_some)
+}
+
+/// Creates a boot id: wall-clock milliseconds in the upper 42 bits, random bits below. A process that is killed and
+/// restarted within the same second must get the greater id; otherwise other nodes would take it for the older boot.
+pub fn new_boot(clock: &Clock) -> Boot {
+    Boot((clock.unix().0 << BOOT_RANDOM_BITS) | (random_u64() & ((1 << BOOT_RANDOM_BITS) - 1)))
+}
+
+/// Creates a store id: wall-clock seconds in the upper 32 bits, random bits below. Only this number distinguishes the stores
+/// of different nodes, so it has more random bits than a boot id. The order of store ids has no meaning.
+pub fn new_store_id(clock: &Clock) -> Life {
+    Life(((clock.unix().0 / 1000) << 32) | (random_u64() & 0xffff_ffff))
+}
+
+/// Number of random bits in a boot id. The other 42 bits hold milliseconds, which last until the year 2109.
+const BOOT_RANDOM_BITS: u32 = 22;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_boot_is_the_greater() {
+        let clock = Clock::system();
+        let mut last = new_boot(&clock);
+        for _ in 0..5 {
+            let before = clock.unix();
+            while clock.unix() == before {
+                std::hint::spin_loop();
+            }
+            let next = new_boot(&clock);
+            assert!(last < next);
+            last = next;
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The clock, ids and figures of Linux, most of them from `/proc`.
+
+use std::fs;
+use std::path::Path;
+
+use rustix::process::{Resource, getrlimit};
+use rustix::time::ClockId;
+use tumen_core::cluster::loopback::Loopback;
+
+use super::MemoryLimits;
+
+/// `CLOCK_MONOTONIC` would stand still while the machine is suspended.
+pub(super) const LEASE_CLOCK: ClockId = ClockId::Boottime;
+
+/// The soft limit that a node asks for. Some programs that it may start do work for each possible file, so it is no higher.
+pub(super) const OPEN_FILES_WANTED: u64 = 65_536;
+pub(super) const OPEN_FILES_DIR: &str = "/proc/self/fd";
+
+/// Address space of a thread's stack. The limits of a process count all of it.
+const STACK_LEN: u64 = 2 << 20;
+/// Address space that an allocator requests at a time, with its overhead. It fails once that no longer fits.
+const ARENA_LEN: u64 = 144 << 20;
+
+pub(super) fn machine_boot() -> Option<String> {
+    Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
+}
+
+/// Returns the loopback interface of this process. `None` if the system does not identify it. A refused dial of a loopback
+/// address then proves nothing, and other nodes wait until the lease has expired.
+pub fn loopback() -> Option<Loopback> {
+    let namespace = fs::read_link("/proc/self/ns/net").ok()?;
+    Some(Loopback::new(&machine_boot()?, namespace.to_str()?))
+}
+
+/// Number of threads of this process.
+pub fn threads() -> Option<u64> {
+    status_field("Threads:")
+}
+
+/// Resident memory of this process, in bytes.
+pub fn resident_memory() -> Option<u64> {
+    status_field("VmRSS:").map(|kib| kib << 10)
+}
+
+/// The memory of this process, without the files that it maps. The page cache is not a part of it.
+pub fn private_memory() -> Option<u64> {
+    status_field("RssAnon:").map(|kib| kib << 10).or_else(resident_memory)
+}
+
+/// Reads the limits of this process's memory.
+pub fn memory_limits() -> MemoryLimits {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let status = read("/proc/self/status");
+    let number = |name| field(&status, name).unwrap_or(0);
+    let data_overhead = number("Threads:") * STACK_LEN + ARENA_LEN;
+    // Code, and address space that allocators have reserved. They may still use the latter, hence the lower bound.
+    let other_mappings = number("VmSize:").saturating_sub(number("VmData:")) << 10;
+    let usable = |limit: u64, overhead| limit.saturating_sub(overhead).max(limit / 4);
+    let limits = [
+        container_limit(&read("/proc/self/cgroup"), Path::new("/sys/fs/cgroup")),
+        getrlimit(Resource::Data).current.map(|limit| usable(limit, data_overhead)),
+        getrlimit(Resource::As).current.map(|limit| usable(limit, data_overhead + other_mappings)),
+    ];
+    let machine = field(&read("/proc/meminfo"), "MemTotal:").map(|kib| kib << 10);
+    // A control group without a limit may show a huge one.
+    let own =
+        limits.into_iter().flatten().min().filter(|limit| machine.is_none_or(|machine| *limit < machine));
+    MemoryLimits { own, machine }
+}
+
+/// The lowest limit of these control groups and their ancestors. A container may see its own group as the root.
+fn container_limit(groups: &str, root: &Path) -> Option<u64> {
+    let limit_of = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let group = Path::new(group.trim_start_matches('/'));
+        let lowest = |root: &Path, file: &str| {
+            let read =
+                |group| fs::read_to_string(root.join(group).join(file)).ok()?.trim().parse::<u64>().ok();
+            group.ancestors().filter_map(read).min()
+        };
+        if controllers.is_empty() {
+            // Above `memory.high` the kernel throttles the process, which can cost it its lease.
+            ["memory.max", "memory.high"].into_iter().filter_map(|file| lowest(root, file)).min()
+        } else if controllers.split(',').any(|it| it == "memory") {
+            lowest(&root.join("memory"), "memory.limit_in_bytes")
+        } else {
+            None
+        }
+    };
+    groups.lines().filter_map(limit_of).min()
+}
+
+fn status_field(name: &str) -> Option<u64> {
+    field(&fs::read_to_string("/proc/self/status").ok()?, name)
+}
+
+fn field(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
+/// Drops a file's pages from the cache, so that the next read reaches the disk. It is only a hint.
+pub fn drop_cached(file: &fs::File) {
+    _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_a_group_and_its_ancestors_counts_in_both_versions() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, limit) in [
+            ("pod/node/memory.max", "max\n"),
+            ("pod/throttled/memory.high", "300\n"),
+            ("pod/memory.max", "500\n"),
+            ("memory/memory.limit_in_bytes", "700\n"),
+        ] {
+            let file = root.path().join(file);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, limit).unwrap();
+        }
+        let limit = |groups| container_limit(groups, root.path());
+        assert_eq!(limit("0::/pod/node\n"), Some(500));
+        assert_eq!(limit("5:cpu:/pod\n4:memory:/docker/1f\n0::/\n"), Some(700));
+        assert_eq!(limit("0::/pod/throttled\n"), Some(300));
+        assert_eq!(limit("0::/other\n"), None);
+    }
+}

@@ -1,0 +1,53 @@
+//! The clock, ids and figures of macOS.
+
+use rustix::time::ClockId;
+use sysctl::{Ctl, Sysctl};
+use tumen_core::cluster::loopback::Loopback;
+
+use super::MemoryLimits;
+
+/// Unlike Linux's clock of this name, it continues while the system is asleep: see Apple's `clock_gettime(3)`.
+pub(super) const LEASE_CLOCK: ClockId = ClockId::Monotonic;
+
+/// `OPEN_MAX`. Apple's `setrlimit(2)` advises no higher soft limit, even if there is no hard one.
+pub(super) const OPEN_FILES_WANTED: u64 = 10_240;
+pub(super) const OPEN_FILES_DIR: &str = "/dev/fd";
+
+pub(super) fn machine_boot() -> Option<String> {
+    // `kern.boottime` would change when the wall clock is set.
+    kernel_value("kern.bootsessionuuid")
+}
+
+/// Always `None`, so other nodes wait until the lease has expired. Apple's `listen(2)` allows a full queue to refuse a dial,
+/// and a frozen node would then pass for a crashed one.
+pub fn loopback() -> Option<Loopback> {
+    None
+}
+
+/// Resident memory of this process, in bytes.
+pub fn resident_memory() -> Option<u64> {
+    memory_stats::memory_stats().map(|usage| usage.physical_mem as u64)
+}
+
+/// The memory that counts towards a limit. It includes the program's code here.
+pub fn private_memory() -> Option<u64> {
+    resident_memory()
+}
+
+/// Always `None`: threads aren't counted here.
+pub fn threads() -> Option<u64> {
+    None
+}
+
+/// Reads the limits of this process's memory.
+pub fn memory_limits() -> MemoryLimits {
+    let machine = kernel_value("hw.memsize").and_then(|bytes| bytes.parse().ok());
+    MemoryLimits { own: None, machine }
+}
+
+fn kernel_value(name: &str) -> Option<String> {
+    Ctl::new(name).ok()?.value_string().ok()
+}
+
+/// This system has no call that drops a file's pages from the cache.
+pub const fn drop_cached(_: &std::fs::File) {}

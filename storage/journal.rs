@@ -1,0 +1,222 @@
+//! The journal: one sequence of checksummed records with the changes of all replicas on this node.
+//!
+//! ```text
+//!  changes ─ before anything that depends on them leaves the node ─▶ write(2) ─▶ the present file
+//! ```
+//!
+//! If the process is killed, the operating system keeps what was written to a file, so replicas continue as after a pause.
+//! The files depend on the cluster's switch of formats:
+//!
+//! | Switch | Files | A change is on disk once |
+//! |---|---|---|
+//! | before | [`legacy`], as in 0.1.1 | it is copied into `copies.redb` |
+//! | after | [`segments`], which [`replay`] reads | its segment is fsynced |
+
+pub mod legacy;
+pub mod records;
+pub mod replay;
+pub mod segments;
+#[cfg(test)]
+mod test_replica;
+mod versions;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use bytes::BytesMut;
+use parking_lot::{Mutex, MutexGuard};
+use rustix::io::Errno;
+use tumen_core::cluster::disk_stalls::Writes;
+use tumen_core::ids::{Boot, PartitionId};
+use tumen_core::partitions::replication::WriteNumber;
+
+use self::records::{RECORD_HEADER_LEN, RecordBuffer};
+use self::segments::Segments;
+use crate::store::activity::Activity;
+use crate::store::{DataDir, DataFile, StoreError};
+
+const LOG_TARGET: &str = "tumen_actors::partitions::replication::store::journal";
+
+/// A buffer that has grown beyond this size is freed after it is written.
+const BUFFER_LEN_MAX: usize = 1 << 20;
+
+/// A replica whose changes go into the journal. The journal calls it under its own lock, so nobody may use the journal
+/// while holding a replica's lock.
+pub trait Journaled: Send + Sync + 'static {
+    /// Adds the replica's changes if it acknowledges before its disk has them. `is_saved_next`: the store receives all
+    /// changes next. Returns whether the store now lacks changes, and didn't before.
+    fn write_to_journal(&self, journal: &mut RecordBuffer, is_saved_next: bool) -> bool;
+
+    /// Adds the replica's changes to a segment. Returns the last write that the next fsync brings to the disk.
+    fn write_for_sync(&self, journal: &mut RecordBuffer) -> Option<WriteNumber>;
+}
+
+/// The journal of this run.
+pub struct Journal<R> {
+    /// The directory of its files.
+    pub dir: DataDir,
+    run: Boot,
+    /// Boot id of the machine. Empty if it is unknown; a killed process then counts as a power cut.
+    pub machine_boot: String,
+    writer: Mutex<JournalWriter<R>>,
+    /// Held during an fsync.
+    sync_lock: Mutex<()>,
+    /// Number of the last record in a segment that the disk has.
+    synced: AtomicU64,
+    activity: Activity,
+}
+
+struct JournalWriter<R> {
+    file: Arc<DataFile>,
+    number: u64,
+    /// Number of bytes in the present file.
+    len: u64,
+    /// A write or an fsync failed. No further records are written, because the next run could not read them.
+    is_broken: bool,
+    /// Number of records in all files.
+    count: u64,
+    /// Number of records in all files before the present one.
+    records_before: u64,
+    buffer: RecordBuffer,
+    /// Replicas with changes that a run file has and the store lacks.
+    ahead_of_store: Vec<Arc<R>>,
+    /// `None` before the switch of formats.
+    segments: Option<Segments>,
+}
+
+impl<R: Journaled> Journal<R> {
+    fn new(dir: DataDir, run: Boot, writer: JournalWriter<R>) -> Self {
+        let machine_boot = dir.machine_boot().unwrap_or_default();
+        let writer = Mutex::new(writer);
+        let (sync_lock, synced, activity) = Default::default();
+        Self { dir, run, machine_boot, writer, sync_lock, synced, activity }
+    }
+
+    /// Writes the changes of these replicas with one system call. After `Ok` they survive a killed process. Replicas that
+    /// acknowledge only after an fsync are left to the next batch.
+    pub fn write_changes<'a>(&self, replicas: impl IntoIterator<Item = &'a Arc<R>>) -> io::Result<()> {
+        let mut writer = self.lock();
+        writer.add_changes(replicas, false);
+        writer.write()
+    }
+
+    /// Records that a replica was deleted. The record is written before those of the partition's next replica.
+    pub fn add_deletion(&self, partition: PartitionId) {
+        let mut writer = self.lock();
+        if writer.segments.is_some() {
+            writer.buffer.add(|bytes| records::encode_deletion(bytes, partition));
+        }
+    }
+
+    /// Progress of the fsyncs. It never waits for the disk.
+    pub fn writes(&self) -> Writes {
+        self.activity.writes()
+    }
+
+    /// Runs a job that waits for the disk, without blocking the runtime.
+    pub async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        job: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let result = if let DataDir::Simulated(disk) = &self.dir {
+            let _running = self.activity.begin();
+            disk.working().await;
+            job(self)
+        } else {
+            let journal = Arc::clone(self);
+            let running = tokio::task::spawn_blocking(move || {
+                let _running = journal.activity.begin();
+                job(&journal)
+            });
+            running.await.unwrap_or_else(|ended| Err(io::Error::other(ended)))
+        };
+        result.map_err(|error| self.error(&error))
+    }
+
+    /// The error that a node reports for a failed write.
+    pub fn error(&self, error: &io::Error) -> StoreError {
+        let path = self.dir.path_of("");
+        StoreError::Failed { path, reason: format!("the journal in it cannot be written: {error}") }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, JournalWriter<R>> {
+        self.writer.lock()
+    }
+}
+
+impl<R: Journaled> JournalWriter<R> {
+    /// Continues in a file with `len` bytes.
+    fn new(file: DataFile, len: u64) -> Self {
+        Self {
+            file: Arc::new(file),
+            number: 0,
+            len,
+            is_broken: false,
+            count: 0,
+            records_before: 0,
+            buffer: RecordBuffer::default(),
+            ahead_of_store: Vec::new(),
+            segments: None,
+        }
+    }
+
+    fn add_changes<'a>(&mut self, replicas: impl IntoIterator<Item = &'a Arc<R>>, is_saved_next: bool) {
+        for replica in replicas {
+            if replica.write_to_journal(&mut self.buffer, is_saved_next) {
+                self.ahead_of_store.push(Arc::clone(replica));
+            }
+        }
+    }
+
+    fn write(&mut self) -> io::Result<()> {
+        if self.is_broken {
+            return Err(io::Error::other("an earlier write of the replica journal failed"));
+        }
+        let records = std::mem::take(&mut self.buffer.count);
+        if records == 0 {
+            return Ok(());
+        }
+        let mut bytes = std::mem::take(&mut self.buffer.bytes);
+        match &self.segments {
+            Some(segments) => {
+                write_checksums(&mut bytes, self.count, |number, it| segments.checksum(number, it));
+            }
+            None => write_checksums(&mut bytes, self.count, legacy::checksum),
+        }
+        let result = self.append(&bytes);
+        bytes.clear();
+        self.buffer.bytes = if bytes.capacity() > BUFFER_LEN_MAX { BytesMut::new() } else { bytes };
+        self.count += records;
+        result
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let result = self.file.write_at(bytes, self.len);
+        self.len += bytes.len() as u64;
+        self.is_broken |= result.is_err();
+        result
+    }
+}
+
+/// Writes the checksum into each record. `number` is that of the record before the first one.
+fn write_checksums(mut records: &mut [u8], mut number: u64, checksum: impl Fn(u64, &[u8]) -> u64) {
+    while let Some((head, rest)) = records.split_at_mut_checked(RECORD_HEADER_LEN) {
+        let len = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
+        let (record, rest) = rest.split_at_mut(len);
+        number += 1;
+        head[4..].copy_from_slice(&checksum(number, record).to_le_bytes());
+        records = rest;
+    }
+}
+
+/// Returns `None` if no further file can be opened now. The journal then continues in its present file.
+fn unless_out_of_files<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
+            tracing::warn!(target: LOG_TARGET, %error, "journal continues in its present file, raise the limit of open files");
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}

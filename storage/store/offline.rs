@@ -1,0 +1,165 @@
+//! Reads a store's file without changing it. redb writes whenever it opens a file, so it gets a copy in memory.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::fs::{File, TryLockError};
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use redb::backends::InMemoryBackend;
+use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableError};
+use tumen_base::codec;
+use tumen_core::ids::{Boot, Life, NodeName};
+
+use super::{
+    Backing, Batch, FORMAT, JOURNAL_KEY, JournalRecord, NODE_KEY, NodeRecord, Pages, PreviousExit, Space,
+    Store, TABLE_FILES_FORMAT, disk, record,
+};
+
+const SPACES: [Space; 6] =
+    [Space::Node, Space::Raft, Space::RaftLog, Space::Replicas, Space::ReplicaLogs, Space::ReplicaStates];
+/// Number of bytes that are copied at a time, and that redb caches.
+const CHUNK_LEN: usize = 1 << 20;
+
+/// The values of each key. A damaged file can have several, and nothing says which one is the newest.
+type Records = BTreeMap<(Space, Vec<u8>), Vec<Bytes>>;
+
+/// The intact records of a file, in memory.
+pub struct StoreCopy {
+    /// Has the keys with one value.
+    pub store: Store,
+    ambiguous: Records,
+    /// Why the file is unusable as a whole. Records may be absent or outdated then.
+    pub damage: Option<String>,
+    /// Its lock keeps a node from starting. `None`: there is no such file.
+    file: Option<File>,
+}
+
+impl StoreCopy {
+    /// # Errors
+    /// A node uses the file, a newer version wrote it, or it may not be read.
+    pub fn read(path: &Path) -> io::Result<Self> {
+        let file = match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Self::of(Records::new(), Some("the file is missing".into()), None);
+            }
+            file => file?,
+        };
+        if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+            return Err(io::Error::other(
+                "a node runs on this directory; stop it first, or use `tumen backup`",
+            ));
+        }
+        let whole = std::panic::catch_unwind(|| read_whole(&file));
+        match whole.unwrap_or_else(|_| Err("the database cannot open it".into())) {
+            Ok(records) => Self::of(records, None, Some(file)),
+            Err(why) => Self::of(read_pages(path).unwrap_or_default(), Some(why.to_string()), Some(file)),
+        }
+    }
+
+    fn of(mut records: Records, damage: Option<String>, file: Option<File>) -> io::Result<Self> {
+        let values = |key: &[u8]| records.get(&(Space::Node, key.to_vec())).into_iter().flatten();
+        let nodes = values(NODE_KEY).filter_map(|bytes| codec::decode::<NodeRecord>(bytes, 4096).ok());
+        let node = nodes.max_by_key(|node| (node.boot, node.clean)).unwrap_or_else(|| NodeRecord {
+            format: FORMAT,
+            node: NodeName::new("unknown").expect("the name is valid"),
+            store_id: Life(0),
+            boot: Boot(0),
+            clean: false,
+        });
+        if node.format > TABLE_FILES_FORMAT {
+            return Err(io::Error::other("a newer version of tumen wrote this directory; use that one"));
+        }
+        let journals =
+            values(JOURNAL_KEY).filter_map(|bytes| codec::decode::<JournalRecord>(bytes, 256).ok());
+        let position =
+            journals.filter(|it| it.opened == node.boot).map(|it| it.position).max_by_key(|it| it.records);
+        let previous = if node.clean { PreviousExit::Clean } else { PreviousExit::Crashed };
+        let store = Store::new(Backing::Memory(Arc::default()), node, previous, position, None);
+        for ((space, key), mut values) in records.extract_if(.., |_, values| values.len() == 1) {
+            store.write_soon(Batch::new().put(space, &key, values.remove(0)));
+        }
+        Ok(Self { store, ambiguous: records, damage, file })
+    }
+
+    /// Returns whether the directory has the store's file.
+    pub const fn exists(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// Returns what `read` finds in the store as it is, and with each value of the chosen keys that have several.
+    pub fn readings<T>(
+        &self,
+        space: Space,
+        is_chosen: impl Fn(&[u8]) -> bool,
+        read: impl Fn(&Store) -> Option<T>,
+    ) -> Vec<T> {
+        let mut readings = Vec::from_iter(read(&self.store));
+        for ((_, key), values) in
+            self.ambiguous.iter().filter(|((of, key), _)| *of == space && is_chosen(key))
+        {
+            for value in values {
+                self.store.write_soon(Batch::new().put(space, key, value.clone()));
+                readings.extend(read(&self.store));
+            }
+        }
+        readings
+    }
+}
+
+fn read_whole(mut file: &File) -> Result<Records, Box<dyn Error>> {
+    let len = file.metadata()?.len();
+    if len == 0 {
+        return Err("the file is empty".into());
+    }
+    let copy = InMemoryBackend::new();
+    copy.set_len(len)?;
+    let mut chunk = vec![0; CHUNK_LEN];
+    for at in (0..len).step_by(CHUNK_LEN) {
+        chunk.truncate((len - at) as usize);
+        file.read_exact(&mut chunk)?;
+        copy.write(at, &chunk)?;
+    }
+    let mut builder = Database::builder();
+    builder.set_cache_size(CHUNK_LEN).set_check_integrity_on_open(true);
+    // Going back to the commit before would hide damage, and the intact records of the last one.
+    builder.set_repair_callback(|session| {
+        if disk::TORN.contains(&session.progress()) {
+            session.abort();
+        }
+    });
+    let database = match builder.create_with_backend(copy) {
+        Err(redb::DatabaseError::RepairAborted) => {
+            return Err("its last write is incomplete or was changed".into());
+        }
+        opened => opened?,
+    };
+    let transaction = database.begin_read()?;
+    let mut records = Records::new();
+    for space in SPACES {
+        let table = match transaction.open_table(disk::table(space)) {
+            Err(TableError::TableDoesNotExist(_)) => continue,
+            table => table?,
+        };
+        for entry in table.iter()? {
+            let (key, sealed) = entry?;
+            let value =
+                record::unseal(space, key.value(), sealed.value()).ok_or("a record has a wrong checksum")?;
+            records.insert((space, key.value().to_vec()), vec![Bytes::copy_from_slice(value)]);
+        }
+    }
+    Ok(records)
+}
+
+fn read_pages(path: &Path) -> io::Result<Records> {
+    let pages = Pages::scan(path, &SPACES)?;
+    let mut records = Records::new();
+    for space in SPACES {
+        for key in pages.keys(space) {
+            records.insert((space, key.clone()), pages.values(space, key)?);
+        }
+    }
+    Ok(records)
+}

@@ -1,0 +1,193 @@
+//! The disk of a simulated node. It outlives the node's boots, can stall, and loses writes in a power cut.
+
+mod files;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use tumen_base::clock;
+use tumen_base::watch;
+
+use self::files::Files;
+use super::memory::Memory;
+
+/// A disk in memory. Cheap to clone; all clones are the same disk.
+#[derive(Clone, Debug, Default)]
+pub struct SimulatedDisk {
+    state: Arc<Mutex<State>>,
+    is_stalled: watch::Sender<bool>,
+    /// Number of processes that have ended in the middle of an operation.
+    interruptions: watch::Sender<u64>,
+    /// The process through which this handle uses the disk. `None`: any.
+    process: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    stores: BTreeMap<&'static str, Arc<Memory>>,
+    files: Files,
+    /// Number of processes that have ended.
+    process: u64,
+    machine_boot: u64,
+    /// Number of operations on files until the process is killed.
+    operations_left: Option<u64>,
+    /// The work at whose start that count begins.
+    interrupted_work: Option<(TableWork, u64)>,
+}
+
+/// A reason for which a table's files are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TableWork {
+    /// A table moves from its state snapshot into its first files.
+    Migration,
+    /// The write buffer of a table with files is saved.
+    Checkpoint,
+    /// Runs are merged.
+    Merge,
+    /// A part of a table that arrives from another node is saved.
+    Copy,
+}
+
+/// An open file of a simulated disk.
+#[derive(Debug)]
+pub struct SimulatedFile {
+    disk: SimulatedDisk,
+    inode: u64,
+}
+
+impl SimulatedDisk {
+    /// Returns a handle for the process that starts now. Its operations fail once that process has ended.
+    #[must_use]
+    pub fn for_process(&self) -> Self {
+        Self { process: Some(self.lock().process), ..self.clone() }
+    }
+
+    /// Starts or ends a stall, during which no write reaches the disk.
+    pub fn set_stalled(&self, is_stalled: bool) {
+        self.lock().stores.values().for_each(|store| store.set_stalled(is_stalled));
+        self.is_stalled.send_replace(is_stalled);
+    }
+
+    /// Returns whether the disk is stalled.
+    pub fn is_stalled(&self) -> bool {
+        *self.is_stalled.borrow()
+    }
+
+    /// Ends the process that uses the disk, and a stall. Of the writes without an fsync, a random part remains, and
+    /// nothing after a stall.
+    pub fn cut_power(&self) {
+        let mut state = self.lock();
+        state.end_process();
+        state.machine_boot += 1;
+        let was_stalled = self.is_stalled.send_replace(false);
+        let share = if was_stalled { 0 } else { clock::random_u64() % 5 };
+        state.files.cut_power(|| clock::random_u64() % 4 < share);
+    }
+
+    /// Ends the process that uses the disk. Files keep what was written.
+    pub fn kill(&self) {
+        self.lock().end_process();
+    }
+
+    /// Ends the process in the middle of a later operation on a file.
+    pub fn kill_after(&self, operations: u64) {
+        self.lock().operations_left = Some(operations);
+    }
+
+    /// Ends the process in the middle of an operation on a file, this many after the next start of `work`. Returns once it has.
+    pub async fn interrupt(&self, work: TableWork, operations: u64) {
+        let mut interruptions = self.interruptions.subscribe();
+        let before = *interruptions.borrow();
+        self.lock().interrupted_work = Some((work, operations));
+        drop(interruptions.wait_for(|count| *count > before).await);
+    }
+
+    pub(crate) fn handle_work(&self, work: TableWork) {
+        let mut state = self.lock();
+        if self.process.is_none_or(|process| process == state.process)
+            && let Some((_, operations)) = state.interrupted_work.take_if(|(awaited, _)| *awaited == work)
+        {
+            state.operations_left = Some(operations);
+        }
+    }
+
+    /// Waits for the end of a stall.
+    pub(crate) async fn working(&self) {
+        drop(self.is_stalled.subscribe().wait_for(|is_stalled| !is_stalled).await);
+    }
+
+    pub(super) fn machine_boot(&self) -> u64 {
+        self.lock().machine_boot
+    }
+
+    /// Opens a store with the records that an earlier boot left under this name.
+    pub(super) fn open_store(&self, name: &'static str) -> Arc<Memory> {
+        let store = Arc::new(self.lock().stores.get(name).map(|former| former.reopen()).unwrap_or_default());
+        self.replace_store(name, &store);
+        store
+    }
+
+    pub(super) fn replace_store(&self, name: &'static str, store: &Arc<Memory>) {
+        store.set_stalled(*self.is_stalled.borrow());
+        self.lock().stores.insert(name, Arc::clone(store));
+    }
+
+    pub(super) fn create(&self, name: &str) -> io::Result<SimulatedFile> {
+        self.with_files(|files| Ok(SimulatedFile { disk: self.clone(), inode: files.create(name) }))
+    }
+
+    pub(super) fn with_files<T>(&self, act: impl FnOnce(&mut Files) -> io::Result<T>) -> io::Result<T> {
+        self.operate(|files, is_interrupted| if is_interrupted { Err(ended()) } else { act(files) })
+    }
+
+    /// Runs an operation. Its flag is true if the process is killed in the middle of it.
+    fn operate<T>(&self, act: impl FnOnce(&mut Files, bool) -> io::Result<T>) -> io::Result<T> {
+        let mut state = self.lock();
+        if self.process.is_some_and(|process| process != state.process) {
+            return Err(ended());
+        }
+        let is_interrupted = state.operations_left == Some(0);
+        state.operations_left = state.operations_left.and_then(|left| left.checked_sub(1));
+        if is_interrupted {
+            state.end_process();
+            let count = *self.interruptions.borrow();
+            self.interruptions.send_replace(count + 1);
+        }
+        act(&mut state.files, is_interrupted)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+}
+
+impl State {
+    fn end_process(&mut self) {
+        (self.process, self.operations_left) = (self.process + 1, None);
+        self.stores.values().for_each(|store| store.close());
+    }
+}
+
+impl SimulatedFile {
+    pub(super) fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+        self.disk.operate(|files, is_interrupted| {
+            let len =
+                if is_interrupted { clock::random_u64() as usize % (bytes.len() + 1) } else { bytes.len() };
+            files.inode(self.inode).write_at(&bytes[..len], at as usize);
+            if is_interrupted { Err(ended()) } else { Ok(()) }
+        })
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.disk.with_files(|files| {
+            files.inode(self.inode).sync();
+            Ok(())
+        })
+    }
+}
+
+fn ended() -> io::Error {
+    io::Error::other("the simulated process has ended")
+}

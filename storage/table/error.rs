@@ -1,0 +1,83 @@
+//! Failures of a table's files.
+
+use std::io;
+
+use rustix::io::Errno;
+use tumen_core::partitions::request::CallError;
+
+const LOG_TARGET: &str = "tumen_actors::table::error";
+
+/// Reason why a table could not be read or written.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TableError {
+    /// The disk has changed or lost a part of a file.
+    #[error("{0}")]
+    Damaged(String),
+    /// The same, and no other replica provides that part.
+    #[error("stored data is damaged, and no replica provides it; see `tumen doctor`: {0}")]
+    Lost(String),
+    /// The disk has answered a read with an error. The bytes may be intact.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The node lacks room, memory or file descriptors for now, or it stops.
+    #[error("{0}")]
+    Postponed(String),
+    /// The disk refuses the operation.
+    #[error("{0}")]
+    Failed(String),
+}
+
+pub(super) type Result<T> = std::result::Result<T, TableError>;
+
+impl TableError {
+    /// Returns whether bytes are wrong or missing, so that repeating the read is useless.
+    pub const fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged(_) | Self::Lost(_))
+    }
+
+    /// Returns whether the cause is in the file or its disk.
+    pub(super) const fn is_fault(&self) -> bool {
+        self.is_damage() || matches!(self, Self::Unavailable(_))
+    }
+
+    pub(super) fn of_read(file: impl std::fmt::Display, error: &io::Error) -> Self {
+        let why = format!("the table file {file} cannot be read: {error}");
+        match error.kind() {
+            _ if is_shortage(error) => Self::Postponed(why),
+            io::ErrorKind::PermissionDenied => Self::Failed(why),
+            // A wrong offset in a file makes a seek invalid.
+            io::ErrorKind::NotFound | io::ErrorKind::InvalidInput => Self::Damaged(why),
+            _ if error.raw_os_error().is_some() => Self::Unavailable(why),
+            _ => Self::Damaged(why),
+        }
+    }
+
+    pub(super) fn of_write(file: impl std::fmt::Display, error: &io::Error) -> Self {
+        let why = format!("the table file {file} cannot be written: {error}");
+        if is_shortage(error) { Self::Postponed(why) } else { Self::Failed(why) }
+    }
+
+    pub(super) fn closed() -> Self {
+        Self::Postponed("the node stops".into())
+    }
+
+    pub(super) fn unreadable() -> Self {
+        Self::Damaged(super::UNREADABLE.into())
+    }
+}
+
+fn is_shortage(error: &io::Error) -> bool {
+    let shortages = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOSPC, Errno::DQUOT, Errno::INTR];
+    Errno::from_io_error(error).is_some_and(|errno| shortages.contains(&errno))
+}
+
+/// The caller retries for as long as a repair or another replica can help.
+impl From<TableError> for CallError {
+    fn from(error: TableError) -> Self {
+        tracing::debug!(target: LOG_TARGET, %error, "table not read");
+        match error {
+            TableError::Lost(_) => Self::WorkerFailed(error.to_string()),
+            _ => Self::NotReady,
+        }
+    }
+}
