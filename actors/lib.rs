@@ -37,6 +37,7 @@ pub mod node_supervisor;
 pub mod partitions;
 pub mod restore_pause;
 pub mod subscription;
+pub mod supervision;
 pub mod trace;
 pub mod transport;
 pub mod upkeep;
