@@ -28,6 +28,7 @@ mod alarm;
 pub mod call_chain;
 pub mod capacity;
 pub mod cluster;
+pub mod crashes;
 pub mod entities;
 pub mod exchange;
 pub mod log_limit;

@@ -27,6 +27,7 @@ compile_error!(
 pub mod assignment;
 pub mod call_chain;
 pub mod cluster;
+pub mod crashes;
 pub mod encoding;
 pub mod entities;
 pub mod exchange;

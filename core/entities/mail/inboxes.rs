@@ -114,10 +114,17 @@ impl Inboxes {
         let has_waited = inbox.failure.as_ref().is_some_and(|failure| failure.why.starts_with(NODE_FULL));
         let since = if has_waited && !why.starts_with(NODE_FULL) { now } else { since };
         let until = now + (PAUSE * (1 << count.min(10))).min(PAUSE_MAX);
+        inbox.failure = Some(Failure { since, count: count.saturating_add(1), why });
+        self.pause(id, until);
+        self.by_id.get(id)?.failure.as_ref()
+    }
+
+    /// Lets the letters of an entity wait until this time. It replaces a former pause.
+    pub fn pause(&mut self, id: &str, until: Moment) {
+        let Some(inbox) = self.by_id.get_mut(id) else { return };
         inbox.end_pause(&mut self.pauses);
         inbox.paused_until = Some(until);
         self.pauses.insert((until, Arc::clone(&inbox.id)));
-        Some(inbox.failure.insert(Failure { since, count: count.saturating_add(1), why }))
     }
 
     /// Ends the pauses that are over.

@@ -1,0 +1,189 @@
+//! Notes the application's work before it is polled, and refuses work that [ends the process](tumen_core::crashes).
+//!
+//! Without a recent unclean end and without findings, each function here reads one flag.
+
+mod attempts_file;
+mod findings;
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::Poll;
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tumen_core::crashes::{Attempt, Caution, Suspension, Verdicts, Work};
+use tumen_core::supervision::Activity;
+use tumen_core::{Moment, UnixMillis};
+
+pub(crate) use self::attempts_file::AttemptsFile;
+pub(crate) use self::findings::Findings;
+use crate::clock::Clock;
+
+/// Number of polls of calls that are noted between two ticks. A note takes longer than a quick call.
+const CALLS_PER_TICK: u32 = 512;
+
+/// One node's knowledge about code that ends the process. Cheap to clone; all clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Crashes {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// True while there is a `caution`.
+    is_noting: AtomicBool,
+    /// True while there are `verdicts`.
+    has_verdicts: AtomicBool,
+    calls_left: AtomicU32,
+    caution: Mutex<Option<Caution>>,
+    findings: Mutex<Findings>,
+    /// Follows from `findings`, and is replaced under their lock.
+    verdicts: ArcSwap<Verdicts>,
+    /// A simulated node has none.
+    process: OnceLock<Process>,
+}
+
+/// What a node on the real network has for its notes.
+#[derive(Debug)]
+pub(crate) struct Process {
+    pub(crate) file: AttemptsFile,
+    pub(crate) clock: Clock,
+    pub(crate) has_disk: bool,
+}
+
+/// Which polls of a work are noted. Those of a suspect always are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Noting {
+    /// All, because the runtime repeats it without end.
+    Always,
+    /// A limited number, because a caller waits, and repeats it only until a deadline.
+    Sampled,
+}
+
+impl Crashes {
+    /// Checks that this work may run.
+    ///
+    /// # Errors
+    /// It ends the process.
+    #[inline]
+    pub fn check(&self, work: &Work<'_>) -> Result<(), Suspension> {
+        if self.has_verdicts() { self.shared.verdicts.load().check(work) } else { Ok(()) }
+    }
+
+    /// Returns whether work that can wait has to: it is blocked, or a suspect whose turn has not come.
+    #[inline]
+    pub fn must_wait(&self, work: &Work<'_>) -> bool {
+        self.has_verdicts() && (self.check(work).is_err() || self.holds_suspect(work))
+    }
+
+    /// Polls the application's code. If the process ends meanwhile, the next start may find this work.
+    #[inline]
+    pub fn attribute<T>(&self, work: &Work<'_>, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
+        if !self.is_alert() {
+            return poll();
+        }
+        let is_message = matches!(work.activity, Activity::Message(_));
+        self.note(work, if is_message { Noting::Sampled } else { Noting::Always }, poll)
+    }
+
+    /// Returns whether any work may have to be noted or refused.
+    #[inline]
+    pub(crate) fn is_alert(&self) -> bool {
+        self.shared.is_noting.load(Ordering::Relaxed) || self.has_verdicts()
+    }
+
+    /// As [`Self::attribute`], on a node that is alert.
+    #[cold]
+    pub(crate) fn note<T>(&self, work: &Work<'_>, noting: Noting, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
+        let is_suspect = self.has_verdicts() && self.shared.verdicts.load().suspects(work);
+        let process = self.process().filter(|_| is_suspect || self.takes_note(noting));
+        let began = is_suspect.then(Instant::now);
+        let note = process.and_then(|process| process.file.note(Attempt { work, is_suspect }));
+        let polled = poll();
+        drop(note);
+        if let Some(began) = began {
+            self.update(|findings| findings.handle_polled(work, began, polled.is_ready()));
+        }
+        polled
+    }
+
+    /// Returns whether this work is a suspect whose turn has not come.
+    pub(crate) fn holds_suspect(&self, work: &Work<'_>) -> bool {
+        let turn = self.shared.verdicts.load().turn_of(work);
+        turn.is_some_and(|turn| self.ask_caution(|caution, now| caution.holds_suspect(now, turn)))
+    }
+
+    /// See [`Caution::holds_interrupted`].
+    pub(crate) fn holds_interrupted(&self, due: UnixMillis, led_since: Moment) -> bool {
+        self.process().is_some_and(|process| !process.has_disk)
+            && self.ask_caution(|caution, now| caution.holds_interrupted(now, due, led_since))
+    }
+
+    /// Forgets the findings about such work: here at once, and on the other nodes soon.
+    pub(crate) fn forget(&self, is_meant: impl Fn(&Work<'_>) -> bool) {
+        self.update(|findings| findings.forget(is_meant));
+    }
+
+    pub(crate) fn set_process(&self, process: Process) {
+        self.shared.process.get_or_init(|| process);
+    }
+
+    pub(crate) fn process(&self) -> Option<&Process> {
+        self.shared.process.get()
+    }
+
+    /// This node's last process, or that of a peer, has ended without a stop.
+    pub(crate) fn handle_unclean_end(&self) {
+        let Some(Process { clock, .. }) = self.process() else { return };
+        let mut caution = self.shared.caution.lock();
+        *caution = Some(Caution::begin(clock.now(), clock.unix()));
+        self.shared.calls_left.store(CALLS_PER_TICK, Ordering::Relaxed);
+        self.shared.is_noting.store(true, Ordering::Relaxed);
+    }
+
+    /// Time has passed. `is_whole` returns whether all voters and replicas are present.
+    pub(crate) fn handle_tick(&self, now: Moment, is_whole: impl FnOnce() -> bool) {
+        let is_whole = self.ask_caution(Caution::is_waiting) && is_whole();
+        let mut caution = self.shared.caution.lock();
+        caution.take_if(|caution| caution.is_over(now));
+        if let Some(caution) = &mut *caution {
+            caution.handle_cluster(now, is_whole);
+        }
+        self.shared.calls_left.store(CALLS_PER_TICK, Ordering::Relaxed);
+        self.shared.is_noting.store(caution.is_some(), Ordering::Relaxed);
+    }
+
+    /// Reads or changes the findings, and keeps the verdicts up to date.
+    pub(crate) fn update<R>(&self, change: impl FnOnce(&mut Findings) -> R) -> R {
+        let mut findings = self.shared.findings.lock();
+        let result = change(&mut findings);
+        if let Some(verdicts) = findings.take_new_verdicts() {
+            self.shared.has_verdicts.store(!verdicts.is_empty(), Ordering::Relaxed);
+            self.shared.verdicts.store(verdicts);
+        }
+        result
+    }
+
+    pub(crate) fn verdicts(&self) -> Arc<Verdicts> {
+        self.shared.verdicts.load_full()
+    }
+
+    #[inline]
+    fn has_verdicts(&self) -> bool {
+        self.shared.has_verdicts.load(Ordering::Relaxed)
+    }
+
+    fn takes_note(&self, noting: Noting) -> bool {
+        let left = &self.shared.calls_left;
+        // Threads that count at the same time only note a few more.
+        let count =
+            || left.load(Ordering::Relaxed).checked_sub(1).map(|it| left.store(it, Ordering::Relaxed));
+        self.shared.is_noting.load(Ordering::Relaxed) && (noting == Noting::Always || count().is_some())
+    }
+
+    fn ask_caution(&self, ask: impl FnOnce(&Caution, Moment) -> bool) -> bool {
+        let caution = *self.shared.caution.lock();
+        caution.zip(self.process()).is_some_and(|(caution, process)| ask(&caution, process.clock.now()))
+    }
+}

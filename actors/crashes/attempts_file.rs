@@ -1,0 +1,151 @@
+//! The file in which a node notes what it polls. It exists from the start until a clean stop.
+//!
+//! ```text
+//!  slots 0 to 31   findings of earlier runs that may be stored nowhere else
+//!  later slots     one for each poll that is under way
+//!  slot            checksum (u64) · length (u16) · text
+//! ```
+//!
+//! Nothing is flushed: the page cache outlives the process, and no handler causes a power cut.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::PathBuf;
+use std::sync::Once;
+
+use bytes::Buf;
+use parking_lot::Mutex;
+use slab::Slab;
+use tumen_core::UnixMillis;
+use tumen_core::crashes::{Attempt, Finding, fingerprint};
+
+use crate::private_files;
+
+/// Length of a slot, in bytes. The longest key of an entity fits even if all of it is escaped.
+const SLOT_LEN: usize = 4096;
+const HEADER_LEN: usize = 10;
+/// Number of slots for findings.
+const KEPT_MAX: usize = 32;
+/// Number of slots that are read.
+const SLOTS_MAX: usize = 1024;
+
+#[derive(Debug)]
+pub(crate) struct AttemptsFile {
+    path: PathBuf,
+    file: File,
+    /// Part of each checksum, so that a program isn't blamed for the crashes of the one that it replaces.
+    program: u64,
+    polls: Mutex<Slab<()>>,
+    /// The content of the first slots.
+    kept: Mutex<Vec<Finding>>,
+    warning: Once,
+}
+
+/// A noted attempt. Dropping it clears its slot, also after a panic.
+pub(super) struct Note<'a> {
+    file: &'a AttemptsFile,
+    poll: usize,
+}
+
+impl AttemptsFile {
+    /// Creates the file. If the last run has left one, this also returns its findings.
+    pub(crate) fn open(
+        path: PathBuf,
+        node: &str,
+        now: UnixMillis,
+    ) -> io::Result<(Self, Option<Vec<Finding>>)> {
+        let program = program_id();
+        let mut bytes = Vec::new();
+        let read =
+            File::open(&path).and_then(|it| it.take((SLOTS_MAX * SLOT_LEN) as u64).read_to_end(&mut bytes));
+        let texts = || bytes.chunks(SLOT_LEN).map(|slot| text_in(slot, program));
+        let attempts: Vec<&str> = texts().skip(KEPT_MAX).flatten().collect();
+        let new =
+            attempts.iter().filter_map(|text| Finding::of_attempt(text, now, node, attempts.len() == 1));
+        let earlier = texts().take(KEPT_MAX).flatten().filter_map(Finding::parse);
+        let findings: Vec<Finding> = new.chain(earlier).take(KEPT_MAX).collect();
+
+        path.parent().map_or(Ok(()), private_files::create_dir_all)?;
+        let file = private_files::create(&path)?;
+        let kept = Mutex::new(findings.clone());
+        let opened = Self { path, file, program, polls: Mutex::default(), kept, warning: Once::new() };
+        opened.write_findings(&findings);
+        Ok((opened, read.is_ok().then_some(findings)))
+    }
+
+    /// Drops the findings that the next run doesn't need.
+    pub(crate) fn retain(&self, is_needed: impl FnMut(&Finding) -> bool) {
+        let mut kept = self.kept.lock();
+        let former_len = kept.len();
+        kept.retain(is_needed);
+        if kept.len() < former_len {
+            self.write_findings(&kept);
+            (kept.len()..former_len).for_each(|slot| self.clear(slot));
+        }
+    }
+
+    /// The node has stopped in good order.
+    pub(crate) fn remove(&self) {
+        // A file that stays only makes the next run note its attempts.
+        drop(fs::remove_file(&self.path));
+    }
+
+    /// `None`: the attempt is not noted.
+    pub(super) fn note(&self, attempt: Attempt<'_>) -> Option<Note<'_>> {
+        let poll = self.polls.lock().insert(());
+        let note = Note { file: self, poll };
+        self.write(KEPT_MAX + poll, &attempt).then_some(note)
+    }
+
+    fn write_findings(&self, findings: &[Finding]) {
+        for (slot, finding) in findings.iter().enumerate() {
+            self.write(slot, finding);
+        }
+    }
+
+    fn write(&self, slot: usize, text: &dyn std::fmt::Display) -> bool {
+        let mut bytes = [0; SLOT_LEN];
+        let mut free = &mut bytes[HEADER_LEN..];
+        if write!(free, "{text}").is_err() {
+            return false;
+        }
+        let end = SLOT_LEN - free.len();
+        let checksum = fingerprint(&bytes[HEADER_LEN..end]) ^ self.program;
+        bytes[..8].copy_from_slice(&checksum.to_le_bytes());
+        bytes[8..HEADER_LEN].copy_from_slice(&((end - HEADER_LEN) as u16).to_le_bytes());
+        self.write_at(slot, &bytes[..end])
+    }
+
+    fn clear(&self, slot: usize) {
+        self.write_at(slot, &[0; HEADER_LEN]);
+    }
+
+    fn write_at(&self, slot: usize, bytes: &[u8]) -> bool {
+        let Err(error) = self.file.write_all_at(bytes, (slot * SLOT_LEN) as u64) else { return true };
+        self.warning.call_once(|| {
+            tracing::warn!(file = %self.path.display(), %error, "attempt not noted, so code that crashes this node is not found");
+        });
+        false
+    }
+}
+
+impl Drop for Note<'_> {
+    fn drop(&mut self) {
+        self.file.clear(KEPT_MAX + self.poll);
+        self.file.polls.lock().remove(self.poll);
+    }
+}
+
+fn text_in(mut slot: &[u8], program: u64) -> Option<&str> {
+    let checksum = slot.try_get_u64_le().ok()?;
+    let len = usize::from(slot.try_get_u16_le().ok()?);
+    let text = slot.get(..len).filter(|text| fingerprint(text) ^ program == checksum)?;
+    std::str::from_utf8(text).ok()
+}
+
+/// A number that changes with each build of this program.
+fn program_id() -> u64 {
+    let file = std::env::current_exe().and_then(fs::metadata);
+    file.map_or(0, |file| file.len().rotate_left(32) ^ file.mtime().unsigned_abs())
+}

@@ -1,0 +1,67 @@
+//! How one node behaves after an unclean end, its own or a peer's.
+
+use std::time::Duration;
+
+use crate::{Moment, UnixMillis};
+
+/// Time for which attempts are noted. It exceeds the longest pause of Kubernetes between restarts.
+const NOTES_FOR: Duration = Duration::from_secs(600);
+/// Time for which the cluster must be whole. A node that has returned commits its findings and regains its vote meanwhile.
+const SETTLES_IN: Duration = Duration::from_secs(1);
+/// Suspects run this far apart, so that the next crash finds only one.
+const TURN: Duration = Duration::from_secs(2);
+/// Number of turns. Further suspects share them.
+const TURNS: usize = 4;
+/// Longest wait of suspects for a whole cluster.
+const SUSPECTS_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Longest wait of interrupted work for a whole cluster.
+const INTERRUPTED_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The time after one unclean end.
+#[derive(Clone, Copy, Debug)]
+pub struct Caution {
+    since: Moment,
+    since_unix: UnixMillis,
+    /// Time since which all voters and replicas are present.
+    whole_since: Option<Moment>,
+}
+
+impl Caution {
+    /// A process has ended uncleanly.
+    pub const fn begin(now: Moment, unix: UnixMillis) -> Self {
+        Self { since: now, since_unix: unix, whole_since: None }
+    }
+
+    /// Takes in whether all voters and replicas are present.
+    pub fn handle_cluster(&mut self, now: Moment, is_whole: bool) {
+        if self.is_waiting(now) {
+            self.whole_since = is_whole.then(|| self.whole_since.unwrap_or(now));
+        }
+    }
+
+    /// Returns whether anything may still wait for a whole cluster.
+    pub fn is_waiting(&self, now: Moment) -> bool {
+        now < self.settled_at(SUSPECTS_WAIT_MAX)
+    }
+
+    /// Returns whether attempts no longer have to be noted.
+    pub fn is_over(&self, now: Moment) -> bool {
+        now.since(self.since) >= NOTES_FOR
+    }
+
+    /// Returns whether the suspect with this position waits.
+    pub fn holds_suspect(&self, now: Moment, turn: usize) -> bool {
+        now < self.settled_at(SUSPECTS_WAIT_MAX) + TURN * (turn % TURNS) as u32
+    }
+
+    /// Returns whether stored work waits in a cluster without disks, because it may have caused the unclean end. A second
+    /// crash would lose the majority of votes and replicas for good. This node has led its partition since `led_since`.
+    pub fn holds_interrupted(&self, now: Moment, due: UnixMillis, led_since: Moment) -> bool {
+        due <= self.since_unix && led_since >= self.since && now < self.settled_at(INTERRUPTED_WAIT_MAX)
+    }
+
+    fn settled_at(&self, wait_max: Duration) -> Moment {
+        let latest = self.since + wait_max;
+        self.whole_since.map_or(latest, |since| latest.min(since + SETTLES_IN))
+    }
+}
