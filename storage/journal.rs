@@ -12,6 +12,7 @@
 //! | before | [`legacy`], as in 0.1.1 | it is copied into `copies.redb` |
 //! | after | [`segments`], which [`replay`] reads | its segment is fsynced |
 
+pub mod end_mark;
 pub mod legacy;
 pub mod records;
 pub mod replay;
@@ -31,6 +32,7 @@ use tumen_core::cluster::disk_stalls::Writes;
 use tumen_core::ids::{Boot, PartitionId};
 use tumen_core::partitions::replication::WriteNumber;
 
+use self::end_mark::EndMark;
 use self::records::{RECORD_HEADER_LEN, RecordBuffer};
 use self::segments::Segments;
 use crate::store::activity::Activity;
@@ -83,6 +85,7 @@ struct JournalWriter<R> {
     ahead_of_store: Vec<Arc<R>>,
     /// `None` before the switch of formats.
     segments: Option<Segments>,
+    end_mark: EndMark,
 }
 
 impl<R: Journaled> Journal<R> {
@@ -93,12 +96,15 @@ impl<R: Journaled> Journal<R> {
         Self { dir, run, machine_boot, writer, sync_lock, synced, activity }
     }
 
-    /// Writes the changes of these replicas with one system call. After `Ok` they survive a killed process. Replicas that
+    /// Writes the changes of these replicas with one append. After `Ok` they survive a killed process. Replicas that
     /// acknowledge only after an fsync are left to the next batch.
     pub fn write_changes<'a>(&self, replicas: impl IntoIterator<Item = &'a Arc<R>>) -> io::Result<()> {
         let mut writer = self.lock();
         writer.add_changes(replicas, false);
-        writer.write()
+        writer.write()?;
+        let records = writer.count;
+        writer.end_mark.mark_written(records);
+        Ok(())
     }
 
     /// Records that a replica was deleted. The record is written before those of the partition's next replica.
@@ -158,6 +164,7 @@ impl<R: Journaled> JournalWriter<R> {
             buffer: RecordBuffer::default(),
             ahead_of_store: Vec::new(),
             segments: None,
+            end_mark: EndMark::default(),
         }
     }
 

@@ -3,6 +3,7 @@
 //! | Finding | Result |
 //! |---|---|
 //! | an invalid record after the last one that an fsync covered | a torn tail: it is cut, with all that follows |
+//! | a record without an fsync is missing, and the [end mark](super::end_mark) counts it | a torn tail, even after a kill |
 //! | a changed stamp, or one changed bit in the head of a covered record | nothing is lost |
 //! | changed contents of a covered record | its replica is damaged |
 //! | a covered record or a segment is missing, or a head is unreadable | all replicas are damaged |
@@ -18,8 +19,9 @@ use bytes::{Buf, Bytes};
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::replication::DiskWrite;
 
+use super::end_mark::End;
 use super::records::{self, KEY_LEN, RECORD_HEADER_LEN, Spans, StateRecord};
-use super::segments::{self, Manifest, STAMP_LEN, START, SYNCED};
+use super::segments::{self, Manifest, STAMP_LEN, START, SYNCED, read_stamp};
 use super::versions::{Outcome, Version, Versions};
 use crate::store::DataDir;
 
@@ -87,10 +89,12 @@ pub fn replay(dir: &DataDir, manifest: &Manifest) -> io::Result<Replayed> {
 
 /// As [`replay`], with a value for [`Replayed::contents`].
 pub fn replay_into(dir: &DataDir, manifest: &Manifest, contents: Option<Vec<Bytes>>) -> io::Result<Replayed> {
+    // This is read first, so that it is never newer than the segments.
+    let marked = End::read(dir, manifest)?;
     let mut all = read_segments(dir, manifest)?;
     // The manifest names a new segment only together with all records of the last but two.
     let stamped = all.iter().rev().take(2).filter_map(|segment| last_synced(manifest.salt, segment));
-    let synced = stamped.fold(manifest.records, u64::max);
+    let synced = stamped.fold(manifest.records.max(marked.synced), u64::max);
     let mut found = Replayed { next_segment: manifest.first, contents, ..Replayed::default() };
     found.records = all.front().and_then(|first| first.start).unwrap_or(0);
     while let Some(Segment { number, bytes, start, found_at }) = all.pop_front() {
@@ -121,6 +125,7 @@ pub fn replay_into(dir: &DataDir, manifest: &Manifest, contents: Option<Vec<Byte
             )?;
         }
     }
+    found.is_torn |= found.records < marked.written;
     if found.records < synced {
         found.record_gap(found.next_segment.saturating_sub(1));
         found.records = synced;
@@ -333,13 +338,6 @@ fn read_head(mut bytes: &[u8], salt: u64, number: u64) -> Option<(PartitionId, u
     let key = bytes.get(..KEY_LEN)?;
     (len >= KEY_LEN && head == segments::head_checksum(salt, number, len, key)).then_some(())?;
     Some((records::partition_of(key)?, len, contents))
-}
-
-/// Returns the number in a stamp of this kind, if `bytes` begin with one.
-fn read_stamp(bytes: &[u8], kind: u32, segment: (u64, u64)) -> Option<u64> {
-    let stamp = bytes.first_chunk::<STAMP_LEN>().filter(|stamp| stamp.starts_with(&kind.to_le_bytes()))?;
-    let records = u64::from_le_bytes(*stamp.last_chunk()?);
-    (*stamp == segments::stamp(kind, segment, records)).then_some(records)
 }
 
 /// The number in the segment's last stamp about an fsync. Damage before it does not hide it.

@@ -34,6 +34,8 @@ pub(super) const STAMP_LEN: usize = 20;
 /// Kinds of stamps, in the place of a record's length.
 pub(super) const START: u32 = u32::MAX;
 pub(super) const SYNCED: u32 = u32::MAX - 1;
+/// Only the [end mark](super::end_mark) has this kind.
+pub(super) const WRITTEN: u32 = u32::MAX - 2;
 /// An fsync of fewer bytes than this is small.
 const SMALL_LEN: u64 = 32 << 10;
 /// The zeros that are written ahead at a time.
@@ -105,7 +107,7 @@ impl<R: Journaled> Journal<R> {
         earlier: BTreeMap<u64, u64>,
     ) -> io::Result<Self> {
         let mut writer = JournalWriter { count: records, ..JournalWriter::new(file, 0) };
-        writer.begin_segment(manifest, earlier, None)?;
+        writer.begin_segment(&dir, manifest, earlier, None)?;
         let journal = Self::new(dir, run, writer);
         journal.synced.store(records, Ordering::SeqCst);
         Ok(journal)
@@ -125,10 +127,10 @@ impl<R: Journaled> Journal<R> {
         let Some(Segments { mut earlier, .. }) = writer.segments.take() else {
             // Each replica's first record in a segment has its whole log, so the run files end here.
             (writer.count, writer.ahead_of_store) = (0, Vec::new());
-            return writer.begin_segment(manifest, BTreeMap::new(), None);
+            return writer.begin_segment(&self.dir, manifest, BTreeMap::new(), None);
         };
         earlier.insert(writer.number, writer.len);
-        writer.begin_segment(manifest, earlier, Some(former))
+        writer.begin_segment(&self.dir, manifest, earlier, Some(former))
     }
 
     /// Writes the changes of these replicas with one append, and waits for one fsync.
@@ -181,6 +183,7 @@ impl<R: Journaled> Journal<R> {
         // The effect of a failed fsync is unknown, and a second one would hide that.
         writer.is_broken |= result.is_err();
         result.inspect_err(|_| failed_sync(&self.dir).set())?;
+        writer.end_mark.mark_synced(count);
         self.synced.store(count, Ordering::SeqCst);
         let stamp = stamp(SYNCED, (salt, writer.number), count);
         if writer.is_broken { writer.write() } else { writer.append(&stamp) }
@@ -241,6 +244,7 @@ impl<R: Journaled> JournalWriter<R> {
     /// The present file is the empty last segment of the manifest.
     fn begin_segment(
         &mut self,
+        dir: &DataDir,
         manifest: &Manifest,
         earlier: BTreeMap<u64, u64>,
         unsynced: Option<Arc<DataFile>>,
@@ -249,6 +253,7 @@ impl<R: Journaled> JournalWriter<R> {
         let number = manifest.last;
         (self.number, self.len, self.buffer.segment) = (number, 0, Some(number));
         self.segments = Some(Segments { salt, earlier, unsynced, synced_len: 0, zeroed_len: 0 });
+        self.end_mark.begin_segment(dir, manifest);
         self.append(&stamp(START, (salt, number), self.count))
     }
 }
@@ -304,6 +309,13 @@ pub(super) fn stamp(kind: u32, (salt, segment): (u64, u64), records: u64) -> [u8
     stamp[4..12].copy_from_slice(&hash([salt, segment, kind.into(), records]).to_le_bytes());
     stamp[12..].copy_from_slice(&records.to_le_bytes());
     stamp
+}
+
+/// Returns the number in a stamp of this kind, if `bytes` begin with one.
+pub(super) fn read_stamp(bytes: &[u8], kind: u32, segment: (u64, u64)) -> Option<u64> {
+    let stamp = bytes.first_chunk::<STAMP_LEN>().filter(|stamp| stamp.starts_with(&kind.to_le_bytes()))?;
+    let records = u64::from_le_bytes(*stamp.last_chunk()?);
+    (*stamp == self::stamp(kind, segment, records)).then_some(records)
 }
 
 #[inline]

@@ -319,8 +319,8 @@ async fn a_damaged_or_missing_segment_never_shows_an_older_replica_under_a_store
     let mut kept = 0;
     for seed in 0..150 {
         let mut world = World::filled(seed, 150).await;
-        if seed % 4 > 1 {
-            // Only the manifest shows that the end of the last segment is missing.
+        if seed % 8 > 5 {
+            // Without a trim, only the end mark shows that the end of the last segment is missing.
             world.trim().await.unwrap();
         }
         let lens: Vec<_> = world.disk().journal.segment_lens().into_iter().collect();
@@ -440,7 +440,7 @@ async fn idle_replicas_keep_no_old_segments_and_the_store_has_only_the_named_sta
     let logs: u64 = world.replicas.values().map(|replica| replica.disk_usage().log_len).sum();
     let earlier: u64 = lens.values().rev().skip(2).sum();
     assert!(lens.keys().all(|number| *number > 20) && earlier <= LIMITS.spare_len + 2 * logs, "{lens:?}");
-    assert_eq!(world.dir().names().unwrap().len(), lens.len());
+    assert_eq!(world.dir().names().unwrap().len(), lens.len() + 1, "the segments and the end mark");
     let count = |space| disk.store.scan(space, Vec::new()..vec![u8::MAX], usize::MAX).unwrap().len();
     let states = world.replicas.values().filter(|replica| replica.disk_usage().state_len > 0).count();
     assert_eq!([Space::Replicas, Space::ReplicaLogs, Space::ReplicaStates].map(count), [0, 0, states]);
@@ -452,7 +452,7 @@ async fn replicas_that_are_saved_together_share_one_append_and_one_fsync() {
     for _ in 0..2 {
         (0..PARTITIONS).for_each(|index| world.append(PartitionId::user(index)));
         world.save().await.unwrap();
-        // The append, the fsync, and the stamp after it.
-        world.medium.kill_after(3);
+        // The append, the fsync, and the stamps in the end mark and the segment.
+        world.medium.kill_after(4);
     }
 }
