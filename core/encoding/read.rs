@@ -1,6 +1,7 @@
 //! Reader of values with named fields. The input comes from a disk or a peer and is checked while it is read. Bad input
 //! never causes a panic, and memory is reserved only for bytes that are present.
 
+mod census;
 mod parse;
 
 use serde::de::value::{BorrowedStrDeserializer, SeqDeserializer};
@@ -9,7 +10,8 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
-pub(super) use self::parse::parse;
+pub(super) use self::census::lost_names;
+pub(super) use self::parse::{parse, parse_sample};
 use super::known_names::KnownNames;
 use super::{DEPTH_MAX, Error, tag};
 

@@ -11,6 +11,7 @@
 //! | File | Job |
 //! |---|---|
 //! | `compare` | finds the stored data that the program doesn't know |
+//! | `sampling` | notices such data in a value that is too large for that |
 //! | `carry` | moves it into the changed value |
 //! | `lists` | decides which elements of two lists are the same |
 //! | `duplicates` | opens a state that has one field under two names |
@@ -23,6 +24,7 @@ mod compare;
 mod duplicates;
 mod keys;
 mod lists;
+mod sampling;
 #[cfg(test)]
 mod tests;
 
@@ -34,6 +36,7 @@ use serde::de::DeserializeOwned;
 use self::carry::Carrier;
 pub use self::changes::{KeptData, Rewrites, UnknownParts};
 pub use self::duplicates::resolve_duplicates;
+pub use self::sampling::may_have_unknown;
 use super::read::parse;
 use super::tree::Value;
 use super::{Error, decode, encode};

@@ -107,7 +107,7 @@ pub(crate) struct Parts {
     pub(crate) parts: Vec<Part>,
     /// `true` if further parts follow.
     pub(crate) more: bool,
-    /// Rows of this partition that no replica can read, for people.
+    /// Rows of this partition that no replica can read, and data that this version doesn't know, for people.
     #[serde(default)]
     pub(crate) missing: Vec<String>,
     /// Position of the log at which a worker's parts were read. The node that asked sets it.
@@ -149,7 +149,7 @@ pub(crate) fn decode_backup<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Res
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "as all queries take it")]
-pub(super) fn read_parts<W: Backup>(worker: &W, body: Bytes, _: Encoding) -> Reply {
+pub(super) fn read_parts<W: Backup>(worker: &W, unknown: &UnknownData, body: Bytes, _: Encoding) -> Reply {
     let refused = |why: String| CallError::Rejected(format!("{} cannot be backed up: {why}", W::KIND));
     let ReadParts { after, len_max, accepts_gaps } = decode_backup(&body).map_err(refused)?;
     if let Some(table) = worker.values_table() {
@@ -160,6 +160,12 @@ pub(super) fn read_parts<W: Backup>(worker: &W, body: Bytes, _: Encoding) -> Rep
         };
     }
     let mut page = Parts::default();
+    // Each page is checked, because a primary of another version may have answered the one before.
+    match unknown.check_complete(worker) {
+        Ok(()) => {}
+        Err(data) if accepts_gaps => page.missing.push(data),
+        Err(data) => return Err(refused(format!("its parts would lack {data}"))),
+    }
     let mut room = len_max as usize;
     let mut before: Option<Vec<u8>> = None;
     for (key, change) in worker.parts(&after) {

@@ -27,12 +27,13 @@ use super::merge::{Merge, MergeFunction, merge_changes};
 use super::message::{Message, decode_message, encode_reply};
 use super::message_table::{MessageEntry, MessageTable, SameName, SortedMessages, find_message};
 use super::replicated::Query;
+use super::unknown::UnknownData;
 use crate::error::{Result, WorkerError};
 use crate::json::{JsonRoute, Receiver};
 use crate::node::Application;
 
 /// Answers a message of one type without changing the worker.
-type AnswerQuery<W> = fn(&W, Bytes, Encoding) -> Reply;
+type AnswerQuery<W> = fn(&W, &UnknownData, Bytes, Encoding) -> Reply;
 
 /// The functions of a kind of worker for one message type.
 pub(super) struct Handler<W> {
@@ -250,7 +251,9 @@ fn backup_handlers<W: Backup>() -> [MessageEntry<Handler<W>>; 3] {
         message: TypeId::of::<ReadParts>(),
         type_name: "tumen::Backup",
         function: Handler {
-            run: |worker, _, body, encoding| Box::pin(ready(read_parts(worker, body, encoding))),
+            run: |worker, cx, body, encoding| {
+                Box::pin(ready(read_parts(worker, &cx.unknown, body, encoding)))
+            },
             query: Some(read_parts::<W>),
         },
     };
@@ -276,15 +279,20 @@ fn backup_handlers<W: Backup>() -> [MessageEntry<Handler<W>>; 3] {
 
 fn run_query<'a, W: Query<M>, M: Message>(
     worker: &'a mut W,
-    _: &'a mut Context<W>,
+    cx: &'a mut Context<W>,
     body: Bytes,
     encoding: Encoding,
 ) -> BoxFuture<'a, Reply> {
-    Box::pin(ready(answer_query::<W, M>(worker, body, encoding)))
+    Box::pin(ready(answer_query::<W, M>(worker, &cx.unknown, body, encoding)))
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "as all handlers take it")]
-fn answer_query<W: Query<M>, M: Message>(worker: &W, body: Bytes, encoding: Encoding) -> Reply {
+fn answer_query<W: Query<M>, M: Message>(
+    worker: &W,
+    _: &UnknownData,
+    body: Bytes,
+    encoding: Encoding,
+) -> Reply {
     let reply =
         worker.query(decode_message::<M>(&body, encoding)?).map_err(|error| error.into_call_error())?;
     encode_reply::<M>(&reply, encoding)

@@ -164,10 +164,18 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         });
         let worker = worker.map_err(|why| why.to_string())?;
         // A migration drops unknown data.
-        let reading = reading.filter(|_| version == W::STATE_VERSION).unwrap_or_default();
-        self.unknown = UnknownData::of_state(&worker, bytes, reading);
+        let may_have_unknown = version == W::STATE_VERSION && encoding == Encoding::Named;
+        let reading = if may_have_unknown { reading } else { Some(Reading::default()) };
+        self.unknown = match reading {
+            Some(reading) => UnknownData::of_state(&worker, bytes, reading),
+            None => UnknownData::of_own_format(&worker, bytes),
+        };
         self.replace_worker(worker);
-        Ok(if reading.lacks_data() { Completeness::Partial } else { Completeness::Complete })
+        Ok(if reading.is_some_and(Reading::lacks_data) {
+            Completeness::Partial
+        } else {
+            Completeness::Complete
+        })
     }
 
     fn replay(&self) -> Option<(&StoredBytes, &[Change])> {
@@ -181,7 +189,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
     fn query(&self, message: MessageId, body: Bytes) -> Reply {
         let found = find_message(&self.table, message);
         match found.and_then(|handler| Some((handler.encoding, handler.function.query?))) {
-            Some((encoding, query)) => query(&self.worker, body, encoding),
+            Some((encoding, query)) => query(&self.worker, &self.unknown, body, encoding),
             None => Err(CallError::Rejected(format!(
                 "{} does not answer messages of type {message} on a replica; send it to the primary",
                 W::KIND

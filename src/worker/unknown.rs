@@ -4,7 +4,10 @@
 //! |---|---|---|
 //! | in the state, or in a value that a change stores | the state, merged with the data | receive the data that they would replace |
 //! | elsewhere in a change, so its effect is unknown | a [`Replay`] | continue until that is too long |
+//! | in a worker with its [own format](own_format) | a [`Replay`] | continue until that is too long |
 //! | in a state that is too large to merge | a [`Replay`] | are refused |
+
+mod own_format;
 
 use std::collections::BTreeSet;
 
@@ -18,7 +21,7 @@ use super::stored::{Reading, with_encoding};
 
 /// Length of a state up to which its unknown data is merged, in bytes. That takes about 30 times as much memory.
 const STATE_LEN_MAX: usize = 4 << 20;
-/// Length of a state up to which it is searched once for unknown data that the decoder can't notice, in bytes.
+/// Length of a state up to which a doubt about unknown data is settled by a search of all of it, in bytes.
 const SEARCHED_LEN_MAX: usize = 4 * STATE_LEN_MAX;
 /// Memory of a replay's changes at which a primary refuses further ones, in bytes. Other replicas take twice as much, because a
 /// primary of the other version refuses nothing.
@@ -26,8 +29,9 @@ const REPLAY_LEN_MAX: usize = 32 << 20;
 /// Maximum number of remembered paths. Further ones are checked each time.
 const PATHS_MAX: usize = 1024;
 
-/// How a replay ends. A migration would not do, because changes have no version.
-const ADVICE: &str = "deploy a version that knows this data; to drop a field, declare it with #[serde(default, skip_serializing)]";
+/// How a replay ends. A migration does not do for a field of a change, because changes have no version.
+const ADVICE: &str = "deploy a version that knows this data; to drop a field of the state, raise STATE_VERSION; to drop one \
+                      of a change, declare it with #[serde(default, skip_serializing)]";
 
 /// The unknown data of one worker.
 #[derive(Clone)]
@@ -50,6 +54,8 @@ struct Replay {
     changes: Vec<Change>,
     /// Memory of the changes in bytes. A primary's worker only counts its own, because its replica keeps them.
     len: usize,
+    /// Set while its only reason is a shorter state in the worker's own format: the `len` after which that is checked again.
+    recheck_after: Option<usize>,
 }
 
 const fn types<W: Replicated>() -> Rewrites {
@@ -68,8 +74,7 @@ impl UnknownData {
         }
         if stored.len() > STATE_LEN_MAX {
             if reading.lacks_data() || has_unnoticed_data(worker, stored) {
-                let format = Some(StateFormat { version: W::STATE_VERSION, encoding: Encoding::Named });
-                data.begin_replay(StoredState { format, bytes: Bytes::copy_from_slice(stored) });
+                data.begin_replay(copy_of::<W>(stored));
                 data.stop_merging::<W>();
             }
             return data;
@@ -81,6 +86,35 @@ impl UnknownData {
             data.kept = Some(Box::new(KeptData::new(stored.len(), Some(stored))));
         }
         data
+    }
+
+    /// As [`Self::of_state`], for a worker with its own `restore`.
+    pub(super) fn of_own_format<W: Replicated>(worker: &W, stored: &[u8]) -> Self {
+        let mut data = Self { state_len: stored.len(), ..Self::NONE };
+        if own_format::has_shrunk(worker, stored) {
+            tracing::warn!(
+                kind = W::KIND,
+                limit = REPLAY_LEN_MAX,
+                "`restore` has skipped a part of a state, all further changes are kept up to a limit and then refused: {ADVICE}"
+            );
+            data.begin_replay(copy_of::<W>(stored)).recheck_after = Some(0);
+        }
+        data
+    }
+
+    /// Fails if `worker` lacks data of another version now. It may read the whole state.
+    pub(super) fn check_complete<W: Replicated>(&self, worker: &W) -> Result<(), String> {
+        // Later changes may have deleted all values that had any.
+        let is_left = |kept: &KeptData| {
+            let mut kept = kept.clone();
+            let Ok(state) = encoding::encode(worker) else { return true };
+            kept.merge(state, types::<W>());
+            !kept.is_empty()
+        };
+        if self.replay.is_some() || self.kept.as_deref().is_some_and(is_left) {
+            return Err(format!("data of {} that this version doesn't know ({ADVICE})", W::KIND));
+        }
+        Ok(())
     }
 
     /// Fails if no further change can be kept. The replica then keeps its log, as for any change that it can't read.
@@ -128,6 +162,7 @@ impl UnknownData {
     /// state, so it runs once for each path.
     #[cold]
     fn apply_unknown<W: Replicated>(&mut self, worker: &mut W, change: W::Change, parts: &UnknownParts) {
+        self.replay.iter_mut().for_each(|replay| replay.recheck_after = None);
         let paths = parts.paths();
         let needs_check = self.replay.is_none() && !paths.is_subset(&self.stored_paths);
         // A state that can't be written gets no snapshot, so its log stays.
@@ -138,7 +173,10 @@ impl UnknownData {
         if former.bytes.len() > STATE_LEN_MAX {
             self.begin_replay(former);
             self.stop_merging::<W>();
-        } else if encoding::encode(worker).is_ok_and(|state| parts.are_in(&state)) {
+        } else if let (Ok(state), Some(_)) = with_encoding(Encoding::Named, || worker.snapshot())
+            && parts.are_in(&state)
+        {
+            // A worker's own format has no reading, and nothing can be merged into it.
             self.stored_paths.extend(paths.into_iter().take(PATHS_MAX - self.stored_paths.len()));
         } else {
             tracing::warn!(
@@ -151,8 +189,10 @@ impl UnknownData {
         }
     }
 
-    fn begin_replay(&mut self, state: StoredState) {
-        self.replay.get_or_insert_with(|| Box::new(Replay { state, changes: Vec::new(), len: 0 }));
+    fn begin_replay(&mut self, state: StoredState) -> &mut Replay {
+        self.replay.get_or_insert_with(|| {
+            Box::new(Replay { state, changes: Vec::new(), len: 0, recheck_after: None })
+        })
     }
 
     /// Leaves the data to the replay, which must have begun.
@@ -169,6 +209,13 @@ impl UnknownData {
     /// Limits the memory of the recorded changes, which `worker` has applied.
     #[inline]
     pub(super) fn compact<W: Replicated>(&mut self, worker: &W) {
+        if let Some(replay) = &mut self.replay
+            && replay.recheck_after.is_some_and(|len| replay.len > len)
+        {
+            // The check reads the whole state, so its intervals grow.
+            replay.recheck_after = Some(4 * replay.len);
+            self.replay.take_if(|_| own_format::has_unsteady_len(worker));
+        }
         if self.kept.as_ref().is_some_and(|kept| kept.is_merge_due())
             && let Ok(state) = encoding::encode(worker)
         {
@@ -248,6 +295,11 @@ impl UnknownData {
     }
 }
 
+fn copy_of<W: Replicated>(stored: &[u8]) -> StoredState {
+    let format = Some(StateFormat { version: W::STATE_VERSION, encoding: Encoding::Named });
+    StoredState { format, bytes: Bytes::copy_from_slice(stored) }
+}
+
 fn merge<W: Replicated>(kept: &mut KeptData, state: Vec<u8>) -> Vec<u8> {
     let (state, doubt) = kept.merge(state, types::<W>());
     if let Some(why) = doubt {
@@ -259,11 +311,8 @@ fn merge<W: Replicated>(kept: &mut KeptData, state: Vec<u8>) -> Vec<u8> {
 /// Returns whether a large state has unknown data in `flatten`, `tag` or `untagged` types, where serde skips it silently.
 fn has_unnoticed_data<W: Replicated>(worker: &W, stored: &[u8]) -> bool {
     let Ok(known) = encoding::encode(worker) else { return false };
-    if stored.len() > SEARCHED_LEN_MAX {
-        return known.len() < stored.len();
-    }
-    // The order of a hash map changes the bytes at each reading, and that alone is not worth a search.
-    known.len() != stored.len() && encoding::has_unknown(stored, &known, rewrite::<W>)
+    encoding::may_have_unknown(stored, &known, rewrite::<W>)
+        && (stored.len() > SEARCHED_LEN_MAX || encoding::has_unknown(stored, &known, rewrite::<W>))
 }
 
 const fn memory_of(change: &[u8]) -> usize {

@@ -1,15 +1,32 @@
 //! Reads encoded bytes into a tree, without knowing their type.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Head, Reader};
 use crate::encoding::Error;
 use crate::encoding::tree::{Form, Value};
 
+/// A sample has this many elements from the beginning of each list and map, so that tuples and arrays stay whole.
+const SAMPLE_ELEMENTS: usize = 32;
+/// The same for a map of unknown length, which may be a struct with `flatten`.
+const SAMPLE_FIELDS: usize = 256;
+/// Maximum number of values in a sample. Each takes about 150 bytes.
+const SAMPLE_VALUES_MAX: usize = 1 << 20;
+
 /// Reads a value that takes the whole input.
 pub(in crate::encoding) fn parse(bytes: &[u8]) -> Result<Arc<Value>, Error> {
-    let mut parser = Parser { reader: Reader::new(bytes), names: BTreeMap::new() };
+    parse_whole(bytes, None)
+}
+
+/// As [`parse`], but of a long list or map it keeps only the beginning, and the elements that contain one of these places. A
+/// place is the number of bytes behind it.
+pub(in crate::encoding) fn parse_sample(bytes: &[u8], places: &BTreeSet<usize>) -> Result<Arc<Value>, Error> {
+    parse_whole(bytes, Some(places))
+}
+
+fn parse_whole(bytes: &[u8], sampled: Option<&BTreeSet<usize>>) -> Result<Arc<Value>, Error> {
+    let mut parser = Parser { reader: Reader::new(bytes), names: BTreeMap::new(), sampled, values: 0 };
     let value = parser.value()?;
     match parser.reader.input.len() {
         0 => Ok(Arc::new(value)),
@@ -20,10 +37,18 @@ pub(in crate::encoding) fn parse(bytes: &[u8]) -> Result<Arc<Value>, Error> {
 struct Parser<'a> {
     reader: Reader<'a>,
     names: BTreeMap<&'a str, Arc<str>>,
+    /// The places of [`parse_sample`].
+    sampled: Option<&'a BTreeSet<usize>>,
+    /// Number of values in the tree.
+    values: usize,
 }
 
 impl<'a> Parser<'a> {
     fn value(&mut self) -> Result<Value, Error> {
+        self.values += 1;
+        if self.sampled.is_some() && self.values > SAMPLE_VALUES_MAX {
+            return Err(Error::new("its sample is too large"));
+        }
         let start = self.reader.input;
         let head = self.reader.head()?;
         let depth = self.reader.depth;
@@ -39,11 +64,10 @@ impl<'a> Parser<'a> {
                 }
                 Form::Struct
             }
-            Head::Map(mut left) => {
+            Head::Map(left) => {
                 let is_open = left.is_none();
-                while self.reader.has_next(&mut left) {
-                    children.push(Arc::new(Value::new(Form::Entry, vec![self.child()?, self.child()?])));
-                }
+                let beginning = if is_open { SAMPLE_FIELDS } else { SAMPLE_ELEMENTS };
+                children = self.elements(left, beginning, Self::entry)?;
                 match is_open.then(|| Value::entries_as_fields(&children)).flatten() {
                     Some(fields) => {
                         children = fields;
@@ -52,10 +76,8 @@ impl<'a> Parser<'a> {
                     None => Form::Map,
                 }
             }
-            Head::Seq(mut left) => {
-                while self.reader.has_next(&mut left) {
-                    children.push(self.child()?);
-                }
+            Head::Seq(left) => {
+                children = self.elements(left, SAMPLE_ELEMENTS, Self::child)?;
                 Form::Seq
             }
             Head::Some => {
@@ -72,6 +94,34 @@ impl<'a> Parser<'a> {
         };
         self.reader.depth = depth;
         Ok(Value::new(form, children))
+    }
+
+    /// Reads a list or a map. `beginning` is the number of its elements that any sample has.
+    fn elements(
+        &mut self,
+        mut left: Option<usize>,
+        beginning: usize,
+        read: fn(&mut Self) -> Result<Arc<Value>, Error>,
+    ) -> Result<Vec<Arc<Value>>, Error> {
+        let mut elements = Vec::new();
+        while self.reader.has_next(&mut left) {
+            let values = self.values;
+            let before = self.reader.input.len();
+            let element = read(self)?;
+            let span = self.reader.input.len()..before;
+            if elements.len() < beginning
+                || self.sampled.is_none_or(|places| places.range(span).next().is_some())
+            {
+                elements.push(element);
+            } else {
+                self.values = values;
+            }
+        }
+        Ok(elements)
+    }
+
+    fn entry(&mut self) -> Result<Arc<Value>, Error> {
+        Ok(Arc::new(Value::new(Form::Entry, vec![self.child()?, self.child()?])))
     }
 
     fn child(&mut self) -> Result<Arc<Value>, Error> {
