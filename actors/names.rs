@@ -16,6 +16,7 @@
 //! | `directory_client` | requests to the directories |
 //! | [`registry`], `local_actors` | actors of this node, and the names that they hold |
 //! | `messenger`, `queue` | messages to actors, queued while a name has no holder |
+//! | [`mailbox`] | the limit of the messages that wait for one actor |
 //! | `children`, [`distributed_supervisor`] | children: requests from any node, and those that run on this one |
 //! | `reclaim` | claims names again after the node has joined another cluster |
 
@@ -29,6 +30,7 @@ pub mod distributed_supervisor;
 mod failure;
 mod local_actors;
 mod log_follower;
+pub mod mailbox;
 mod messenger;
 mod partial_directory;
 mod peer_requests;
@@ -66,6 +68,7 @@ use self::distributed_supervisor::DistributedSupervisor;
 pub use self::failure::{NameFailure, WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
 use self::local_actors::LocalActors;
 use self::log_follower::LogFollower;
+use self::mailbox::hosted::{Converted, HostedMailbox};
 use self::messenger::Messenger;
 use self::peer_requests::PeerRequests;
 use self::pending_reclaims::PendingReclaims;
@@ -273,7 +276,7 @@ impl Names {
     /// Applies a committed snapshot. A node that is not a member of it no longer answers under any name.
     pub(crate) fn handle_snapshot(&self, snapshot: &Arc<Snapshot>) {
         self.parts.table.handle_snapshot(snapshot);
-        self.parts.messenger.wake_queues();
+        self.parts.messenger.handle_snapshot(snapshot);
         self.registry_port().cast(RegistryMsg::Snapshot(Arc::clone(snapshot)));
         self.supervisor_port().cast(DistributedSupervisorMsg::Snapshot(Arc::clone(snapshot)));
     }
@@ -293,6 +296,11 @@ impl Names {
     /// Informs the actors of this node that lose names to another side. Runs for as long as the node.
     pub(crate) async fn follow_conflicts(self) {
         self.parts.reclaimer.follow_conflicts().await;
+    }
+
+    /// Waits a short time until this node's casts have reached their mailboxes, because it stops.
+    pub(crate) async fn flush_casts(&self) {
+        self.parts.messenger.flush_casts().await;
     }
 
     /// Ends all waits for a name, because this node stops.
@@ -417,6 +425,16 @@ impl Names {
         self.parts.registry.host(deliver)
     }
 
+    /// Like [`Self::host`], for a ractor actor whose mailbox and handlers are watched under `kind`.
+    pub fn host_watched(
+        &self,
+        cell: ActorCell,
+        kind: String,
+        convert: impl Fn(&Delivery) -> Result<Converted, CallError> + Send + Sync + 'static,
+    ) -> (ActorAddress, Arc<HostedMailbox>) {
+        self.parts.registry.host_watched(cell, kind, convert)
+    }
+
     /// An actor of this node ended, so its names are released.
     pub fn unhost(&self, actor: u64, reason: Reason) {
         self.parts.registry.unhost(actor, reason);
@@ -524,7 +542,7 @@ impl Names {
     }
 
     /// Sends a message to the holder of a name without waiting for an answer. `Ok`: the message is on its way to the
-    /// holder's node, or waits for the next instance until the options' time has passed. Casts and calls of one sender
+    /// holder's node, or waits for the next instance, without a deadline. Casts and calls of one sender
     /// keep their order. The sender doesn't learn whether the message was handled.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ mod application;
 mod backup;
 mod builder;
 mod calls;
+mod casts;
 mod certificates;
 mod cluster_event;
 mod cluster_settings;
@@ -68,6 +69,7 @@ pub use admin::Admin;
 pub(crate) use application::{Application, NodeCell, OwnNode};
 pub use builder::{Builder, Settings};
 pub(crate) use calls::EncodedMessage;
+pub(crate) use casts::wait_for_room;
 pub use cluster_event::{
     ClusterEvent, EventKind, MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
 };

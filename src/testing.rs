@@ -20,8 +20,10 @@
 //! ```
 
 mod cluster;
+mod failure;
 mod recorder;
 
-pub use cluster::{TestCluster, TestClusterBuilder};
+pub use cluster::{Injected, TestCluster, TestClusterBuilder};
+pub use failure::{Failure, Hook};
 pub use recorder::Recorder;
 pub use tumen_lab::history::{Call, HistorySummary, Reply, Violation};

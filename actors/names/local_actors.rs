@@ -14,12 +14,17 @@ use dashmap::DashMap;
 use parking_lot::{Mutex, MutexGuard};
 use ractor::{ActorCell, ActorStatus};
 use tokio::sync::{Notify, broadcast};
+use tokio::time::Instant;
 use tumen_core::UnixMillis;
 use tumen_core::names::{Name, Reason};
 use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::ActorName;
 
 use super::conflicts::NameLost;
+use super::mailbox::{Mailbox, Place};
+use crate::partitions::LeaseGuard;
 use crate::partitions::delivery::Delivery;
+use crate::supervision::Watched;
 use crate::watch;
 
 /// Number of ended actors whose reason is kept for later requests.
@@ -38,6 +43,7 @@ type Deliver = Arc<dyn Fn(Delivery) + Send + Sync>;
 #[derive(Clone)]
 pub(super) struct LocalActor {
     deliver: Deliver,
+    mailbox: Arc<Mailbox>,
     /// Names that it holds or is claiming.
     names: Arc<Mutex<ClaimedNames>>,
     /// Receives the reason when the actor ends; closed without one if the reason is unknown.
@@ -54,6 +60,7 @@ impl LocalActor {
     pub(super) fn new(deliver: Deliver, since: UnixMillis) -> Self {
         Self {
             deliver,
+            mailbox: Arc::default(),
             names: Arc::default(),
             ended: Arc::default(),
             since,
@@ -62,8 +69,36 @@ impl LocalActor {
         }
     }
 
+    /// Reports the length of its mailbox, and overloads.
+    pub(super) fn watched_by(self, watched: &Watched) -> Self {
+        self.mailbox.report_to(watched);
+        self
+    }
+
+    pub(super) fn with_mailbox(self, mailbox: Arc<Mailbox>) -> Self {
+        Self { mailbox, ..self }
+    }
+
     fn names(&self) -> MutexGuard<'_, ClaimedNames> {
         self.names.lock()
+    }
+}
+
+/// The right to put one message into an actor's mailbox.
+pub(super) struct Admission {
+    deliver: Deliver,
+    place: Place,
+}
+
+impl Admission {
+    pub(super) fn deliver(self, mut delivery: Delivery) {
+        delivery.unwrap_chain();
+        delivery.place = Some(self.place);
+        (self.deliver)(delivery);
+    }
+
+    pub(super) fn mailbox(&self) -> Arc<Mailbox> {
+        Arc::clone(&self.place.mailbox)
     }
 }
 
@@ -153,6 +188,11 @@ impl LocalActors {
         }
     }
 
+    /// The actor as reports name it, if it is watched.
+    pub(super) fn watched_name(&self, actor: u64) -> Option<ActorName> {
+        self.shared.actors.get(&actor)?.mailbox.owner()
+    }
+
     /// Returns false if a hosted actor is ending, or if the actor has ended.
     pub(super) fn is_running(&self, actor: u64) -> bool {
         let runs = |cell: &ActorCell| cell.get_status() < ActorStatus::Stopping;
@@ -212,13 +252,22 @@ impl LocalActors {
         }
     }
 
-    /// Delivers a message to an actor. If the actor doesn't exist, it answers that nothing changed.
-    pub(super) fn deliver(&self, actor: u64, mut delivery: Delivery) {
-        delivery.unwrap_chain();
-        match self.shared.actors.get(&actor).map(|local| Arc::clone(&local.deliver)) {
-            Some(deliver) => deliver(delivery),
-            None => delivery.reply(Err(CallError::Fenced { changed: false })),
+    /// Makes room for a call with this deadline, or for a cast. After an error nothing has changed.
+    pub(super) fn admit(
+        &self,
+        actor: u64,
+        deadline: Option<Instant>,
+        lease_guard: &LeaseGuard,
+    ) -> Result<Admission, CallError> {
+        if !lease_guard.is_open() {
+            return Err(lease_guard.refusal());
         }
+        let local = self.shared.actors.get(&actor).ok_or(CallError::Fenced { changed: false })?;
+        let deliver = Arc::clone(&local.deliver);
+        let mailbox = Arc::clone(&local.mailbox);
+        drop(local);
+        let place = mailbox.reserve(deadline, lease_guard.overseer()).ok_or(CallError::Overloaded)?;
+        Ok(Admission { deliver, place })
     }
 
     pub(super) fn set_may_claim(&self, may_claim: bool) {

@@ -5,6 +5,14 @@
 //!  cast(name)               ├─ elsewhere ─▶ data lane ─▶ LocalActors ─▶ mailbox ┴─▶ reply
 //!                           └─ it moves or is starting ─▶ NameQueue: waits for the next holder, in order
 //! ```
+//!
+//! A call to another node is one request. Casts travel in batches over [`links`].
+
+mod arrivals;
+pub(super) mod dropped;
+mod frames;
+mod links;
+mod queue_task;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +20,24 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tumen_core::Moment;
+use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Boot, NodeBoot};
-use tumen_core::names::queue::{EnqueueError, NextAction, QueuedMessage, WaitPolicy};
-use tumen_core::names::{ActorAddress, FencingToken, Name};
+use tumen_core::names::queue::{EnqueueError, QueuedMessage};
+use tumen_core::names::{ActorAddress, Claim, Name};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
+use tumen_core::supervision::{ActorName, Restart};
 
+use self::arrivals::Arrivals;
+use self::dropped::{CastReceipt, DropReason, hosted_receiver};
+use self::frames::LINK_ACTOR;
+use self::links::{Link, Links};
+use self::queue_task::run_queue;
 use super::failure::NameFailure;
 use super::local_actors::LocalActors;
 use super::pending_reclaims::PendingReclaims;
 use super::queue::{
-    CloseReason, EnqueueResult, InFlight, NameMessage, NameQueue, QueueUsage, Retry, not_registered,
+    CloseReason, EnqueueResult, InFlight, NameMessage, NameQueue, QueueUsage, Retry, Sender, not_registered,
 };
 use super::table::{NameTable, SendTarget};
 use crate::clock::Clock;
@@ -29,24 +45,17 @@ use crate::partitions::LeaseGuard;
 use crate::partitions::delivery::{self, AttemptOutcome, Delivery};
 use crate::partitions::router::{CallOptions, call_error_of};
 use crate::task;
-use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, Service, Transport};
+use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, ServeError, Service, Transport};
 use crate::watch;
 
 /// A call that waited receives its answer at most this long after its deadline.
 const REPLY_GRACE: Duration = Duration::from_millis(20);
-/// The next instance receives nothing for this long if messages to the last one may still return. Messages from a node
-/// that is no longer a member don't count.
-const ORDER_WAIT_MAX: Duration = Duration::from_millis(100);
-/// The first pause between two tries with a holder that returns messages. Each pause is twice as long as the one before.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
-/// The longest of these pauses.
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
-/// Interval at which the queue is checked even without a notification.
-const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Interval at which a message checks whether this node has claimed its name in the joined cluster.
 const RECLAIM_CHECK_EVERY: Duration = Duration::from_millis(20);
-/// Number of messages after which other tasks may run.
-const YIELDS_AFTER: u32 = 64;
+/// Longest time for which a node that stops waits for its casts.
+const FLUSH_WITHIN: Duration = Duration::from_secs(2);
+/// Interval at which it checks them.
+const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// Sends messages to actors, and receives other nodes' messages to actors of this node. Cheap to clone.
 #[derive(Clone)]
@@ -62,6 +71,8 @@ struct Shared {
     transport: Transport,
     lease_guard: LeaseGuard,
     clock: Clock,
+    links: Links,
+    arrivals: Arrivals,
     queue_usage: Arc<QueueUsage>,
     /// Notified about each new snapshot. `true`: this node stops, so nothing waits for a name any longer.
     wakeups: watch::Sender<bool>,
@@ -80,6 +91,8 @@ impl Messenger {
         clock: Clock,
     ) -> Self {
         let shared = Shared {
+            links: Links::new(transport.clone(), clock),
+            arrivals: Arrivals::new(table.clone(), actors.clone(), lease_guard.clone()),
             me,
             table,
             actors,
@@ -94,7 +107,14 @@ impl Messenger {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Wakes the tasks of all queues, because the members of the cluster changed.
+    /// Informs the links and the tasks of all queues that the members of the cluster changed.
+    pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
+        self.shared.links.handle_snapshot(snapshot);
+        self.shared.arrivals.handle_snapshot();
+        self.wake_queues();
+    }
+
+    /// Wakes the tasks of all queues.
     pub(super) fn wake_queues(&self) {
         self.shared.wakeups.send_if_modified(|stops| !*stops);
     }
@@ -102,6 +122,16 @@ impl Messenger {
     /// Ends all waits for a name, because this node stops.
     pub(super) fn handle_stopped(&self) {
         self.shared.wakeups.send_replace(true);
+        self.shared.links.handle_stopped();
+    }
+
+    /// Waits until this node's casts have reached their mailboxes, at most for [`FLUSH_WITHIN`].
+    pub(super) async fn flush_casts(&self) {
+        let Shared { queue_usage, links, .. } = &*self.shared;
+        let begun = Instant::now();
+        while (queue_usage.has_casts() || links.has_undelivered()) && begun.elapsed() < FLUSH_WITHIN {
+            tokio::time::sleep(FLUSH_CHECK_EVERY).await;
+        }
     }
 
     /// Waits until this node stops.
@@ -125,12 +155,12 @@ impl Messenger {
     ) -> Result<Bytes, NameFailure> {
         let deadline = Deadline::after(options.within);
         let (to, result) = oneshot::channel();
-        let item = |body| NameMessage::new(message, body, (deadline.instant(), &options), false, to);
+        let item = |body| NameMessage::new(message, body, deadline.instant(), &options, Sender::Call(to));
         check_len(&body)?;
         match self.route(name) {
             Some(MessageRoute::Direct(in_flight, holder)) => {
                 let reply = self.call_actor(&holder, message, body.clone(), deadline).await;
-                match self.check_retry(reply, options.idempotent, deadline.instant()) {
+                match self.check_retry(reply, || options.idempotent && Instant::now() < deadline.instant()) {
                     Ok(retry) => {
                         let queue = Arc::clone(in_flight.queue());
                         self.enqueue(name, &queue, Some(in_flight), item(body).with_retry(retry));
@@ -160,11 +190,18 @@ impl Messenger {
         body: Bytes,
         options: CallOptions,
     ) -> Result<(), NameFailure> {
-        let deadline = Instant::now() + options.within;
+        let deadline = Deadline::after(options.within).instant();
         check_len(&body)?;
-        let (to, mut result) = oneshot::channel();
-        let item = NameMessage::new(message, body, (deadline, &options), true, to);
-        match self.route(name) {
+        let route = self.route(name);
+        let find = || self.receiver_of(name);
+        let receiver = match &route {
+            Some(MessageRoute::Direct(in_flight, _)) => in_flight.queue().receiver(find),
+            Some(MessageRoute::Queued(queue)) => queue.receiver(find),
+            None => Arc::new(find()),
+        };
+        let receipt = CastReceipt::new(self.shared.lease_guard.overseer().clone(), receiver);
+        let item = NameMessage::new(message, body, deadline, &options, Sender::Cast(Arc::clone(&receipt)));
+        match route {
             Some(MessageRoute::Direct(in_flight, holder)) => self.send_one(name, in_flight, &holder, item),
             Some(MessageRoute::Queued(queue)) => self.enqueue(name, &queue, None, item),
             None if self.shared.reclaims.is_pending(name) => {
@@ -177,9 +214,16 @@ impl Messenger {
             }
             None => return Err(not_registered(name)),
         }
-        match result.try_recv() {
-            Ok(Err(failure)) => Err(failure),
-            Ok(Ok(_)) | Err(_) => Ok(()),
+        receipt.accept()
+    }
+
+    fn receiver_of(&self, name: &Name) -> ActorName {
+        match self.shared.table.claim(name).as_ref().and_then(Claim::child) {
+            Some(child) if child.spec.restart == Restart::Permanent => {
+                ActorName::singleton(&child.spec.kind, name)
+            }
+            Some(child) => ActorName::child(&child.spec.kind, name),
+            None => hosted_receiver(name),
         }
     }
 
@@ -200,44 +244,59 @@ impl Messenger {
         body: Bytes,
         within: Duration,
     ) -> Result<(), CallError> {
-        let (to, mut result) = oneshot::channel();
-        // The receiver is dropped after the check below.
-        self.send_actor(holder, message, body, Instant::now() + within, move |reply| drop(to.send(reply)));
-        match result.try_recv() {
-            Ok(Err(failure)) => Err(failure),
-            Ok(Ok(_)) | Err(_) => Ok(()),
+        check_len(&body)?;
+        let receipt =
+            CastReceipt::new(self.shared.lease_guard.overseer().clone(), Arc::new(hosted_receiver(holder)));
+        let of_result = Arc::clone(&receipt);
+        let on_end = move |Ending { reply, cause }| {
+            if let Err(why) = reply {
+                let reason = cause.unwrap_or(DropReason::of(&why));
+                of_result.fail(why.into(), reason);
+            }
+        };
+        let parcel = Parcel { message, body, deadline: Deadline::after(within).instant(), is_cast: true };
+        self.send_actor(self.way_to(holder, true), holder, parcel, Box::new(on_end));
+        match receipt.accept() {
+            Err(NameFailure::Call(why)) => Err(why),
+            Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    /// Sends a message to one actor and passes the answer to `on_reply`. That runs where the answer arrives, so it must
-    /// be fast and must not block.
-    fn send_actor(
-        &self,
-        holder: &ActorAddress,
-        message: MessageId,
-        body: Bytes,
-        deadline: Instant,
-        on_reply: impl FnOnce(Reply) + Send + Sync + 'static,
-    ) {
-        if let Err(failure) = check_len(&body) {
-            return on_reply(Err(failure));
-        }
+    fn way_to(&self, holder: &ActorAddress, is_cast: bool) -> Way {
         if holder.node == self.shared.me {
-            let callback = Box::new(|outcome: AttemptOutcome| on_reply(outcome.into_reply()));
-            return self.deliver(holder.actor, Delivery::with_callback(message, body, deadline, callback));
+            return Way::Local;
         }
-        let header = ActorHeader { boot: holder.node.boot, actor: holder.actor, message };
-        let encode = |buffer: &mut BytesMut| {
-            header.encode(buffer);
-            buffer.put_slice(&body);
-        };
-        let within = deadline.saturating_duration_since(Instant::now());
-        self.shared.transport.request(&holder.node.node, Service::Application, within, encode, |reply| {
-            on_reply(match reply {
-                Ok(reply) => delivery::decode(reply).into_reply(),
-                Err(error) => Err(call_error_of(&error)),
-            });
-        });
+        let links = &self.shared.links;
+        let link = if is_cast { links.for_cast(&holder.node) } else { links.for_call(holder) };
+        link.map_or(Way::Request, Way::Link)
+    }
+
+    /// Sends a message to one actor.
+    fn send_actor(&self, way: Way, holder: &ActorAddress, parcel: Parcel, on_end: OnEnd) {
+        match way {
+            Way::Local => {
+                let Parcel { message, body, deadline, is_cast } = parcel;
+                let callback = Box::new(|outcome: AttemptOutcome| on_end(Ending::of(outcome.into_reply())));
+                let delivery = if is_cast {
+                    Delivery::cast(message, body, callback)
+                } else {
+                    Delivery::with_callback(message, body, deadline, callback)
+                };
+                self.deliver(holder.actor, delivery);
+            }
+            Way::Link(link) => link.send(holder.actor, parcel, on_end),
+            Way::Request => {
+                let header =
+                    ActorHeader { boot: holder.node.boot, actor: holder.actor, message: parcel.message };
+                let encode = |buffer: &mut BytesMut| {
+                    header.encode(buffer);
+                    buffer.put_slice(&parcel.body);
+                };
+                let within = parcel.deadline.saturating_duration_since(Instant::now());
+                let done = |answer| on_end(Ending::of_request(answer));
+                self.shared.transport.request(&holder.node.node, Service::Application, within, encode, done);
+            }
+        }
     }
 
     /// Calls one actor on one boot of a node.
@@ -259,6 +318,13 @@ impl Messenger {
                 Err(_) => Err(CallError::Timeout { maybe_applied: true }),
             };
         }
+        if let Some(link) = self.shared.links.for_call(holder) {
+            let (to, reply) = oneshot::channel();
+            let parcel = Parcel { message, body, deadline: deadline.instant(), is_cast: false };
+            link.send(holder.actor, parcel, Box::new(|ending: Ending| drop(to.send(ending.reply))));
+            let reply = tokio::time::timeout_at(deadline.instant(), reply).await.ok().and_then(Result::ok);
+            return reply.unwrap_or(Err(CallError::Timeout { maybe_applied: true }));
+        }
         let header = ActorHeader { boot: holder.node.boot, actor: holder.actor, message };
         let encode = |buffer: &mut BytesMut| {
             header.encode(buffer);
@@ -273,19 +339,20 @@ impl Messenger {
     }
 
     fn deliver(&self, actor: u64, delivery: Delivery) {
-        if !self.shared.lease_guard.is_open() {
-            return delivery.reply(Err(self.shared.lease_guard.refusal()));
+        let deadline = (!delivery.is_cast()).then_some(delivery.deadline);
+        match self.shared.actors.admit(actor, deadline, &self.shared.lease_guard) {
+            Ok(admission) => admission.deliver(delivery),
+            Err(why) => delivery.reply(Err(why)),
         }
-        self.shared.actors.deliver(actor, delivery);
     }
 
     /// Decides whether a message that returned with this reply is sent again. Otherwise the reply is final.
-    fn check_retry(&self, reply: Reply, idempotent: bool, deadline: Instant) -> Result<Retry, Reply> {
+    fn check_retry(&self, reply: Reply, may_repeat: impl Fn() -> bool) -> Result<Retry, Reply> {
         let retry = |why, maybe_applied| Ok(Retry { why, maybe_applied });
         match reply {
             Err(why) if why.is_safe_to_retry() => retry(why, false),
             Err(why @ (CallError::Timeout { maybe_applied: true } | CallError::Fenced { .. }))
-                if idempotent && Instant::now() < deadline =>
+                if may_repeat() =>
             {
                 retry(why, true)
             }
@@ -320,8 +387,9 @@ impl Messenger {
         let remaining = item.deadline.saturating_duration_since(Instant::now());
         let bytes = item.body.len();
         let out_of_order = item.idempotent;
-        let deadline = self.shared.clock.now() + remaining;
-        match queue.enqueue(in_flight, QueuedMessage { bytes, deadline, out_of_order, item }) {
+        let keeps_place = item.keeps_place;
+        let deadline = if item.is_cast() { Moment::MAX } else { self.shared.clock.now() + remaining };
+        match queue.enqueue(in_flight, QueuedMessage { bytes, deadline, out_of_order, keeps_place, item }) {
             EnqueueResult::Waits => {}
             EnqueueResult::NeedsTask => {
                 let task = run_queue(self.clone(), name.clone(), Arc::clone(queue));
@@ -347,17 +415,19 @@ impl Messenger {
 
     /// Sends these messages one after the other, once the name's holder in the present cluster is known.
     async fn resend(&self, name: &Name, items: Vec<NameMessage>) {
+        let begun = Instant::now();
         for item in items {
+            let deadline = if item.is_cast() { begun + item.within } else { item.deadline };
             tokio::select! {
                 biased;
-                () = self.wait_until_reclaimed(name, item.deadline) => {}
+                () = self.wait_until_reclaimed(name, deadline) => {}
                 () = self.wait_until_stopped() => {
                     item.refuse(name, EnqueueError::Closed, Some(CloseReason::NodeStops));
                     continue;
                 }
             }
             match self.route(name) {
-                _ if Instant::now() >= item.deadline => item.reply_timeout(name),
+                _ if !item.is_cast() && Instant::now() >= deadline => item.reply_timeout(),
                 Some(MessageRoute::Direct(in_flight, holder)) => {
                     self.send_one(name, in_flight, &holder, item);
                 }
@@ -378,30 +448,101 @@ impl Messenger {
     }
 
     /// Sends a message, and passes the result to its sender.
-    fn send_one(&self, name: &Name, in_flight: InFlight, holder: &ActorAddress, mut item: NameMessage) {
+    fn send_one(&self, name: &Name, mut in_flight: InFlight, holder: &ActorAddress, mut item: NameMessage) {
         item.end_waiting();
-        let message = item.message;
-        let body = item.body.clone();
-        let deadline = item.deadline;
+        let is_cast = item.is_cast();
+        if is_cast {
+            in_flight.mark_cast();
+        }
+        let deadline = if is_cast { Deadline::after(item.within).instant() } else { item.deadline };
+        let parcel = Parcel { message: item.message, body: item.body.clone(), deadline, is_cast };
+        let way = self.way_to(holder, is_cast);
+        // The receiver of a request takes a cast for a call, so it may return one and handle the next.
+        let is_request = matches!(way, Way::Request);
         let messenger = self.clone();
         let name = name.clone();
-        self.send_actor(holder, message, body, deadline, move |reply| {
-            let reply = match reply {
-                // Its sender knows that it waits, so it continues to wait.
-                Err(CallError::Overloaded) if item.waited => Err(CallError::NotReady),
-                reply => reply,
-            };
-            match messenger.check_retry(reply, item.idempotent, deadline) {
-                Ok(retry) => {
-                    let queue = Arc::clone(in_flight.queue());
-                    messenger.enqueue(&name, &queue, Some(in_flight), item.with_retry(retry));
-                }
-                Err(reply) => {
-                    in_flight.complete(&reply);
-                    item.reply(&name, reply.map_err(NameFailure::from));
+        let on_end = move |ending| {
+            item.keeps_place = !is_request && item.is_accepted_cast();
+            messenger.handle_ending(&name, in_flight, item, ending);
+        };
+        self.send_actor(way, holder, parcel, Box::new(on_end));
+    }
+
+    /// Queues a message again, or passes the result of its try to its sender.
+    fn handle_ending(
+        &self,
+        name: &Name,
+        in_flight: InFlight,
+        item: NameMessage,
+        Ending { reply, cause }: Ending,
+    ) {
+        let reply = match reply {
+            // Its sender knows that it waits, so it continues to wait.
+            Err(CallError::Overloaded) if item.waited => Err(CallError::NotReady),
+            Err(CallError::NoQuorum) if item.keeps_place => Err(CallError::NotReady),
+            reply => reply,
+        };
+        match self.check_retry(reply, || item.may_repeat()) {
+            Ok(retry) => {
+                let queue = Arc::clone(in_flight.queue());
+                self.enqueue(name, &queue, Some(in_flight), item.with_retry(retry));
+            }
+            Err(reply) => {
+                in_flight.complete(&reply);
+                match reply {
+                    Ok(body) => item.reply(body),
+                    Err(why) => {
+                        let reason = cause.unwrap_or(DropReason::of(&why));
+                        item.fail(why.into(), reason);
+                    }
                 }
             }
-        });
+        }
+    }
+}
+
+/// The way of a message to one actor.
+enum Way {
+    Local,
+    Link(Arc<Link>),
+    /// A request of its own on the data lane.
+    Request,
+}
+
+/// One try of a message to an actor.
+struct Parcel {
+    message: MessageId,
+    body: Bytes,
+    /// For a cast it counts only as a [`Way::Request`].
+    deadline: Instant,
+    is_cast: bool,
+}
+
+/// Runs where the answer arrives, so it must be fast and must not block.
+type OnEnd = Box<dyn FnOnce(Ending) + Send + Sync>;
+
+/// The result of one try.
+struct Ending {
+    reply: Reply,
+    /// Set if the error does not come from the receiver's node.
+    cause: Option<DropReason>,
+}
+
+impl Ending {
+    const fn of(reply: Reply) -> Self {
+        Self { reply, cause: None }
+    }
+
+    const fn lost(why: CallError, cause: DropReason) -> Self {
+        Self { reply: Err(why), cause: Some(cause) }
+    }
+
+    fn of_request(answer: Result<Bytes, LaneError>) -> Self {
+        match answer {
+            Ok(answer) => Self::of(delivery::decode(answer).into_reply()),
+            Err(error @ LaneError::Timeout) => Self::lost(call_error_of(&error), DropReason::Expired),
+            Err(error) => Self::lost(call_error_of(&error), DropReason::NodeLost),
+        }
     }
 }
 
@@ -419,92 +560,22 @@ fn check_len(body: &Bytes) -> Result<(), CallError> {
     Err(CallError::Rejected(format!("a message has at most {BODY_LEN_MAX} bytes, this one has {len}")))
 }
 
-/// Task of one queue. It runs until no message waits.
-async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQueue>) {
-    let Shared { table, clock, wakeups, .. } = &*messenger.shared;
-    let mut wakeups = wakeups.subscribe();
-    let mut pause = RETRY_PAUSE_MIN;
-    let mut retry_at = Instant::now() + pause;
-    let mut instance: Option<FencingToken> = None;
-    // Number of sent messages without a result, and since when this number has been the same.
-    let mut blocked: Option<(Instant, usize)> = None;
-    let mut sent = 0;
-    loop {
-        if *wakeups.borrow_and_update() {
-            queue.close(CloseReason::NodeStops);
-        }
-        while let Some(item) = queue.take_expired(clock.now()) {
-            item.reply_timeout(&name);
-        }
-        let now = Instant::now();
-        let holder = table.send_target(&name).and_then(|reach| reach.holder);
-        let next = match &holder {
-            Some((number, holder)) => {
-                if instance != Some(*number) {
-                    (instance, pause, blocked) = (Some(*number), RETRY_PAUSE_MIN, None);
-                }
-                let for_order = blocked.is_none_or(|(since, _)| now - since < ORDER_WAIT_MAX);
-                let policy = WaitPolicy { waits_for_in_flight: for_order, probes: now >= retry_at };
-                queue.next_for_holder(*number, holder, policy, |node| table.is_member(node))
-            }
-            None => {
-                blocked = None;
-                queue.next_without_holder()
-            }
-        };
-        match (next, holder) {
-            (NextAction::Idle, _) => return,
-            (NextAction::Closed, _) => {
-                let (items, close_reason) = queue.close_and_drain();
-                messenger.end_messages(&name, items, close_reason);
-                return;
-            }
-            (NextAction::Overtaken(item), _) => item.refuse(&name, EnqueueError::Overtaken, None),
-            (NextAction::Send(permit, item), Some((number, holder))) => {
-                let in_flight = InFlight::new(Arc::clone(&queue), permit);
-                // The caller has stopped waiting, so the message isn't sent.
-                if item.is_abandoned() {
-                    in_flight.cancel();
-                    continue;
-                }
-                if queue.is_rejected_by(number) {
-                    pause = (2 * pause).min(RETRY_PAUSE_MAX);
-                    retry_at = now + pause;
-                }
-                blocked = None;
-                messenger.send_one(&name, in_flight, &holder, item);
-                sent += 1;
-                if sent % YIELDS_AFTER == 0 {
-                    tokio::task::yield_now().await;
-                }
-            }
-            (NextAction::Wait | NextAction::Send(..), _) => {
-                let (due, in_flight) = queue.progress();
-                if instance.is_some() && in_flight > 0 && blocked.is_none_or(|(_, known)| known != in_flight)
-                {
-                    blocked = Some((now, in_flight));
-                }
-                let due = due.map(|due| now + clock.until(due));
-                let settled = blocked.map(|(since, _)| since + ORDER_WAIT_MAX);
-                let wake_times = [due, settled, Some(retry_at)].into_iter().flatten().filter(|at| *at > now);
-                let wake_at = wake_times.min().unwrap_or(now + CHECK_EVERY).min(now + CHECK_EVERY);
-                tokio::select! {
-                    biased;
-                    () = queue.wait_for_wakeup() => {}
-                    _ = wakeups.changed() => {}
-                    () = tokio::time::sleep_until(wake_at) => {}
-                }
-            }
-        }
-    }
-}
-
 /// Receives other nodes' messages to actors of this node.
 impl Serve for Messenger {
     fn serve(&self, batch: &mut Vec<IncomingRequest>) {
-        for IncomingRequest { mut body, deadline, reply } in batch.drain(..) {
+        for mut request in batch.drain(..) {
+            let header = ActorHeader::decode(&mut request.body);
+            if let Some(ActorHeader { boot, actor: LINK_ACTOR, .. }) = header {
+                if boot == self.shared.me.boot {
+                    self.shared.arrivals.serve(request);
+                } else {
+                    request.reply.fail(ServeError::NotServed);
+                }
+                continue;
+            }
+            let IncomingRequest { body, deadline, reply } = request;
             let refuse = |to, failure| delivery::send_remote(to, &AttemptOutcome::Reply(Err(failure)));
-            let Some(ActorHeader { boot, actor, message }) = ActorHeader::decode(&mut body) else {
+            let Some(ActorHeader { boot, actor, message }) = header else {
                 refuse(reply, CallError::Rejected("the request cannot be read".into()));
                 continue;
             };

@@ -1,5 +1,5 @@
-//! Queue of this node's messages to one name while that has no holder. It is bounded and in order, and each message has
-//! a deadline of its own.
+//! Queue of this node's messages to one name while that has no holder. It is bounded and in order, and each call has
+//! a deadline of its own. A cast waits for as long as the name is registered.
 //!
 //! ```text
 //!  call, cast ─ there is a holder, nothing waits ─▶ sent immediately
@@ -7,8 +7,9 @@
 //!                        └─ full · too late · overtaken · the name is free · this node leaves ─▶ error
 //! ```
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -21,8 +22,10 @@ use tumen_core::names::queue::{
 };
 use tumen_core::names::{ActorAddress, FencingToken, Name};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::ActorName;
 
 use super::failure::{NameFailure, WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
+use super::messenger::dropped::{CastReceipt, DropReason};
 use crate::partitions::router::CallOptions;
 
 /// Reason why a queue is closed.
@@ -42,6 +45,8 @@ pub(super) struct NameQueue {
     inner: Mutex<QueueState>,
     /// Wakes the task of the queue.
     changed: Notify,
+    /// The holder as metrics name it. The table may have forgotten it when its casts are dropped.
+    receiver: OnceLock<Arc<ActorName>>,
 }
 
 #[derive(Default)]
@@ -50,6 +55,8 @@ struct QueueState {
     /// Node to which the last message was sent.
     last_node: Option<NodeBoot>,
     close_reason: Option<CloseReason>,
+    /// Number of sent casts without a result.
+    casts_in_flight: usize,
 }
 
 impl QueueState {
@@ -64,6 +71,19 @@ impl QueueState {
 impl NameQueue {
     fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.inner.lock()
+    }
+
+    /// Returns the holder as metrics name it. `find` runs once.
+    pub(super) fn receiver(&self, find: impl FnOnce() -> ActorName) -> Arc<ActorName> {
+        Arc::clone(self.receiver.get_or_init(|| Arc::new(find())))
+    }
+
+    /// Returns whether an instance before this one may still return casts.
+    pub(super) fn expects_casts_before(&self, instance: FencingToken) -> bool {
+        let inner = self.lock();
+        inner.casts_in_flight > 0
+            && inner.messages.last_instance() != instance
+            && inner.close_reason.is_none()
     }
 
     /// Wakes the task of the queue, because the name's entry changed.
@@ -89,7 +109,7 @@ impl NameQueue {
             inner.record_target(holder);
         }
         drop(inner);
-        Some(InFlight { queue: Arc::clone(self), permit: Some(permit) })
+        Some(InFlight::new(Arc::clone(self), permit))
     }
 
     /// Adds a message. `in_flight` is its last try, if it has returned from one.
@@ -99,6 +119,7 @@ impl NameQueue {
         message: QueuedMessage<NameMessage>,
     ) -> EnqueueResult {
         let mut inner = self.lock();
+        inner.casts_in_flight -= usize::from(in_flight.as_ref().is_some_and(|sent| sent.is_cast));
         let outcome = match in_flight.and_then(|mut in_flight| in_flight.permit.take()) {
             Some(permit) => inner.messages.requeue(permit, message),
             None => inner.messages.enqueue(message),
@@ -190,11 +211,17 @@ pub(super) enum EnqueueResult {
 pub(super) struct InFlight {
     queue: Arc<NameQueue>,
     permit: Option<SendPermit>,
+    is_cast: bool,
 }
 
 impl InFlight {
     pub(super) const fn new(queue: Arc<NameQueue>, permit: SendPermit) -> Self {
-        Self { queue, permit: Some(permit) }
+        Self { queue, permit: Some(permit), is_cast: false }
+    }
+
+    pub(super) fn mark_cast(&mut self) {
+        self.is_cast = true;
+        self.queue.lock().casts_in_flight += 1;
     }
 
     pub(super) const fn queue(&self) -> &Arc<NameQueue> {
@@ -217,7 +244,11 @@ impl InFlight {
 
     fn release(&mut self, maybe_done: bool) {
         let Some(permit) = self.permit.take() else { return };
-        if self.queue.lock().messages.complete(permit, maybe_done) {
+        let mut inner = self.queue.lock();
+        inner.casts_in_flight -= usize::from(self.is_cast);
+        let has_task = inner.messages.complete(permit, maybe_done);
+        drop(inner);
+        if has_task {
             self.queue.wake();
         }
     }
@@ -234,25 +265,33 @@ pub(super) struct NameMessage {
     pub(super) message: MessageId,
     pub(super) body: Bytes,
     pub(super) deadline: Instant,
+    /// Time that a node before 0.1.4 has for each try of a cast.
+    pub(super) within: Duration,
     pub(super) idempotent: bool,
-    /// The sender doesn't wait for an answer.
-    pub(super) is_cast: bool,
+    /// See [`QueuedMessage::keeps_place`].
+    pub(super) keeps_place: bool,
     /// The message has waited, and its sender knows that.
     pub(super) waited: bool,
     maybe_applied: bool,
     /// Reason why the last try failed.
     pub(super) last_error: CallError,
-    reply_to: oneshot::Sender<Result<Bytes, NameFailure>>,
+    sender: Sender,
     share: Option<UsageShare>,
+}
+
+/// Receives the result of a message.
+pub(super) enum Sender {
+    Call(oneshot::Sender<Result<Bytes, NameFailure>>),
+    Cast(Arc<CastReceipt>),
 }
 
 impl NameMessage {
     pub(super) const fn new(
         message: MessageId,
         body: Bytes,
-        (deadline, options): (Instant, &CallOptions),
-        is_cast: bool,
-        reply_to: oneshot::Sender<Result<Bytes, NameFailure>>,
+        deadline: Instant,
+        options: &CallOptions,
+        sender: Sender,
     ) -> Self {
         let idempotent = options.idempotent;
         let last_error = CallError::NotReady;
@@ -261,11 +300,12 @@ impl NameMessage {
             body,
             deadline,
             idempotent,
-            is_cast,
+            within: options.within,
+            keeps_place: false,
             waited: false,
             maybe_applied: false,
             last_error,
-            reply_to,
+            sender,
             share: None,
         }
     }
@@ -281,7 +321,7 @@ impl NameMessage {
     pub(super) fn begin_waiting(&mut self, usage: &Arc<QueueUsage>) -> bool {
         self.waited = true;
         if self.share.is_none() {
-            self.share = UsageShare::acquire(usage, self.body.len());
+            self.share = UsageShare::acquire(usage, self);
         }
         self.share.is_some()
     }
@@ -293,25 +333,46 @@ impl NameMessage {
 
     /// Returns whether the sender waits for the result no longer.
     pub(super) fn is_abandoned(&self) -> bool {
-        !self.is_cast && self.reply_to.is_closed()
+        matches!(&self.sender, Sender::Call(to) if to.is_closed())
     }
 
-    pub(super) fn reply(self, name: &Name, outcome: Result<Bytes, NameFailure>) {
-        let failed = outcome.as_ref().err().map(ToString::to_string);
-        let is_unwanted = self.reply_to.send(outcome).is_err();
-        if let Some(why) = failed.filter(|_| is_unwanted && self.is_cast) {
-            tracing::warn!(%name, message_id = %self.message, error = why, "cast message dropped");
+    pub(super) const fn is_cast(&self) -> bool {
+        matches!(self.sender, Sender::Cast(_))
+    }
+
+    /// Returns whether this is a cast for which its sender has received `Ok`.
+    pub(super) fn is_accepted_cast(&self) -> bool {
+        matches!(&self.sender, Sender::Cast(receipt) if receipt.is_accepted())
+    }
+
+    /// Returns whether it is sent again after a try that may have been handled. After its deadline a cast is repeated only
+    /// once, because it may be the cause of the failure.
+    pub(super) fn may_repeat(&self) -> bool {
+        self.idempotent && (Instant::now() < self.deadline || self.is_cast() && !self.maybe_applied)
+    }
+
+    pub(super) fn reply(self, body: Bytes) {
+        if let Sender::Call(to) = self.sender {
+            drop(to.send(Ok(body)));
+        }
+    }
+
+    /// `reason` counts if this is an accepted cast.
+    pub(super) fn fail(self, failure: NameFailure, reason: DropReason) {
+        match self.sender {
+            Sender::Call(to) => drop(to.send(Err(failure))),
+            Sender::Cast(receipt) => receipt.fail(failure, reason),
         }
     }
 
     /// Reports that the deadline passed while the message waited.
-    pub(super) fn reply_timeout(self, name: &Name) {
+    pub(super) fn reply_timeout(self) {
         let failure = match &self.last_error {
             _ if self.maybe_applied => CallError::Timeout { maybe_applied: true },
             CallError::Fenced { .. } | CallError::Stale { .. } | CallError::Overloaded => CallError::NotReady,
             other => other.clone(),
         };
-        self.reply(name, Err(failure.into()));
+        self.fail(failure.into(), DropReason::Expired);
     }
 
     pub(super) fn refuse(self, name: &Name, why: EnqueueError, close_reason: Option<CloseReason>) {
@@ -327,7 +388,13 @@ impl NameMessage {
                 Some(CloseReason::NameFree | CloseReason::LeftCluster) | None => not_registered(name),
             },
         };
-        self.reply(name, Err(failure));
+        let reason = match why {
+            EnqueueError::Full => DropReason::MailboxFull,
+            EnqueueError::Overtaken => DropReason::Overtaken,
+            EnqueueError::Closed if close_reason == Some(CloseReason::NodeStops) => DropReason::SenderStopped,
+            EnqueueError::Closed => DropReason::ReceiverEnded,
+        };
+        self.fail(failure, reason);
     }
 }
 
@@ -346,10 +413,16 @@ pub(super) struct Retry {
 #[derive(Debug, Default)]
 pub(super) struct QueueUsage {
     messages: AtomicUsize,
+    casts: AtomicUsize,
     bytes: AtomicUsize,
 }
 
 impl QueueUsage {
+    /// Returns whether a cast waits.
+    pub(super) fn has_casts(&self) -> bool {
+        self.casts.load(Ordering::Relaxed) > 0
+    }
+
     /// Number of waiting messages.
     pub(super) fn messages(&self) -> usize {
         self.messages.load(Ordering::Relaxed)
@@ -359,23 +432,28 @@ impl QueueUsage {
 /// The share of one message.
 struct UsageShare {
     usage: Arc<QueueUsage>,
+    casts: usize,
     bytes: usize,
 }
 
 impl UsageShare {
-    fn acquire(usage: &Arc<QueueUsage>, bytes: usize) -> Option<Self> {
-        let share = Self { usage: Arc::clone(usage), bytes };
+    fn acquire(usage: &Arc<QueueUsage>, message: &NameMessage) -> Option<Self> {
+        let bytes = message.body.len();
+        let casts = usize::from(message.is_cast());
+        let share = Self { usage: Arc::clone(usage), casts, bytes };
+        usage.casts.fetch_add(casts, Ordering::Relaxed);
         let messages = usage.messages.fetch_add(1, Ordering::Relaxed);
         let before = usage.bytes.fetch_add(bytes, Ordering::Relaxed);
         let fits =
             messages < WAITING_ON_NODE_MAX && before.saturating_add(bytes) <= WAITING_ON_NODE_BYTES_MAX;
-        fits.then_some(share)
+        (fits || message.keeps_place).then_some(share)
     }
 }
 
 impl Drop for UsageShare {
     fn drop(&mut self) {
         self.usage.messages.fetch_sub(1, Ordering::Relaxed);
+        self.usage.casts.fetch_sub(self.casts, Ordering::Relaxed);
         self.usage.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }

@@ -6,13 +6,13 @@
 //!                  └─ its cell ended, reason unknown ───────────┘
 //! ```
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dashmap::DashMap;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
@@ -25,10 +25,12 @@ use super::directory_client::DirectoryClient;
 use super::failure::NameFailure;
 use super::local_actors::{LocalActor, LocalActors, PendingClaim};
 use super::log_follower::{LogFollower, LogFollowers};
+use super::mailbox::Mailbox;
+use super::mailbox::hosted::{Converted, HostedMailbox};
 use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::partitions::LeaseGuard;
-use crate::partitions::delivery::Delivery;
+use crate::partitions::delivery::{AttemptOutcome, Delivery};
 use crate::task;
 
 /// Maximum time for releasing a name of an actor that has ended. After it the directory releases the name when it next
@@ -78,27 +80,47 @@ impl Registry {
 
     /// Gives an actor of this node a number by which other nodes reach it.
     pub(super) fn host(&self, deliver: impl Fn(Delivery) + Send + Sync + 'static) -> ActorAddress {
+        self.add(self.shared.actors.next_number(), Arc::default(), deliver)
+    }
+
+    /// Does the same for a ractor actor, whose mailbox and handlers are watched under `kind`.
+    pub(super) fn host_watched(
+        &self,
+        cell: ActorCell,
+        kind: String,
+        convert: impl Fn(&Delivery) -> Result<Converted, CallError> + Send + Sync + 'static,
+    ) -> (ActorAddress, Arc<HostedMailbox>) {
         let actor = self.shared.actors.next_number();
-        let lease_guard = self.shared.lease_guard.clone();
-        let guarded = move |mut delivery: Delivery| {
-            let (to, outcome) = oneshot::channel();
-            let body = delivery.take_body();
-            deliver(Delivery::local(delivery.message, body, delivery.deadline, delivery.identity, to));
-            let lease_guard = lease_guard.clone();
-            task::spawn(async move {
-                // If `deliver` drops the message without an answer, the delivery answers.
-                let Ok(outcome) = outcome.await else { return };
-                let maybe_applied =
-                    outcome.clone().into_reply().map_or_else(|it| it.maybe_changed(), |_| true);
-                if lease_guard.is_open() || !maybe_applied {
-                    delivery.send_outcome(outcome);
-                } else {
-                    delivery.reply(Err(CallError::Timeout { maybe_applied }));
-                }
-            });
+        let mailbox = Arc::<Mailbox>::default();
+        let overseer = self.shared.lease_guard.overseer().clone();
+        let runtime = self.shared.runtime.clone();
+        let hosted = Arc::new(HostedMailbox::new(cell, kind, actor, Arc::clone(&mailbox), overseer, runtime));
+        let entrance = Arc::clone(&hosted);
+        let deliver = move |delivery: Delivery| {
+            // A panic would end a batch with casts for other actors halfway.
+            match catch_unwind(AssertUnwindSafe(|| convert(&delivery))) {
+                Ok(Ok(converted)) => entrance.deliver(delivery, converted),
+                Ok(Err(why)) => delivery.reply(Err(why)),
+                Err(_) => delivery
+                    .reply(Err(CallError::WorkerFailed("the conversion of the message panicked".into()))),
+            }
         };
-        self.shared.actors.add(actor, LocalActor::new(Arc::new(guarded), self.shared.clock.unix()));
-        ActorAddress { node: self.shared.me.clone(), actor }
+        (self.add(actor, mailbox, deliver), hosted)
+    }
+
+    fn add(
+        &self,
+        actor: u64,
+        mailbox: Arc<Mailbox>,
+        deliver: impl Fn(Delivery) + Send + Sync + 'static,
+    ) -> ActorAddress {
+        let lease_guard = self.shared.lease_guard.clone();
+        let guarded = move |delivery: Delivery| {
+            deliver(if delivery.is_cast() { delivery } else { guard_reply(delivery, lease_guard.clone()) });
+        };
+        let local = LocalActor::new(Arc::new(guarded), self.shared.clock.unix());
+        self.shared.actors.add(actor, local.with_mailbox(mailbox));
+        self.address(actor)
     }
 
     /// An actor of this node ended, so its names are released.
@@ -239,6 +261,22 @@ impl Registry {
     }
 }
 
+/// Returns the same call, whose reply leaves only while the node has a lease.
+fn guard_reply(mut call: Delivery, lease_guard: LeaseGuard) -> Delivery {
+    let Delivery { message, deadline, .. } = call;
+    let place = call.place.take();
+    let body = call.take_body();
+    let on_outcome = move |outcome: AttemptOutcome| {
+        let reply = outcome.into_reply();
+        let maybe_applied = reply.as_ref().map_or_else(CallError::maybe_changed, |_| true);
+        let may_leave = lease_guard.is_open() || !maybe_applied;
+        call.reply(if may_leave { reply } else { Err(CallError::Timeout { maybe_applied }) });
+    };
+    let mut guarded = Delivery::with_callback(message, body, deadline, Box::new(on_outcome));
+    guarded.place = place;
+    guarded
+}
+
 /// Messages of the registry's actor.
 #[derive(Debug)]
 pub enum RegistryMsg {
@@ -281,6 +319,14 @@ impl RegistryActor {
     /// Creates the actor of this node's registry.
     pub(super) const fn new(registry: Registry, follower: LogFollower) -> Self {
         Self { registry, follower }
+    }
+
+    fn record_failure(&self, id: ActorId, why: &str) {
+        let Shared { monitored, actors, lease_guard, .. } = &*self.registry.shared;
+        let number = monitored.get(&id).and_then(|entry| entry.1.first().copied());
+        if let Some(actor) = number.and_then(|number| actors.watched_name(number)) {
+            lease_guard.overseer().record_failure(&actor, why);
+        }
     }
 
     fn handle_ended(&self, id: ActorId, reason: &Reason) {
@@ -349,6 +395,9 @@ impl Actor for RegistryActor {
         event: SupervisionEvent,
         _: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
+        if let SupervisionEvent::ActorFailed(actor, why) = &event {
+            self.record_failure(actor.get_id(), &why.to_string());
+        }
         if let Some((id, reason)) = exit_reason(event) {
             self.handle_ended(id, &reason);
         }

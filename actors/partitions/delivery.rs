@@ -8,6 +8,7 @@
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use tokio::sync::oneshot;
@@ -23,7 +24,11 @@ use tumen_core::partitions::session::keys::{KeyNote, WITH_NOTE};
 
 use super::request_counters::PartitionCounters;
 use crate::codec;
+use crate::names::mailbox::Place;
 use crate::transport::Responder;
+
+/// A cast has no deadline. This one, 30 years away, is within the range of every system's clock.
+const CAST_WITHIN: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// The answer to one try of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,6 +129,9 @@ pub struct Delivery {
     pub(crate) key_note: Option<Box<KeyNote>>,
     /// True if the runtime refused the message. An idempotency key stays unused then.
     pub(crate) is_refused: bool,
+    /// Its place in the mailbox of a child or a hosted actor, until its handler begins.
+    pub(crate) place: Option<Place>,
+    is_cast: bool,
     reply_target: Option<ReplyTarget>,
     is_begun: bool,
     /// Counts the end of this message, unless its batch does.
@@ -166,6 +174,8 @@ impl Delivery {
             callers: CallChain::EMPTY,
             key_note: None,
             is_refused: false,
+            place: None,
+            is_cast: false,
             reply_target: Some(ReplyTarget::Local(to)),
             is_begun: false,
             counters: None,
@@ -188,10 +198,19 @@ impl Delivery {
             callers: CallChain::EMPTY,
             key_note: None,
             is_refused: false,
+            place: None,
+            is_cast: false,
             reply_target,
             is_begun: false,
             counters: None,
         }
+    }
+
+    /// Creates a message for which no caller waits, so it never expires.
+    pub(crate) fn cast(message: MessageId, body: Bytes, callback: ReplyCallback) -> Self {
+        let mut delivery = Self::with_callback(message, body, Instant::now() + CAST_WITHIN, callback);
+        delivery.is_cast = true;
+        delivery
     }
 
     /// Creates a message from another node.
@@ -210,6 +229,8 @@ impl Delivery {
             callers: CallChain::EMPTY,
             key_note: None,
             is_refused: false,
+            place: None,
+            is_cast: false,
             reply_target: Some(ReplyTarget::Remote(to)),
             is_begun: false,
             counters: None,
@@ -220,6 +241,7 @@ impl Delivery {
     #[inline]
     pub fn take_body(&mut self) -> Bytes {
         self.is_begun = true;
+        self.place = None;
         std::mem::take(&mut self.body)
     }
 
@@ -241,6 +263,11 @@ impl Delivery {
         {
             (self.message, self.key_note) = (message, Some(Box::new(note)));
         }
+    }
+
+    /// Returns whether this is a cast. An actor that returns one must handle no later message.
+    pub const fn is_cast(&self) -> bool {
+        self.is_cast
     }
 
     /// Returns whether this is a client's message about its session.

@@ -15,6 +15,7 @@
 //! out meanwhile, or may be carried out by another instance: a repetition would then change the order, so the sender
 //! receives an error. While no message waits, a message costs two additions here.
 
+pub mod outbox;
 #[cfg(test)]
 mod tests;
 
@@ -47,6 +48,9 @@ pub struct QueuedMessage<T> {
     pub deadline: Moment,
     /// True if the message may be sent after a later one was carried out, because its order does not matter.
     pub out_of_order: bool,
+    /// True for an accepted cast that was returned by an instance which carries out no later message before it. It waits even
+    /// beyond the limit, and a later call with an unknown outcome has not overtaken it.
+    pub keeps_place: bool,
 }
 
 /// Reason why a message does not wait. It was not carried out.
@@ -189,7 +193,8 @@ impl<T> MessageQueue<T> {
         let SendPermit { number, instance } = permit;
         self.record_completion();
         let sent_to_next = instance < self.instance && number < self.sent_to_instance;
-        if !message.out_of_order && (number < self.last_executed || sent_to_next) {
+        let is_behind = !message.keeps_place && number < self.last_executed;
+        if !message.out_of_order && (is_behind || sent_to_next) {
             return Err((message, EnqueueError::Overtaken));
         }
         let needs_task = self.insert(number, message, true)?;
@@ -208,7 +213,9 @@ impl<T> MessageQueue<T> {
         if self.is_closed {
             return Err((message, EnqueueError::Closed));
         }
-        if self.waiting.len() >= WAITING_MAX || self.bytes.saturating_add(message.bytes) > WAITING_BYTES_MAX {
+        let is_full =
+            self.waiting.len() >= WAITING_MAX || self.bytes.saturating_add(message.bytes) > WAITING_BYTES_MAX;
+        if is_full && !message.keeps_place {
             return Err((message, EnqueueError::Full));
         }
         self.bytes += message.bytes;
@@ -254,10 +261,10 @@ impl<T> MessageQueue<T> {
             self.last_executed = self.last_executed.max(self.highest_in_flight);
             self.rejected_by = None;
         }
-        let Some(QueuedMessage { item, out_of_order, .. }) = self.remove(number) else {
+        let Some(QueuedMessage { item, out_of_order, keeps_place, .. }) = self.remove(number) else {
             return NextAction::Wait;
         };
-        if !out_of_order && number < self.last_executed {
+        if !out_of_order && !keeps_place && number < self.last_executed {
             return NextAction::Overtaken(item);
         }
         NextAction::Send(self.send_now(number, instance), item)

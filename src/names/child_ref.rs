@@ -3,6 +3,7 @@
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::marker::PhantomData;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tumen_core::names::Name;
@@ -79,6 +80,17 @@ impl<C: Child> ChildRef<C> {
         C: Receive<M>,
     {
         node.cast_named(&self.name, message)
+    }
+
+    /// Like [`Self::cast`], but waits up to `within` for room. It does not wait for the handler.
+    ///
+    /// # Errors
+    /// As [`Node::cast_name`].
+    pub async fn cast_within<M: Message>(&self, node: &Node, message: M, within: Duration) -> Result<()>
+    where
+        C: Receive<M>,
+    {
+        node.cast_named_within(&self.name, message, within).await
     }
 }
 

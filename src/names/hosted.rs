@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -17,17 +17,19 @@ use ractor::concurrency::oneshot;
 use ractor::{ActorRef, RpcReplyPort};
 use serde::{Deserialize, Serialize};
 use tumen_actors::names::NameFailure;
-use tumen_actors::names::child::MAILBOX_LEN_MAX;
 use tumen_actors::names::conflicts::NameLost;
+use tumen_actors::names::mailbox::hosted::{Converted, HostedMailbox};
 use tumen_actors::partitions::delivery::Delivery;
 use tumen_actors::transport::Deadline;
 use tumen_core::NodeBoot;
 use tumen_core::encoding::Encoding;
 use tumen_core::names::{ActorAddress, FencingToken, Name, Reason};
+use tumen_core::partitions::message_names::short_name;
 use tumen_core::partitions::request::{CallError, MessageId};
+use tumen_core::supervision::Supervision;
 
 use crate::error::Result;
-use crate::node::{EncodedMessage, Node};
+use crate::node::{EncodedMessage, Node, wait_for_room};
 use crate::worker::{Message, decode_message, encode_reply};
 
 /// An actor of this node that answers messages of type `M` from all nodes until it ends. Clones are cheap. The actor keeps
@@ -35,6 +37,8 @@ use crate::worker::{Message, decode_message, encode_reply};
 pub struct HostedActor<M> {
     node: Node,
     inbox: Arc<Inbox>,
+    /// Weak, so that an actor that has ended leaves the reports.
+    mailbox: Weak<HostedMailbox>,
     address: ActorAddress,
     message_type: PhantomData<fn(M)>,
 }
@@ -42,12 +46,17 @@ pub struct HostedActor<M> {
 /// The message types of one hosted actor.
 #[derive(Default)]
 struct Inbox {
-    by_message: RwLock<BTreeMap<MessageId, (&'static str, Encoding, Deliver)>>,
-    /// Number of messages that wait for replies of the actor.
-    in_flight: Arc<AtomicUsize>,
+    by_message: RwLock<BTreeMap<MessageId, MessageType>>,
 }
 
-type Deliver = Arc<dyn Fn(Delivery, Encoding) + Send + Sync>;
+#[derive(Clone)]
+struct MessageType {
+    name: &'static str,
+    encoding: Encoding,
+    convert: Convert,
+}
+
+type Convert = Arc<dyn Fn(&Bytes, Encoding) -> Result<Converted, CallError> + Send + Sync>;
 
 impl Inbox {
     fn add<M: Message, T: ractor::Message>(
@@ -55,26 +64,34 @@ impl Inbox {
         actor: &ActorRef<T>,
         into: impl Fn(M, RpcReplyPort<M::Reply>) -> T + Send + Sync + 'static,
     ) {
-        let to = actor.clone();
-        let in_flight = Arc::clone(&self.in_flight);
-        let deliver: Deliver =
-            Arc::new(move |delivery, encoding| deliver(&to, &into, &in_flight, delivery, encoding));
+        let actor = actor.clone();
+        let convert: Convert = Arc::new(move |body, encoding| {
+            let (port, reply) = oneshot::<M::Reply>();
+            let message = into(decode_message::<M>(body, encoding)?, port.into());
+            let actor = actor.clone();
+            Ok(Converted {
+                send: Box::new(move || actor.cast(message).is_ok()),
+                reply: Box::pin(
+                    async move { reply.await.ok().map(|reply| encode_reply::<M>(&reply, encoding)) },
+                ),
+            })
+        });
         let mut by_message = self.by_message.write();
         for (id, encoding) in MessageId::all_of(M::name()) {
-            by_message.insert(id, (M::name(), encoding, Arc::clone(&deliver)));
+            by_message.insert(id, MessageType { name: M::name(), encoding, convert: Arc::clone(&convert) });
         }
     }
 
-    fn deliver(&self, delivery: Delivery) {
+    fn convert(&self, delivery: &Delivery) -> Result<Converted, CallError> {
         let by_message = self.by_message.read();
-        let moved = || delivery.message.find_moved(by_message.iter().map(|(id, (name, ..))| (*id, *name)));
+        let moved = || delivery.message.find_moved(by_message.iter().map(|(id, known)| (*id, known.name)));
         let found = by_message.get(&delivery.message).or_else(|| by_message.get(&moved()?)).cloned();
         drop(by_message);
-        let Some((_, encoding, deliver)) = found else {
+        let Some(MessageType { encoding, convert, .. }) = found else {
             let why = format!("the actor does not receive messages of type {}", delivery.message);
-            return delivery.reply(Err(CallError::Rejected(why)));
+            return Err(CallError::Rejected(why));
         };
-        deliver(delivery, encoding);
+        convert(&delivery.body, encoding)
     }
 }
 
@@ -93,7 +110,8 @@ impl Node {
     /// message type. When the actor ends, its names become free, and callers of [`monitor`](RemoteRef::monitor) receive the
     /// reason.
     ///
-    /// Up to 16,384 messages can wait for replies of the actor. Further messages fail with [`CallError::Overloaded`].
+    /// Up to 16,384 messages can wait for the actor. Further messages fail with [`CallError::Overloaded`]. Health and metrics
+    /// show it under the name of `T` as its kind, without modules.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -123,7 +141,11 @@ impl Node {
         let inbox = Arc::new(Inbox::default());
         inbox.add(actor, into);
         let hosted = Arc::clone(&inbox);
-        let address = self.names().host(move |delivery| hosted.deliver(delivery));
+        let kind = short_name(std::any::type_name::<T>());
+        let (address, mailbox) =
+            self.names().host_watched(actor.get_cell(), kind, move |delivery| hosted.convert(delivery));
+        mailbox.name_message(M::name());
+        let mailbox = Arc::downgrade(&mailbox);
         // Its names become free when the node ends.
         let node = self.clone();
         self.names().monitor_hosted(
@@ -131,53 +153,7 @@ impl Node {
             address.actor,
             async move { drop(node.ended().await) },
         );
-        HostedActor { node: self.clone(), inbox, address, message_type: PhantomData }
-    }
-}
-
-fn deliver<M: Message, T: ractor::Message>(
-    to: &ActorRef<T>,
-    into: &impl Fn(M, RpcReplyPort<M::Reply>) -> T,
-    in_flight: &Arc<AtomicUsize>,
-    mut delivery: Delivery,
-    encoding: Encoding,
-) {
-    let message = match decode_message::<M>(&delivery.body, encoding) {
-        Ok(message) => message,
-        Err(failure) => return delivery.reply(Err(failure)),
-    };
-    let Some(permit) = MailboxPermit::acquire(in_flight) else {
-        return delivery.reply(Err(CallError::Overloaded));
-    };
-    let (port, receiver) = oneshot();
-    if to.cast(into(message, port.into())).is_err() {
-        return delivery.reply(Err(CallError::Fenced { changed: false }));
-    }
-    drop(delivery.take_body());
-    tokio::spawn(async move {
-        let reply = match tokio::time::timeout_at(delivery.deadline, receiver).await {
-            Ok(Ok(reply)) => encode_reply::<M>(&reply, encoding),
-            Ok(Err(_)) => Err(CallError::WorkerFailed("the actor ended or sent no reply".into())),
-            Err(_) => Err(CallError::Timeout { maybe_applied: true }),
-        };
-        drop(permit);
-        delivery.reply(reply);
-    });
-}
-
-/// Permit for a message that is under way to an actor.
-struct MailboxPermit(Arc<AtomicUsize>);
-
-impl MailboxPermit {
-    fn acquire(in_flight: &Arc<AtomicUsize>) -> Option<Self> {
-        let permit = Self(Arc::clone(in_flight));
-        (in_flight.fetch_add(1, Ordering::Relaxed) < MAILBOX_LEN_MAX).then_some(permit)
-    }
-}
-
-impl Drop for MailboxPermit {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        HostedActor { node: self.clone(), inbox, mailbox, address, message_type: PhantomData }
     }
 }
 
@@ -190,8 +166,20 @@ impl<M: Message> HostedActor<M> {
         into: impl Fn(N, RpcReplyPort<N::Reply>) -> T + Send + Sync + 'static,
     ) -> HostedActor<N> {
         self.inbox.add(actor, into);
-        let Self { node, inbox, address, .. } = self.clone();
-        HostedActor { node, inbox, address, message_type: PhantomData }
+        if let Some(mailbox) = self.mailbox.upgrade() {
+            mailbox.name_message(N::name());
+        }
+        let Self { node, inbox, mailbox, address, .. } = self.clone();
+        HostedActor { node, inbox, mailbox, address, message_type: PhantomData }
+    }
+
+    /// Sets the time after which a handler is reported ([`Supervision::stuck_after`]), and that after which the actor is killed
+    /// ([`Supervision::restart_after`]). The rest of the policy has no effect: your own ractor supervisor starts and stops the
+    /// actor. The time of a message includes that of direct messages before it.
+    pub fn supervise(&self, policy: Supervision) {
+        if let Some(mailbox) = self.mailbox.upgrade() {
+            mailbox.set_policy(policy);
+        }
     }
 
     /// Claims a name for the actor and publishes a value with it. Only one of several concurrent claims succeeds. After a
@@ -205,7 +193,11 @@ impl<M: Message> HostedActor<M> {
         let name = Name::new(name)?;
         let value = value.into();
         let within = self.node.config().call_deadline;
-        Ok(self.node.names().claim(self.address.actor, &name, value, within).await?)
+        let token = self.node.names().claim(self.address.actor, &name, value, within).await?;
+        if let Some(mailbox) = self.mailbox.upgrade() {
+            mailbox.handle_registered(&name);
+        }
+        Ok(token)
     }
 
     /// Releases a name. Does nothing if the actor does not hold it.
@@ -277,16 +269,30 @@ impl<M: Message> RemoteRef<M> {
         EncodedMessage::reply(encoding, reply).decode::<M>()
     }
 
-    /// Sends the actor a message and does not wait for a reply. `Ok` means that the message is on its way to the actor's
-    /// node. Casts and calls of one sender arrive in the order in which they were sent. The sender does not learn how the
-    /// actor handles a cast.
+    /// Sends the actor a message and does not wait for a reply. After `Ok` the actor handles the message, however long that
+    /// takes, unless it ends or a node is lost. Casts and calls of one sender arrive in the order in which they were sent. The
+    /// sender does not learn how the actor handles a cast.
     ///
     /// # Errors
-    /// The message was not sent, because the actor's node cannot be reached at present or the queue for that node is full.
-    /// For an actor on this node: the actor has ended, or its mailbox is full.
+    /// The message was not sent. [`CallError::Overloaded`]: there is no room; [`Self::cast_within`] waits for it. Otherwise the
+    /// actor's node is gone, or the actor ran on this node and has ended.
     pub fn cast(&self, node: &Node, message: M) -> Result<()> {
         let EncodedMessage { id, body, .. } = EncodedMessage::new(node, &message)?;
         drop(message);
+        self.cast_encoded(node, id, body)
+    }
+
+    /// Like [`Self::cast`], but waits up to `within` for room. It does not wait for the handler.
+    ///
+    /// # Errors
+    /// As [`Self::cast`].
+    pub async fn cast_within(&self, node: &Node, message: M, within: Duration) -> Result<()> {
+        let EncodedMessage { id, body, .. } = EncodedMessage::new(node, &message)?;
+        drop(message);
+        wait_for_room(within, || self.cast_encoded(node, id, body.clone())).await
+    }
+
+    pub(crate) fn cast_encoded(&self, node: &Node, id: MessageId, body: Bytes) -> Result<()> {
         Ok(node.names().cast_actor(&self.address, id, body, node.config().call_deadline)?)
     }
 
@@ -315,6 +321,7 @@ impl<M> Clone for HostedActor<M> {
         Self {
             node: self.node.clone(),
             inbox: Arc::clone(&self.inbox),
+            mailbox: Weak::clone(&self.mailbox),
             address: self.address.clone(),
             message_type: PhantomData,
         }

@@ -15,6 +15,7 @@ use tumen_core::names::Name;
 
 use super::admin::Admin;
 use super::calls::EncodedMessage;
+use super::casts::wait_for_room;
 use super::handle::Node;
 use super::message_names::is_unknown_type;
 use crate::error::{Error, Result};
@@ -175,6 +176,24 @@ impl<M: Message> Group<M> {
             }
         }
         Ok(report)
+    }
+
+    /// Like [`Group::cast`], but waits up to `within` for members without room. The others receive the message at once.
+    ///
+    /// # Errors
+    /// As [`Group::cast`].
+    pub async fn cast_within(&self, message: M, within: Duration) -> Result<CastReport> {
+        let EncodedMessage { id, body, .. } = EncodedMessage::new(&self.node, &message)?;
+        drop(message);
+        let mut casts = Vec::new();
+        for member in self.node.exchange()?.members(&self.name) {
+            let member = RemoteRef::<M>::of(member);
+            let body = &body;
+            casts.push(wait_for_room(within, move || member.cast_encoded(&self.node, id, body.clone())));
+        }
+        let results = futures_util::future::join_all(casts).await;
+        let sent = results.iter().filter(|result| result.is_ok()).count();
+        Ok(CastReport { sent, not_sent: results.len() - sent })
     }
 }
 

@@ -349,27 +349,6 @@ impl Node {
         }
         Ok((id, body))
     }
-
-    /// Sends a message to the holder of a name, on whichever node it runs, and does not wait for a reply. `Ok` means that
-    /// the message is on its way to that node. While a child moves or restarts, it means that the message waits for the next
-    /// instance, within [`Config::call_deadline`](crate::config::Config). The order is the same as for [`Node::call_name`].
-    /// The sender does not learn the result. A message that is lost with its node is repeated only if a second execution
-    /// does no harm ([`Message::IDEMPOTENT`]).
-    ///
-    /// # Errors
-    /// The message was not sent. [`Error::NotFound`]: the name is not registered. [`Error::Name`] with
-    /// [`NameFailure::QueueFull`]: the queue of the name has reached its limit. [`Error::Call`] with
-    /// [`CallError::Overloaded`]: the queue for the node is full.
-    pub fn cast_name<M: Message>(&self, name: impl AsRef<[u8]>, message: M) -> Result<()> {
-        self.cast_named(&Name::new(name)?, message)
-    }
-
-    pub(crate) fn cast_named<M: Message>(&self, name: &Name, message: M) -> Result<()> {
-        self.check_not_restoring()?;
-        let EncodedMessage { id, body, .. } = EncodedMessage::new(self, &message)?;
-        drop(message);
-        self.names().cast(name, id, body, with_idempotence::<M>(self.call_options())).map_err(call_error)
-    }
 }
 
 impl Admin<'_> {
@@ -390,7 +369,7 @@ impl Admin<'_> {
 }
 
 /// Converts the failure of a message to a name into the error that callers receive.
-fn call_error(failure: NameFailure) -> Error {
+pub(super) fn call_error(failure: NameFailure) -> Error {
     match failure {
         NameFailure::Call(CallError::NoPartition(why)) => Error::NotFound(why),
         NameFailure::Call(failure) => failure.into(),

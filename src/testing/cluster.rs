@@ -1,5 +1,6 @@
 //! A simulated cluster: its start, its nodes, and the record of a run. The modules add the faults.
 
+mod injection;
 mod network;
 mod nodes;
 mod random_faults;
@@ -22,6 +23,8 @@ use tumen_core::wire::stable_hash;
 use tumen_core::{NodeName, Version};
 use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 
+pub use self::injection::Injected;
+use self::injection::Injections;
 use crate::node::{Builder, Node, Simulation};
 
 /// Environment variable that replaces the seed of every cluster.
@@ -66,6 +69,7 @@ pub struct TestCluster {
     runs_handlers_twice: bool,
     initial_format: Format,
     standstill_ended: Notify,
+    injections: Injections,
     state: Mutex<State>,
 }
 
@@ -157,6 +161,7 @@ impl TestClusterBuilder {
             runs_handlers_twice: self.runs_handlers_twice,
             initial_format: self.initial_format,
             standstill_ended: Notify::new(),
+            injections: Injections::default(),
             state: Mutex::new(state),
         };
         for _ in 0..self.nodes {
@@ -351,6 +356,7 @@ impl TestCluster {
             .running_handlers_twice(self.runs_handlers_twice);
         let node = setup(builder).simulated(simulation).start().await;
         let node = node.unwrap_or_else(|why| panic!("node-{number} did not start: {why}"));
+        self.install_injector(number, &node);
         Member { node, is_running: true, is_isolated: false, disk }
     }
 

@@ -10,7 +10,13 @@ fn instance(number: u64) -> FencingToken {
 }
 
 fn message(item: u64) -> QueuedMessage<u64> {
-    QueuedMessage { item, bytes: 10, deadline: Moment::from_millis(1000 + item), out_of_order: false }
+    QueuedMessage {
+        item,
+        bytes: 10,
+        deadline: Moment::from_millis(1000 + item),
+        out_of_order: false,
+        keeps_place: false,
+    }
 }
 
 fn sent(next: NextAction<u64>) -> (SendPermit, u64) {

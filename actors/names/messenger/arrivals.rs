@@ -1,0 +1,205 @@
+//! The receiving end of other nodes' [links](super::links). It keeps at most one result for each message that their outboxes hold.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tumen_core::ids::NodeBoot;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+
+use super::dropped::DropReason;
+use super::frames::{Ended, HOLD_MAX, LinkRequest, Offered, REPEAT_FOR, Step};
+use crate::names::local_actors::{Admission, LocalActors};
+use crate::names::table::NameTable;
+use crate::partitions::LeaseGuard;
+use crate::partitions::delivery::{AttemptOutcome, Delivery};
+use crate::transport::{DATA_LEN_MAX, Deadline, IncomingRequest, Responder, ServeError};
+use crate::{codec, task};
+
+/// Time after its last request for which the link of a former member is kept.
+const KEPT_FOR: Duration = REPEAT_FOR.saturating_mul(5);
+/// An answer ends with the result that reaches this number of bytes.
+const ANSWER_LEN: usize = 1 << 20;
+
+/// The newest link of each sender.
+pub(super) struct Arrivals {
+    table: NameTable,
+    actors: LocalActors,
+    lease_guard: LeaseGuard,
+    links: Mutex<BTreeMap<NodeBoot, KnownLink>>,
+}
+
+struct KnownLink {
+    link: Arc<Inbound>,
+    used_at: Instant,
+}
+
+struct Inbound {
+    from: NodeBoot,
+    number: u64,
+    table: NameTable,
+    lease_guard: LeaseGuard,
+    last_offer: Mutex<LastAnswer>,
+    last_collection: Mutex<LastAnswer>,
+    ended: Mutex<VecDeque<Ended>>,
+    has_ended: Notify,
+}
+
+#[derive(Default)]
+struct LastAnswer {
+    round: u64,
+    frame: Bytes,
+}
+
+impl Arrivals {
+    pub(super) fn new(table: NameTable, actors: LocalActors, lease_guard: LeaseGuard) -> Self {
+        Self { table, actors, lease_guard, links: Mutex::default() }
+    }
+
+    pub(super) fn serve(&self, request: IncomingRequest) {
+        let from = request.from().clone();
+        let IncomingRequest { body, reply, .. } = request;
+        let Ok(LinkRequest { link, round, step }) = codec::decode(&body, DATA_LEN_MAX) else {
+            tracing::warn!(%from, "malformed batch of casts dropped");
+            return reply.fail(ServeError::NotServed);
+        };
+        let Some(link) = self.link(&from, link) else { return reply.fail(ServeError::NotServed) };
+        match step {
+            Step::Offer(batch) => {
+                link.last_offer.lock().answer(round, reply, || codec::pack(&self.admit(&link, batch)));
+            }
+            Step::Collect => drop(task::spawn(link.collect(round, reply))),
+        }
+    }
+
+    /// Forgets the links of nodes that are gone.
+    pub(super) fn handle_snapshot(&self) {
+        self.links
+            .lock()
+            .retain(|from, known| known.used_at.elapsed() < KEPT_FOR || self.table.is_member(from));
+    }
+
+    /// `None`: the sender has a newer link.
+    fn link(&self, from: &NodeBoot, number: u64) -> Option<Arc<Inbound>> {
+        let mut links = self.links.lock();
+        if let Some(known) = links.get_mut(from).filter(|known| known.link.number >= number) {
+            known.used_at = Instant::now();
+            return (known.link.number == number).then(|| Arc::clone(&known.link));
+        }
+        let link = Arc::new(Inbound {
+            from: from.clone(),
+            number,
+            table: self.table.clone(),
+            lease_guard: self.lease_guard.clone(),
+            last_offer: Mutex::default(),
+            last_collection: Mutex::default(),
+            ended: Mutex::default(),
+            has_ended: Notify::new(),
+        });
+        links.insert(from.clone(), KnownLink { link: Arc::clone(&link), used_at: Instant::now() });
+        Some(link)
+    }
+
+    /// Puts messages into their mailboxes, and returns the numbers of those that the sender has to offer again.
+    fn admit(&self, link: &Arc<Inbound>, batch: Vec<Offered>) -> Vec<u64> {
+        let mut refused = Vec::new();
+        let mut refusing_actors = BTreeSet::new();
+        for offered in batch {
+            let Offered { number, actor, within, .. } = offered;
+            if refusing_actors.contains(&actor) {
+                refused.push(number);
+                continue;
+            }
+            if within == Some(Duration::ZERO) {
+                link.end(number, Err(CallError::Timeout { maybe_applied: false }));
+                continue;
+            }
+            let deadline = within.map(|within| Deadline::after(within).instant());
+            match self.actors.admit(actor, deadline, &self.lease_guard) {
+                Ok(admission) => Arc::clone(link).deliver(admission, offered, deadline),
+                Err(why) if deadline.is_some() || matches!(why, CallError::Fenced { .. }) => {
+                    link.end(number, Err(why));
+                }
+                Err(_) => {
+                    refusing_actors.insert(actor);
+                    refused.push(number);
+                }
+            }
+        }
+        refused
+    }
+}
+
+impl Inbound {
+    fn deliver(self: Arc<Self>, admission: Admission, offered: Offered, deadline: Option<Instant>) {
+        let Offered { number, message, body, .. } = offered;
+        let message = MessageId(message);
+        if let Some(deadline) = deadline {
+            let callback = Box::new(move |outcome: AttemptOutcome| self.end(number, outcome.into_reply()));
+            return admission.deliver(Delivery::with_callback(message, body, deadline, callback));
+        }
+        let mailbox = admission.mailbox();
+        let callback = Box::new(move |outcome: AttemptOutcome| {
+            let reply = outcome.into_reply().map(|_| Bytes::new());
+            // A sender that is gone neither counts the cast, nor sends it to the next instance.
+            if let Err(why) = &reply
+                && !self.table.is_member(&self.from)
+                && let Some(receiver) = mailbox.owner()
+            {
+                let reason =
+                    if why.is_safe_to_retry() { DropReason::SenderStopped } else { DropReason::of(why) };
+                reason.count(self.lease_guard.overseer(), &receiver);
+            }
+            self.end(number, reply);
+        });
+        admission.deliver(Delivery::cast(message, body, callback));
+    }
+
+    fn end(&self, number: u64, reply: Reply) {
+        self.ended.lock().push_back(Ended { number, reply });
+        self.has_ended.notify_waiters();
+    }
+
+    async fn collect(self: Arc<Self>, round: u64, reply: Responder) {
+        let has_ended = self.has_ended.notified();
+        let is_new = self.last_collection.lock().round < round;
+        if is_new && self.ended.lock().is_empty() {
+            let _ = tokio::time::timeout(HOLD_MAX, has_ended).await;
+        }
+        self.last_collection.lock().answer(round, reply, || codec::pack(&self.take_ended()));
+    }
+
+    fn take_ended(&self) -> Vec<Ended> {
+        let mut ended = self.ended.lock();
+        let mut taken = Vec::new();
+        let mut len = 0;
+        while len < ANSWER_LEN
+            && let Some(mut next) = ended.pop_front()
+        {
+            let next_len = codec::packed_len(&next);
+            // A result that fits into no answer would block all later ones.
+            if next_len > DATA_LEN_MAX - 2 * ANSWER_LEN {
+                next.reply = Err(CallError::WorkerFailed("its reply is too long".into()));
+            }
+            len += next_len;
+            taken.push(next);
+        }
+        taken
+    }
+}
+
+impl LastAnswer {
+    /// Carries out a request once, however often it arrives. The sender of an earlier round no longer waits.
+    fn answer(&mut self, round: u64, reply: Responder, carry_out: impl FnOnce() -> Bytes) {
+        if round > self.round {
+            *self = Self { round, frame: carry_out() };
+        }
+        if round == self.round {
+            reply.send(&self.frame);
+        }
+    }
+}

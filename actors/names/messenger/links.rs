@@ -1,0 +1,315 @@
+//! Carries casts to other nodes, and keeps each until it has ended there.
+//!
+//! ```text
+//!  Outbox ─ Offer ───▶ mailboxes, or refused for now        one of each request at a time, so casts that wait
+//!         ─ Collect ─▶ the messages that have ended         for a slow actor take no room on the data lane
+//! ```
+//!
+//! Both requests can be repeated, so the end of a session loses no cast and doubles none.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::{Mutex, RwLock};
+use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::ids::NodeBoot;
+use tumen_core::names::ActorAddress;
+use tumen_core::names::queue::outbox::{Outbox, Outgoing, Unfinished};
+use tumen_core::partitions::request::{CallError, MessageId};
+
+use super::dropped::DropReason;
+use super::frames::{Ended, LINK_ACTOR, LinkRequest, Offered, REPEAT_FOR, Step};
+use super::{ActorHeader, Ending, OnEnd, Parcel};
+use crate::clock::Clock;
+use crate::transport::{DATA_LEN_MAX, Deadline, LaneError, Service, Transport};
+use crate::{codec, task};
+
+/// Deadline of one request. It is long, because a batch can be large and a silent session ends by itself.
+const REQUEST_WITHIN: Duration = Duration::from_secs(30);
+/// Pause before a failed request is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// This node's links. One begins with the first cast to a member, and ends when that is lost.
+pub(super) struct Links {
+    transport: Transport,
+    clock: Clock,
+    runtime: Handle,
+    last_link: AtomicU64,
+    is_stopped: AtomicBool,
+    /// The serving members that know links.
+    members: RwLock<BTreeMap<NodeBoot, Option<Arc<Link>>>>,
+}
+
+pub(super) struct Link {
+    to: NodeBoot,
+    number: u64,
+    transport: Transport,
+    clock: Clock,
+    /// `None`: the link is closed.
+    outbox: Mutex<Option<Outbox<Pending>>>,
+    is_member: AtomicBool,
+    wake_offers: Notify,
+    wake_collection: Notify,
+}
+
+struct Pending {
+    parcel: Parcel,
+    on_end: OnEnd,
+}
+
+impl Links {
+    pub(super) fn new(transport: Transport, clock: Clock) -> Self {
+        Self {
+            transport,
+            clock,
+            runtime: Handle::current(),
+            last_link: AtomicU64::new(0),
+            is_stopped: AtomicBool::new(false),
+            members: RwLock::default(),
+        }
+    }
+
+    pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
+        let mut members = self.members.write();
+        if self.is_stopped.load(Ordering::Relaxed) {
+            return;
+        }
+        let mut former = std::mem::take(&mut *members);
+        for member in &snapshot.members {
+            if member.status.may_serve() && member.info.has(Feature::Supervision) {
+                members.insert(member.id().clone(), former.remove(member.id()).flatten());
+            }
+        }
+        for link in former.into_values().flatten() {
+            link.is_member.store(false, Ordering::Relaxed);
+            link.wake_collection.notify_one();
+        }
+    }
+
+    pub(super) fn handle_stopped(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+        let members = std::mem::take(&mut *self.members.write());
+        members.into_values().flatten().for_each(|link| link.close(DropReason::SenderStopped));
+    }
+
+    /// Returns the link for a cast. `None`: the node is older than 0.1.4, or does not serve.
+    pub(super) fn for_cast(&self, node: &NodeBoot) -> Option<Arc<Link>> {
+        let open = |link: &Option<Arc<Link>>| link.clone().filter(|link| link.outbox.lock().is_some());
+        if let Some(link) = open(self.members.read().get(node)?) {
+            return Some(link);
+        }
+        let mut members = self.members.write();
+        let link = members.get_mut(node)?;
+        *link = open(link).or_else(|| Some(self.open(node)));
+        link.clone()
+    }
+
+    /// Returns the link for a call, if the call could otherwise overtake a cast.
+    pub(super) fn for_call(&self, to: &ActorAddress) -> Option<Arc<Link>> {
+        if self.last_link.load(Ordering::Relaxed) == 0 {
+            return None;
+        }
+        let members = self.members.read();
+        let link = members.get(&to.node)?.as_ref()?;
+        link.with_outbox(|outbox| outbox.has_line(to.actor))?.then(|| Arc::clone(link))
+    }
+
+    /// Returns whether a cast has not reached its mailbox yet.
+    pub(super) fn has_undelivered(&self) -> bool {
+        let members = self.members.read();
+        members
+            .values()
+            .flatten()
+            .any(|link| link.with_outbox(|outbox| outbox.next_due()).flatten().is_some())
+    }
+
+    fn open(&self, to: &NodeBoot) -> Arc<Link> {
+        let link = Arc::new(Link {
+            to: to.clone(),
+            number: self.last_link.fetch_add(1, Ordering::Relaxed) + 1,
+            transport: self.transport.clone(),
+            clock: self.clock,
+            outbox: Mutex::new(Some(Outbox::default())),
+            is_member: AtomicBool::new(true),
+            wake_offers: Notify::new(),
+            wake_collection: Notify::new(),
+        });
+        task::spawn_on(&self.runtime, Arc::clone(&link).run());
+        link
+    }
+}
+
+impl Link {
+    /// Accepts a message, or ends it before it returns.
+    pub(super) fn send(&self, actor: u64, parcel: Parcel, on_end: OnEnd) {
+        let bytes = parcel.body.len();
+        let is_cast = parcel.is_cast;
+        let item = Pending { parcel, on_end };
+        let mut guard = self.outbox.lock();
+        let Some(outbox) = guard.as_mut() else {
+            drop(guard);
+            return (item.on_end)(Ending::lost(CallError::NotReady, DropReason::NodeLost));
+        };
+        let pushed = outbox.push(Outgoing { actor, bytes, is_cast, item });
+        drop(guard);
+        match pushed {
+            Ok(()) => self.wake_offers.notify_one(),
+            Err(item) => (item.on_end)(Ending::of(Err(CallError::Overloaded))),
+        }
+    }
+
+    async fn run(self: Arc<Self>) {
+        tokio::select! {
+            biased;
+            _ = self.offer() => {}
+            _ = self.collect() => {}
+        }
+        self.close(DropReason::NodeLost);
+    }
+
+    /// Offers batches, until the link has to end.
+    async fn offer(&self) -> Option<()> {
+        for round in 1.. {
+            let batch = self.wait_for_batch().await?;
+            self.wake_collection.notify_one();
+            let refused = self.offer_batch(round, &batch).await?;
+            self.with_outbox(|outbox| outbox.handle_answer(self.clock.now(), &refused))?;
+        }
+        None
+    }
+
+    async fn wait_for_batch(&self) -> Option<Vec<u64>> {
+        loop {
+            if !self.is_member.load(Ordering::Relaxed) {
+                // The collection ends the link.
+                return std::future::pending().await;
+            }
+            let batch = self.with_outbox(|outbox| outbox.next_batch(self.clock.now()))?;
+            if !batch.is_empty() {
+                return Some(batch);
+            }
+            let woken = self.wake_offers.notified();
+            match self.with_outbox(|outbox| outbox.next_due())? {
+                Some(due) => drop(tokio::time::timeout(self.clock.until(due), woken).await),
+                None => woken.await,
+            }
+        }
+    }
+
+    /// Returns the numbers of the messages that have not reached their mailboxes.
+    async fn offer_batch(&self, round: u64, batch: &[u64]) -> Option<Vec<u64>> {
+        let begun = Instant::now();
+        let mut is_repeated = false;
+        loop {
+            let offered = self.with_outbox(|outbox| offers(outbox, batch, is_repeated))?;
+            let answer = self.request(round, Step::Offer(offered));
+            self.with_outbox(Outbox::handle_sent)?;
+            match answer.await {
+                Ok(refused) => return Some(refused),
+                // These stay unsent, so they can go to a successor if the node is lost.
+                Err(error) if !is_repeated && !error.maybe_delivered() => return Some(batch.to_vec()),
+                Err(_) => self.pause(begun).await?,
+            }
+            is_repeated = true;
+        }
+    }
+
+    /// Ends the messages that have ended on the other node, until the link has to end.
+    async fn collect(&self) -> Option<()> {
+        for round in 1.. {
+            while self.with_outbox(|outbox| outbox.is_empty())? {
+                self.check_member()?;
+                self.wake_collection.notified().await;
+            }
+            let begun = Instant::now();
+            let ended: Vec<Ended> = loop {
+                match self.request(round, Step::Collect).await {
+                    Ok(ended) => break ended,
+                    Err(_) => self.pause(begun).await?,
+                }
+            };
+            // A node that has left may still return the casts of its children.
+            if ended.is_empty() {
+                self.check_member()?;
+            }
+            for Ended { number, reply } in ended {
+                if let Some(pending) = self.with_outbox(|outbox| outbox.end(number))? {
+                    (pending.on_end)(Ending::of(reply));
+                }
+            }
+        }
+        None
+    }
+
+    /// Sends a request at once, and returns the wait for its answer.
+    fn request<T: DeserializeOwned>(
+        &self,
+        round: u64,
+        step: Step,
+    ) -> impl Future<Output = Result<T, LaneError>> {
+        let frame = codec::pack(&LinkRequest { link: self.number, round, step });
+        let encode = |buffer: &mut BytesMut| {
+            ActorHeader { boot: self.to.boot, actor: LINK_ACTOR, message: MessageId(0) }.encode(buffer);
+            buffer.extend_from_slice(&frame);
+        };
+        let deadline = Deadline::after(REQUEST_WITHIN);
+        let answer = self.transport.send_request(&self.to.node, Service::Application, deadline, encode);
+        async move {
+            let answer = answer.await.unwrap_or(Err(LaneError::Lost { maybe_delivered: true }))?;
+            codec::decode(&answer, DATA_LEN_MAX).map_err(|_| LaneError::ReplyLost)
+        }
+    }
+
+    /// Waits before a request is repeated. `None`: it must not be repeated.
+    async fn pause(&self, begun: Instant) -> Option<()> {
+        self.check_member()?;
+        tokio::time::sleep(RETRY_PAUSE).await;
+        (begun.elapsed() < REPEAT_FOR).then_some(())
+    }
+
+    fn check_member(&self) -> Option<()> {
+        self.is_member.load(Ordering::Relaxed).then_some(())
+    }
+
+    fn close(&self, reason: DropReason) {
+        let Some(outbox) = self.outbox.lock().take() else { return };
+        self.wake_offers.notify_one();
+        for Unfinished { maybe_delivered, item } in outbox.close() {
+            let ending = if !maybe_delivered {
+                Ending::lost(CallError::NotReady, reason)
+            } else if item.parcel.is_cast && reason == DropReason::SenderStopped {
+                // A cast in a mailbox is handled without its sender.
+                Ending::of(Ok(Bytes::new()))
+            } else {
+                Ending::lost(CallError::Timeout { maybe_applied: true }, reason)
+            };
+            (item.on_end)(ending);
+        }
+    }
+
+    /// `None`: the link is closed.
+    fn with_outbox<T>(&self, act: impl FnOnce(&mut Outbox<Pending>) -> T) -> Option<T> {
+        self.outbox.lock().as_mut().map(act)
+    }
+}
+
+fn offers(outbox: &Outbox<Pending>, batch: &[u64], is_repeated: bool) -> Vec<Offered> {
+    let now = Instant::now();
+    let offer = |&number: &u64| {
+        let Outgoing { actor, item: Pending { parcel, .. }, .. } = outbox.message(number)?;
+        // Later calls may have gone directly since the first try, so a repeated call must not begin.
+        let within =
+            if is_repeated { Duration::ZERO } else { parcel.deadline.saturating_duration_since(now) };
+        let within = (!parcel.is_cast).then_some(within);
+        Some(Offered { number, actor: *actor, message: parcel.message.0, body: parcel.body.clone(), within })
+    };
+    batch.iter().filter_map(offer).collect()
+}

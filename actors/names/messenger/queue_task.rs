@@ -1,0 +1,113 @@
+//! Sends the messages that wait for one name, in order, once it has a holder.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::names::queue::{EnqueueError, NextAction, WaitPolicy};
+use tumen_core::names::{FencingToken, Name};
+
+use super::{Messenger, Shared};
+use crate::names::queue::{CloseReason, InFlight, NameQueue};
+
+/// The next instance receives nothing for this long if messages to the last one may still return. Messages from a node
+/// that is no longer a member don't count.
+const ORDER_WAIT_MAX: Duration = Duration::from_millis(100);
+/// The same for casts. It is longer, because no sender repeats a cast that was overtaken.
+const CASTS_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The first pause between two tries with a holder that returns messages. Each pause is twice as long as the one before.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
+/// The longest of these pauses.
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
+/// Interval at which the queue is checked even without a notification.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// Number of messages after which other tasks may run.
+const YIELDS_AFTER: u32 = 64;
+
+/// Task of one queue. It runs until no message waits.
+pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQueue>) {
+    let Shared { table, clock, wakeups, .. } = &*messenger.shared;
+    let mut wakeups = wakeups.subscribe();
+    let mut pause = RETRY_PAUSE_MIN;
+    let mut retry_at = Instant::now() + pause;
+    let mut instance: Option<FencingToken> = None;
+    // Number of sent messages without a result, and since when this number has been the same.
+    let mut blocked: Option<(Instant, usize)> = None;
+    let mut instance_seen_at = Instant::now();
+    let mut sent = 0;
+    loop {
+        if *wakeups.borrow_and_update() {
+            queue.close(CloseReason::NodeStops);
+        }
+        while let Some(item) = queue.take_expired(clock.now()) {
+            item.reply_timeout();
+        }
+        let now = Instant::now();
+        let holder = table.send_target(&name).and_then(|reach| reach.holder);
+        let next = match &holder {
+            Some((number, holder)) => {
+                if instance != Some(*number) {
+                    instance = Some(*number);
+                    instance_seen_at = now;
+                    pause = RETRY_PAUSE_MIN;
+                    blocked = None;
+                }
+                let for_order = blocked.is_none_or(|(since, _)| now - since < ORDER_WAIT_MAX);
+                let policy = WaitPolicy { waits_for_in_flight: for_order, probes: now >= retry_at };
+                if now - instance_seen_at < CASTS_WAIT_MAX && queue.expects_casts_before(*number) {
+                    NextAction::Wait
+                } else {
+                    queue.next_for_holder(*number, holder, policy, |node| table.is_member(node))
+                }
+            }
+            None => {
+                blocked = None;
+                queue.next_without_holder()
+            }
+        };
+        match (next, holder) {
+            (NextAction::Idle, _) => return,
+            (NextAction::Closed, _) => {
+                let (items, close_reason) = queue.close_and_drain();
+                messenger.end_messages(&name, items, close_reason);
+                return;
+            }
+            (NextAction::Overtaken(item), _) => item.refuse(&name, EnqueueError::Overtaken, None),
+            (NextAction::Send(permit, item), Some((number, holder))) => {
+                let in_flight = InFlight::new(Arc::clone(&queue), permit);
+                // The caller has stopped waiting, so the message isn't sent.
+                if item.is_abandoned() {
+                    in_flight.cancel();
+                    continue;
+                }
+                if queue.is_rejected_by(number) {
+                    pause = (2 * pause).min(RETRY_PAUSE_MAX);
+                    retry_at = now + pause;
+                }
+                blocked = None;
+                messenger.send_one(&name, in_flight, &holder, item);
+                sent += 1;
+                if sent % YIELDS_AFTER == 0 {
+                    tokio::task::yield_now().await;
+                }
+            }
+            (NextAction::Wait | NextAction::Send(..), _) => {
+                let (due, in_flight) = queue.progress();
+                if instance.is_some() && in_flight > 0 && blocked.is_none_or(|(_, known)| known != in_flight)
+                {
+                    blocked = Some((now, in_flight));
+                }
+                let due = due.map(|due| now + clock.until(due).min(CHECK_EVERY));
+                let settled = blocked.map(|(since, _)| since + ORDER_WAIT_MAX);
+                let wake_times = [due, settled, Some(retry_at)].into_iter().flatten().filter(|at| *at > now);
+                let wake_at = wake_times.min().unwrap_or(now + CHECK_EVERY).min(now + CHECK_EVERY);
+                tokio::select! {
+                    biased;
+                    () = queue.wait_for_wakeup() => {}
+                    _ = wakeups.changed() => {}
+                    () = tokio::time::sleep_until(wake_at) => {}
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! One node's casts to the actors of one other node, from their acceptance until they have ended there.
+//!
+//! ```text
+//!  push ─▶ line of its actor ─ next_batch ─▶ offered ─┬─ in the mailbox ─▶ end
+//!                 ▲                                   │
+//!                 └──── refused: the line pauses ◀────┘
+//! ```
+//!
+//! One batch is offered at a time, and a receiver that refuses a cast refuses the rest of that actor's messages in the batch.
+//! So messages keep their order, and a full mailbox delays no other actor. A call joins a line only to stay behind casts.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use crate::time::Moment;
+
+/// Number of messages that can wait in the mailbox of a child or a hosted actor.
+pub const MAILBOX_LEN_MAX: usize = 16_384;
+/// Limit of the messages to one actor that have not ended.
+const ACTOR_MAX: Usage = Usage { messages: MAILBOX_LEN_MAX, bytes: 32 << 20 };
+/// The same for all actors of the node.
+const NODE_MAX: Usage = Usage { messages: 16 * MAILBOX_LEN_MAX, bytes: 256 << 20 };
+/// A batch ends with the message that reaches this.
+const BATCH_MAX: Usage = Usage { messages: 4096, bytes: 1 << 20 };
+/// Pause of a line after a refusal.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(25);
+
+/// A message to an actor of the other node.
+#[derive(Debug)]
+pub struct Outgoing<T> {
+    /// Number of the actor on its node.
+    pub actor: u64,
+    /// Size that counts against the limits.
+    pub bytes: usize,
+    /// False for a call.
+    pub is_cast: bool,
+    /// The message.
+    pub item: T,
+}
+
+/// A message that had not ended when its outbox was closed.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Unfinished<T> {
+    /// True if it may have reached its mailbox.
+    pub maybe_delivered: bool,
+    /// The message.
+    pub item: T,
+}
+
+/// The messages to one node that have not ended. Each has a number, which rises.
+#[derive(Debug)]
+pub struct Outbox<T> {
+    last_number: u64,
+    messages: BTreeMap<u64, Outgoing<T>>,
+    /// The actors with messages that a later one could overtake.
+    lines: BTreeMap<u64, Line>,
+    /// The actor with which the next batch begins, so that each gets its turn.
+    next_actor: u64,
+    usage_by_actor: BTreeMap<u64, Usage>,
+    usage: Usage,
+}
+
+#[derive(Debug)]
+struct Line {
+    unsent: VecDeque<u64>,
+    has_offered_casts: bool,
+    paused_until: Moment,
+    /// Most messages in the next batch. A full mailbox is offered only one.
+    share: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Usage {
+    messages: usize,
+    bytes: usize,
+}
+
+impl<T> Default for Outbox<T> {
+    fn default() -> Self {
+        Self {
+            last_number: 0,
+            messages: BTreeMap::new(),
+            lines: BTreeMap::new(),
+            next_actor: 0,
+            usage_by_actor: BTreeMap::new(),
+            usage: Usage::default(),
+        }
+    }
+}
+
+impl<T> Outbox<T> {
+    /// Adds a message behind the others to its actor.
+    ///
+    /// # Errors
+    /// Returns the message if a limit is reached.
+    pub fn push(&mut self, message: Outgoing<T>) -> Result<(), T> {
+        let of_actor = self.usage_by_actor.get(&message.actor);
+        if self.usage.reaches(NODE_MAX) || of_actor.is_some_and(|usage| usage.reaches(ACTOR_MAX)) {
+            return Err(message.item);
+        }
+        self.usage.add(message.bytes);
+        self.usage_by_actor.entry(message.actor).or_default().add(message.bytes);
+        self.last_number += 1;
+        self.lines.entry(message.actor).or_insert_with(Line::new).unsent.push_back(self.last_number);
+        self.messages.insert(self.last_number, message);
+        Ok(())
+    }
+
+    /// Returns the numbers of the next messages to offer. [`Self::handle_answer`] must follow before the next batch.
+    pub fn next_batch(&mut self, now: Moment) -> Vec<u64> {
+        let mut batch = Vec::new();
+        let mut usage = Usage::default();
+        let in_turn = self.lines.range(self.next_actor..).chain(self.lines.range(..self.next_actor));
+        let ready = in_turn.filter(|(_, line)| line.paused_until <= now).map(|(actor, _)| *actor);
+        for actor in ready.take(BATCH_MAX.messages).collect::<Vec<_>>() {
+            let Some(line) = self.lines.get_mut(&actor) else { continue };
+            self.next_actor = actor.saturating_add(1);
+            let share = line.share;
+            line.share = share.saturating_mul(4);
+            for _ in 0..share {
+                let Some(number) = line.unsent.pop_front() else { break };
+                let Some(message) = self.messages.get(&number) else { continue };
+                line.has_offered_casts |= message.is_cast;
+                batch.push(number);
+                usage.add(message.bytes);
+                if usage.reaches(BATCH_MAX) {
+                    return batch;
+                }
+            }
+        }
+        batch
+    }
+
+    /// The batch is on its way. Only casts can return, so a line that offered only calls needs no answer to end.
+    pub fn handle_sent(&mut self) {
+        self.lines.retain(|_, line| line.has_offered_casts || !line.unsent.is_empty());
+    }
+
+    /// All messages of the batch are in their mailboxes, except for these, which are in the order of the batch.
+    pub fn handle_answer(&mut self, now: Moment, refused: &[u64]) {
+        for number in refused.iter().rev() {
+            let Some(message) = self.messages.get(number) else { continue };
+            let line = self.lines.entry(message.actor).or_insert_with(Line::new);
+            line.unsent.push_front(*number);
+            line.paused_until = now + REFUSAL_PAUSE;
+            line.share = 1;
+        }
+        self.lines.retain(|_, line| {
+            line.has_offered_casts = false;
+            !line.unsent.is_empty()
+        });
+    }
+
+    /// Removes a message that has ended on the other node.
+    pub fn end(&mut self, number: u64) -> Option<T> {
+        let message = self.messages.remove(&number)?;
+        self.usage.remove(message.bytes);
+        if let Some(usage) = self.usage_by_actor.get_mut(&message.actor) {
+            usage.remove(message.bytes);
+            if usage.messages == 0 {
+                self.usage_by_actor.remove(&message.actor);
+            }
+        }
+        Some(message.item)
+    }
+
+    /// Returns all messages, in order.
+    pub fn close(self) -> Vec<Unfinished<T>> {
+        let Self { messages, lines, .. } = self;
+        let unfinished = |(number, message): (u64, Outgoing<T>)| {
+            let first_unsent = lines.get(&message.actor).and_then(|line| line.unsent.front());
+            Unfinished {
+                maybe_delivered: first_unsent.is_none_or(|first| number < *first),
+                item: message.item,
+            }
+        };
+        messages.into_iter().map(unfinished).collect()
+    }
+
+    /// Returns a message that has not ended.
+    pub fn message(&self, number: u64) -> Option<&Outgoing<T>> {
+        self.messages.get(&number)
+    }
+
+    /// Returns whether a call to this actor has to go through the outbox to keep its order.
+    pub fn has_line(&self, actor: u64) -> bool {
+        self.lines.contains_key(&actor)
+    }
+
+    /// Time from which a further batch may be due. `None`: all casts have reached their mailboxes.
+    pub fn next_due(&self) -> Option<Moment> {
+        self.lines.values().map(|line| line.paused_until).min()
+    }
+
+    /// Returns whether all messages have ended.
+    pub fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+}
+
+impl Line {
+    const fn new() -> Self {
+        Self {
+            unsent: VecDeque::new(),
+            has_offered_casts: false,
+            paused_until: Moment::ZERO,
+            share: usize::MAX,
+        }
+    }
+}
+
+impl Usage {
+    const fn add(&mut self, bytes: usize) {
+        self.messages += 1;
+        self.bytes += bytes;
+    }
+
+    const fn remove(&mut self, bytes: usize) {
+        self.messages -= 1;
+        self.bytes -= bytes;
+    }
+
+    const fn reaches(self, limit: Self) -> bool {
+        self.messages >= limit.messages || self.bytes >= limit.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn cast(actor: u64) -> Outgoing<()> {
+        Outgoing { actor, bytes: 1, is_cast: true, item: () }
+    }
+
+    #[test]
+    fn refused_casts_keep_their_order_and_delay_no_other_actor() {
+        let mut outbox = Outbox::default();
+        (0..3).for_each(|_| outbox.push(cast(7)).unwrap());
+        assert_eq!(outbox.next_batch(Moment::ZERO), [1, 2, 3]);
+        outbox.push(cast(7)).unwrap();
+        outbox.push(cast(8)).unwrap();
+        outbox.handle_answer(Moment::ZERO, &[2, 3]);
+        assert_eq!(outbox.next_batch(Moment::ZERO), [5]);
+        outbox.handle_answer(Moment::ZERO, &[]);
+        assert_eq!(outbox.next_batch(Moment::ZERO + REFUSAL_PAUSE), [2]);
+        let delivered: Vec<bool> = outbox.close().iter().map(|message| message.maybe_delivered).collect();
+        assert_eq!(delivered, [true, true, false, false, true]);
+    }
+
+    #[test]
+    fn a_cast_takes_room_until_it_has_ended() {
+        let mut outbox = Outbox::default();
+        outbox.push(Outgoing { bytes: ACTOR_MAX.bytes, ..cast(7) }).unwrap();
+        assert_eq!(outbox.next_batch(Moment::ZERO), [1]);
+        outbox.handle_answer(Moment::ZERO, &[]);
+        assert_eq!(outbox.push(cast(7)), Err(()));
+        assert_eq!(outbox.push(cast(8)), Ok(()));
+        assert_eq!(outbox.end(1), Some(()));
+        assert_eq!(outbox.push(cast(7)), Ok(()));
+    }
+}

@@ -1,0 +1,178 @@
+//! Describes a failure of the application's code, and where it happens.
+
+use std::fmt;
+use std::time::Duration;
+
+use tumen_core::partitions::request::MessageId;
+use tumen_core::supervision::{Activity, ActorName, Role};
+
+use crate::worker::Message;
+
+/// A failure for [`TestCluster::inject`](super::TestCluster::inject). It hits every handler and hook of every actor of the
+/// application, on all nodes, unless its methods narrow that.
+#[derive(Clone, Debug)]
+#[must_use = "a failure does nothing until it is injected"]
+pub struct Failure {
+    pub(super) effect: Effect,
+    pub(super) times: Option<u64>,
+    pub(super) one_in: u64,
+    role: Option<Role>,
+    kind: Option<String>,
+    name: Option<String>,
+    node: Option<usize>,
+    hook: Option<Hook>,
+    message: Option<&'static str>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Effect {
+    Panic,
+    Error,
+    Hang,
+    Slow(Duration),
+}
+
+/// A place where the runtime runs the application's code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Hook {
+    /// `Child::start`, `on_start`, `on_promote` and `on_activate`.
+    Start,
+    /// The handler of a message.
+    Message,
+    /// The handler of a timer or a reminder.
+    Timer,
+    /// `on_handover`.
+    HandOver,
+    /// `on_stop`, `on_demote` and `on_deactivate`.
+    Stop,
+}
+
+impl Failure {
+    /// The code panics before its first line.
+    pub const fn panic() -> Self {
+        Self::of(Effect::Panic)
+    }
+
+    /// The code returns an error before its first line. A hook without a result is skipped, and a hosted actor ends.
+    pub const fn error() -> Self {
+        Self::of(Effect::Error)
+    }
+
+    /// The code waits before its first line, until the failure [ends](super::Injected::end).
+    pub const fn hang() -> Self {
+        Self::of(Effect::Hang)
+    }
+
+    /// The code waits this long before its first line.
+    pub const fn slow(by: Duration) -> Self {
+        Self::of(Effect::Slow(by))
+    }
+
+    const fn of(effect: Effect) -> Self {
+        Self {
+            effect,
+            times: None,
+            one_in: 1,
+            role: None,
+            kind: None,
+            name: None,
+            node: None,
+            hook: None,
+            message: None,
+        }
+    }
+
+    /// Only in actors with this `KIND`. That of a hosted actor is the name of its message type, without modules.
+    pub fn kind(mut self, kind: impl Into<String>) -> Self {
+        self.kind = Some(kind.into());
+        self
+    }
+
+    /// Only in actors with this role.
+    pub const fn role(mut self, role: Role) -> Self {
+        self.role = Some(role);
+        self
+    }
+
+    /// Only in the child or hosted actor with this name, or the entity with this key.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = Some(name.into());
+        self
+    }
+
+    /// Only on the node with this number, also after its restarts.
+    pub const fn node(mut self, number: usize) -> Self {
+        self.node = Some(number);
+        self
+    }
+
+    /// Only in this hook.
+    pub const fn hook(mut self, hook: Hook) -> Self {
+        self.hook = Some(hook);
+        self
+    }
+
+    /// Only in the handlers of this type of message.
+    pub fn message<M: Message>(mut self) -> Self {
+        self.message = Some(M::name());
+        self
+    }
+
+    /// Only this often, in the whole cluster.
+    pub const fn times(mut self, times: u64) -> Self {
+        self.times = Some(times);
+        self
+    }
+
+    /// Only in one of `runs` runs on average. The cluster's seed chooses them.
+    ///
+    /// # Panics
+    /// `runs` is zero.
+    pub const fn one_in(mut self, runs: u64) -> Self {
+        assert!(runs > 0, "a failure can't hit one in zero runs");
+        self.one_in = runs;
+        self
+    }
+
+    pub(super) fn applies_to(&self, node: usize, actor: &ActorName, activity: Activity) -> bool {
+        let is_message =
+            |name| MessageId::all_of(name).into_iter().any(|(id, _)| activity == Activity::Message(id));
+        self.node.is_none_or(|number| number == node)
+            && self.role.is_none_or(|role| role == actor.role)
+            && self.kind.as_ref().is_none_or(|kind| *kind == actor.kind)
+            && self.name.as_ref().is_none_or(|name| *name == actor.name)
+            && self.hook.is_none_or(|hook| hook.is(activity))
+            && self.message.is_none_or(is_message)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parts = [
+            self.role.map(|role| format!("role {role}")),
+            self.kind.as_ref().map(|kind| format!("kind {kind}")),
+            self.name.as_ref().map(|name| format!("name {name}")),
+            self.node.map(|node| format!("node {node}")),
+            self.hook.map(|hook| format!("hook {hook:?}")),
+            self.message.map(|message| format!("message {message}")),
+            self.times.map(|times| format!("{times} times")),
+            (self.one_in > 1).then(|| format!("one in {}", self.one_in)),
+        ];
+        write!(f, "{:?}", self.effect)?;
+        parts.iter().flatten().try_for_each(|part| write!(f, ", {part}"))
+    }
+}
+
+impl Hook {
+    const fn is(self, activity: Activity) -> bool {
+        matches!(
+            (self, activity),
+            (Self::Start, Activity::Start)
+                | (Self::Message, Activity::Message(_))
+                | (Self::Timer, Activity::Timer)
+                | (Self::HandOver, Activity::HandOver)
+                | (Self::Stop, Activity::Stop)
+        )
+    }
+}
