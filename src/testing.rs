@@ -20,10 +20,10 @@
 //! ```
 
 mod cluster;
-mod failure;
+mod injection;
 mod recorder;
 
 pub use cluster::{Injected, TestCluster, TestClusterBuilder};
-pub use failure::{Failure, Hook};
+pub use injection::{Hook, Injection};
 pub use recorder::Recorder;
 pub use tumen_lab::history::{Call, HistorySummary, Reply, Violation};

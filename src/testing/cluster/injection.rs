@@ -12,7 +12,7 @@ use tumen_core::wire::stable_hash;
 
 use super::TestCluster;
 use crate::node::Node;
-use crate::testing::failure::{Effect, Failure};
+use crate::testing::injection::{Effect, Injection};
 
 /// A failure that was injected. It continues if this is dropped.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub struct Injected(Arc<Rule>);
 
 #[derive(Debug)]
 struct Rule {
-    failure: Failure,
+    failure: Injection,
     seed: usize,
     runs: AtomicU64,
     hits: AtomicU64,
@@ -35,7 +35,7 @@ impl TestCluster {
     ///
     /// ```
     /// use tumen::prelude::*;
-    /// use tumen::testing::{Failure, Hook, TestCluster};
+    /// use tumen::testing::{Injection, Hook, TestCluster};
     /// # #[derive(Default, Serialize, Deserialize)]
     /// # struct Counter(u64);
     /// # #[tumen::entity("counter")]
@@ -44,14 +44,14 @@ impl TestCluster {
     /// # async fn main() -> Result<()> {
     ///
     /// let cluster = TestCluster::new(3).start(|node| node.register::<Counter>()).await;
-    /// let panics = cluster.inject(Failure::panic().kind("counter").hook(Hook::Message));
+    /// let panics = cluster.inject(Injection::panic().kind("counter").hook(Hook::Message));
     /// assert!(cluster.node(0).entity::<Counter>("ann").add(2).await.is_err());
     /// panics.end();
     /// assert_eq!(cluster.node(0).entity::<Counter>("ann").add(1).await?, 1);
     /// # Ok(())
     /// # }
     /// ```
-    pub fn inject(&self, failure: Failure) -> Injected {
+    pub fn inject(&self, failure: Injection) -> Injected {
         self.note(format_args!("inject {failure}"));
         let nth = self.lock().faults.len() as u64;
         let injected = Injected(Arc::new(Rule {

@@ -12,7 +12,7 @@ use crate::worker::Message;
 /// application, on all nodes, unless its methods narrow that.
 #[derive(Clone, Debug)]
 #[must_use = "a failure does nothing until it is injected"]
-pub struct Failure {
+pub struct Injection {
     pub(super) effect: Effect,
     pub(super) times: Option<u64>,
     pub(super) one_in: u64,
@@ -48,7 +48,7 @@ pub enum Hook {
     Stop,
 }
 
-impl Failure {
+impl Injection {
     /// The code panics before its first line.
     pub const fn panic() -> Self {
         Self::of(Effect::Panic)
@@ -136,8 +136,7 @@ impl Failure {
     }
 
     pub(super) fn applies_to(&self, node: usize, actor: &ActorName, activity: Activity) -> bool {
-        let is_message =
-            |name| MessageId::all_of(name).into_iter().any(|(id, _)| activity == Activity::Message(id));
+        let is_message = |name| MessageId::all_of(name).any(|(id, _)| activity == Activity::Message(id));
         self.node.is_none_or(|number| number == node)
             && self.role.is_none_or(|role| role == actor.role)
             && self.kind.as_ref().is_none_or(|kind| *kind == actor.kind)
@@ -147,7 +146,7 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for Injection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = [
             self.role.map(|role| format!("role {role}")),
