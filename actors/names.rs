@@ -20,8 +20,11 @@
 //! | `reclaim` | claims names again after the node has joined another cluster |
 
 pub mod child;
+mod child_reports;
+mod child_troubles;
 mod children;
 pub mod conflicts;
+mod departing_children;
 pub mod directory_agent;
 mod directory_client;
 pub mod directory_worker;
@@ -59,6 +62,7 @@ use self::child::ChildKinds;
 pub(crate) use self::child::child_service;
 use self::children::Children;
 use self::conflicts::NameLost;
+pub use self::departing_children::{DepartingChildren, has_children_for_others};
 use self::directory_agent::SupervisionContext;
 use self::directory_client::DirectoryClient;
 pub(crate) use self::distributed_supervisor::AppliedCallback;
@@ -298,6 +302,17 @@ impl Names {
     /// Ends all waits for a name, because this node stops.
     pub(crate) fn handle_stopped(&self) {
         self.parts.messenger.handle_stopped();
+    }
+
+    /// This node begins to stop. Handlers and hooks of children that stop from now on end before `until`.
+    pub(crate) fn stop_children_by(&self, until: tokio::time::Instant) {
+        self.parts.supervisor.set_node_deadline(until);
+    }
+
+    /// The longest stop time of this node's kinds of children.
+    pub fn longest_child_stop(&self) -> Duration {
+        let kinds = &self.parts.children.kinds;
+        kinds.iter().map(|kind| kinds.policy(kind).stop_limit()).max().unwrap_or_default()
     }
 
     /// Ends the children that run here, because this node stops, and waits for their hooks.
@@ -604,6 +619,19 @@ impl Names {
         within: Duration,
     ) -> BoxFuture<'a, Result<NameHolder, NameFailure>> {
         Box::pin(self.parts.children.start(name, spec, value, request_within, within))
+    }
+
+    /// Requests a child that is kept even if its first start fails. Doesn't wait for the start.
+    ///
+    /// # Errors
+    /// The name is taken, or the directory was unreachable.
+    pub fn keep_running<'a>(
+        &'a self,
+        name: &'a Name,
+        spec: Spec,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<(), NameFailure>> {
+        Box::pin(self.parts.children.keep_running(name, spec, within))
     }
 
     /// Ends a child for good, and waits until it no longer runs.

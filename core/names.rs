@@ -8,6 +8,8 @@
 //! directory           replicated state of one partition of names, and the rules for claims in it
 //! commands            commands from the directory's primary to the nodes, repeated until the nodes match the directory
 //! running_children    children that one node runs for all directories: starts, stops and reports
+//! restart_limit       the limit of restarts that a user has set
+//! given_up            the record of a child that exceeded it
 //! conflict            a name with a holder on each of two sides of the cluster, and which holder keeps it
 //! placement           selection of a node for a child
 //! placement_registry  placements that a node offers: the built-in ones and the user's own
@@ -35,12 +37,14 @@ pub mod claim;
 pub mod commands;
 pub mod conflict;
 pub mod directory;
+pub mod given_up;
 pub mod meta;
 pub mod name;
 pub mod placement;
 pub mod placement_registry;
 pub mod queue;
 pub mod request;
+pub mod restart_limit;
 pub mod running_children;
 
 pub use claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason, Spec};

@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use tumen_core::cluster::feature::Feature;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
 use tumen_core::names::request::Request;
-use tumen_core::names::{Name, Reason, Spec};
+use tumen_core::names::restart_limit::is_same_child;
+use tumen_core::names::{Name, Reason, Spec, given_up};
 
 use super::child::{ChildKinds, child_kind, child_service};
+use super::departing_children::has_children_for_others;
 use super::directory_client::DirectoryClient;
 use super::failure::NameFailure;
-use super::table::{NameEntry, NameHolder, NameTable, NameWatch};
+use super::table::{NameHolder, NameTable, NameWatch};
 use crate::cluster::snapshots::Snapshots;
 
 /// Interval at which a name is checked without an event, because its holder may appear with a snapshot.
@@ -47,7 +50,10 @@ impl Children {
             }
         }
         let mut watch = self.table.watch(name);
-        let request = Request::Start { name: name.clone(), spec: Arc::new(spec), value };
+        // An older primary recognises a child only by exactly its stored specification.
+        let stored = self.table.claim(name).and_then(|claim| Some(Arc::clone(&claim.child()?.spec)));
+        let spec = stored.filter(|stored| is_same_child(stored, &spec)).unwrap_or_else(|| Arc::new(spec));
+        let request = Request::Start { name: name.clone(), spec, value };
         let request_deadline = deadline.min(Instant::now() + request_within);
         let mut left_count = self.directories.reclaims.left_count();
         let mut accepted = self.directories.send(&request, request_deadline).await?;
@@ -76,9 +82,33 @@ impl Children {
         }
     }
 
-    /// Ends a child for good, and waits until it no longer runs.
+    /// Requests a child that is kept even if its first start fails. Doesn't wait for the start.
+    pub(super) async fn keep_running(
+        &self,
+        name: &Name,
+        spec: Spec,
+        within: Duration,
+    ) -> Result<(), NameFailure> {
+        let request = keep_running_request(
+            &self.snapshots,
+            self.me.clone(),
+            name.clone(),
+            Arc::new(spec),
+            Bytes::new(),
+        );
+        self.directories.send(&request, Instant::now() + within).await.map(drop)
+    }
+
+    /// Ends a child for good, and waits until it no longer runs. Dismisses one that was given up.
     pub(super) async fn terminate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
         let deadline = Instant::now() + within;
+        let record = given_up::key_of(name);
+        if self.table.meta(&record).is_some() {
+            self.directories.remove_meta(&record, within).await?;
+            if self.table.claim(name).is_none() {
+                return Ok(());
+            }
+        }
         let done = self.directories.send(&Request::Terminate { name: name.clone() }, deadline).await?;
         let Some(number) = done.number else { return Ok(()) };
         let mut watch = self.table.watch(name);
@@ -121,15 +151,25 @@ impl Children {
 
     /// Returns whether a child that another node could run is running here or starting.
     pub(super) fn has_children_for_others(&self) -> bool {
-        let (me, Some(snapshot)) = (&self.me, self.snapshots.newest()) else { return false };
-        let others: Vec<_> =
-            snapshot.members.iter().filter(|it| it.id() != me && it.status.may_lead()).collect();
-        let movable = |_: &Name, entry: &NameEntry| {
-            let kind = entry.child().filter(|_| entry.node() == Some(me));
-            let kind = kind.map(|it| child_service(&it.spec.kind));
-            kind.is_some_and(|kind| others.iter().any(|it| it.info.services.contains(&kind)))
-        };
-        !self.table.select(b"", 1, movable).is_empty()
+        self.snapshots
+            .newest()
+            .is_some_and(|snapshot| has_children_for_others(&self.table, &snapshot, &self.me))
+    }
+}
+
+/// Returns the request for a child that is kept even if its first start fails. While a member has an older version, it is an
+/// ordinary start.
+pub(super) fn keep_running_request(
+    snapshots: &Snapshots,
+    from: NodeBoot,
+    name: Name,
+    spec: Arc<Spec>,
+    value: Bytes,
+) -> Request {
+    if snapshots.newest().is_some_and(|snapshot| snapshot.all_have(Feature::Supervision)) {
+        Request::KeepRunning { name, spec, value, from }
+    } else {
+        Request::Start { name, spec, value }
     }
 }
 

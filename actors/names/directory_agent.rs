@@ -26,6 +26,7 @@ use tumen_core::names::running_children::CommandBatch;
 use tumen_core::partitions::fence::Fence;
 
 use super::child::child_kind;
+use super::child_troubles::ChildTroubles;
 use super::directory_worker::{encode_body, log_message};
 use super::supervision_link::{DirectoryAgentMsg, SupervisionLink, SupervisionMessage};
 use super::table::{NameTable, Step};
@@ -72,6 +73,7 @@ pub struct DirectoryAgentState {
     active: Option<(StartCommands, Directory)>,
     queued_steps: StepQueue,
     alarm: Alarm,
+    troubles: ChildTroubles,
 }
 
 /// Steps that wait for the agent. While it isn't empty, a [`DirectoryAgentMsg::Steps`] is on its way.
@@ -127,6 +129,9 @@ impl DirectoryAgent {
         state: &mut DirectoryAgentState,
         effects: Vec<Effect>,
     ) {
+        if let Some((commands, directory)) = &mut state.active {
+            state.troubles.update(commands, directory);
+        }
         let mut changes = Vec::new();
         let mut wake = None;
         for effect in effects {
@@ -222,7 +227,7 @@ fn take_steps(agent: &ActorRef<DirectoryAgentMsg>, queue: &StepQueue) -> Vec<Arc
 }
 
 /// Facts about the members of a snapshot that matter for placing children.
-fn member_facts(snapshot: &Snapshot) -> Vec<MemberFacts> {
+pub(super) fn member_facts(snapshot: &Snapshot) -> Vec<MemberFacts> {
     let facts = snapshot.members.iter().map(|member| {
         let mut kinds: Vec<Kind> = member.info.services.iter().filter_map(|it| child_kind(it)).collect();
         kinds.sort();
@@ -251,13 +256,14 @@ impl Actor for DirectoryAgent {
         let mut positions = positions.ok_or("no such directory")?;
         let epoch = self.fence.epoch;
         let alarm = Alarm::new(myself.clone(), || DirectoryAgentMsg::Wake);
+        let troubles = ChildTroubles::new(self.context.lease_guard.overseer().clone(), myself.clone());
         task::spawn(async move {
             // The opening entry of this epoch is in the table, so all entries before it are committed.
             if positions.wait_for(|known| known.epoch >= epoch).await.is_ok() {
                 drop(myself.cast(DirectoryAgentMsg::Begin));
             }
         });
-        Ok(DirectoryAgentState { snapshot, active: None, queued_steps: Arc::default(), alarm })
+        Ok(DirectoryAgentState { snapshot, active: None, queued_steps: Arc::default(), alarm, troubles })
     }
 
     async fn handle(
@@ -287,6 +293,7 @@ impl Actor for DirectoryAgent {
                 for step in take_steps(&myself, &state.queued_steps) {
                     self.context.table.counters().count_restarts(&step);
                     for change in &step.changes {
+                        state.troubles.count(directory, change);
                         directory.apply(change);
                         commands.record_applied(now, directory, change);
                     }
@@ -295,6 +302,7 @@ impl Actor for DirectoryAgent {
             }
             DirectoryAgentMsg::StepsMissed => {
                 state.active = None;
+                state.troubles.clear();
                 drop(myself.cast(DirectoryAgentMsg::Begin));
                 Vec::new()
             }
@@ -313,6 +321,7 @@ impl Actor for DirectoryAgent {
                 changes.iter().for_each(|change| commands.handle_commit_failed(now, change));
                 commands.handle_tick(now, directory)
             }
+            DirectoryAgentMsg::Restart(name) => commands.handle_restart(now, directory, &name),
             DirectoryAgentMsg::Wake => commands.handle_tick(now, directory),
         };
         self.perform(&myself, state, effects);

@@ -216,6 +216,8 @@ impl Primary {
         };
         if message == log_message() {
             let changes: Vec<Change> = codec::decode_body(body).map_err(unreadable)?;
+            let changes: Vec<Change> =
+                changes.into_iter().map(|it| self.directory.respect_termination(it)).collect();
             self.commit_all(&changes)?;
             return Ok(Bytes::new());
         }
@@ -283,6 +285,9 @@ impl Primary {
             Request::Start { name, spec, value } => {
                 directory.validate_start(name, spec, value)?.into_iter().collect()
             }
+            Request::KeepRunning { name, spec, value, from } => {
+                directory.validate_keep_running(name, spec, value, from)?
+            }
             Request::Terminate { name } => directory.validate_terminate(name)?.into_iter().collect(),
             Request::Move { name } => directory.validate_move(name).into_iter().collect(),
             Request::TransferClaim(_) => Vec::new(),
@@ -305,6 +310,7 @@ impl Primary {
             | Request::Release { name, .. }
             | Request::Update { name, .. }
             | Request::Start { name, .. }
+            | Request::KeepRunning { name, .. }
             | Request::Terminate { name }
             | Request::Move { name } => self.directory.get(name).map(|claim| claim.number),
         }

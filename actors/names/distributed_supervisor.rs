@@ -12,38 +12,39 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::{GroupId, NodeBoot, PartitionId};
-use tumen_core::names::running_children::{ChildStartError, Effect, InstanceId, NodeReport, RunningChildren};
-use tumen_core::names::{Name, Reason, directory_of};
+use tumen_core::ids::{GroupId, PartitionId};
+use tumen_core::names::running_children::{
+    ChildCommand, ChildStartError, CommandBatch, Effect, InstanceId, NodeReport, RunningChildren,
+};
+use tumen_core::names::{Name, Reason, Spec, directory_of};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::supervision::Exit;
 
 use super::child::{
-    self, ChildActor, ChildFactory, ChildKinds, ChildMsg, ChildStartInfo, HandoverData, STOP_WITHIN,
+    ChildActor, ChildControl, ChildFactory, ChildKinds, ChildMsg, ChildStartInfo, NodeDeadline, Outcome,
+    actor_name,
 };
+use super::child_reports::ReportSender;
 use super::directory_agent::{DirectoryAgent, SupervisionContext};
 use super::local_actors::{LocalActor, LocalActors};
 use super::pending_reclaims::PendingReclaims;
-use super::supervision_link::{
-    DirectoryAgentMsg, DistributedSupervisorMsg, SupervisionLink, SupervisionMessage,
-};
+use super::supervision_link::{DirectoryAgentMsg, DistributedSupervisorMsg, SupervisionLink};
 use crate::actor_port::ActorPort;
+use crate::partitions::delivery::Delivery;
+use crate::supervision::StopSignal;
 use crate::task;
 use crate::upkeep;
 
 /// Interval at which unanswered messages are repeated.
 const RESEND_EVERY: Duration = Duration::from_millis(500);
-/// Approximate maximum length of a message with reports.
-const REPORTS_LEN: usize = 1 << 20;
 /// Pause before a failed agent is restarted.
 const AGENT_RESTART_AFTER: Duration = Duration::from_millis(100);
 
@@ -66,13 +67,26 @@ struct Shared {
     on_applied: AppliedCallback,
     /// True if each side of a network partition keeps serving.
     each_side_serves: bool,
+    node_deadline: NodeDeadline,
 }
 
 struct Instance {
     child: ActorRef<ChildMsg>,
     /// Number of the child's actor on this boot of the node.
     actor: u64,
-    handover_data: HandoverData,
+    control: Arc<ChildControl>,
+}
+
+impl Instance {
+    fn stop(&self, moves: bool) {
+        self.control.order_stop(moves);
+        // A child that just ended drops the message.
+        drop(self.child.cast(ChildMsg::Stop { moves }));
+    }
+
+    fn take_outcome(&self) -> Outcome {
+        std::mem::take(&mut *self.control.outcome.lock())
+    }
 }
 
 struct Agent {
@@ -104,14 +118,28 @@ impl DistributedSupervisor {
     ) -> Self {
         let running_children = Mutex::default();
         let link = Arc::clone(&context.link);
-        let shared =
-            Shared { running_children, kinds, actors, reclaims, link, context, on_applied, each_side_serves };
+        let shared = Shared {
+            running_children,
+            kinds,
+            actors,
+            reclaims,
+            link,
+            context,
+            on_applied,
+            each_side_serves,
+            node_deadline: NodeDeadline::default(),
+        };
         Self { shared: Arc::new(shared) }
     }
 
     /// Port of this actor.
     pub(super) fn port(&self) -> &ActorPort<DistributedSupervisorMsg> {
         &self.shared.link.supervisor
+    }
+
+    /// This node stops. Children that stop from now on end before `until`.
+    pub(super) fn set_node_deadline(&self, until: Instant) {
+        self.shared.node_deadline.set(until);
     }
 
     /// Number of children that run here, and of the singletons among them.
@@ -149,7 +177,7 @@ impl DistributedSupervisor {
 
     fn perform(&self, myself: &Myself, state: &mut DistributedSupervisorState, effects: Vec<Effect>) {
         self.perform_without_sending(myself, state, effects);
-        self.send_reports(std::mem::take(&mut state.reports));
+        self.send_reports(state);
     }
 
     /// Reports a child's start together with those of the children that start at the same time.
@@ -192,22 +220,15 @@ impl DistributedSupervisor {
                         node: self.shared.link.me.clone(),
                         args: spec.args.clone(),
                         handed,
+                        stop_signal: StopSignal::default(),
                     };
-                    self.spawn(myself, state, instance, start_info, factory);
+                    self.spawn(myself, state, instance, &spec, start_info, factory);
                 }
                 Effect::Stop { instance, moves, .. } => {
                     let Some(running) = state.instances.get(&instance) else { continue };
                     let reason = if moves { Reason::Moved } else { Reason::Normal };
                     self.shared.actors.remove(running.actor, reason);
-                    // A child that just ended drops the message.
-                    drop(running.child.cast(ChildMsg::Stop { moves }));
-                    let id = running.child.get_id();
-                    let myself = myself.clone();
-                    task::spawn(async move {
-                        // The child has this time twice: for its `stop` hook, and for the message that it is handling.
-                        tokio::time::sleep(2 * STOP_WITHIN).await;
-                        drop(myself.cast(DistributedSupervisorMsg::StopOverdue(instance, id)));
-                    });
+                    running.stop(moves);
                 }
                 Effect::Report { directory, report } => {
                     state.reports.entry(directory).or_default().push(report);
@@ -222,40 +243,9 @@ impl DistributedSupervisor {
         }
     }
 
-    /// Sends these reports to the primary of each directory, as far as this node knows it. Lost reports are repeated.
-    fn send_reports(&self, reports: BTreeMap<PartitionId, Vec<NodeReport>>) {
-        if reports.is_empty() {
-            return;
-        }
-        let mut by_node: BTreeMap<NodeBoot, Vec<(PartitionId, NodeReport)>> = BTreeMap::new();
-        let Some(cluster) = self.shared.link.cluster() else { return };
-        let table = self.shared.context.router.routing_table();
-        for (directory, reports) in reports {
-            if let Ok(located) = table.primary_of(directory) {
-                let reports = reports.into_iter().map(|report| (directory, report));
-                by_node.entry(located.primary.clone()).or_default().extend(reports);
-            }
-        }
-        drop(table);
-        for (node, reports) in by_node {
-            let mut batch = Vec::new();
-            let mut len = 0;
-            for (directory, report) in reports {
-                len += len_of(&report);
-                // The data that many children hand over together may exceed the limit of one message, and such a
-                // message would never arrive.
-                if len > REPORTS_LEN && !batch.is_empty() {
-                    let reports = std::mem::take(&mut batch);
-                    self.shared.link.send(&node, SupervisionMessage::Reports { cluster, reports });
-                    len = len_of(&report);
-                }
-                match batch.last_mut() {
-                    Some((of, reports)) if *of == directory => reports.push(report),
-                    _ => batch.push((directory, vec![report])),
-                }
-            }
-            self.shared.link.send(&node, SupervisionMessage::Reports { cluster, reports: batch });
-        }
+    fn send_reports(&self, state: &mut DistributedSupervisorState) {
+        let sender = ReportSender { context: &self.shared.context, kinds: &self.shared.kinds };
+        sender.send(std::mem::take(&mut state.reports));
     }
 
     fn spawn(
@@ -263,30 +253,34 @@ impl DistributedSupervisor {
         myself: &Myself,
         state: &mut DistributedSupervisorState,
         instance: InstanceId,
+        spec: &Spec,
         start_info: ChildStartInfo,
         factory: ChildFactory,
     ) {
-        let mailbox_len = Arc::new(AtomicUsize::new(0));
-        let handover_data = HandoverData::default();
-        let start_error = Arc::new(Mutex::new(None));
-        let child = ChildActor {
-            name: start_info.name.clone(),
-            lease_guard: self.shared.context.lease_guard.clone(),
-            mailbox_len: Arc::clone(&mailbox_len),
-            handover_data: handover_data.clone(),
-            factory,
-            start_error: Arc::clone(&start_error),
-        };
+        let lease_guard = self.shared.context.lease_guard.clone();
+        let name = start_info.name.clone();
+        let policy = self.shared.kinds.policy(&spec.kind);
+        let watched = lease_guard.overseer().watch_with(
+            actor_name(&name, spec),
+            policy,
+            start_info.stop_signal.clone(),
+        );
+        let control = Arc::new(ChildControl::new(watched, self.shared.node_deadline.clone()));
+        let child = ChildActor { name, lease_guard, factory, control: Arc::clone(&control) };
         // `spawn_linked_instant` doesn't wait for the start, so a slow child doesn't delay the others.
         match ractor::ActorRuntime::spawn_linked_instant(None, child, start_info, myself.get_cell()) {
             Ok((child, started)) => {
                 let actor = self.shared.actors.next_number();
-                let deliver = child::mailbox(child.clone(), mailbox_len);
+                let woken = child.clone();
+                control.watched.on_restart(move |_| drop(woken.cast(ChildMsg::Alarm)));
+                let receiver = child.clone();
+                // A child that just stopped drops the delivery, which then answers.
+                let deliver = move |delivery: Delivery| drop(receiver.cast(ChildMsg::Deliver(delivery)));
                 let local = LocalActor::new(Arc::new(deliver), self.shared.context.clock.unix());
-                self.shared.actors.add(actor, local);
+                self.shared.actors.add(actor, local.of_kind(spec.kind.clone()));
                 state.by_actor.insert(child.get_id(), instance);
-                state.instances.insert(instance, Instance { child, actor, handover_data });
-                task::spawn(report_not_started(myself.clone(), instance, started, start_error));
+                state.instances.insert(instance, Instance { child, actor, control });
+                task::spawn(report_not_started(myself.clone(), instance, started));
             }
             Err(error) => {
                 let why = ChildStartError::Failed(error.to_string());
@@ -307,6 +301,59 @@ impl DistributedSupervisor {
         Some(running)
     }
 
+    fn handle_commands(&self, myself: &Myself, state: &mut DistributedSupervisorState, batch: CommandBatch) {
+        let stopped = batch.commands.iter().filter_map(|command| match command {
+            ChildCommand::Stop { number, .. } => {
+                Some(InstanceId { directory: batch.directory, number: *number })
+            }
+            _ => None,
+        });
+        let stopped: Vec<InstanceId> = stopped.collect();
+        let holds = |name: &Name, actor| self.shared.actors.holds(name, actor);
+        let effects = self.with_children(|children| children.handle_commands(batch, holds));
+        self.perform(myself, state, effects);
+        // A start sees the signal too, and has no more time than a handler.
+        for id in stopped {
+            if let Some(moves) = self.with_children(|children| children.pending_stop(id))
+                && let Some(starting) = state.instances.get(&id)
+            {
+                starting.control.order_stop(moves);
+            }
+        }
+    }
+
+    fn handle_start_failed(
+        &self,
+        myself: &Myself,
+        state: &mut DistributedSupervisorState,
+        instance: InstanceId,
+        why: ChildStartError,
+    ) {
+        let outcome = state.instances.get(&instance).map(Instance::take_outcome).unwrap_or_default();
+        let why = outcome.start_error.unwrap_or(why);
+        let reason = match &why {
+            ChildStartError::Ignored => Reason::Ignored,
+            why => Reason::StartFailed(why.to_string()),
+        };
+        if let Some(running) = self.remove_instance(state, instance, reason) {
+            running.child.kill();
+        }
+        let effects = self.with_children(|children| match outcome.is_restarted {
+            true => children.handle_restarted(instance, outcome.handed),
+            false => children.handle_not_started(instance, why),
+        });
+        self.perform(myself, state, effects);
+    }
+
+    /// Drops the handlers and starts of all children that their directories replace.
+    fn replace_all(&self, state: &DistributedSupervisorState) {
+        for (id, running) in &state.instances {
+            if !self.with_children(|children| children.is_orphan(*id)) {
+                running.control.watched.replace();
+            }
+        }
+    }
+
     fn handle_ended(
         &self,
         myself: &Myself,
@@ -319,9 +366,14 @@ impl DistributedSupervisor {
                 Exit::Normal => Reason::Normal,
                 Exit::Failed(why) => Reason::Crashed(why.clone()),
             };
-            let handed =
-                self.remove_instance(state, instance, why).and_then(|running| running.handover_data.take());
-            let effects = self.with_children(|children| children.handle_ended(instance, exit, handed));
+            let running = self.remove_instance(state, instance, why);
+            let Outcome { handed, is_restarted, .. } =
+                running.map(|it| it.take_outcome()).unwrap_or_default();
+            let effects = self.with_children(|children| match is_restarted {
+                true => children.handle_restarted(instance, handed),
+                // Even empty data is reported. An older primary would otherwise keep that of an earlier move.
+                false => children.handle_ended(instance, exit, Some(handed)),
+            });
             return self.perform(myself, state, effects);
         }
         let agent = state.agents.iter().find(|(_, agent)| agent.actor.get_id() == actor);
@@ -355,6 +407,9 @@ impl DistributedSupervisor {
         }
         let effects = self.with_children(|children| children.handle_membership(snapshot.version, serves));
         let is_stopping = self.with_children(|children| children.is_stopping_all());
+        if is_stopping {
+            self.replace_all(state);
+        }
         self.perform(myself, state, effects);
         // If children have to end first, the snapshot counts as applied once they have ended.
         if !is_stopping {
@@ -379,6 +434,7 @@ impl DistributedSupervisor {
             self.with_children(|children| children.handle_cluster_left())
         };
         let effects = self.renumber(state, effects);
+        self.replace_all(state);
         for (id, running) in &state.instances {
             if !self.with_children(|children| children.is_orphan(*id)) {
                 self.shared.actors.remove(running.actor, Reason::Dropped);
@@ -409,7 +465,10 @@ impl DistributedSupervisor {
         why: &Reason,
     ) {
         for effect in &effects {
-            if let Effect::Stop { actor, .. } = effect {
+            if let Effect::Stop { instance, actor, .. } = effect {
+                if let Some(running) = state.instances.get(instance) {
+                    running.control.watched.replace();
+                }
                 // Watchers learn the reason before the child ends.
                 self.shared.actors.remove(*actor, why.clone());
             }
@@ -473,32 +532,15 @@ impl DistributedSupervisor {
 /// order might not be started again, but one whose node has gone is.
 fn stop_unreported(state: &mut DistributedSupervisorState, done: oneshot::Sender<()>) {
     let children: Vec<_> = state.instances.values().map(|running| running.child.clone()).collect();
-    for child in &children {
-        state.by_actor.remove(&child.get_id());
-        // A child that just ended drops the message.
-        drop(child.cast(ChildMsg::Stop { moves: false }));
+    // A child that is stopping already still reports the data that it hands over.
+    for running in state.instances.values().filter(|running| !running.control.is_stopping()) {
+        state.by_actor.remove(&running.child.get_id());
+        running.stop(false);
     }
     task::spawn(async move {
-        futures_util::future::join_all(children.iter().map(|child| child.wait(Some(2 * STOP_WITHIN)))).await;
+        futures_util::future::join_all(children.iter().map(|child| child.wait(None))).await;
         drop(done);
     });
-}
-
-/// Approximate length of an encoded report.
-fn len_of(report: &NodeReport) -> usize {
-    let name = |name: &Name| 64 + name.as_bytes().len();
-    match report {
-        NodeReport::Started { name: of, .. } | NodeReport::HolderGone { name: of, .. } => name(of),
-        NodeReport::NotStarted { name: of, why, .. } => name(of) + why.to_string().len(),
-        NodeReport::Ended { name: of, exit, handed, .. } => {
-            let why = match exit {
-                Some(Exit::Failed(why)) => why.len(),
-                Some(Exit::Normal) | None => 0,
-            };
-            name(of) + why + handed.as_ref().map_or(0, Bytes::len)
-        }
-        NodeReport::Audited => 16,
-    }
 }
 
 /// Waits until a child has started, and reports to its supervisor if that failed.
@@ -506,15 +548,13 @@ async fn report_not_started<T>(
     supervisor: Myself,
     instance: InstanceId,
     started: JoinHandle<Result<T, SpawnErr>>,
-    why: Arc<Mutex<Option<ChildStartError>>>,
 ) {
     let text = match started.await {
         Ok(Ok(_)) => return,
         Ok(Err(error)) => error.to_string(),
         Err(error) => error.to_string(),
     };
-    let why = why.lock().take();
-    let why = why.unwrap_or(ChildStartError::Failed(text));
+    let why = ChildStartError::Failed(text);
     // The supervisor may have ended by now.
     drop(supervisor.cast(DistributedSupervisorMsg::StartFailed(instance, why)));
 }
@@ -570,31 +610,9 @@ impl Actor for DistributedSupervisor {
                 self.end_lost_children(&myself, state, effect.into_iter().collect(), &why);
             }
             DistributedSupervisorMsg::CheckConflicts => self.end_outdated_children(&myself, state),
-            DistributedSupervisorMsg::Commands(frame) => {
-                let actors = &self.shared.actors;
-                let effects = self.with_children(|children| {
-                    children.handle_commands(frame, |name, actor| actors.holds(name, actor))
-                });
-                self.perform(&myself, state, effects);
-            }
+            DistributedSupervisorMsg::Commands(batch) => self.handle_commands(&myself, state, batch),
             DistributedSupervisorMsg::StartFailed(instance, why) => {
-                let reason = match &why {
-                    ChildStartError::Ignored => Reason::Ignored,
-                    why => Reason::StartFailed(why.to_string()),
-                };
-                if let Some(running) = self.remove_instance(state, instance, reason) {
-                    running.child.kill();
-                }
-                let effects = self.with_children(|children| children.handle_not_started(instance, why));
-                self.perform(&myself, state, effects);
-            }
-            DistributedSupervisorMsg::StopOverdue(instance, actor) => {
-                let running = state.instances.get(&instance).filter(|it| it.child.get_id() == actor);
-                if let Some(running) = running {
-                    let InstanceId { directory, number } = instance;
-                    tracing::warn!(%directory, %number, "child did not stop in time, killed");
-                    running.child.kill();
-                }
+                self.handle_start_failed(&myself, state, instance, why)
             }
             DistributedSupervisorMsg::Tick => {
                 let effects = self.with_children(|children| children.handle_tick());
@@ -604,7 +622,7 @@ impl Actor for DistributedSupervisor {
                 }
             }
             DistributedSupervisorMsg::RestartAgents => self.update_agents(&myself, state),
-            DistributedSupervisorMsg::SendReports => self.send_reports(std::mem::take(&mut state.reports)),
+            DistributedSupervisorMsg::SendReports => self.send_reports(state),
         }
         Ok(())
     }

@@ -26,6 +26,7 @@ use tumen_core::names::request::{self, EntryState, Request};
 use tumen_core::names::{ActorAddress, Claim, FencingToken, Name, Owner, Reason, Spec, directory_of};
 use tumen_core::partitions::request::CallError;
 
+use super::children::keep_running_request;
 use super::conflicts::NameLost;
 use super::directory_client::DirectoryClient;
 use super::distributed_supervisor::DistributedSupervisor;
@@ -64,8 +65,15 @@ struct ReclaimItem {
 
 #[derive(Debug)]
 enum ReclaimKind {
-    Name { actor: u64 },
-    Child { spec: Arc<Spec>, ran_on: Option<NodeBoot> },
+    Name {
+        actor: u64,
+    },
+    Child {
+        spec: Arc<Spec>,
+        ran_on: Option<NodeBoot>,
+        /// False if the caller of its first start still waits for the result.
+        has_run: bool,
+    },
     Meta,
 }
 
@@ -172,7 +180,8 @@ impl Reclaimer {
                 // A temporary child that runs here may continue if the node only changes sides.
                 let runs_on = self.each_side_serves && ran_on.as_ref() == Some(&self.me);
                 let will_restart = restarts_without_node(child) || runs_on;
-                will_restart.then(|| ReclaimKind::Child { spec: Arc::clone(&child.spec), ran_on })
+                let has_run = child.restarts > 0 || child.status.holder().is_some();
+                will_restart.then(|| ReclaimKind::Child { spec: Arc::clone(&child.spec), ran_on, has_run })
             }
         }?;
         Some(ReclaimItem { name: name.clone(), number: claim.number, value: claim.value.clone(), kind })
@@ -243,10 +252,17 @@ impl Reclaimer {
             ReclaimKind::Name { actor } if !self.actors.holds(&one.name, *actor) => return None,
             ReclaimKind::Name { actor } if self.each_side_serves => transfer_request(*actor, None),
             ReclaimKind::Name { actor } => Request::Claim { name, holder: holder(*actor), value },
-            ReclaimKind::Child { spec, .. } => match self.supervisor.orphaned_actor(&one.name) {
+            ReclaimKind::Child { spec, has_run, .. } => match self.supervisor.orphaned_actor(&one.name) {
                 Some(actor) => transfer_request(actor, Some(Arc::clone(spec))),
                 // It ended meanwhile and must not run again.
                 None if spec.restart == tumen_core::supervision::Restart::Temporary => return None,
+                None if *has_run => keep_running_request(
+                    &self.peers.snapshots,
+                    self.me.clone(),
+                    name,
+                    Arc::clone(spec),
+                    value,
+                ),
                 None => Request::Start { name, spec: Arc::clone(spec), value },
             },
             ReclaimKind::Meta => Request::TransferMeta { key: name, value },

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dashmap::DashMap;
-use ractor::{ActorId, ActorRef};
+use ractor::ActorRef;
 use serde::{Deserialize, Serialize};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, NodeBoot, PartitionId};
@@ -71,8 +71,6 @@ pub enum DistributedSupervisorMsg {
     Commands(CommandBatch),
     /// A child did not start. ractor sends a supervisor no event for a child that ends before it has started.
     StartFailed(InstanceId, ChildStartError),
-    /// The time for a child to end has passed.
-    StopOverdue(InstanceId, ActorId),
     /// The interval timer has expired.
     Tick,
     /// The pause after an agent's failure has ended.
@@ -100,6 +98,8 @@ pub enum DirectoryAgentMsg {
     CommitFailed(Vec<Change>),
     /// The state machine's timer has expired.
     Wake,
+    /// An operator wants a child to start now that pauses or was given up.
+    Restart(Name),
 }
 
 impl ractor::Message for DirectoryAgentMsg {}

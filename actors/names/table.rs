@@ -26,7 +26,7 @@ use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
 use tumen_core::names::directory::{Change, DirectoryEvent};
 use tumen_core::names::{
     ActorAddress, Claim, DIRECTORIES, DIRECTORY_REPLICAS, Directory, FencingToken, Meta, Name, Reason,
-    directory_of, directory_of_bytes,
+    directory_of, directory_of_bytes, given_up,
 };
 use tumen_core::partitions::identity::LogPosition;
 
@@ -217,12 +217,14 @@ impl NameTable {
     }
 
     /// The first `limit` keys with this prefix, in order, with their metadata.
+    /// The records of given-up children are left out.
     pub fn select_meta(&self, prefix: &[u8], limit: usize) -> Vec<(Name, Meta)> {
         let mut found = BTreeMap::new();
         for shard in &self.shared.shards {
             let shard = shard.inner.read();
             let following = shard.meta.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
             let matching = following.take_while(|(key, _)| key.as_bytes().starts_with(prefix));
+            let matching = matching.filter(|(key, _)| !given_up::is_key(key));
             found.extend(matching.take(limit).map(|(key, meta)| (key.clone(), meta.clone())));
         }
         found.into_iter().take(limit).collect()
@@ -430,6 +432,7 @@ impl NameTable {
             // The messages that wait for the name now wait for its next holder.
             hash_map::Entry::Occupied(mut occupied) => {
                 let former = std::mem::replace(occupied.get_mut(), entry);
+                occupied.get_mut().keep_last_node(&former);
                 if let Some(queue) = former.into_queue() {
                     queue.wake();
                     occupied.get_mut().set_queue(queue);

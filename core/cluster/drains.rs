@@ -103,6 +103,12 @@ pub struct Progress {
     pub staying: u32,
     /// Number of primaries and replicas that it had to hand over when the drain was ordered. `None` if it is unknown.
     pub had: Option<u32>,
+    /// Number of its children and singletons that do not run on another node yet.
+    pub children: u32,
+    /// Number of its children and singletons that no other node can run.
+    pub children_staying: u32,
+    /// The first children for which the drain waits, each with the reason.
+    pub waits_for: Vec<String>,
     /// The partitions whose replica has to move.
     moving: BTreeSet<PartitionId>,
     /// True if another node could take anything.
@@ -147,6 +153,9 @@ impl Progress {
             replicas: 0,
             staying: 0,
             had: None,
+            children: 0,
+            children_staying: 0,
+            waits_for: Vec::new(),
             moving: BTreeSet::new(),
             has_receiver: false,
         }
@@ -195,9 +204,10 @@ impl Progress {
         self.primaries + self.replicas
     }
 
-    /// Returns whether no further replica will move.
+    /// Returns whether no further replica or child will move.
     pub const fn is_done(&self) -> bool {
         match self.stage {
+            _ if self.children > 0 => false,
             Stage::Draining => false,
             // If no other node can take anything, the node stays with all that it has.
             Stage::Leaving => !self.has_receiver,

@@ -55,7 +55,8 @@ pub struct Spec {
     /// Restart policy after the child ended.
     pub restart: Restart,
     /// Maximum number of restarts within `window`, counted over all nodes. The directory releases the name at the next
-    /// failure. Default 5.
+    /// failure. Exactly 5 in 30 s is stored if the user set nothing, and means no limit. If the user set these values, the
+    /// window is one nanosecond longer.
     pub restarts_max: u32,
     /// Time window for `restarts_max`. Default 30 s.
     pub window: Duration,
@@ -115,7 +116,8 @@ pub struct Child {
     pub status: ChildStatus,
     /// Number of starts after the first one.
     pub restarts: u32,
-    /// State that the previous instance handed over, for example at a planned move.
+    /// State that the previous instance handed over at a planned move. It is cleared when an instance ends that
+    /// started with it.
     pub handed: Bytes,
 }
 

@@ -15,22 +15,32 @@
 //! worker. A new primary might otherwise assign a number that a node has already received. The rest of this state may
 //! be lost with the primary.
 
+mod given_up_children;
+mod history;
 mod node_selection;
 mod reports;
+mod restarts;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
+use bytes::Bytes;
+
+use self::given_up_children::GivenUpChildren;
+use self::history::History;
+pub use self::node_selection::possible_hosts;
+pub use self::restarts::ChildTrouble;
 use crate::ids::{Epoch, Kind, NodeBoot, PartitionId, Version};
-use crate::names::claim::{ChildStatus, FencingToken, Owner};
-use crate::names::directory::{Change, Directory};
+use crate::names::claim::{Child, ChildStatus, FencingToken, Owner, Reason};
+use crate::names::directory::{Change, Directory, restarts_without_node};
 use crate::names::name::Name;
 use crate::names::placement::PlacementStrategy;
 use crate::names::placement_registry::{PlacementError, PlacementRegistry};
 use crate::names::running_children::{BatchPosition, ChildCommand, CommandBatch};
+use crate::supervision::Supervision;
 use crate::time::Moment;
 
 /// Time limits and sizes.
@@ -41,14 +51,6 @@ pub struct Config {
     /// Pause after a change could not be logged. Default 20 ms. The log may reject changes immediately and repeatedly
     /// while the primary waits for its lease.
     pub commit_retry_after: Duration,
-    /// Time limit for a start. After it the start is cancelled and another node is selected. Default 30 s. It is longer
-    /// than a factory's time limit on its node, and also covers nodes that never report a failure.
-    pub start_within: Duration,
-    /// Delay before the first restart of a failed child. Default 10 ms. The delay doubles with each further failure, up
-    /// to `backoff_longest`.
-    pub backoff_first: Duration,
-    /// Longest delay before a restart. Default 5 s.
-    pub backoff_longest: Duration,
     /// Number of restarts on the same node before another node is selected. Default 2.
     pub local_restarts: u32,
     /// Maximum number of commands in one batch, and of names in one audit of a node. Default 1,024.
@@ -66,9 +68,6 @@ impl Default for Config {
         Self {
             retry_every: Duration::from_millis(200),
             commit_retry_after: Duration::from_millis(20),
-            start_within: Duration::from_secs(30),
-            backoff_first: Duration::from_millis(10),
-            backoff_longest: Duration::from_secs(5),
             local_restarts: 2,
             batch_commands_max: 1024,
             choose_within: Duration::from_secs(1),
@@ -129,18 +128,6 @@ struct Task {
     is_unplaced: bool,
 }
 
-/// Failure history of a child.
-#[derive(Clone, Debug, Default)]
-struct FailureHistory {
-    times: VecDeque<Moment>,
-    node: Option<NodeBoot>,
-    consecutive: u32,
-    /// Node that the child moved away from. The next instance avoids it if another node is available.
-    moved_from: Option<NodeBoot>,
-    /// Nodes that reported that they cannot run the child.
-    unfit_nodes: BTreeSet<NodeBoot>,
-}
-
 /// Progress of the audit of a node.
 #[derive(Clone, Debug)]
 struct Audit {
@@ -167,7 +154,11 @@ pub struct StartCommands {
     due: BTreeSet<(Moment, Name)>,
     /// Numbers of the claims with a change on its way to the log. No further change is logged for them meanwhile.
     pending_changes: BTreeMap<Name, FencingToken>,
-    failures: BTreeMap<Name, FailureHistory>,
+    histories: BTreeMap<Name, History>,
+    /// Pauses of the kinds, as their nodes have reported them.
+    policies: BTreeMap<Kind, Supervision>,
+    given_up: GivenUpChildren,
+    changed_troubles: BTreeSet<Name>,
     audits: BTreeMap<NodeBoot, Audit>,
     /// Nodes whose removal is on its way to the log.
     removing: BTreeSet<NodeBoot>,
@@ -187,6 +178,7 @@ impl StartCommands {
         placements: PlacementRegistry,
         directory: &Directory,
     ) -> Self {
+        let given_up = GivenUpChildren::of(directory);
         let mut commands = Self {
             directory: id,
             epoch,
@@ -198,7 +190,10 @@ impl StartCommands {
             tasks: BTreeMap::new(),
             due: BTreeSet::new(),
             pending_changes: BTreeMap::new(),
-            failures: BTreeMap::new(),
+            histories: BTreeMap::new(),
+            policies: BTreeMap::new(),
+            changed_troubles: given_up.names().cloned().collect(),
+            given_up,
             audits: BTreeMap::new(),
             removing: BTreeSet::new(),
             paused_until: Moment::ZERO,
@@ -232,8 +227,8 @@ impl StartCommands {
         self.snapshot_version = version;
         self.members = members;
         // Children that wait for a node may find one now, and nodes that were unfit may have changed.
-        for failures in self.failures.values_mut() {
-            failures.unfit_nodes.clear();
+        for history in self.histories.values_mut() {
+            history.unfit_nodes.clear();
         }
         let waiting: Vec<Name> = directory.waiting().filter(|name| self.is_unplaced(name)).cloned().collect();
         waiting.iter().for_each(|name| self.update_task(now, directory, name));
@@ -250,6 +245,7 @@ impl StartCommands {
     /// Like [`Self::handle_applied`], but the actions wait for the next [`Self::handle_tick`]. One tick after many
     /// changes sends each node one batch for all of them.
     pub fn record_applied(&mut self, now: Moment, directory: &Directory, change: &Change) {
+        self.changed_troubles.extend(self.given_up.handle_applied(directory, change));
         match change {
             Change::NodeRemoved { node } => {
                 self.removing.remove(node);
@@ -267,21 +263,21 @@ impl StartCommands {
             Change::Transferred { transferred: brought, .. } => {
                 self.schedule_audit(now, &brought.holder.node);
                 self.pending_changes.remove(&brought.name);
-                self.failures.remove(&brought.name);
+                self.forget(&brought.name);
                 self.drop_task(&brought.name);
             }
             Change::Released { name, .. } => {
                 self.drop_task(name);
                 self.pending_changes.remove(name);
-                self.failures.remove(name);
+                self.forget(name);
             }
             Change::Assigned { name, node, .. } => {
                 self.schedule_audit(now, node);
                 self.update_task(now, directory, name);
             }
             Change::Started { name, .. } => {
-                if let Some(failures) = self.failures.get_mut(name) {
-                    failures.moved_from = None;
+                if let Some(history) = self.histories.get_mut(name) {
+                    history.handle_started(now, directory.get(name).and_then(|claim| claim.node()));
                 }
                 self.update_task(now, directory, name);
             }
@@ -302,11 +298,9 @@ impl StartCommands {
             Change::NodeRemoved { node } => {
                 self.removing.remove(node);
             }
-            // This state machine never logs these changes.
-            Change::MetaPut { .. }
-            | Change::MetaRemoved { .. }
-            | Change::Clock { .. }
-            | Change::Transferred { .. } => {}
+            Change::MetaRemoved { key, .. } => self.given_up.handle_removal_failed(key),
+            // A record is repeated with its child's release. This state machine never logs the other two.
+            Change::MetaPut { .. } | Change::Clock { .. } | Change::Transferred { .. } => {}
             Change::Claimed { name, .. }
             | Change::Updated { name, .. }
             | Change::Released { name, .. }
@@ -332,6 +326,7 @@ impl StartCommands {
                 effects.extend(self.redistribute(directory));
             }
             effects.extend(self.evacuate(directory));
+            effects.extend(self.given_up.take_removals(directory).into_iter().map(Effect::Commit));
         }
         let due = self.due.iter().take_while(|(due, _)| *due <= now).map(|(_, name)| name.clone());
         let due: Vec<Name> = due.collect();
@@ -362,8 +357,29 @@ impl StartCommands {
         let departed =
             directory.nodes().filter(|node| !self.is_member(node) && !self.removing.contains(*node));
         let departed: Vec<NodeBoot> = departed.cloned().collect();
-        self.removing.extend(departed.iter().cloned());
-        departed.into_iter().map(|node| Effect::Commit(Change::NodeRemoved { node })).collect()
+        let mut effects = Vec::new();
+        for node in departed {
+            // `NodeRemoved` keeps handed state, and replicas of all versions must apply it alike. So the children that have
+            // used theirs end first, each with a change that clears it.
+            let mut has_used_state = false;
+            for name in directory.on_node(&node) {
+                let Some(claim) = directory.get(name).filter(|it| it.child().is_some_and(has_stale_state))
+                else {
+                    continue;
+                };
+                has_used_state = true;
+                let number = claim.number;
+                let handed = Some(Bytes::new());
+                let change =
+                    Change::Unassigned { name: name.clone(), number, reason: Reason::NodeDown, handed };
+                effects.extend(self.commit_change(name.clone(), number, change));
+            }
+            if !has_used_state {
+                self.removing.insert(node.clone());
+                effects.push(Effect::Commit(Change::NodeRemoved { node }));
+            }
+        }
+        effects
     }
 
     /// Moves children away from nodes that are leaving, if another node is available.
@@ -433,13 +449,12 @@ impl StartCommands {
                     next.has_pending_change = true;
                     effects.push(Effect::Commit(change));
                 }
-                Err(due) => (next.is_unplaced, next.due) = (true, due),
+                Err(due) => {
+                    next.is_unplaced = true;
+                    next.due = due;
+                    self.changed_troubles.insert(name.clone());
+                }
             },
-            ChildStatus::Starting { .. } if serves && now.since(task.since) > self.config.start_within => {
-                next.has_pending_change = true;
-                let moves = true;
-                effects.push(Effect::Commit(Change::Stopping { name: name.clone(), number, moves }));
-            }
             ChildStatus::Starting { node } if serves => {
                 let spec = child.spec.clone();
                 let handed = child.handed.clone();
@@ -457,6 +472,13 @@ impl StartCommands {
         self.put_task(name, next);
     }
 
+    /// Drops the history of a claim that has ended.
+    fn forget(&mut self, name: &Name) {
+        if self.histories.remove(name).is_some() || self.given_up.get(name).is_some() {
+            self.changed_troubles.insert(name.clone());
+        }
+    }
+
     fn put_task(&mut self, name: &Name, task: Task) {
         self.drop_task(name);
         if !task.has_pending_change {
@@ -468,6 +490,9 @@ impl StartCommands {
     fn drop_task(&mut self, name: &Name) {
         if let Some(task) = self.tasks.remove(name) {
             self.due.remove(&(task.due, name.clone()));
+            if task.is_unplaced {
+                self.changed_troubles.insert(name.clone());
+            }
         }
     }
 
@@ -560,21 +585,26 @@ impl StartCommands {
     /// Updates the pending work for a child after its stage changed.
     fn update_task(&mut self, now: Moment, directory: &Directory, name: &Name) {
         self.pending_changes.remove(name);
+        if self.histories.contains_key(name) {
+            self.changed_troubles.insert(name.clone());
+        }
         let Some(child) = directory.get(name).and_then(|claim| claim.child()) else {
             return self.drop_task(name);
         };
         let due = match &child.status {
             ChildStatus::Waiting => {
-                now + self.failures.get(name).map_or(Duration::ZERO, |it| self.backoff(it))
+                self.histories.get(name).and_then(|it| it.paused_until).map_or(now, |until| until.max(now))
             }
             ChildStatus::Starting { .. } | ChildStatus::Stopping { .. } => now,
             ChildStatus::Running { .. } => return self.drop_task(name),
         };
         self.put_task(name, Task { since: now, due, has_pending_change: false, is_unplaced: false });
     }
+}
 
-    fn backoff(&self, failures: &FailureHistory) -> Duration {
-        let Some(doublings) = failures.consecutive.checked_sub(1) else { return Duration::ZERO };
-        self.config.backoff_first.saturating_mul(1 << doublings.min(20)).min(self.config.backoff_longest)
-    }
+/// True if a child whose node was removed would start again with the state of an earlier move.
+fn has_stale_state(child: &Child) -> bool {
+    !child.handed.is_empty()
+        && !matches!(child.status, ChildStatus::Starting { .. })
+        && restarts_without_node(child)
 }

@@ -111,8 +111,7 @@ pub enum Change {
         number: FencingToken,
         /// Reason of the end.
         reason: Reason,
-        /// State for the next instance. `None` after a failure: the next instance then receives the same state as this
-        /// one did.
+        /// State for the next instance. `None` if this one never ran: the next instance then receives the same state.
         handed: Option<Bytes>,
     },
     /// A boot of a node is no longer a member. Its names become free, and its children wait for another node. Temporary

@@ -86,7 +86,8 @@ impl<'de> Deserialize<'de> for PlacementStrategy {
 pub struct Candidate<'a> {
     /// The node and its boot.
     pub node: &'a NodeBoot,
-    /// Weight relative to the other nodes. A node of weight zero receives no children and is not a candidate.
+    /// Weight relative to the other nodes. A node of weight zero is a candidate only for kinds that no other member
+    /// has, and then has the weight 1 here.
     pub weight: u32,
     /// Number of its children in this directory.
     pub children: usize,
@@ -99,8 +100,8 @@ pub struct PlacementRequest<'a> {
     pub name: &'a Name,
     /// Number of the start, usable as a seed for a random selection.
     pub number: u64,
-    /// Available nodes that have a factory for the child's kind, sorted by name. The node where the child last failed
-    /// or moved away from is excluded as long as there are others.
+    /// Available nodes that have a factory for the child's kind, sorted by name. Nodes where the child has failed
+    /// or moved away from are excluded as long as there are others.
     pub candidates: &'a [Candidate<'a>],
     /// Number of members that are available.
     pub there: usize,

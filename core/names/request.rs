@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::ids::NodeBoot;
 use crate::names::claim::{ActorAddress, FencingToken, Reason, Spec};
 use crate::names::directory::Refused;
 use crate::names::name::Name;
@@ -96,6 +97,18 @@ pub enum Request {
         /// The key.
         key: Name,
     },
+    /// As `Start`, for a child that nobody waits for: a failed first start is repeated like any later one. Needs
+    /// `Feature::Supervision`.
+    KeepRunning {
+        /// The name.
+        name: Name,
+        /// Specification of the child.
+        spec: Arc<Spec>,
+        /// Value that is published for the child.
+        value: Bytes,
+        /// The requesting node.
+        from: NodeBoot,
+    },
 }
 
 impl Request {
@@ -106,6 +119,7 @@ impl Request {
             | Self::Release { name, .. }
             | Self::Update { name, .. }
             | Self::Start { name, .. }
+            | Self::KeepRunning { name, .. }
             | Self::Terminate { name }
             | Self::Move { name }
             | Self::TransferClaim(TransferredClaim { name, .. })

@@ -19,11 +19,12 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Epoch, PartitionId, Version};
+use crate::ids::{Epoch, Kind, PartitionId, Version};
 use crate::names::claim::{FencingToken, Spec};
 use crate::names::name::Name;
 use crate::supervision::{Exit, Restart};
@@ -142,7 +143,42 @@ pub enum NodeReport {
     },
     /// The audit is complete.
     Audited,
+    /// An operator has ended the child. It starts again at once, whatever its restart policy and limit.
+    Restarted {
+        /// The name.
+        name: Name,
+        /// Number of the start.
+        number: FencingToken,
+        /// State that the instance received and has not used.
+        handed: Bytes,
+    },
+    /// The pauses that a kind has set. They precede the reports of failures, because a primary may lack the kind.
+    Pauses {
+        /// The kind.
+        kind: Kind,
+        /// Pause after the first failure.
+        first: Duration,
+        /// Longest pause.
+        longest: Duration,
+    },
 }
+
+impl NodeReport {
+    /// Returns the report for a primary without `Feature::Supervision`, if it needs one.
+    pub fn for_older_primary(self) -> Option<Self> {
+        match self {
+            Self::Restarted { name, number, handed } => {
+                let exit = Some(Exit::Failed(RESTARTED.to_owned()));
+                Some(Self::Ended { name, number, exit, handed: Some(handed) })
+            }
+            Self::Pauses { .. } => None,
+            other => Some(other),
+        }
+    }
+}
+
+/// Reason of the end of an instance that an operator has restarted.
+pub(super) const RESTARTED: &str = "an operator restarted it";
 
 /// Reason why an instance did not start.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
@@ -412,6 +448,23 @@ impl RunningChildren {
         let report =
             NodeReport::Ended { name: instance.name.clone(), number: id.number, exit: Some(exit), handed };
         self.end(id, report)
+    }
+
+    /// An instance ended because an operator restarts it. `handed` is the state that it has not used.
+    pub fn handle_restarted(&mut self, id: InstanceId, handed: Bytes) -> Vec<Effect> {
+        let Some(instance) = self.instances.get(&id) else {
+            return self.handle_ended(id, Exit::Normal, None);
+        };
+        let report = NodeReport::Restarted { name: instance.name.clone(), number: id.number, handed };
+        self.end(id, report)
+    }
+
+    /// Returns whether a directory wants an instance to end that is still starting, and if so, whether it moves.
+    pub fn pending_stop(&self, id: InstanceId) -> Option<bool> {
+        match self.instances.get(&id)?.state {
+            State::Starting { stop } => stop,
+            State::Running { .. } | State::Stopping | State::Ended(_) => None,
+        }
     }
 
     fn end(&mut self, id: InstanceId, report: NodeReport) -> Vec<Effect> {

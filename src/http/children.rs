@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tumen_actors::names::NameFailure;
 use tumen_core::Kind;
+use tumen_core::names::restart_limit::RestartLimit;
 use tumen_core::names::{ChildStatus, Name, Spec};
 use tumen_core::supervision::Restart;
 
@@ -126,12 +127,16 @@ fn spec(app: &AppState, request: shapes::StartChild, args: &str) -> Result<(Spec
         .map_err(|why| ErrorResponse::bad_request(format!("the kind {kind:?} is invalid: {why}")))?;
     let value = value.unwrap_or_default();
     let args = read_args(app, &kind, args)?;
-    let spec = ChildSpec::new()
+    let mut spec = ChildSpec::new()
         .restart(restart.unwrap_or_default())
-        .restarts_max(restarts_max.unwrap_or(ChildSpec::RESTARTS_MAX))
-        .window(window_ms.map_or(ChildSpec::WINDOW, Duration::from_millis))
         .placing(placing.unwrap_or_default())
         .value(value.clone());
+    if let Some(restarts_max) = restarts_max {
+        spec = spec.restarts_max(restarts_max);
+    }
+    if let Some(window_ms) = window_ms {
+        spec = spec.window(Duration::from_millis(window_ms));
+    }
     Ok((spec.of(kind, args)?.0, value))
 }
 
@@ -205,7 +210,7 @@ fn child_shape(child: &ChildInfo) -> shapes::Child {
         fence: fence.0,
         restarts: *restarts,
         restart: spec.restart,
-        restarts_max: spec.restarts_max,
+        restarts_max: RestartLimit::of(spec).map_or(u32::MAX, |limit| limit.restarts_max),
         window_ms: u64::try_from(spec.window.as_millis()).unwrap_or(u64::MAX),
         placing: spec.placing.clone(),
         value: text_of(value),

@@ -122,6 +122,9 @@ async fn progress_of(node: &Node, name: &NodeName) -> Result<shapes::DrainProgre
         moved: progress.had.map(|had| had.saturating_sub(progress.left())),
         bytes_done,
         bytes_total,
+        children: progress.children,
+        children_staying: progress.children_staying,
+        waits_for: progress.waits_for,
     })
 }
 
@@ -154,7 +157,8 @@ pub(super) async fn departed_shape(
     {
         let view = node.runtime().configuration().view();
         for name in drained.into_iter().map(Member::name) {
-            if let Some(progress) = Progress::of(&snapshot, view.configuration(), name) {
+            if let Some(mut progress) = Progress::of(&snapshot, view.configuration(), name) {
+                node.add_children(&mut progress, &snapshot, name);
                 drains.insert(name.to_string(), progress.stage.name().to_owned());
             }
         }

@@ -5,6 +5,7 @@ use std::future::Future;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tumen_core::supervision::Supervision;
 
 use super::context::ChildContext;
 use crate::error::Result;
@@ -56,22 +57,24 @@ pub trait Child: Sized + Send + 'static {
     /// [`VALUE_LEN_MAX`](super::VALUE_LEN_MAX) bytes.
     type Args: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Starts an instance. The start has to finish within [`START_WITHIN`](super::START_WITHIN). Other children can start at
-    /// the same time.
+    /// Pauses between restarts, and time limits for the start, the handlers and the stop.
+    const SUPERVISION: Supervision = Supervision::new();
+
+    /// Starts an instance. By default it has to finish within [`START_WITHIN`](super::START_WITHIN). Other children can start
+    /// at the same time.
     ///
     /// # Errors
     /// [`Error::ignore`](crate::Error::ignore) means that the child is not to run, and its name becomes free again. Any
-    /// other error, and a panic, is a failed start. The first start of a child is not repeated. A failed restart is handled
-    /// like any failure of the child.
+    /// other error, and a panic, is a failed start. If a child's first start fails, each other node with the kind
+    /// tries once, and then the caller receives the error. A failed restart is handled like any failure of the child.
     fn start(args: Self::Args, cx: &mut ChildContext<Self>) -> impl Future<Output = Result<Self>> + Send;
 
     /// Called when the child moves to another node in good order, because a move was requested or because this node stops.
     /// The next instance receives the returned bytes from [`ChildContext::handed`]. A value of more than
-    /// [`VALUE_LEN_MAX`](super::VALUE_LEN_MAX) bytes is dropped. [`Child::on_stop`] is called afterwards. Both together have
-    /// to finish within [`STOP_WITHIN`](super::STOP_WITHIN).
+    /// [`VALUE_LEN_MAX`](super::VALUE_LEN_MAX) bytes is dropped. [`Child::on_stop`] is called afterwards. By default each
+    /// has to finish within [`STOP_WITHIN`](super::STOP_WITHIN).
     ///
-    /// The method is not called if the child failed or its node died. The next instance then receives the bytes that this
-    /// instance had received.
+    /// The method is not called if the child failed or its node died. The next instance then receives nothing.
     fn on_handover(&mut self, cx: &mut ChildContext<Self>) -> impl Future<Output = Option<Bytes>> + Send {
         let _ = cx;
         async { None }

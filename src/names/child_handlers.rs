@@ -16,6 +16,7 @@ use tumen_actors::names::child::{ChildFactory, ChildHost, ChildStartInfo, Factor
 use tumen_core::Kind;
 use tumen_core::encoding::{Encoding, decode_prefix};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Supervision;
 
 use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, run_handler};
@@ -57,6 +58,7 @@ pub(crate) struct ChildKind {
     pub(crate) kind: Kind,
     pub(crate) start: ChildFactory,
     pub(crate) read_args: ReadArgs,
+    pub(crate) supervision: Supervision,
 }
 
 impl fmt::Debug for ChildKind {
@@ -85,7 +87,12 @@ pub(crate) fn child_kind<C: Child>(
     let start = move |info: ChildStartInfo| -> BoxFuture<'static, Result<Box<dyn ChildHost>, FactoryError>> {
         Box::pin(start_child::<C>(Arc::clone(&table), node.clone(), info))
     };
-    Ok(ChildKind { kind, start: Arc::new(start), read_args: read_args::<C::Args> })
+    Ok(ChildKind {
+        kind,
+        start: Arc::new(start),
+        read_args: read_args::<C::Args>,
+        supervision: C::SUPERVISION,
+    })
 }
 
 async fn start_child<C: Child>(
@@ -140,11 +147,15 @@ impl<C: Child> ChildHost for TypedChild<C> {
         }
     }
 
-    fn stop(&mut self, moves: bool) -> BoxFuture<'_, Option<Bytes>> {
-        Box::pin(async move {
-            let handed = if moves { self.child.on_handover(&mut self.cx).await } else { None };
-            self.child.on_stop(&mut self.cx).await;
-            handed
-        })
+    fn wants_to_stop(&self) -> bool {
+        self.cx.is_stopped()
+    }
+
+    fn hand_over(&mut self) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(async move { self.child.on_handover(&mut self.cx).await })
+    }
+
+    fn stop(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move { self.child.on_stop(&mut self.cx).await })
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tumen_actors::names::child::{ChildStartInfo, STOP_WITHIN};
+use tumen_actors::names::child::ChildStartInfo;
 use tumen_core::NodeName;
 use tumen_core::encoding::Encoding;
 use tumen_core::names::{FencingToken, Name};
@@ -54,6 +54,18 @@ impl<C> ChildContext<C> {
 
     pub(super) const fn take_requested_end(&mut self) -> Option<Result<(), String>> {
         self.requested_end.take()
+    }
+
+    /// Returns whether the child is to stop: it moves, was terminated, or its node stops. A long handler should then return.
+    /// It is dropped after the stop time of [`Child::SUPERVISION`](super::Child::SUPERVISION), and no hook runs.
+    pub fn is_stopping(&self) -> bool {
+        self.info.stop_signal.is_stopping()
+    }
+
+    /// Completes once [`Self::is_stopping`] is true. The future does not borrow the context.
+    pub fn stopping(&self) -> BoxFuture<'static, ()> {
+        let signal = self.info.stop_signal.clone();
+        Box::pin(async move { signal.stopping().await })
     }
 
     /// Returns the name of the child.
@@ -104,8 +116,8 @@ impl<C> ChildContext<C> {
         self.timers.set(name, Schedule::Cron(Box::new(schedule)), message, run_handler::<C, M>)
     }
 
-    /// Returns the bytes that the last instance that moved in good order has handed over. `None` if there was no such
-    /// instance, or if it handed over nothing.
+    /// Returns the bytes that the instance before this one has handed over. `None` if there was none, if it did not move in
+    /// good order, or if it handed over nothing. Starts that failed in between don't count.
     pub fn handed(&self) -> Option<&Bytes> {
         Some(&self.info.handed).filter(|handed| !handed.is_empty())
     }
@@ -135,9 +147,6 @@ pub(super) fn run_handler<'a, C: Receive<M>, M: Message>(
         let result = child.receive(message, cx).await;
         if result.is_err() {
             cx.timers.roll_back(timers);
-        }
-        if cx.is_stopped() && tokio::time::timeout(STOP_WITHIN, child.on_stop(cx)).await.is_err() {
-            tracing::warn!(name = %cx.name(), within = ?STOP_WITHIN, "child did not stop in time");
         }
         let reply = result.map_err(|error| error.into_call_error())?;
         encode_reply::<M>(&reply, encoding)

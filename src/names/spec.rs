@@ -9,6 +9,7 @@ use tumen_core::ids::NameError;
 use tumen_core::names::Spec;
 use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
 use tumen_core::names::placement::PlacementStrategy;
+use tumen_core::names::restart_limit::RestartLimit;
 use tumen_core::supervision::Restart;
 
 use super::child::Child;
@@ -32,8 +33,8 @@ use crate::worker::encode;
 #[must_use = "it says how a child is to be run, and starts none"]
 pub struct ChildSpec {
     restart: Restart,
-    restarts_max: u32,
-    window: Duration,
+    restarts_max: Option<u32>,
+    window: Option<Duration>,
     placing: Result<PlacementStrategy, NameError>,
     value: Bytes,
 }
@@ -45,17 +46,17 @@ impl Default for ChildSpec {
 }
 
 impl ChildSpec {
-    /// Default maximum number of restarts within [`Self::WINDOW`].
-    pub const RESTARTS_MAX: u32 = 5;
-    /// Default window.
-    pub const WINDOW: Duration = Duration::from_secs(30);
+    /// Maximum number of restarts if only a window is set.
+    pub const RESTARTS_MAX: u32 = RestartLimit::UNSET.restarts_max;
+    /// Window if only a maximum number of restarts is set.
+    pub const WINDOW: Duration = RestartLimit::UNSET.window;
 
     /// Creates the default specification: the child is always restarted, on the node that its name determines.
     pub const fn new() -> Self {
         Self {
             restart: Restart::Permanent,
-            restarts_max: Self::RESTARTS_MAX,
-            window: Self::WINDOW,
+            restarts_max: None,
+            window: None,
             placing: Ok(PlacementStrategy::Uniform),
             value: Bytes::new(),
         }
@@ -68,15 +69,16 @@ impl ChildSpec {
     }
 
     /// Sets the maximum number of restarts within the window, on all nodes together. If the child needs one more, the
-    /// cluster stops restarting it, and its name becomes free. Default: 5. With 0 the first failure is final.
+    /// cluster gives it up: its name becomes free, and health reports it until it is started again or terminated. With 0 the
+    /// first failure is final. By default there is no limit.
     pub const fn restarts_max(mut self, restarts_max: u32) -> Self {
-        self.restarts_max = restarts_max;
+        self.restarts_max = Some(restarts_max);
         self
     }
 
-    /// Sets the window in which restarts are counted. Default: 30 s.
+    /// Sets the window in which restarts are counted. Default: 30 s. Without [`Self::restarts_max`] it allows 5 restarts.
     pub const fn window(mut self, window: Duration) -> Self {
-        self.window = window;
+        self.window = Some(window);
         self
     }
 
@@ -104,6 +106,7 @@ impl ChildSpec {
     /// Returns the runtime's specification with a kind and its arguments, and the public value.
     pub(crate) fn of(self, kind: Kind, args: Bytes) -> Result<(Spec, Bytes)> {
         let Self { restart, restarts_max, window, placing, value } = self;
+        let RestartLimit { restarts_max, window } = RestartLimit::stored(restarts_max, window);
         let placing =
             placing.map_err(|why| Error::rejected(format!("the child's placement is invalid: {why}")))?;
         for len in [args.len(), value.len()] {

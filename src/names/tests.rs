@@ -24,6 +24,7 @@ fn child_info(args: &impl Serialize, handed: &'static [u8]) -> ChildStartInfo {
         node: NodeBoot::new(NodeName::new("node-1").unwrap(), Boot(3)),
         args: encode(args, Encoding::Positional).unwrap(),
         handed: Bytes::from_static(handed),
+        stop_signal: tumen_actors::supervision::StopSignal::default(),
     }
 }
 
@@ -58,8 +59,7 @@ async fn an_echo_counts_and_hands_its_count_over_as_it_moves() {
     assert_eq!(call(&mut *echo, &say("hello")).await, Ok(answered));
     assert_eq!(call(&mut *echo, &say("")).await.map(|it| it.count), Ok(2));
     assert_eq!(echo.exit_request(), None);
-    assert_eq!(echo.stop(false).await, None);
-    let handed = echo.stop(true).await.unwrap();
+    let handed = echo.hand_over().await.unwrap();
     assert_eq!(&*handed, 2_u64.to_le_bytes());
     let next = child_info(&"args", &[2, 0, 0, 0, 0, 0, 0, 0]);
     let mut next = start_child::<Echo>(Echo::handlers, next).await.unwrap();
@@ -135,6 +135,8 @@ async fn a_child_says_itself_that_it_is_over() {
     assert_eq!(one.exit_request(), Some(Err("told to".into())));
     let mut one = fickle().await;
     assert_eq!(call(&mut *one, &Action::Stop).await, Ok(0));
+    assert!(one.wants_to_stop());
+    one.stop().await;
     assert_eq!(one.exit_request(), Some(Ok(())));
     assert_eq!(call(&mut *one, &Action::Refuse).await, Err(CallError::Rejected("not today".into())));
     assert_eq!(call(&mut *one, &Action::Stop).await, Ok(1), "its last words were called once before");

@@ -432,8 +432,8 @@ impl<C> Builder<C> {
     }
 
     /// Keeps a single child of the kind `K` running under this name, as long as this node runs. The node requests the start
-    /// once it is ready. It repeats the request with growing delays if the start failed or if the cluster gave the child up
-    /// after too many restarts. All nodes may register the same singleton. If the child is terminated, it stays so until a
+    /// once it is ready. The cluster restarts it with growing pauses, also if its first start fails, and never gives it
+    /// up. All nodes may register the same singleton. If the child is terminated, it stays so until a
     /// node that registers it is restarted.
     ///
     /// A singleton that runs with other arguments keeps them, and this node logs a warning. Terminate it after the deploy:

@@ -9,17 +9,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tumen_actors::names::DepartingChildren;
 use tumen_actors::node::ConfigFailure;
 use tumen_core::cluster::configuration::{Configuration, Refused};
 use tumen_core::cluster::coordinator::{AskError, Departure};
-use tumen_core::cluster::drains::{self, NodeOrder, NodeOrderError, Progress};
+use tumen_core::cluster::drains::{self, NodeOrder, NodeOrderError, Progress, Stage};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::Status;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::weights;
+use tumen_core::names::{ChildStatus, Claim, Name};
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::RouteError;
+use tumen_core::supervision::Role;
 use tumen_core::{NodeName, Version};
 
 use super::admin::Admin;
@@ -55,7 +58,8 @@ impl Admin<'_> {
     /// it hands over all replicas and then leaves the cluster.
     ///
     /// The method returns when the drain is complete. If moving the replicas takes longer than 10 s, it returns once the
-    /// node has no primaries. The replicas keep moving, and [`Admin::drain_progress`] returns the progress. The drain is
+    /// node has no primaries, and its children run elsewhere.
+    /// The replicas keep moving, and [`Admin::drain_progress`] returns the progress. The drain is
     /// committed and survives a change of the leader. It ends with [`Admin::undrain_node`] or when the node's process
     /// restarts.
     ///
@@ -71,11 +75,12 @@ impl Admin<'_> {
         loop {
             let progress = self.drain_progress(&node).await?;
             // A node with the status `Up` has not received the order yet.
-            let serves = progress.primaries > 0 || self.node.is_up(&node);
+            let serves = progress.primaries > 0 || progress.children > 0 || self.node.is_up(&node);
             if progress.is_done() || (!serves && begun.elapsed() >= REPLICAS_WITHIN) {
                 return Ok(self.current_epoch());
             }
             if begun.elapsed() >= DRAIN_WITHIN {
+                tracing::warn!(%node, primaries = progress.primaries, children = ?progress.waits_for, "drain not complete, it continues");
                 return Err(Error::NoAnswer);
             }
             tokio::time::sleep(POLL_EVERY).await;
@@ -117,7 +122,9 @@ impl Admin<'_> {
         self.node.await_snapshot(|known| known.version >= snapshot.version).await;
         let progress =
             Progress::of(&snapshot, self.node.runtime().configuration().view().configuration(), node);
-        progress.ok_or_else(|| AskError::NoSuchNode(node.clone()).into())
+        let mut progress = progress.ok_or_else(|| AskError::NoSuchNode(node.clone()))?;
+        self.node.add_children(&mut progress, &snapshot, node);
+        Ok(progress)
     }
 
     /// Cancels the drain of a node. The node receives its share of the partitions again. If rebalancing is manual, this
@@ -168,6 +175,40 @@ impl Admin<'_> {
 }
 
 impl Node {
+    /// Adds the children of a departing node to the progress of its replicas.
+    pub(crate) fn add_children(&self, progress: &mut Progress, snapshot: &Snapshot, node: &NodeName) {
+        if progress.stage == Stage::None {
+            return;
+        }
+        let children = DepartingChildren::of(self.names().table(), snapshot, node);
+        progress.children = u32::try_from(children.moving).unwrap_or(u32::MAX);
+        progress.children_staying = u32::try_from(children.staying).unwrap_or(u32::MAX);
+        progress.waits_for =
+            children.first.iter().map(|(name, claim)| self.describe_wait(name, claim)).collect();
+        if progress.stage == Stage::Drained && progress.children > 0 {
+            progress.stage = Stage::Draining;
+        }
+    }
+
+    fn describe_wait(&self, name: &Name, claim: &Claim) -> String {
+        let name = name.to_string();
+        let mut troubled = self.admin().troubled_actors().into_iter();
+        if let Some(actor) =
+            troubled.find(|it| it.name == name && matches!(it.role, Role::Child | Role::Singleton))
+        {
+            return format!("{name}: {}", actor.detail);
+        }
+        match claim.child().map(|child| &child.status) {
+            Some(ChildStatus::Running { .. }) => {
+                format!("{name}: its placement has selected no other node yet")
+            }
+            Some(ChildStatus::Stopping { .. }) => format!("{name}: its handler or its hooks still run"),
+            Some(ChildStatus::Waiting | ChildStatus::Starting { .. }) | None => {
+                format!("{name}: it has not started again yet")
+            }
+        }
+    }
+
     /// Returns the present snapshot with the replicas that count for quorums. Between two snapshots only voters know them.
     pub(crate) async fn counted_snapshot(&self) -> Result<Arc<Snapshot>> {
         let known = self.newest_snapshot()?;

@@ -209,7 +209,8 @@ impl Node {
         Ok(registration(name.clone(), found))
     }
 
-    /// Terminates a child and waits until it has ended. It is not restarted, and its name becomes free.
+    /// Terminates a child and waits until it has ended. It is not restarted, and its name becomes free. A child that was
+    /// given up is no longer reported in health.
     ///
     /// # Errors
     /// There is no child with this name, or the directory of the name does not answer.

@@ -1,9 +1,9 @@
 //! The singletons that are registered with a node's builder. The node requests them once it is ready, and again if the
-//! cluster gives one up.
+//! cluster loses one. Only a directory of an older version gives them up.
 //!
 //! ```text
-//!  ready ─▶ start ─ Ok ─▶ listen ─ given up ─▶ wait ─▶ start
-//!             └ failed ─▶ wait, twice as long each time ─┘     terminated or ignored ─▶ end
+//!  ready ─▶ start ─ Ok ───────────────────────────────▶ listen ─ lost ─▶ pause ─▶ start
+//!             └ failed ─▶ the directory keeps trying ───┘   └ terminated or ignored ─▶ end
 //! ```
 
 use std::sync::Arc;
@@ -12,9 +12,13 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
+use tumen_actors::clock::random_u64;
 use tumen_actors::names::NameFailure;
+use tumen_actors::names::child::actor_name;
 use tumen_core::names::directory::DirectoryEvent;
+use tumen_core::names::restart_limit::is_same_child;
 use tumen_core::names::{FencingToken, Name, Reason, Spec};
+use tumen_core::supervision::{Supervision, Trouble};
 
 use super::handle::Node;
 use crate::audit;
@@ -22,8 +26,8 @@ use crate::error::Error;
 
 /// Delay after the first failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Maximum delay.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// Pauses between requests.
+const RETRIES: Supervision = Supervision::new().pauses(RETRY_DELAY, Duration::from_secs(10));
 
 /// A singleton that the cluster should run.
 #[derive(Clone, Debug)]
@@ -44,21 +48,22 @@ pub(super) async fn keep_running(node: Node, singleton: Singleton) {
 }
 
 async fn request_start(node: &Node, Singleton { name, spec }: &Singleton) {
-    let mut wait = RETRY_DELAY;
+    let mut failures = 0_u32;
     loop {
         let mut events = node.names().events();
-        let started = node.start_named(name, spec.clone(), bytes::Bytes::new()).await;
-        audit::record_program_call(node.name(), &format!("start singleton {name}"), &started);
-        match started {
-            Ok(found) => {
+        let mut trouble = None;
+        let why = match request(node, name, spec).await {
+            Ok(since) => {
                 let begun = Instant::now();
-                let Some(reason) = wait_until_lost(node, &mut events, name, found.fence).await else {
+                let Some(reason) = wait_until_lost(node, &mut events, name, since).await else {
                     return;
                 };
-                tracing::warn!(%name, %reason, retry_in = ?wait, "singleton given up by the cluster, this node requests it again");
-                if begun.elapsed() > RETRY_DELAY_MAX {
-                    wait = RETRY_DELAY;
+                if begun.elapsed() > Supervision::STABLE_AFTER {
+                    failures = 0;
                 }
+                trouble = matches!(reason, Reason::StartFailed(_) | Reason::GivenUp(_))
+                    .then_some(Trouble::FailsToStart);
+                reason.to_string()
             }
             Err(Error::Name(NameFailure::Ignored)) => {
                 return tracing::info!(%name, "singleton decided not to run");
@@ -74,11 +79,42 @@ async fn request_start(node: &Node, Singleton { name, spec }: &Singleton) {
                 continue;
             }
             Err(why) => {
-                tracing::warn!(%name, %why, retry_in = ?wait, "singleton not started, this node requests it again");
+                match why {
+                    Error::Name(NameFailure::NoSuchKind { .. }) => trouble = Some(Trouble::LacksKind),
+                    Error::Name(NameFailure::StartFailed(_)) => trouble = Some(Trouble::FailsToStart),
+                    _ => {}
+                }
+                why.to_string()
             }
+        };
+        failures = failures.saturating_add(1);
+        let pause = RETRIES.pause(failures, random_u64());
+        tracing::warn!(%name, %why, retry_in = ?pause, "singleton not started, this node requests it again");
+        // No directory has the singleton, so none reports it.
+        let overseer = node.runtime().lease_guard().overseer();
+        let _reported = trouble.map(|trouble| overseer.report(actor_name(name, spec), trouble, why));
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Makes the directory keep the singleton, and returns the number of its claim. It may not run yet.
+async fn request(node: &Node, name: &Name, spec: &Spec) -> Result<FencingToken, Error> {
+    let kept = || node.child(name).filter(|child| is_same_child(&child.spec, spec)).map(|child| child.fence);
+    // A wait for the restart of a known singleton would mistake its termination for a failed start.
+    if node.child(name).is_some_and(|child| child.restarts > 0 && child.stage.holder().is_none())
+        && let Some(number) = kept()
+    {
+        return Ok(number);
+    }
+    let started = node.start_named(name, spec.clone(), bytes::Bytes::new()).await;
+    audit::record_program_call(node.name(), &format!("start singleton {name}"), &started);
+    match started {
+        Ok(found) => Ok(found.fence),
+        Err(why @ Error::Name(NameFailure::StartFailed(_) | NameFailure::StartTimeout)) => {
+            node.names().keep_running(name, spec.clone(), node.config().call_deadline).await?;
+            kept().ok_or(why)
         }
-        tokio::time::sleep(wait).await;
-        wait = (2 * wait).min(RETRY_DELAY_MAX);
+        Err(why) => Err(why),
     }
 }
 

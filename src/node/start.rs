@@ -88,8 +88,10 @@ async fn start_node(
     let child_types = children.kinds.into_iter().collect::<Result<Vec<_>, _>>()?;
     let singletons = children.singletons.into_iter().collect::<Result<Vec<_>>>()?;
     let read_args: BTreeMap<_, _> = child_types.iter().map(|one| (one.kind.clone(), one.read_args)).collect();
+    let policies = child_types.iter().map(|one| (one.kind.clone(), one.supervision)).collect();
     let child_kinds = ChildKinds::new(child_types.into_iter().map(|one| (one.kind, one.start)).collect())
-        .map_err(ChildError::from)?;
+        .map_err(ChildError::from)?
+        .with_policies(policies);
     let placements = placements(children.placements)?;
     let secrets = Secrets::new(&config)?;
     let resources = application.providers.create(&config.name);

@@ -356,16 +356,11 @@ async fn children_and_actors_are_found_by_their_names() {
     check_metadata(&node).await;
     check_placements(&node).await;
 
-    // The node starts the builder's singleton again after the cluster has given up on it because of too many failures.
-    let gave_up = async {
-        loop {
-            drop(billing.call(&node, End::Panic).await);
-            if matches!(next_release(&mut events, "billing").await, (Reason::GivenUp(_), false)) {
-                break;
-            }
-        }
-    };
-    tokio::time::timeout(PATIENCE, gave_up).await.unwrap();
+    // A singleton is never given up.
+    for _ in 0..7 {
+        drop(billing.call(&node, End::Panic).await);
+        assert!(matches!(next_release(&mut events, "billing").await, (Reason::Crashed(_), true)));
+    }
     let comes_back = async {
         while billing.call(&node, Charge { cents: 1 }).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;

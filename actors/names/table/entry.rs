@@ -106,6 +106,24 @@ impl NameEntry {
         }
     }
 
+    /// Node on which the holder runs, or on which this node last saw it run.
+    pub fn last_node(&self) -> Option<&NodeBoot> {
+        match &self.owner {
+            EntryOwner::Plain { peer, .. } => Some(&peer.node),
+            EntryOwner::Child { peer, .. } => peer.as_ref().map(|peer| &peer.node),
+        }
+    }
+
+    /// A child that does not run keeps the node of its former entry. A drain of that node waits for it.
+    pub(super) fn keep_last_node(&mut self, former: &Self) {
+        if let EntryOwner::Child { peer, child } = &mut self.owner
+            && child.status.holder().is_none()
+            && let EntryOwner::Child { peer: Some(last), .. } = &former.owner
+        {
+            *peer = Some(Arc::clone(last));
+        }
+    }
+
     /// Node of the present holder, which answers as long as that node is a member.
     pub fn holder_node(&self) -> Option<&NodeBoot> {
         match &self.owner {

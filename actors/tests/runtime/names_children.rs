@@ -118,7 +118,9 @@ async fn a_child_that_fails_is_started_again_as_its_restart_says() {
 async fn too_many_failures_in_a_row_are_given_up() {
     let world = SimulatedNetwork::new(204, NetworkConditions::default());
     let nodes = named_cluster(&world, 2).await;
-    start(&nodes[0], "p", "", Restart::Permanent).await.unwrap();
+    let mut limited = spec("", Restart::Permanent);
+    limited.window *= 2;
+    nodes[0].names().start(&name("p"), limited, Bytes::new(), WITHIN).await.unwrap();
     for _ in 0..6 {
         until("it runs", || nodes[0].names().lookup(&name("p")).is_some()).await;
         let number = nodes[0].names().lookup(&name("p")).unwrap().number;

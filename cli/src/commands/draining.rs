@@ -1,6 +1,6 @@
 //! `tumen drain`, `undrain` and `weight`: commands that control the distribution of replicas.
 
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,11 @@ use super::output::{print_error, print_line, show};
 const POLL_EVERY: Duration = Duration::from_millis(500);
 /// Maximum time without a response from the contacted node, for example during its restart.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// Time after which the command prints the children for which it waits.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
+/// Longest interval at which it prints them again.
+const EXPLAIN_EVERY: Duration = Duration::from_secs(30);
 
 /// Options of `tumen drain`.
 #[derive(Debug, Args)]
@@ -59,6 +64,7 @@ pub(super) fn drain(client: &Client, args: &DrainArgs) -> Result<ExitCode, CliEr
     let mut progress = parse_as::<DrainProgress>(client, response)?;
     let bar = Bar::new(common.json || *no_wait);
     let mut responded_at = Instant::now();
+    let mut explain_at = EXPLAIN_AFTER;
     while !progress.value.done && !no_wait {
         if wait.is_some_and(|wait| begun.elapsed() >= wait) {
             bar.end();
@@ -69,6 +75,10 @@ pub(super) fn drain(client: &Client, args: &DrainArgs) -> Result<ExitCode, CliEr
             return Ok(ExitCode::FAILURE);
         }
         bar.show(&progress.value);
+        if progress.value.children > 0 && begun.elapsed() >= explain_at {
+            explain_at = begun.elapsed() + explain_at.min(EXPLAIN_EVERY);
+            bar.note(&children_text(&progress.value));
+        }
         std::thread::sleep(POLL_EVERY);
         match client.get(&path) {
             Ok(newest) => (progress, responded_at) = (newest, Instant::now()),
@@ -124,7 +134,10 @@ fn progress_text(progress: &DrainProgress) -> String {
     let moved =
         progress.moved.map_or_else(String::new, |moved| format!("; {moved} primaries and replicas moved"));
     let head = format!("version {version}: {node}");
-    match state.as_str() {
+    let text = match state.as_str() {
+        "left" if progress.children > 0 => {
+            format!("{head} has left the cluster; {}", children_text(progress))
+        }
         "drained" if *staying > 0 => format!(
             "{head} is drained{moved}; {staying} replicas stay, because no other node can store them; `tumen undrain {node}` \
              cancels the drain"
@@ -141,16 +154,33 @@ fn progress_text(progress: &DrainProgress) -> String {
         }
         "none" => format!("{head} is no longer drained"),
         other => format!("{head} is {other}"),
+    };
+    match progress.children_staying {
+        0 => text,
+        count => format!(
+            "{text}\n{count} of its children can run on no other node; start one that has their kinds"
+        ),
     }
+}
+
+/// Describes the children for which the drain waits.
+fn children_text(progress: &DrainProgress) -> String {
+    let DrainProgress { node, children, waits_for, .. } = progress;
+    format!(
+        "waiting for {children} children of {node} to run on other nodes (`tumen children stop NAME` ends one for good):\n  {}",
+        waits_for.join("\n  ")
+    )
 }
 
 /// Describes the remaining work and how to continue.
 fn remaining_text(progress: &DrainProgress) -> String {
     let DrainProgress { node, primaries, replicas, leave, .. } = progress;
     let leave = if *leave { " --leave" } else { "" };
+    let children =
+        if progress.children > 0 { format!("\n{}", children_text(progress)) } else { String::new() };
     format!(
         "{node} still has {primaries} primaries and {replicas} other replicas, and the drain continues; `tumen drain {node}{leave}` \
-         follows it, `tumen undrain {node}` cancels it"
+         follows it, `tumen undrain {node}` cancels it{children}"
     )
 }
 
@@ -178,6 +208,14 @@ impl Bar {
             0 => String::new(),
             total => format!(" ({} of {} MiB transferred)", mib(progress.bytes_done), mib(total)),
         });
+    }
+
+    fn note(&self, text: &str) {
+        match &self.0 {
+            Some(bar) => bar.println(text),
+            // A closed pipe must not end the command.
+            None => drop(writeln!(io::stderr(), "{text}")),
+        }
     }
 
     fn end(&self) {

@@ -104,7 +104,7 @@ pub(super) enum ChildrenCommand {
     /// Start a child and wait until it runs. A repeated start changes nothing. If the child starts slowly, increase
     /// --timeout.
     Start(Box<StartArgs>),
-    /// Stop a child for good and wait until it has ended.
+    /// Stop a child for good and wait until it has ended. For a child that was given up, remove its report from health.
     Stop(NameArgs),
     /// Move a child to another node.
     Move(NameArgs),
@@ -146,7 +146,8 @@ pub(super) struct StartArgs {
     /// permanent.
     #[arg(long, value_parser = named::<Restart>)]
     restart: Option<Restart>,
-    /// Maximum number of restarts within the window. After one more failure the child is not restarted. Default: 5.
+    /// Maximum number of restarts within the window. After one more failure the child is given up. Default: no limit,
+    /// or 5 with --window.
     #[arg(long, value_name = "N")]
     restarts_max: Option<u32>,
     /// Time window for --restarts-max, such as 30s. Default: 30s.

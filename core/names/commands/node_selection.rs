@@ -8,7 +8,7 @@
 //! ```
 
 use super::{Effect, MemberFacts, StartCommands, Task};
-use crate::ids::NodeBoot;
+use crate::ids::{Kind, NodeBoot};
 use crate::names::claim::{Child, Reason};
 use crate::names::directory::{Change, Directory};
 use crate::names::name::Name;
@@ -25,6 +25,17 @@ enum Selection {
     NoNode(String),
     /// The user's own placement failed.
     PlacementFailed(PlacementError),
+}
+
+/// Returns the members that accept children of a kind. Those of weight 0 do so only if no other member has the kind, so that
+/// a restart of the other nodes leaves no children on a witness.
+pub fn possible_hosts<'a>(
+    members: &'a [MemberFacts],
+    kind: &'a Kind,
+) -> impl Iterator<Item = &'a MemberFacts> {
+    let with_kind = members.iter().filter(move |member| member.kinds.binary_search(kind).is_ok());
+    let is_pinned = with_kind.clone().all(|member| member.weight == 0);
+    with_kind.filter(move |member| member.accepts_children && (member.weight > 0 || is_pinned))
 }
 
 impl StartCommands {
@@ -47,7 +58,7 @@ impl StartCommands {
             let reason = Reason::StartFailed(why);
             Change::Released { name: name.clone(), number, reason }
         };
-        let is_first = child.restarts == 0;
+        let is_first = self.is_first_start(name, child);
         match self.pick_node(directory, name, child, &child.spec.placing) {
             Selection::Node(node) => Ok(assigned(node)),
             // The caller still waits for the first start. It receives the error, and the name becomes free.
@@ -95,6 +106,15 @@ impl StartCommands {
         }
     }
 
+    /// Returns why no node is selected for a child.
+    pub(super) fn why_unplaced(&self, directory: &Directory, name: &Name, child: &Child) -> Option<String> {
+        match self.pick_node(directory, name, child, &child.spec.placing) {
+            Selection::Node(_) => None,
+            Selection::NoNode(why) => Some(why),
+            Selection::PlacementFailed(fault) => Some(fault.to_string()),
+        }
+    }
+
     /// Selects a node for a child. After the first failures this is the node on which it failed.
     fn pick_node(
         &self,
@@ -103,44 +123,55 @@ impl StartCommands {
         child: &Child,
         placing: &PlacementStrategy,
     ) -> Selection {
-        let failures = self.failures.get(name);
+        let history = self.histories.get(name);
+        let kind = &child.spec.kind;
         let is_fit = |member: &&MemberFacts| {
-            let unfit = failures.is_some_and(|failures| failures.unfit_nodes.contains(&member.node));
-            member.accepts_children
-                && self.serves(&member.node)
-                && member.kinds.binary_search(&child.spec.kind).is_ok()
-                && !unfit
+            self.serves(&member.node) && history.is_none_or(|it| !it.unfit_nodes.contains(&member.node))
         };
-        if let Some(failures) =
-            failures.filter(|it| (1..=self.config.local_restarts).contains(&it.consecutive))
-            && let Some(node) = &failures.node
-            && self.members.iter().filter(is_fit).any(|member| member.node == *node)
-        {
-            return Selection::Node(node.clone());
-        }
-        let failed_on = failures.filter(|it| it.consecutive > 0).and_then(|it| it.node.as_ref());
-        let candidates: Vec<Candidate<'_>> = (self.members.iter().filter(is_fit))
-            .filter(|member| member.weight > 0)
+        let all: Vec<Candidate<'_>> = (possible_hosts(&self.members, kind).filter(is_fit))
             .map(|member| Candidate {
                 node: &member.node,
-                weight: member.weight,
+                weight: member.weight.max(1),
                 children: directory.count_on(&member.node),
             })
             .collect();
-        let moved_from = failures.and_then(|it| it.moved_from.as_ref());
-        let is_other = |it: &&Candidate<'_>| Some(it.node) != failed_on && Some(it.node) != moved_from;
-        let others: Vec<Candidate<'_>> = candidates.iter().filter(is_other).cloned().collect();
-        let candidates = if others.is_empty() { candidates } else { others };
-        if candidates.is_empty() {
-            let kind = &child.spec.kind;
+        if all.is_empty() {
             return Selection::NoNode(format!(
                 "no member with a factory for {kind} accepts children at present"
             ));
         }
+        let Some(history) = history else { return self.ask_placement(directory, name, placing, &all) };
+        if let Some(node) = history.stays_on(self.config.local_restarts)
+            && all.iter().any(|it| it.node == node)
+        {
+            return Selection::Node(node.clone());
+        }
+        let mut preferred = all.clone();
+        for node in history.avoided_nodes() {
+            if preferred.len() > 1 {
+                preferred.retain(|it| it.node != node);
+            }
+        }
+        match self.ask_placement(directory, name, placing, &preferred) {
+            // A user's placement may accept only a node on which the child has failed.
+            Selection::NoNode(_) if preferred.len() < all.len() => {
+                self.ask_placement(directory, name, placing, &all)
+            }
+            selection => selection,
+        }
+    }
+
+    fn ask_placement(
+        &self,
+        directory: &Directory,
+        name: &Name,
+        placing: &PlacementStrategy,
+        candidates: &[Candidate<'_>],
+    ) -> Selection {
         let there = self.members.iter().filter(|member| member.serves).count();
         let number = directory.get(name).map_or(0, |claim| claim.number.0);
         let members = self.members.len();
-        let request = PlacementRequest { name, number, candidates: &candidates, there, members };
+        let request = PlacementRequest { name, number, candidates, there, members };
         match self.placements.pick(placing, &request) {
             Ok(Some(at)) => match candidates.get(at) {
                 Some(candidate) => Selection::Node(candidate.node.clone()),

@@ -2,14 +2,18 @@
 
 use bytes::Bytes;
 
-use super::{Effect, FailureHistory, StartCommands};
+use super::history::Failure;
+use super::{Effect, StartCommands};
 use crate::ids::NodeBoot;
 use crate::names::claim::{ActorAddress, Child, ChildStatus, FencingToken, Reason};
 use crate::names::directory::{Change, Directory};
 use crate::names::name::Name;
-use crate::names::running_children::{ChildCommand, ChildStartError, NodeReport};
-use crate::supervision::{Exit, Restart};
+use crate::names::running_children::{ChildCommand, ChildStartError, NodeReport, RESTARTED};
+use crate::supervision::{Exit, Restart, Supervision};
 use crate::time::Moment;
+
+/// Maximum length in bytes of the text of a failure. Each restart logs it.
+const FAILURE_LEN_MAX: usize = 1024;
 
 impl StartCommands {
     /// Processes a report from a node.
@@ -25,18 +29,17 @@ impl StartCommands {
                 self.handle_started(directory, from, name, number, actor)
             }
             NodeReport::NotStarted { name, number, why } => {
-                let Some(child) = self.current_child(directory, from, &name, number) else {
-                    return self.acknowledge(from, number);
-                };
-                let change = self.change_after_failed_start(now, child, from, &name, number, &why);
-                self.commit_change(name, number, change)
+                self.handle_end(now, directory, from, name, number, End::NotStarted(why))
             }
             NodeReport::Ended { name, number, exit, handed } => {
-                let Some(child) = self.current_child(directory, from, &name, number) else {
-                    return self.acknowledge(from, number);
-                };
-                let change = self.change_after_end(now, child, &name, number, exit, handed);
-                self.commit_change(name, number, change)
+                self.handle_end(now, directory, from, name, number, End::Exited { exit, handed })
+            }
+            NodeReport::Restarted { name, number, handed } => {
+                self.handle_end(now, directory, from, name, number, End::Restarted { handed })
+            }
+            NodeReport::Pauses { kind, first, longest } => {
+                self.policies.insert(kind, Supervision::new().pauses(first, longest));
+                Vec::new()
             }
             NodeReport::HolderGone { name, actor } => {
                 let holder = ActorAddress { node: from.clone(), actor };
@@ -101,96 +104,87 @@ impl StartCommands {
         vec![Effect::Commit(change)]
     }
 
-    fn change_after_failed_start(
+    /// Decides what follows an instance that no longer runs.
+    fn handle_end(
         &mut self,
         now: Moment,
-        child: &Child,
+        directory: &Directory,
         from: &NodeBoot,
-        name: &Name,
+        name: Name,
         number: FencingToken,
-        why: &ChildStartError,
-    ) -> Change {
-        let name = name.clone();
-        let reason = Reason::StartFailed(why.to_string());
+        end: End,
+    ) -> Vec<Effect> {
+        let Some(child) = self.current_child(directory, from, &name, number) else {
+            return self.acknowledge(from, number);
+        };
+        if self.pending_changes.get(&name) == Some(&number) {
+            return Vec::new();
+        }
+        let handed = end.state_for_successor(child);
+        let is_start = matches!(end, End::NotStarted(_));
+        let failure = |mut why: String| {
+            why.truncate(why.floor_char_boundary(FAILURE_LEN_MAX));
+            Failure { number, node: from.clone(), is_start, why }
+        };
         let released = |reason| Change::Released { name: name.clone(), number, reason };
-        match (&child.status, why) {
+        let unassigned =
+            |reason| Change::Unassigned { name: name.clone(), number, reason, handed: handed.clone() };
+        let is_first = self.is_first_start(&name, child);
+        let change = match (&child.status, end) {
             (ChildStatus::Stopping { moves: false, .. }, _) => released(Reason::Normal),
+            (_, End::NotStarted(ChildStartError::Ignored)) => released(Reason::Ignored),
             // The child is not at fault, and another node may be able to run it.
-            (_, ChildStartError::NoSuchKind | ChildStartError::Full) => {
-                self.failures.entry(name.clone()).or_default().unfit_nodes.insert(from.clone());
-                Change::Unassigned { name, number, reason, handed: None }
+            (_, End::NotStarted(why @ (ChildStartError::NoSuchKind | ChildStartError::Full))) => {
+                self.histories.entry(name.clone()).or_default().unfit_nodes.insert(from.clone());
+                unassigned(Reason::StartFailed(why.to_string()))
             }
-            (_, ChildStartError::Ignored) => released(Reason::Ignored),
-            // The caller still waits for the first start. It receives the error, and the name becomes free.
-            (_, ChildStartError::Failed(_) | ChildStartError::TimedOut) if child.restarts == 0 => {
-                released(reason)
+            // The caller has no time for another try. It receives the error, and the name becomes free.
+            (_, End::NotStarted(why @ ChildStartError::TimedOut)) if is_first => {
+                released(Reason::StartFailed(why.to_string()))
             }
-            (_, ChildStartError::Failed(_) | ChildStartError::TimedOut) => {
-                self.change_after_failure(now, child, &name, number, &why.to_string(), None)
+            (_, End::NotStarted(why)) if is_first => {
+                self.change_after_first_start(now, directory, &name, failure(why.to_string()))
             }
-        }
+            (ChildStatus::Stopping { moves: true, .. }, _) => {
+                self.histories.entry(name.clone()).or_default().handle_moved(from);
+                unassigned(Reason::Moved)
+            }
+            (_, End::NotStarted(why)) => {
+                self.change_after_failure(now, child, &name, failure(why.to_string()), handed)
+            }
+            (_, End::Restarted { .. }) => unassigned(Reason::Crashed(RESTARTED.to_owned())),
+            (_, End::Exited { exit, .. }) => {
+                let exit = exit.unwrap_or_else(|| Exit::Failed("its node no longer has it".into()));
+                match (exit, child.spec.restart) {
+                    (Exit::Normal, Restart::Transient | Restart::Temporary) => released(Reason::Normal),
+                    (Exit::Failed(why), Restart::Temporary) => released(Reason::Crashed(why)),
+                    (exit, _) => {
+                        self.change_after_failure(now, child, &name, failure(exit.to_string()), handed)
+                    }
+                }
+            }
+        };
+        // The record comes first, so that no failover leaves a child given up without one.
+        let record = self.record_given_up(directory, &change).map(Effect::Commit);
+        record.into_iter().chain(self.commit_change(name, number, change)).collect()
     }
+}
 
-    fn change_after_end(
-        &mut self,
-        now: Moment,
-        child: &Child,
-        name: &Name,
-        number: FencingToken,
-        exit: Option<Exit>,
-        handed: Option<Bytes>,
-    ) -> Change {
-        let owned = name.clone();
-        let moved = matches!(child.status, ChildStatus::Stopping { moves: true, .. });
-        if moved {
-            self.failures.entry(owned.clone()).or_default().moved_from = child.status.node().cloned();
-            return Change::Unassigned { name: owned, number, reason: Reason::Moved, handed };
-        }
-        if matches!(child.status, ChildStatus::Stopping { .. }) {
-            return Change::Released { name: owned, number, reason: Reason::Normal };
-        }
-        match (exit.unwrap_or_else(|| Exit::Failed("its node no longer has it".into())), child.spec.restart) {
-            (Exit::Normal, Restart::Permanent) => {
-                self.change_after_failure(now, child, name, number, "stopped normally", handed)
-            }
-            (Exit::Normal, Restart::Transient | Restart::Temporary) => {
-                Change::Released { name: owned, number, reason: Reason::Normal }
-            }
-            (Exit::Failed(why), Restart::Temporary) => {
-                Change::Released { name: owned, number, reason: Reason::Crashed(why) }
-            }
-            (Exit::Failed(why), Restart::Permanent | Restart::Transient) => {
-                self.change_after_failure(now, child, name, number, &why, handed)
-            }
-        }
-    }
+/// The way in which an instance ended.
+enum End {
+    NotStarted(ChildStartError),
+    Exited { exit: Option<Exit>, handed: Option<Bytes> },
+    Restarted { handed: Bytes },
+}
 
-    /// Decides about a child that ended and has to keep running. It starts again, unless it failed too often.
-    fn change_after_failure(
-        &mut self,
-        now: Moment,
-        child: &Child,
-        name: &Name,
-        number: FencingToken,
-        why: &str,
-        handed: Option<Bytes>,
-    ) -> Change {
-        let spec = &child.spec;
-        let name = name.clone();
-        let failures: &mut FailureHistory = self.failures.entry(name.clone()).or_default();
-        if failures.times.back().is_some_and(|last| now.since(*last) >= spec.window) {
-            failures.consecutive = 0;
+impl End {
+    /// State for the next instance. `None`: this one never ran, so the state that it was to receive is still the newest.
+    fn state_for_successor(&self, child: &Child) -> Option<Bytes> {
+        match self {
+            Self::NotStarted(_) => None,
+            Self::Exited { exit: None, .. } if child.status.holder().is_none() => None,
+            Self::Exited { handed, .. } => Some(handed.clone().unwrap_or_default()),
+            Self::Restarted { handed } => Some(handed.clone()),
         }
-        while failures.times.front().is_some_and(|at| now.since(*at) >= spec.window) {
-            failures.times.pop_front();
-        }
-        if failures.times.len() >= spec.restarts_max as usize {
-            let why = format!("after {} restarts within {:?}: {why}", failures.times.len(), spec.window);
-            return Change::Released { name, number, reason: Reason::GivenUp(why) };
-        }
-        failures.times.push_back(now);
-        failures.consecutive = failures.consecutive.saturating_add(1);
-        failures.node = child.status.node().cloned();
-        Change::Unassigned { name, number, reason: Reason::Crashed(why.to_owned()), handed }
     }
 }

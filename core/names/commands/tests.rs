@@ -1,5 +1,6 @@
 mod commit_failures;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;

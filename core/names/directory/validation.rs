@@ -10,6 +10,7 @@ use crate::ids::NodeBoot;
 use crate::names::claim::{ActorAddress, ChildStatus, Claim, FencingToken, Owner, Reason, Spec};
 use crate::names::meta::META_MAX;
 use crate::names::name::Name;
+use crate::names::restart_limit::is_same_child;
 
 /// Maximum length in bytes of a claim's value, of a child's arguments, and of the state for its next instance.
 pub const VALUE_LEN_MAX: usize = 16 << 10;
@@ -137,7 +138,7 @@ impl Directory {
         match self.get(name) {
             Some(claim) => match claim.child() {
                 Some(child)
-                    if child.spec == *spec
+                    if is_same_child(&child.spec, spec)
                         && !matches!(child.status, ChildStatus::Stopping { moves: false, .. }) =>
                 {
                     Ok(None)
@@ -154,6 +155,41 @@ impl Directory {
                     value: value.clone(),
                 }))
             }
+        }
+    }
+
+    /// As [`Self::validate_start`], but the child begins as one that has ended on the node `from`. Its next start is then a
+    /// restart, for primaries of every version.
+    ///
+    /// # Errors
+    /// As [`Self::validate_start`].
+    pub fn validate_keep_running(
+        &self,
+        name: &Name,
+        spec: &Arc<Spec>,
+        value: &Bytes,
+        from: &NodeBoot,
+    ) -> Result<Vec<Change>, Refused> {
+        let Some(added) = self.validate_start(name, spec, value)? else { return Ok(Vec::new()) };
+        let number = |nth| FencingToken(self.last_number.0 + nth);
+        Ok(vec![
+            added,
+            Change::Assigned { name: name.clone(), number: number(1), node: from.clone() },
+            Change::Unassigned { name: name.clone(), number: number(2), reason: Reason::Moved, handed: None },
+        ])
+    }
+
+    /// Corrects a change that was decided on the committed state. A child that was terminated since then does not restart.
+    pub fn respect_termination(&self, change: Change) -> Change {
+        let is_terminated = |name: &Name, number| {
+            let child = self.child(name, number);
+            child.is_some_and(|child| matches!(child.status, ChildStatus::Stopping { moves: false, .. }))
+        };
+        match change {
+            Change::Unassigned { name, number, .. } if is_terminated(&name, number) => {
+                Change::Released { name, number, reason: Reason::Normal }
+            }
+            other => other,
         }
     }
 

@@ -37,7 +37,7 @@ pub struct DrainProgress {
     pub node: String,
     /// `none` (the node is not being drained), `draining`, `drained`, `leaving`, `left` or `stopping`.
     pub state: String,
-    /// `true` if no further replica will move.
+    /// `true` if no further replica or child will move.
     pub done: bool,
     /// `true` if the node leaves the cluster once it holds no replicas.
     pub leave: bool,
@@ -53,6 +53,15 @@ pub struct DrainProgress {
     pub bytes_done: u64,
     /// Total number of bytes of the replacements whose transfer has begun.
     pub bytes_total: u64,
+    /// Number of its children and singletons that do not run on another node yet.
+    #[serde(default)]
+    pub children: u32,
+    /// Number of its children and singletons that no other node can run.
+    #[serde(default)]
+    pub children_staying: u32,
+    /// The first five children for which the drain waits, each with the reason.
+    #[serde(default)]
+    pub waits_for: Vec<String>,
 }
 
 /// Response to `DELETE /nodes/{name}/drain`.

@@ -61,7 +61,7 @@ pub struct Child {
     pub restarts: u32,
     /// Restart policy: `permanent`, `transient` or `temporary`.
     pub restart: Restart,
-    /// Maximum number of restarts within the window.
+    /// Maximum number of restarts within the window. 4,294,967,295: there is no limit.
     pub restarts_max: u32,
     /// Length of the window in milliseconds.
     pub window_ms: u64,
@@ -99,7 +99,7 @@ pub struct StartChild {
     /// Restart policy: `permanent` (the default), and for a child also `transient` or `temporary`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<Restart>,
-    /// Maximum number of restarts within the window. Default: 5.
+    /// Maximum number of restarts within the window. Default: no limit, or 5 if `window_ms` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarts_max: Option<u32>,
     /// Length of the window in milliseconds. Default: 30,000.

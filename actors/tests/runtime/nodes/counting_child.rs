@@ -52,8 +52,8 @@ impl ChildHost for CountingChild {
         self.exit.take()
     }
 
-    fn stop(&mut self, moves: bool) -> BoxFuture<'_, Option<Bytes>> {
-        let handed = moves.then(|| Bytes::from(self.count.to_string()));
+    fn hand_over(&mut self) -> BoxFuture<'_, Option<Bytes>> {
+        let handed = Some(Bytes::from(self.count.to_string()));
         Box::pin(async move { handed })
     }
 }

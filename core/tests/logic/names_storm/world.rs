@@ -93,11 +93,7 @@ fn name(number: usize) -> Name {
 }
 
 fn config() -> Config {
-    Config {
-        audit_every: Duration::from_millis(1500),
-        start_within: Duration::from_secs(3),
-        ..Config::default()
-    }
+    Config { audit_every: Duration::from_millis(1500), ..Config::default() }
 }
 
 impl World {

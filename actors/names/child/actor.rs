@@ -1,0 +1,331 @@
+//! One running child: an actor around the object that a factory made. It handles one message at a time.
+//!
+//! ```text
+//!  start ─▶ ChildHost ◀─ Deliver ─ in time? leased? ─▶ handle ─▶ still leased? ─▶ reply
+//!               └─ Stop{moves} ─▶ hand_over ─▶ stop
+//! ```
+//!
+//! An instance whose handler was interrupted may be half changed. It ends without its hooks.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use ractor::{Actor, ActorProcessingErr, ActorRef};
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+use tumen_core::call_chain::{ActorLabel, CallChain, child_label};
+use tumen_core::crashes::fingerprint;
+use tumen_core::names::Name;
+use tumen_core::names::directory::VALUE_LEN_MAX;
+use tumen_core::names::running_children::ChildStartError;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Activity;
+
+use super::{ChildControl, ChildFactory, ChildHost, ChildStartInfo, FactoryError};
+use crate::alarm::{Alarm, is_timer_due};
+use crate::names::mailbox;
+use crate::partitions::LeaseGuard;
+use crate::partitions::delivery::Delivery;
+use crate::supervision::{Count, Interrupted};
+use crate::{call_chain, task};
+
+/// Interval at which a child checks whether a start or a timer may run that had to wait.
+const CHECK_AGAIN_EVERY: Duration = Duration::from_secs(1);
+
+/// Messages of a child's actor.
+#[derive(Debug)]
+pub(in crate::names) enum ChildMsg {
+    /// A message. It receives exactly one answer.
+    Deliver(Delivery),
+    /// A timer may be due, or an operator wants a restart.
+    Alarm,
+    /// The child must end. If it `moves`, it continues on another node.
+    Stop { moves: bool },
+}
+
+impl ractor::Message for ChildMsg {}
+
+/// One running child.
+pub(in crate::names) struct ChildActor {
+    pub(in crate::names) name: Name,
+    pub(in crate::names) lease_guard: LeaseGuard,
+    pub(in crate::names) factory: ChildFactory,
+    pub(in crate::names) control: Arc<ChildControl>,
+}
+
+/// State of a running child.
+pub(in crate::names) struct ChildState {
+    host: Box<dyn ChildHost>,
+    deferred: Option<Box<DeferredStart>>,
+    label: ActorLabel,
+    alarm: Alarm,
+    /// True once a message has returned to its sender. No later one may overtake it.
+    returns_messages: bool,
+}
+
+/// A start that waits for a restore.
+struct DeferredStart {
+    start_info: ChildStartInfo,
+    _waker: AbortOnDropHandle<()>,
+}
+
+/// Takes the place of a child whose start waits for a restore. The child keeps its name meanwhile.
+struct NotStarted;
+
+impl ChildHost for NotStarted {
+    fn handle(&mut self, _: MessageId, _: Bytes) -> BoxFuture<'_, Reply> {
+        Box::pin(async { Err(CallError::NotReady) })
+    }
+}
+
+impl Actor for ChildActor {
+    type Msg = ChildMsg;
+    type State = ChildState;
+    type Arguments = ChildStartInfo;
+
+    async fn pre_start(
+        &self,
+        myself: ActorRef<ChildMsg>,
+        start_info: ChildStartInfo,
+    ) -> Result<ChildState, ActorProcessingErr> {
+        let label = child_label(&self.name);
+        // Until a start has used the data, it is still good for the next instance.
+        self.control.outcome.lock().handed = start_info.handed.clone();
+        let mut deferred = None;
+        let host: Box<dyn ChildHost> = if self.lease_guard.restore_pause().blocks_calls() {
+            deferred = Some(self.defer_start(myself.clone(), start_info));
+            Box::new(NotStarted)
+        } else {
+            let started = self.start(&label, start_info).await;
+            started.inspect_err(|why| self.control.outcome.lock().start_error = Some(why.clone()))?
+        };
+        let mut alarm = Alarm::new(myself, || ChildMsg::Alarm);
+        alarm.set(host.next_timer());
+        Ok(ChildState { host, deferred, label, alarm, returns_messages: false })
+    }
+
+    async fn handle(
+        &self,
+        myself: ActorRef<ChildMsg>,
+        message: ChildMsg,
+        state: &mut ChildState,
+    ) -> Result<(), ActorProcessingErr> {
+        // A cast is never refused, because its sender would not learn of it.
+        if matches!(&message, ChildMsg::Deliver(delivery) if delivery.is_cast()) && self.refusal().is_some() {
+            state.returns_messages |= !Box::pin(self.wait_until_allowed()).await;
+        }
+        let may_start = || !self.lease_guard.restore_pause().blocks_calls() && !self.control.is_stopping();
+        if let Some(deferred) = state.deferred.take_if(|_| may_start()) {
+            match Box::pin(self.start(&state.label, deferred.start_info)).await {
+                Ok(started) => state.host = started,
+                Err(ChildStartError::Ignored) => myself.stop(None),
+                Err(why) => return Err(why.into()),
+            }
+        }
+        let label = state.label.clone();
+        let handled = match message {
+            ChildMsg::Deliver(delivery) => {
+                call_chain::scope(label, CallChain::EMPTY, self.handle_delivery(state, delivery)).await
+            }
+            ChildMsg::Alarm => call_chain::scope(label, CallChain::EMPTY, self.handle_alarm(state)).await,
+            ChildMsg::Stop { moves } => {
+                Box::pin(self.run_hooks(&mut *state.host, moves)).await;
+                myself.stop(None);
+                return Ok(());
+            }
+        };
+        handled.map_err(|why| self.end_with(&why))?;
+        let watched = &self.control.watched;
+        match state.host.exit_request() {
+            Some(Ok(())) => myself.stop(None),
+            Some(Err(why)) => {
+                watched.overseer().record_failure(watched.actor(), &why);
+                return Err(why.into());
+            }
+            None if self.control.is_stopping() => {}
+            None if watched.take_restart() => {
+                watched.request_stop();
+                Box::pin(self.run_hooks(&mut *state.host, false)).await;
+                return Err(self.end_with(&Interrupted::Restarted));
+            }
+            None => self.set_alarm(state),
+        }
+        Ok(())
+    }
+}
+
+impl ChildActor {
+    async fn start(
+        &self,
+        label: &ActorLabel,
+        start_info: ChildStartInfo,
+    ) -> Result<Box<dyn ChildHost>, ChildStartError> {
+        let watched = &self.control.watched;
+        let made = async { (self.factory)(start_info).await };
+        let made = pin!(call_chain::scope(label.clone(), CallChain::EMPTY, made));
+        let why = match watched.run(Activity::Start, made).await {
+            Ok(Ok(host)) => {
+                self.control.outcome.lock().handed = Bytes::new();
+                return Ok(host);
+            }
+            Ok(Err(FactoryError::Ignored)) => return Err(ChildStartError::Ignored),
+            Ok(Err(FactoryError::Failed(why))) | Err(Interrupted::Failed(why)) => {
+                ChildStartError::Failed(why)
+            }
+            Err(Interrupted::TimedOut(_)) => ChildStartError::TimedOut,
+            Err(why) => {
+                self.control.outcome.lock().is_restarted = why == Interrupted::Restarted;
+                ChildStartError::Failed(why.to_string())
+            }
+        };
+        watched.overseer().count(watched.actor(), Count::FailedStart);
+        Err(why)
+    }
+
+    fn defer_start(&self, myself: ActorRef<ChildMsg>, start_info: ChildStartInfo) -> Box<DeferredStart> {
+        let pause = self.lease_guard.restore_pause().clone();
+        let waker = task::spawn(async move {
+            loop {
+                pause.wait_for_calls().await;
+                // Another restore may begin before the child has read this, so it is repeated.
+                if myself.cast(ChildMsg::Alarm).is_err() {
+                    return;
+                }
+                tokio::time::sleep(CHECK_AGAIN_EVERY).await;
+            }
+        });
+        Box::new(DeferredStart { start_info, _waker: AbortOnDropHandle::new(waker) })
+    }
+
+    /// Reason why no handler may begin on this node now.
+    fn refusal(&self) -> Option<CallError> {
+        if !self.lease_guard.is_open() {
+            return Some(self.lease_guard.refusal());
+        }
+        self.lease_guard.restore_pause().blocks_calls().then_some(CallError::NotReady)
+    }
+
+    /// Waits until a handler may begin. Returns false if the child has to stop before that.
+    async fn wait_until_allowed(&self) -> bool {
+        let stopping = self.control.watched.stop_signal().stopping();
+        tokio::select! {
+            biased;
+            () = stopping => false,
+            () = mailbox::wait_until_allowed(&self.lease_guard) => true,
+        }
+    }
+
+    async fn handle_delivery(
+        &self,
+        state: &mut ChildState,
+        mut delivery: Delivery,
+    ) -> Result<(), Interrupted> {
+        let watched = &self.control.watched;
+        let now = Instant::now();
+        state.returns_messages |= !self.control.may_begin_handler(now);
+        if state.returns_messages {
+            // The dropped delivery answers.
+            return Ok(());
+        }
+        if now >= delivery.deadline {
+            watched.record_overload();
+            delivery.reply(Err(CallError::Timeout { maybe_applied: false }));
+            return Ok(());
+        }
+        if !delivery.is_cast()
+            && let Some(refusal) = self.refusal()
+        {
+            delivery.reply(Err(refusal));
+            return Ok(());
+        }
+        let message = delivery.message;
+        let body = delivery.take_body();
+        let content = fingerprint(&body);
+        let handled = {
+            let handler = pin!(call_chain::called_by(&delivery.callers, state.host.handle(message, body)));
+            watched.run(Activity::Message(message), handler).content(content).await
+        };
+        let reply = match handled {
+            Ok(reply) => reply,
+            Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
+            Err(why) => {
+                delivery.reply(Err(why.call_error()));
+                return Err(why);
+            }
+        };
+        self.stop_if_requested(&mut *state.host).await;
+        // The value is taken first, and the lease is checked afterwards.
+        if self.lease_guard.is_open() {
+            delivery.reply(reply);
+        } else {
+            let maybe_applied = reply.as_ref().map_or_else(CallError::maybe_changed, |_| true);
+            delivery.reply(Err(CallError::Timeout { maybe_applied }));
+        }
+        Ok(())
+    }
+
+    async fn handle_alarm(&self, state: &mut ChildState) -> Result<(), Interrupted> {
+        let watched = &self.control.watched;
+        state.alarm.handle_received();
+        if !is_timer_due(state.host.next_timer(), &self.lease_guard)
+            || self.control.is_stopping()
+            || watched.is_suspended(Activity::Timer)
+        {
+            return Ok(());
+        }
+        let reply = match watched.run(Activity::Timer, state.host.handle_timer()).await {
+            Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
+            handled => handled?,
+        };
+        if let Err(why) = reply {
+            tracing::warn!(name = %self.name, error = %why, "timer of a child failed");
+        }
+        self.stop_if_requested(&mut *state.host).await;
+        Ok(())
+    }
+
+    fn set_alarm(&self, state: &mut ChildState) {
+        let due = state.host.next_timer();
+        if due.is_some() && self.control.watched.is_suspended(Activity::Timer) {
+            state.alarm.set_for_upkeep(CHECK_AGAIN_EVERY);
+        } else {
+            state.alarm.set_for_timer(due, &self.lease_guard);
+        }
+    }
+
+    async fn stop_if_requested(&self, host: &mut dyn ChildHost) {
+        if host.wants_to_stop() {
+            Box::pin(self.run_hooks(host, false)).await;
+        }
+    }
+
+    /// The overseer logs a hook that panics or takes too long.
+    async fn run_hooks(&self, host: &mut dyn ChildHost, moves: bool) {
+        let watched = &self.control.watched;
+        if moves {
+            match watched.run(Activity::HandOver, host.hand_over()).within(self.control.stop_limit()).await {
+                Ok(Some(handed)) if handed.len() <= VALUE_LEN_MAX => {
+                    self.control.outcome.lock().handed = handed
+                }
+                Ok(Some(handed)) => tracing::warn!(
+                    name = %self.name, len = handed.len(), limit = VALUE_LEN_MAX,
+                    "state of a moving child is too long, dropped"
+                ),
+                Ok(None) | Err(Interrupted::Failed(_)) => {}
+                Err(_) => return,
+            }
+        }
+        drop(watched.run(Activity::Stop, host.stop()).within(self.control.stop_limit()).await);
+    }
+
+    fn end_with(&self, why: &Interrupted) -> ActorProcessingErr {
+        self.control.outcome.lock().is_restarted = *why == Interrupted::Restarted;
+        match why {
+            Interrupted::Panicked(text) => text.clone().into(),
+            other => other.to_string().into(),
+        }
+    }
+}

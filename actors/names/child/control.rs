@@ -1,0 +1,87 @@
+//! The state that an instance of a child shares with its supervisor. The order to stop is part of it, because a message would
+//! wait behind the whole mailbox.
+//!
+//! ```text
+//!  order ─▶ waiting messages ─▶ the last handler ends, or is dropped ─▶ on_handover ─▶ on_stop ─▶ report
+//!           └──────────────── stop limit ─────────────────────────┘    stop limit     stop limit
+//! ```
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tumen_core::names::running_children::ChildStartError;
+
+use crate::supervision::Watched;
+
+/// Time in which a moving child still begins waiting messages. The others return to their senders, for the next instance.
+const BACKLOG_OF_MOVE_FOR: Duration = Duration::from_millis(100);
+/// Time that a stopping node keeps for the report of a child's end.
+const REPORT_WITHIN: Duration = Duration::from_millis(250);
+
+/// The time at which a stopping node stops waiting for its children.
+#[derive(Clone, Debug, Default)]
+pub(in crate::names) struct NodeDeadline(Arc<OnceLock<Instant>>);
+
+impl NodeDeadline {
+    pub(in crate::names) fn set(&self, until: Instant) {
+        self.0.get_or_init(|| until);
+    }
+
+    fn time_left(&self) -> Duration {
+        let Some(until) = self.0.get() else { return Duration::MAX };
+        let left = until.saturating_duration_since(Instant::now());
+        left - REPORT_WITHIN.min(left / 2)
+    }
+}
+
+/// What an instance leaves for its supervisor. An actor's own error is only text.
+#[derive(Debug, Default)]
+pub(in crate::names) struct Outcome {
+    /// Reason why it did not start.
+    pub(in crate::names) start_error: Option<ChildStartError>,
+    /// Data for the next instance.
+    pub(in crate::names) handed: Bytes,
+    /// True if an operator has ended it.
+    pub(in crate::names) is_restarted: bool,
+}
+
+#[derive(Debug)]
+pub(in crate::names) struct ChildControl {
+    pub(in crate::names) watched: Watched,
+    pub(in crate::names) outcome: Mutex<Outcome>,
+    /// Set by the order to stop: the time from which no handler begins.
+    backlog_until: OnceLock<Instant>,
+    node_deadline: NodeDeadline,
+}
+
+impl ChildControl {
+    pub(in crate::names) fn new(watched: Watched, node_deadline: NodeDeadline) -> Self {
+        Self { watched, outcome: Mutex::default(), backlog_until: OnceLock::new(), node_deadline }
+    }
+
+    /// Raises the stop signal, and limits the time of the handlers.
+    pub(in crate::names) fn order_stop(&self, moves: bool) {
+        let now = Instant::now();
+        let limit = self.stop_limit();
+        // The last handler needs time too: if it is dropped, no hook runs.
+        let backlog_for = if moves { BACKLOG_OF_MOVE_FOR.min(limit / 4) } else { limit - limit / 4 };
+        self.backlog_until.get_or_init(|| now + backlog_for);
+        self.watched.kill_at(now + limit);
+    }
+
+    pub(in crate::names) fn is_stopping(&self) -> bool {
+        self.backlog_until.get().is_some()
+    }
+
+    pub(super) fn may_begin_handler(&self, now: Instant) -> bool {
+        self.backlog_until.get().is_none_or(|until| now < *until) && !self.watched.is_replaced()
+    }
+
+    /// Time for a step of the stop that begins now.
+    pub(super) fn stop_limit(&self) -> Duration {
+        self.watched.policy().stop_limit().min(self.node_deadline.time_left())
+    }
+}

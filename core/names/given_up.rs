@@ -1,0 +1,66 @@
+//! The record of a child that was given up. It stays until the name has a holder again, or an operator dismisses it.
+//!
+//! It is metadata under a reserved key in the child's directory, so replicas of every version keep it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::encoding;
+use crate::names::directory::VALUE_LEN_MAX;
+use crate::names::{Name, Spec, directory_of};
+use crate::wire::stable_hash;
+
+/// Prefix of the records' keys.
+pub const KEY_PREFIX: &str = "tumen:given-up/";
+
+/// Maximum number of records in one directory. Further children are only logged and counted.
+pub const RECORDS_MAX: usize = 256;
+
+/// A child that was given up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GivenUp {
+    /// Name of the child.
+    pub name: Name,
+    /// Its specification.
+    pub spec: Arc<Spec>,
+    /// Its public value.
+    pub value: Bytes,
+    /// Its last failure.
+    pub why: String,
+    /// False if arguments and value did not fit into the record. The child cannot be started from it then.
+    pub is_complete: bool,
+}
+
+impl GivenUp {
+    /// Encodes the record as a value of metadata.
+    pub fn encode(&self) -> Option<Bytes> {
+        let whole = encoding::encode(self).ok()?;
+        if whole.len() <= VALUE_LEN_MAX {
+            return Some(Bytes::copy_from_slice(&whole));
+        }
+        let spec = Arc::new(Spec { args: Bytes::new(), ..Spec::clone(&self.spec) });
+        let short = Self { spec, value: Bytes::new(), is_complete: false, ..self.clone() };
+        Some(Bytes::copy_from_slice(&encoding::encode(&short).ok()?))
+    }
+
+    /// Reads an entry of the metadata, if it is such a record.
+    pub fn decode(key: &Name, value: &[u8]) -> Option<Self> {
+        let record: Self = is_key(key).then(|| encoding::decode(value).ok())??;
+        (key_of(&record.name) == *key).then_some(record)
+    }
+}
+
+/// Returns the key of a child's record. Its last part makes it belong to the child's own directory.
+pub fn key_of(child: &Name) -> Name {
+    let hash = stable_hash(child.as_bytes());
+    let directory = directory_of(child);
+    let mut keys = (0..u32::MAX).filter_map(|nth| Name::new(format!("{KEY_PREFIX}{hash:016x}/{nth}")).ok());
+    keys.find(|key| directory_of(key) == directory).expect("one key in 16 belongs to the directory")
+}
+
+/// Returns whether a key of the metadata is reserved for these records.
+pub fn is_key(key: &Name) -> bool {
+    key.as_bytes().starts_with(KEY_PREFIX.as_bytes())
+}
