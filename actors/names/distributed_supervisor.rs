@@ -277,7 +277,7 @@ impl DistributedSupervisor {
                 // A child that just stopped drops the delivery, which then answers.
                 let deliver = move |delivery: Delivery| drop(receiver.cast(ChildMsg::Deliver(delivery)));
                 let local = LocalActor::new(Arc::new(deliver), self.shared.context.clock.unix());
-                self.shared.actors.add(actor, local.of_kind(spec.kind.clone()));
+                self.shared.actors.add(actor, local.watched_by(&control.watched));
                 state.by_actor.insert(child.get_id(), instance);
                 state.instances.insert(instance, Instance { child, actor, control });
                 task::spawn(report_not_started(myself.clone(), instance, started));

@@ -38,11 +38,11 @@ impl GivenUp {
     pub fn encode(&self) -> Option<Bytes> {
         let whole = encoding::encode(self).ok()?;
         if whole.len() <= VALUE_LEN_MAX {
-            return Some(Bytes::copy_from_slice(&whole));
+            return Some(whole.into());
         }
         let spec = Arc::new(Spec { args: Bytes::new(), ..Spec::clone(&self.spec) });
         let short = Self { spec, value: Bytes::new(), is_complete: false, ..self.clone() };
-        Some(Bytes::copy_from_slice(&encoding::encode(&short).ok()?))
+        encoding::encode(&short).ok().map(Bytes::from)
     }
 
     /// Reads an entry of the metadata, if it is such a record.

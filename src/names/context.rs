@@ -63,9 +63,8 @@ impl<C> ChildContext<C> {
     }
 
     /// Completes once [`Self::is_stopping`] is true. The future does not borrow the context.
-    pub fn stopping(&self) -> BoxFuture<'static, ()> {
-        let signal = self.info.stop_signal.clone();
-        Box::pin(async move { signal.stopping().await })
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<C> {
+        self.info.stop_signal.stopping()
     }
 
     /// Returns the name of the child.

@@ -7,7 +7,6 @@
 //!
 //! An instance whose handler was interrupted may be half changed. It ends without its hooks.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -165,7 +164,7 @@ impl ChildActor {
     ) -> Result<Box<dyn ChildHost>, ChildStartError> {
         let watched = &self.control.watched;
         let made = async { (self.factory)(start_info).await };
-        let made = pin!(call_chain::scope(label.clone(), CallChain::EMPTY, made));
+        let made = Box::pin(call_chain::scope(label.clone(), CallChain::EMPTY, made));
         let why = match watched.run(Activity::Start, made).await {
             Ok(Ok(host)) => {
                 self.control.outcome.lock().handed = Bytes::new();
@@ -244,11 +243,8 @@ impl ChildActor {
         let message = delivery.message;
         let body = delivery.take_body();
         let content = fingerprint(&body);
-        let handled = {
-            let handler = pin!(call_chain::called_by(&delivery.callers, state.host.handle(message, body)));
-            watched.run(Activity::Message(message), handler).content(content).await
-        };
-        let reply = match handled {
+        let handler = call_chain::called_by(&delivery.callers, state.host.handle(message, body));
+        let reply = match watched.run(Activity::Message(message), handler).content(content).await {
             Ok(reply) => reply,
             Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
             Err(why) => {
