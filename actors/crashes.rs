@@ -87,6 +87,15 @@ impl Crashes {
         self.note(work, if is_message { Noting::Sampled } else { Noting::Always }, poll)
     }
 
+    /// Checks and attributes code that doesn't wait.
+    pub(crate) fn run<T>(&self, work: &Work<'_>, code: impl FnOnce() -> T) -> Result<T, Suspension> {
+        self.check(work)?;
+        match self.attribute(work, || Poll::Ready(code())) {
+            Poll::Ready(output) => Ok(output),
+            Poll::Pending => unreachable!("the poll above is always ready"),
+        }
+    }
+
     /// Returns whether any work may have to be noted or refused.
     #[inline]
     pub(crate) fn is_alert(&self) -> bool {

@@ -11,6 +11,8 @@
 //! | `worker` | the actor of one partition |
 //! | `host` | which handler of which entity runs next |
 //! | `handler` | one run of a handler, from the stored record to the next |
+//! | `oversight` | its time limits, and its refusal if it ends the process |
+//! | `object` | the application's object, whose destructor may panic |
 //! | `post` | the messages and events that a running handler has produced |
 //! | `mail` | the letters of a partition in its primary's memory |
 //! | `backlogs` | figures about the letters of all partitions that a node leads |
@@ -33,6 +35,8 @@ mod handler;
 mod host;
 mod kind;
 mod mail;
+mod object;
+mod oversight;
 mod post;
 mod quorum;
 mod records;

@@ -26,6 +26,7 @@ mod capacity;
 mod cluster_config;
 mod cluster_identity;
 mod cluster_view;
+mod crashes;
 mod disk_stalls;
 mod entity_reports;
 mod environment;

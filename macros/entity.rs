@@ -29,7 +29,7 @@ use self::method::Method;
 use self::returned::Returns;
 use crate::tokens::{Mistakes, at};
 
-/// The constants of the entity's traits, except `KIND`.
+/// The constants of the entity's traits, except `KIND` and `SUPERVISION`.
 const CONSTANTS: [&str; 6] =
     ["STATE_VERSION", "IDLE_AFTER", "HANDLE_WITHIN", "RETRY_MESSAGES_FOR", "CHECKS_READ_BACK", events::KEPT];
 
@@ -152,7 +152,7 @@ impl Parts {
                 ));
                 None
             }
-            ImplItem::Const(constant) if CONSTANTS.iter().any(|name| constant.ident == name) => {
+            ImplItem::Const(constant) if is_of_trait(&constant) => {
                 let constant = ImplItemConst { vis: Visibility::Inherited, ..constant };
                 match constant.ident == events::KEPT {
                     true => self.events.kept = Some(constant),
@@ -215,6 +215,12 @@ fn check_wire_names(methods: &[Method], mistakes: &mut Mistakes) {
             mistakes.add(Error::new_spanned(&method.name, why));
         }
     }
+}
+
+/// Older programs may have a `SUPERVISION` of their own, so this one constant is also recognised by its type.
+fn is_of_trait(constant: &ImplItemConst) -> bool {
+    let is_policy = matches!(&constant.ty, Type::Path(ty) if ty.path.segments.last().is_some_and(|it| it.ident == "Supervision"));
+    CONSTANTS.iter().any(|name| constant.ident == name) || (constant.ident == "SUPERVISION" && is_policy)
 }
 
 /// Refuses a name that differs from a hook or a constant in one place, because the runtime would silently not use it.

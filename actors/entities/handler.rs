@@ -9,7 +9,6 @@ use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -19,9 +18,12 @@ use tumen_core::entities::mail::Tray;
 use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::supervision::Activity;
 use tumen_core::table::CollectionId;
 
 use super::kind::{EncodedState, EntityKind, EntityScope, LiveEntity, Trigger};
+use super::object::Object;
+use super::oversight::{Ending, Failure, Oversight};
 use super::post::Produced;
 use crate::call_chain;
 use crate::partitions::call_durations::Outcome;
@@ -31,7 +33,7 @@ use crate::trace::{self, Step};
 
 /// The entity for which a handler runs.
 pub(super) enum Instance {
-    Live(Box<dyn LiveEntity>),
+    Live(Object),
     NotLoaded(EntityScope),
 }
 
@@ -46,7 +48,6 @@ impl Instance {
 
 /// A handler that is about to run.
 pub(super) struct HandlerRun {
-    pub(super) kind: Arc<EntityKind>,
     pub(super) instance: Instance,
     pub(super) stored: Option<EntityRecord>,
     pub(super) trigger: Trigger,
@@ -60,11 +61,8 @@ pub(super) struct HandlerResult {
     /// `None`: the entity is unchanged.
     pub(super) update: Option<Update>,
     /// The object, unless it must be loaded again.
-    pub(super) entity: Option<Box<dyn LiveEntity>>,
-    /// True if the reply is an error of the runtime, and not the result of the application's handler.
-    pub(super) is_refused: bool,
-    /// See [`EntityScope::has_rejected`].
-    pub(super) is_rejected: bool,
+    pub(super) entity: Option<Object>,
+    pub(super) ending: Ending,
 }
 
 /// The changes of one handler.
@@ -77,83 +75,100 @@ pub(super) struct Update {
 }
 
 impl HandlerRun {
-    /// Runs the handler within its time limit. Returns `tag` with the result.
-    pub(super) async fn run<T>(self, tag: T, id: Arc<str>, callers: CallChain) -> (T, HandlerResult) {
-        let within = self.kind.handle_within;
-        let handler = pin!(self.handle());
-        let handler = call_chain::scope(Arc::clone(&id), callers, handler);
+    /// Runs the handler, after the activation if there is no object. Returns `tag` with the result.
+    pub(super) async fn run<T>(self, tag: T, oversight: Oversight, callers: CallChain) -> (T, HandlerResult) {
+        let handler = pin!(self.activate_and_handle(&oversight));
+        let handler = call_chain::scope(Arc::clone(&oversight.id), callers, handler);
         let span = handler.span().clone();
-        let end_span = |error: Option<&CallError>| trace::end(&span, Step::Handle, Outcome::of(error));
-        let mut handler = pin!(AssertUnwindSafe(handler).catch_unwind());
-        // Most handlers never wait, and need no timer.
-        let ended = match futures_util::poll!(&mut handler) {
-            Poll::Ready(ended) => Ok(ended),
-            Poll::Pending => Box::pin(tokio::time::timeout(within, handler)).await,
-        };
-        let failed = |why: String| {
-            tracing::warn!(entity = ?id, error = why, "handler of an entity failed, its changes are rolled back");
-            CallError::WorkerFailed(format!("{why}; the entity's own state is unchanged"))
-        };
-        let is_refused = matches!(ended, Ok(Ok(Err(_))));
-        let why = match ended {
-            Ok(Ok(Ok(result))) => {
-                end_span(result.reply.as_ref().err());
-                return (tag, result);
-            }
-            Ok(Ok(Err(why))) => why,
-            Ok(Err(panic)) => failed(format!("it panicked: {}", panic_text(&*panic))),
-            Err(_) => failed(format!("it did not return within {within:?} (Entity::HANDLE_WITHIN)")),
-        };
-        end_span(Some(&why));
-        (tag, HandlerResult { reply: Err(why), update: None, entity: None, is_refused, is_rejected: false })
+        // The overseer catches the panics of polls. This is for the destructors of an interrupted handler.
+        let ended = AssertUnwindSafe(handler).catch_unwind().await;
+        let result = ended
+            .unwrap_or_else(|panic| {
+                Err(Failure::rolled_back(&format!("it panicked: {}", panic_text(&*panic))))
+            })
+            .unwrap_or_else(|Failure { error, ending }| HandlerResult {
+                reply: Err(error),
+                update: None,
+                entity: None,
+                ending,
+            });
+        trace::end(&span, Step::Handle, Outcome::of(result.reply.as_ref().err()));
+        (tag, result)
     }
 
-    async fn handle(self) -> Result<HandlerResult, CallError> {
-        let Self { kind, mut instance, stored, trigger, runs_twice } = self;
+    async fn activate_and_handle(self, oversight: &Oversight) -> Result<HandlerResult, Failure> {
+        let Self { mut instance, stored, trigger, runs_twice } = self;
+        let kind = &*oversight.kind;
+        let activity = trigger.activity();
+        let content = oversight.noting.map_or(0, |_| trigger.fingerprint());
         if runs_twice && matches!(trigger, Trigger::Message(..) | Trigger::Returned(_) | Trigger::Reminder(_))
         {
-            Box::pin(run_in_vain(&kind, instance.scope().for_copy(), stored.clone(), trigger.clone())).await;
+            let copy = run_in_vain(kind, instance.scope().for_copy(), stored.clone(), trigger.clone());
+            oversight.run(activity, content, copy.boxed()).await?;
         }
-        let mut entity = match instance {
+        let entity = match instance {
             Instance::Live(entity) => entity,
             Instance::NotLoaded(scope) => {
-                kind.counters.activations.fetch_add(1, Ordering::Relaxed);
-                let mut entity = kind.code.load(scope, stored.clone()).await?;
-                entity.handle(Trigger::Activate).await?;
-                entity
+                oversight
+                    .run(Activity::Start, 0, activate(oversight, scope, stored.clone()).boxed())
+                    .await??
             }
         };
-        if matches!(trigger, Trigger::Reminder(_)) {
-            // A reminder may act outside the cluster, so a failover must not be able to undo the change that set it.
-            entity.scope().log.make_durable(Changes::default()).await?;
-        }
-        let is_last = matches!(trigger, Trigger::Deactivate);
-        (entity.scope().has_handler_begun, entity.scope().has_rejected) = (false, false);
-        let reply = entity.handle(trigger).await;
-        let is_rejected = entity.scope().has_rejected;
-        let is_refused = reply.is_err() && !entity.scope().has_handler_begun;
-        let scope = entity.scope();
-        let mut appended = None;
-        if let Some(produced) =
-            scope.post.produced.as_ref().filter(|it| !it.events.is_empty() && !scope.is_deleted)
-        {
-            let table = scope.table.clone();
-            let stored = stored.clone();
-            let events = produced.events.clone();
-            let kept = produced.events_kept;
-            let append = move |table: &Table| super::events::append(table, stored.as_ref(), &events, kept);
-            appended = Some(Box::pin(table.fetch(append)).await?);
-        }
-        let update = match (next_update(&kind, &mut *entity, stored.as_ref(), appended), &reply) {
-            (Ok(update), Ok(_)) | (Ok(update @ None), Err(_)) => update,
-            (_, Err(_)) => {
-                return Ok(HandlerResult { reply, update: None, entity: None, is_refused, is_rejected });
-            }
-            (Err(why), Ok(_)) => return Err(CallError::Rejected(format!("{why}; the entity is unchanged"))),
-        };
-        let stays = !is_last && !entity.scope().is_deleted;
-        Ok(HandlerResult { reply, update, entity: stays.then_some(entity), is_refused, is_rejected })
+        let handler = pin!(handle(kind, entity, stored, trigger));
+        Ok(oversight.run(activity, content, handler).await??)
     }
+}
+
+async fn activate(
+    oversight: &Oversight,
+    scope: EntityScope,
+    stored: Option<EntityRecord>,
+) -> Result<Object, CallError> {
+    oversight.kind.counters.activations.fetch_add(1, Ordering::Relaxed);
+    let mut entity = Object::new(oversight.kind.code.load(scope, stored).await?);
+    entity.handle(Trigger::Activate).await.inspect_err(|why| oversight.record_failed_start(why))?;
+    Ok(entity)
+}
+
+async fn handle(
+    kind: &EntityKind,
+    mut entity: Object,
+    stored: Option<EntityRecord>,
+    trigger: Trigger,
+) -> Result<HandlerResult, CallError> {
+    if matches!(trigger, Trigger::Reminder(_)) {
+        // A reminder may act outside the cluster, so a failover must not be able to undo the change that set it.
+        entity.scope().log.make_durable(Changes::default()).await?;
+    }
+    let is_last = matches!(trigger, Trigger::Deactivate);
+    (entity.scope().has_handler_begun, entity.scope().has_rejected) = (false, false);
+    let reply = entity.handle(trigger).await;
+    let scope = entity.scope();
+    let ending = match &reply {
+        Err(_) if !scope.has_handler_begun => Ending::Refused,
+        Err(_) if scope.has_rejected => Ending::Rejected,
+        _ => Ending::Handled,
+    };
+    let mut appended = None;
+    if let Some(produced) =
+        scope.post.produced.as_ref().filter(|it| !it.events.is_empty() && !scope.is_deleted)
+    {
+        let table = scope.table.clone();
+        let stored = stored.clone();
+        let events = produced.events.clone();
+        let kept = produced.events_kept;
+        let append = move |table: &Table| super::events::append(table, stored.as_ref(), &events, kept);
+        appended = Some(Box::pin(table.fetch(append)).await?);
+    }
+    let update = match (next_update(kind, &mut *entity, stored.as_ref(), appended), &reply) {
+        (Ok(update), Ok(_)) | (Ok(update @ None), Err(_)) => update,
+        (_, Err(_)) => {
+            return Ok(HandlerResult { reply, update: None, entity: None, ending });
+        }
+        (Err(why), Ok(_)) => return Err(CallError::Rejected(format!("{why}; the entity is unchanged"))),
+    };
+    let stays = !is_last && !entity.scope().is_deleted;
+    Ok(HandlerResult { reply, update, entity: stays.then_some(entity), ending })
 }
 
 /// Runs a handler on another object and drops the result, as a primary does that fails before its entry is replicated.

@@ -17,7 +17,9 @@ mod orders;
 mod queues;
 mod reads;
 mod restores;
+mod stopping;
 mod stored_reminders;
+mod suspects;
 mod watches;
 
 use std::collections::BTreeSet;
@@ -29,7 +31,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::oneshot;
+use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::Instant;
 use tumen_core::cluster::restore::Clear;
 use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
@@ -40,6 +42,7 @@ use tumen_core::entities::mail::requests::{
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
 use tumen_core::entities::{EntityRecord, Reminders};
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::supervision::ActorName;
 use tumen_core::table::{Part, merge};
 use tumen_core::{Moment, UnixMillis};
 
@@ -50,6 +53,7 @@ use self::exchange::Couriers;
 use self::letters::{LETTERS_AT_ONCE, LETTERS_IN_ROW};
 use self::queues::DeadlockSearch;
 use self::reads::Reads;
+use self::stopping::Phase;
 use self::stored_reminders::StoredReminders;
 use self::watches::Watches;
 use super::handler::HandlerResult;
@@ -64,6 +68,7 @@ use crate::partitions::replication::WorkerLog;
 use crate::partitions::request_counters::BatchCounters;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::partitions::{LeaseGuard, Router};
+use crate::supervision::{StopSignal, Watched};
 use crate::table::{Lookup, Reader, from_caches};
 use crate::upkeep;
 
@@ -88,6 +93,7 @@ pub(super) struct Services {
     pub(super) slot: Arc<WorkerSlot>,
     pub(super) lease_guard: LeaseGuard,
     pub(super) router: Router,
+    pub(super) watched: Watched,
     /// Above this memory of the node's active entities, in bytes, one without timers is deactivated after each message.
     pub(super) active_len_max: u64,
     /// Number of messages in the mailbox and in the queues of all entities.
@@ -121,6 +127,10 @@ pub(super) struct EntityHost {
     reads: Reads,
     stored_reminders: StoredReminders,
     alarm: Alarm,
+    phase: Phase,
+    stop_signal: StopSignal,
+    restarts: UnboundedReceiver<ActorName>,
+    started_at: Moment,
     /// Number of calls that have entered a queue.
     queued_count: u64,
     /// The log refused an entry. No reminder or timer begins before this time.
@@ -139,6 +149,10 @@ impl EntityHost {
         alarm.set(Some(now.0));
         let mail = Mail::new(records.table(), &records.kinds().1);
         Self {
+            phase: Phase::Serving,
+            stop_signal: services.watched.stop_signal(),
+            restarts: stopping::subscribe_restarts(&services.watched, &alarm),
+            started_at: now.1,
             services,
             room: records.room(),
             records,
@@ -269,9 +283,11 @@ impl EntityHost {
     pub(super) fn handle_alarm(&mut self) {
         self.alarm.handle_received();
         self.read_clocks();
+        self.take_restarts();
         let unix = self.unix();
         let reader = self.records.read();
-        let due = self.free_reminders(&reader).take_while(|(due, _)| *due <= unix).take(DUE_AT_ONCE);
+        let due = self.free_reminders(&reader).take_while(|(due, _)| *due <= unix);
+        let due = due.filter(|(_, record)| !self.holds_reminder_of(record)).take(DUE_AT_ONCE);
         let due: Vec<_> = due.map(|(_, record)| record.clone()).collect();
         drop(reader);
         for record in due {
@@ -290,40 +306,6 @@ impl EntityHost {
             }
         }
         self.end_event();
-    }
-
-    /// The node stops. Deactivates each active entity once it is free, and then drops `done`. Messages are still handled.
-    pub(super) fn handle_node_stopping(&mut self, done: oneshot::Sender<()>) {
-        self.read_clocks();
-        let done = Arc::new(done);
-        for place in self.active.places() {
-            self.active[place].stop = Some(Arc::clone(&done));
-            self.set_check(place, Some(self.now.0));
-        }
-        self.end_event();
-    }
-
-    /// The partition moves or the node stops, and the slot is closed. Waits for the running handlers and deactivates all entities.
-    pub(super) async fn hand_over(&mut self) {
-        for place in self.active.places() {
-            self.deactivate(place);
-            self.run_batch();
-            tokio::task::consume_budget().await;
-        }
-        self.services.log.flush();
-        while let Some((place, result)) = self.running.next().await {
-            self.handle_ended(place, result, false);
-            self.run_batch();
-            self.deactivate(place);
-            self.run_batch();
-            self.services.log.flush();
-        }
-    }
-
-    fn deactivate(&mut self, place: Place) {
-        if self.active.at(place).is_some_and(|activation| activation.entity.is_some()) {
-            self.begin(place, Cause::Deactivation, Trigger::Deactivate);
-        }
     }
 
     /// Continues what can continue, sends what was logged, and sets the alarm.
@@ -369,7 +351,7 @@ impl EntityHost {
         let until =
             |due: UnixMillis| Duration::from_millis(due.0.saturating_sub(self.unix().0)).min(SLEEP_MAX);
         let reader = self.records.read();
-        let reminder = self.free_reminders(&reader).next().map(|(due, _)| *due);
+        let reminder = self.next_reminder_check(self.free_reminders(&reader));
         let reminder = reminder
             .into_iter()
             .chain(self.stored_reminders.unfetched(&reader))
@@ -389,6 +371,9 @@ impl EntityHost {
     fn read_clocks(&mut self) {
         self.now = (Instant::now(), self.services.lease_guard.now());
         self.mail_now = self.now.1 + upkeep::skipped();
+        if self.phase == Phase::Serving && self.stop_signal.is_stopping() {
+            self.phase = Phase::Finishing;
+        }
     }
 
     fn unix(&self) -> UnixMillis {
@@ -396,11 +381,16 @@ impl EntityHost {
     }
 
     fn admit(&self, delivery: &Delivery) -> Result<(), CallError> {
+        if self.phase == Phase::Finishing && delivery.message == CALL && delivery.callers.actors().is_empty()
+        {
+            return Err(CallError::Fenced { changed: false });
+        }
         self.services.slot.admit(&self.services.lease_guard, delivery, self.now)
     }
 
     fn may_begin_timers(&self) -> bool {
         self.running.len() < RUNNING_FOR_TIMERS_MAX
+            && self.phase != Phase::Finishing
             && self.now.0 >= self.paused_until
             && self.services.slot.is_open()
             && self.services.lease_guard.allows_timers_at(self.now.1)
@@ -483,7 +473,8 @@ impl EntityHost {
         if allows_timers && !yields_to_messages {
             let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
             let has_due_timer = activation.next_timer().is_some_and(|due| due <= self.now.0);
-            let due = match reminders.first().filter(|first| first.due <= self.unix()) {
+            let first = reminders.first().filter(|first| first.due <= self.unix());
+            let due = match first.filter(|_| !self.holds_reminder(&activation.id, &reminders)) {
                 Some(due) => Some((Cause::Reminder, Trigger::Reminder(due.name.clone()))),
                 None => has_due_timer.then_some((Cause::Timer, Trigger::Timer)),
             };

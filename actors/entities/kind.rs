@@ -1,16 +1,19 @@
 //! The runtime's view of a kind of entity: bytes in, bytes out.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
+use tumen_core::crashes::fingerprint;
+use tumen_core::entities::mail::Letter;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, Reminders};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::{Activity, Supervision};
 use tumen_core::table::CollectionId;
 
 use super::backlogs::Backlogs;
@@ -18,7 +21,9 @@ use super::busy_keys::BusyKeys;
 use super::post::Post;
 use super::timers::EntityTimers;
 use crate::clock::Clock;
+use crate::crashes::Crashes;
 use crate::partitions::state_machine::DurableLog;
+use crate::supervision::StopSignal;
 use crate::table::Table;
 
 /// A kind of entity that a node hosts.
@@ -33,6 +38,8 @@ pub struct EntityKind {
     pub handle_within: Duration,
     /// Time for which a sent message is tried again after its handler has failed.
     pub retry_messages_for: Duration,
+    /// Its other limits and pauses.
+    pub supervision: Supervision,
     /// The application's code.
     pub code: Box<dyn EntityType>,
     /// Figures of this node.
@@ -79,9 +86,17 @@ pub struct Hosting {
     pub runs_twice: bool,
     /// Estimate of the memory of the active entities, in bytes.
     pub active_len: AtomicU64,
+    /// For queries, which run outside the overseer. It is set when the node starts.
+    pub crashes: OnceLock<Crashes>,
 }
 
 impl EntityKinds {
+    /// The policy of the worker that runs these kinds. It has the longest of their stop times.
+    pub fn supervision(&self) -> Supervision {
+        let longest = self.0.iter().map(|kind| kind.supervision.stop_limit()).max();
+        longest.map_or(Supervision::new(), |longest| Supervision::new().stop_within(longest))
+    }
+
     /// Finds a kind by its name.
     ///
     /// # Errors
@@ -155,7 +170,7 @@ pub enum Trigger {
     Activate,
     /// A message arrived.
     Message(MessageId, Bytes),
-    /// This [letter](tumen_core::entities::mail::Letter) has come back.
+    /// This [`Letter`] has come back.
     Returned(Bytes),
     /// The reminder with this name is due.
     Reminder(String),
@@ -163,6 +178,30 @@ pub enum Trigger {
     Timer,
     /// The live object is about to be dropped.
     Deactivate,
+}
+
+impl Trigger {
+    pub(super) fn activity(&self) -> Activity {
+        match self {
+            Self::Activate => Activity::Start,
+            Self::Message(message, _) => Activity::Message(*message),
+            Self::Returned(letter) => {
+                Letter::decode(letter).map_or(Activity::Other, |it| Activity::Message(it.message))
+            }
+            Self::Reminder(_) | Self::Timer => Activity::Timer,
+            Self::Deactivate => Activity::Stop,
+        }
+    }
+
+    /// Tells it from others with the same activity.
+    pub(super) fn fingerprint(&self) -> u64 {
+        match self {
+            Self::Message(_, body) => fingerprint(body),
+            Self::Returned(letter) => Letter::decode(letter).map_or(0, |it| fingerprint(it.body)),
+            Self::Reminder(name) => fingerprint(name.as_bytes()),
+            Self::Activate | Self::Timer | Self::Deactivate => 0,
+        }
+    }
 }
 
 /// The data that a handler can read and change besides its entity's state.
@@ -189,6 +228,8 @@ pub struct EntityScope {
     pub has_rejected: bool,
     /// The messages and events that leave if the handler succeeds.
     pub post: Post,
+    /// Raised when the partition is about to leave this node.
+    pub stop_signal: StopSignal,
 }
 
 impl EntityScope {
@@ -201,6 +242,7 @@ impl EntityScope {
             reminders: self.reminders.clone(),
             former_timers: None,
             post: self.post.empty_copy(),
+            stop_signal: self.stop_signal.clone(),
             ..*self
         }
     }

@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 use tumen_core::Kind;
 use tumen_core::cluster::restore::Clear;
+use tumen_core::crashes::{Work, fingerprint};
 use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
 use tumen_core::entities::mail::requests::{
     BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, LIST, ORDER, SEND,
@@ -18,6 +19,7 @@ use tumen_core::entities::requests::{
 };
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Activity;
 use tumen_core::table::Part;
 
 use super::kind::EntityKinds;
@@ -71,7 +73,14 @@ impl EntityStore {
     pub(super) fn answer(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
         let code = &self.kinds.get(query.kind)?.code;
         let answer = || table::blocking(|| code.query(query, stored, &self.table));
-        catch_unwind(AssertUnwindSafe(answer)).unwrap_or_else(|panic| {
+        let noted = || {
+            let Some(crashes) = self.kinds.1.crashes.get().filter(|it| it.is_alert()) else {
+                return answer();
+            };
+            let work = Work::of_entity(query.id, Activity::Message(query.message), fingerprint(query.body));
+            crashes.run(&work, answer).map_err(|why| CallError::Rejected(why.to_string()))?
+        };
+        catch_unwind(AssertUnwindSafe(noted)).unwrap_or_else(|panic| {
             Err(CallError::WorkerFailed(format!("it panicked: {}", panic_text(&*panic))))
         })
     }

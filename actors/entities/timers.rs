@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::kind::LiveEntity;
+use super::object::Object;
 
 /// The timers of an entity at one moment. There is at least one.
 pub trait EntityTimers: Any + Send + Sync {
@@ -50,7 +51,7 @@ impl TimerCheckpoint {
     }
 
     /// The handler failed, or its changes were refused. A timer that fired counts as fired. Returns the object if it stays.
-    pub(super) fn roll_back(&mut self, entity: Option<Box<dyn LiveEntity>>) -> Option<Box<dyn LiveEntity>> {
+    pub(super) fn roll_back(&mut self, entity: Option<Object>) -> Option<Object> {
         if self.is_firing {
             self.timers = self.timers.take().and_then(EntityTimers::after_firing);
         }

@@ -32,8 +32,8 @@ use super::settings::Settings;
 use super::sides::Sides;
 use super::store_rollback::{RollbackDetector, StoreMemory};
 use super::{
-    capacity, disk_stalls, environment, format_switch, founding, periodic_checks, raft_events, restores,
-    sessions, side_changes, snapshot_distribution, supervision, uncounted_replicas,
+    capacity, crashes, disk_stalls, environment, format_switch, founding, periodic_checks, raft_events,
+    restores, sessions, side_changes, snapshot_distribution, supervision, uncounted_replicas,
 };
 use crate::capacity::Meter;
 use crate::cluster::consensus;
@@ -100,6 +100,11 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     let cluster_kinds = ClusterKinds::new(id.clone(), &kinds.users);
     let data_dir = settings.storage();
     let has_disk = data_dir.is_some();
+    let attempts_file = crashes::file_of(&settings);
+    crate::entities::kinds_in(&kinds.users)
+        .1
+        .crashes
+        .get_or_init(|| lease_guard.overseer().crashes().clone());
     let meter = Meter::new(settings.capacity, settings.data_dir.clone(), has_disk);
     let replicas = LoadedReplicas::load(
         data_dir,
@@ -316,6 +321,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         }
     };
     parts.lifecycle.set_supervisor(supervisor);
+    crashes::start(&parts, attempts_file, has_disk);
     spawn_background_tasks(&parts, &reports);
     let lifecycle = &parts.lifecycle;
     lifecycle.spawn_until_stopping(capacity::measure(Arc::clone(&parts), meter));

@@ -66,6 +66,17 @@ impl<E: Entity> EntityContext<E> {
         self.scope.fence
     }
 
+    /// Returns whether the entity's partition is about to move, or its node to stop. A handler that returns within the stop
+    /// time of [`Entity::SUPERVISION`] is stored and answered. A later one is rolled back, and the next primary runs it again.
+    pub fn is_stopping(&self) -> bool {
+        self.scope.stop_signal.is_stopping()
+    }
+
+    /// Waits until [`Self::is_stopping`]. The future doesn't borrow the context.
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<E> {
+        self.scope.stop_signal.stopping()
+    }
+
     /// Sets a reminder: the runtime calls [`Entity::on_reminder`] after this delay, on whichever node serves the key then.
     /// The reminder is stored with the state, and replaces one with the same name. It follows the nodes' wall clocks.
     ///

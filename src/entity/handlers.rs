@@ -164,6 +164,7 @@ pub(crate) fn register<E: Entity>(
         idle_after: E::IDLE_AFTER,
         handle_within: E::HANDLE_WITHIN,
         retry_messages_for: E::RETRY_MESSAGES_FOR,
+        supervision: E::SUPERVISION,
         code,
         counters: EntityCounters::default(),
     }));

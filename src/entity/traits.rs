@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tumen_core::supervision::Supervision;
 
 use super::context::EntityContext;
 use super::handlers::EntityHandlers;
@@ -37,6 +38,17 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
 
     /// Time after which a handler or hook is cancelled and rolled back. Default: 30 s.
     const HANDLE_WITHIN: Duration = Duration::from_secs(30);
+
+    /// The limits for stops and slow handlers. Default: [`Supervision::new`].
+    ///
+    /// | setting | for an entity |
+    /// |---|---|
+    /// | `stop_within` | time for the running handler before a move or stop, and again for [`Self::on_deactivate`] |
+    /// | `stuck_after` | time after which log and health name a handler |
+    /// | `restart_after` | replaces [`Self::HANDLE_WITHIN`] |
+    /// | `start_within` | if it differs from the default, the limit of [`Self::on_activate`] |
+    /// | `pauses` | if they differ from the default, the pauses of a sent message that fails |
+    const SUPERVISION: Supervision = Supervision::new();
 
     /// Time for which a [sent](EntityContext::send) message is tried again after its handler has failed, with pauses of 0.1 s
     /// to a minute. Later messages for this entity wait meanwhile. Then it becomes a dead letter. A new primary begins this
@@ -78,8 +90,8 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
         async { Ok(()) }
     }
 
-    /// Called when the entity is idle, its partition moves as planned, or its node stops in good order. For a move, all
-    /// entities of the partition have 750 ms together. If no node takes them over, they have up to half of
+    /// Called when the entity is idle, its partition moves as planned, or its node stops in good order. A move or stop gives
+    /// it the stop time of [`Self::SUPERVISION`], within what is left of a node's
     /// [`Config::stop_deadline`](crate::config::Config). The method is not called after a crash, a rollback or [`EntityContext::delete`].
     fn on_deactivate(&mut self, cx: &mut EntityContext<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;

@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Number;
 
-use crate::entities::kind::{EntityKind, Hosting, LiveEntity};
+use crate::entities::kind::{EntityKind, Hosting};
+use crate::entities::object::Object;
 use crate::entities::timers::TimerCheckpoint;
 use crate::partitions::delivery::Delivery;
 
@@ -40,7 +41,7 @@ pub(super) struct Activation {
     /// Its record at the end of the log. Only [`Self::set_stored`] changes it.
     pub(super) stored: Option<EntityRecord>,
     /// `None` while a handler has the object, and before it is loaded.
-    pub(super) entity: Option<Box<dyn LiveEntity>>,
+    pub(super) entity: Option<Object>,
     /// The cause of the handler that is about to begin, runs, or is not logged yet.
     pub(super) running: Option<Cause>,
     /// Waiting calls with their numbers, in order.
@@ -56,13 +57,15 @@ pub(super) struct Activation {
     pub(super) timers: TimerCheckpoint,
     /// Set if the node stops. The node waits until all entities have dropped this channel after their deactivation.
     pub(super) stop: Option<Arc<oneshot::Sender<()>>>,
+    /// The same for those who wait only until the running handler is logged.
+    pub(super) awaited_by: Vec<Arc<oneshot::Sender<()>>>,
 }
 
 pub(super) enum Cause {
     Call(Box<Delivery>),
     /// Its record is being read from files.
     Loading,
-    /// A call whose handler has ended.
+    /// A call whose handler has ended, or any handler that was abandoned.
     Logging,
     /// A letter of its inbox.
     Letter(Box<(Number, Bytes)>),
@@ -96,6 +99,7 @@ impl Activations {
             check_at: None,
             timers: TimerCheckpoint::default(),
             stop: None,
+            awaited_by: Vec::new(),
         }));
         self.by_id.insert(id, place);
         self[place].set_stored(stored);

@@ -17,13 +17,17 @@ use tumen_core::entities::mail::{Fill, Letter, Moves, Tray};
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::supervision::ActorName;
 
 use super::activations::{Activation, Cause, Place};
 use super::letters::Verdict;
 use super::{EntityHost, RUNNING_MAX};
+use crate::crashes::Noting;
 use crate::entities::busy_keys;
 use crate::entities::handler::{HandlerResult, HandlerRun, Instance, Update};
-use crate::entities::kind::{EntityScope, LiveEntity, Trigger};
+use crate::entities::kind::{EntityScope, Trigger};
+use crate::entities::object::Object;
+use crate::entities::oversight::{Ending, Oversight};
 use crate::entities::post::Post;
 use crate::entities::store::malformed;
 use crate::partitions::delivery::Delivery;
@@ -37,7 +41,7 @@ pub(super) struct Ended {
     record: Option<EntityRecord>,
     /// The letters that the handler adds and removes.
     moves: Option<Box<Moves>>,
-    entity: Option<Box<dyn LiveEntity>>,
+    entity: Option<Object>,
     has_failed: bool,
     /// The reason if its changes, or those of a reminder that failed, are not in the log.
     refusal: Option<CallError>,
@@ -50,6 +54,9 @@ impl EntityHost {
     pub(super) fn admit_call(&mut self, place: Place, mut delivery: Delivery) {
         let has_room = self.running.len() + self.admitted.len() < RUNNING_MAX;
         if let Err(refusal) = self.admit(&delivery).and(has_room.then_some(()).ok_or(CallError::Overloaded)) {
+            if matches!(refusal, CallError::Overloaded | CallError::Timeout { .. }) {
+                self.services.watched.overseer().record_overload(&ActorName::entity(&self.active[place].id));
+            }
             return delivery.reply(Err(refusal));
         }
         let mut body = delivery.take_body();
@@ -121,6 +128,7 @@ impl EntityHost {
                 has_handler_begun: false,
                 has_rejected: false,
                 post: Post::new(self.mail.outbox.clone()),
+                stop_signal: self.stop_signal.clone(),
             }),
         };
         let mut callers = CallChain::EMPTY;
@@ -144,13 +152,16 @@ impl EntityHost {
             }
             Cause::Loading | Cause::Logging | Cause::Timer | Cause::Deactivation => {}
         }
+        let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_letter = matches!(cause, Cause::Letter(_));
         let is_message = is_letter || matches!(cause, Cause::Call(_));
         instance.scope().post.allowed = if is_letter { Fill::Full } else { Fill::Open };
         (activation.has_run_timer, activation.running) = (!is_message, Some(cause));
         let runs_twice = self.records.kinds().1.runs_twice;
+        let noting = self.crashes().is_alert().then_some(noting);
+        let oversight = Oversight { watched: self.services.watched.clone(), kind, id, noting };
         let mut handler =
-            HandlerRun { kind, instance, stored, trigger, runs_twice }.run(place, id, callers).boxed();
+            HandlerRun { instance, stored, trigger, runs_twice }.run(place, oversight, callers).boxed();
         match handler.poll_unpin(&mut self.alarm.context()) {
             Poll::Ready((_, result)) => self.handle_ended(place, result, is_message),
             Poll::Pending => self.running.push(handler),
@@ -159,7 +170,10 @@ impl EntityHost {
 
     /// Prepares the log entry of a handler.
     pub(super) fn handle_ended(&mut self, place: Place, result: HandlerResult, allows_timers: bool) {
-        let HandlerResult { mut reply, update, entity, mut is_refused, is_rejected } = result;
+        let HandlerResult { mut reply, update, entity, mut ending } = result;
+        if ending == Ending::Abandoned {
+            return self.handle_abandoned(place, reply);
+        }
         let activation = &mut self.active[place];
         let has_failed = reply.is_err();
         if has_failed {
@@ -191,15 +205,20 @@ impl EntityHost {
                 .and_then(|()| entry.check_room(&self.services.log));
             match added {
                 Ok(()) => (changes, record, moves) = (entry.finish(), Some(next), planned),
-                Err(why) => (reply, is_refused, refusal) = (Err(why.clone()), true, Some(why)),
+                Err(why) => {
+                    reply = Err(why.clone());
+                    ending = Ending::Refused;
+                    refusal = Some(why);
+                }
             }
         } else {
             moves = moves_with(Vec::new());
         }
         if let (Some(letter), Err(why)) = (&letter, &reply) {
-            let verdict = Verdict::of(why, (is_rejected, is_refused), activation.kind.retry_messages_for);
+            let verdict = Verdict::of(why, ending, activation.kind.retry_messages_for);
             moves = self.judge(letter, verdict).map(Box::new);
         }
+        let is_rejected = ending == Ending::Rejected;
         if letter.is_some() && moves.is_some() && (reply.is_ok() || is_rejected) {
             self.count_delivered(place, is_rejected);
         }
@@ -207,7 +226,7 @@ impl EntityHost {
         let mut request = None;
         match (activation.running.take_if(|cause| matches!(cause, Cause::Call(_))), reply) {
             (Some(Cause::Call(mut delivery)), reply) => {
-                delivery.is_refused = is_refused;
+                delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
                 (request, activation.running) = (Some((*delivery, reply)), Some(Cause::Logging));
             }
             (_, Err(why)) if matches!(activation.running, Some(Cause::Reminder)) => refusal = Some(why),
@@ -226,6 +245,25 @@ impl EntityHost {
             has_failed,
             refusal,
             allows_timers,
+        });
+    }
+
+    /// Frees an entity without logging anything, so that the next primary runs its call, letter or reminder again.
+    fn handle_abandoned(&mut self, place: Place, reply: Reply) {
+        if let Some(Cause::Call(delivery)) = self.active[place].running.replace(Cause::Logging) {
+            self.services.log.lock(self.now.1).abandon(&delivery);
+            delivery.reply(reply);
+        }
+        self.ended.push(Ended {
+            place,
+            request: None,
+            changes: Changes::default(),
+            record: None,
+            moves: None,
+            entity: None,
+            has_failed: true,
+            refusal: None,
+            allows_timers: false,
         });
     }
 
@@ -268,6 +306,7 @@ impl EntityHost {
     fn handle_logged(&mut self, Ended { place, record, entity, has_failed, refusal, .. }: Ended) {
         let activation = &mut self.active[place];
         let cause = activation.running.take();
+        activation.awaited_by.clear();
         if matches!(cause, Some(Cause::Deactivation)) {
             activation.stop = None;
         }

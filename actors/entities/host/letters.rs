@@ -3,6 +3,7 @@
 //! ```text
 //!  handler ─┬─ Ok ─────────▶ removed, in the handler's entry
 //!           ├─ rejects it ─▶ back to its sender; dead if it has none, or is on its way back
+//!           ├─ crashes ────▶ dead, once it is found out
 //!           └─ fails ──────▶ pause, again; dead after `RETRY_MESSAGES_FOR`
 //! ```
 
@@ -16,10 +17,14 @@ use tumen_core::entities::mail::{DEAD_LEN_MAX, Letter, Moves, Number, Tray};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::supervision::Supervision;
 
 use super::activations::{Cause, Place};
+use super::suspects::HELD_CHECK_EVERY;
 use super::{BATCH_LEN, EntityHost};
+use crate::clock;
 use crate::entities::kind::Trigger;
+use crate::entities::oversight::Ending;
 use crate::partitions::delivery::Delivery;
 
 /// Number of letters that begin before the worker handles messages again, besides those that it has just accepted.
@@ -38,21 +43,19 @@ pub(super) enum Verdict {
 }
 
 impl Verdict {
-    /// `is_refused`: the error is one of the runtime, and not of the application's handler.
-    pub(super) fn of(
-        error: &CallError,
-        (is_rejected, is_refused): (bool, bool),
-        retry_for: Duration,
-    ) -> Self {
+    pub(super) fn of(error: &CallError, ending: Ending, retry_for: Duration) -> Self {
         let why = match error {
             CallError::Rejected(why) | CallError::WorkerFailed(why) => why.clone(),
             other => other.to_string(),
         };
-        match (is_refused, is_rejected) {
+        match ending {
             _ if why.starts_with(NODE_FULL) => Self::Failed { why, retry_for: Duration::MAX },
-            (true, _) => Self::Failed { why, retry_for: retry_for.max(RETRY_REFUSED_FOR) },
-            (false, true) => Self::Rejected(why),
-            (false, false) => Self::Failed { why, retry_for },
+            Ending::Refused | Ending::Abandoned => {
+                Self::Failed { why, retry_for: retry_for.max(RETRY_REFUSED_FOR) }
+            }
+            Ending::Blocked => Self::Failed { why, retry_for: Duration::ZERO },
+            Ending::Rejected => Self::Rejected(why),
+            Ending::Handled => Self::Failed { why, retry_for },
         }
     }
 }
@@ -71,6 +74,10 @@ impl EntityHost {
             return false;
         }
         let Some(letter) = Letter::decode(&bytes) else { return false };
+        if self.holds_letter(&letter) {
+            self.mail.inboxes.pause(letter.to, self.mail_now + HELD_CHECK_EVERY);
+            return false;
+        }
         let trigger = match letter.is_returned() {
             true => Trigger::Returned(bytes.clone()),
             false => Trigger::Message(letter.message, bytes.slice_ref(letter.body)),
@@ -90,7 +97,7 @@ impl EntityHost {
             match self.activate(&id, split_id(&id).unwrap_or_default().0) {
                 Ok(place) => self.advance(place, true),
                 Err(why) => {
-                    let moves = self.judge(&letter, Verdict::of(&why, (false, true), Duration::ZERO));
+                    let moves = self.judge(&letter, Verdict::of(&why, Ending::Refused, Duration::ZERO));
                     if moves.is_some_and(|moves| self.log_moves(None, moves, &id).is_ok()) {
                         self.mail.inboxes.defer(&id);
                     }
@@ -125,6 +132,9 @@ impl EntityHost {
         let entity = letter.to;
         let name = letter.name;
         let failures = failure.count;
+        if let Some(policy) = self.own_pauses(letter.receiver().0) {
+            self.mail.inboxes.pause(entity, self.mail_now + policy.pause(failures, clock::random_u64()));
+        }
         tracing::warn!(
             ?entity,
             name,
@@ -133,6 +143,14 @@ impl EntityHost {
             "sent message failed, it is delivered again later"
         );
         None
+    }
+
+    /// The policy of a kind that has set its pauses. The default ones are too short for letters, which can fail by the thousand.
+    fn own_pauses(&self, kind: &str) -> Option<Supervision> {
+        let policy = self.records.kinds().get(kind).ok()?.supervision;
+        let default = Supervision::new();
+        (policy.first_pause() != default.first_pause() || policy.longest_pause() != default.longest_pause())
+            .then_some(policy)
     }
 
     fn returning(&self, number: Number, letter: &Letter<'_>, why: &str) -> Option<Moves> {

@@ -82,6 +82,7 @@ impl EntityHost {
                 Order::Discard => {}
                 Order::Skip => return Ok(None),
             }
+            self.forget_crashes_of(&letter);
             return Ok(Some((moves, letter.to.to_owned())));
         }
         let failing = self.mail.inboxes.failing().find(|((failing, _), _)| *failing == number);

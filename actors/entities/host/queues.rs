@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt;
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::supervision::ActorName;
 
 use super::EntityHost;
 use super::activations::Place;
@@ -27,6 +28,7 @@ impl EntityHost {
     pub(super) fn enqueue(&mut self, place: Place, delivery: Delivery) {
         let activation = &mut self.active[place];
         if activation.queue.len() >= QUEUE_LEN_MAX {
+            self.services.watched.overseer().record_overload(&ActorName::entity(&activation.id));
             return delivery.reply(Err(CallError::Overloaded));
         }
         self.queued_count += 1;

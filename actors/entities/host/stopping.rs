@@ -1,0 +1,109 @@
+//! Ends the entities of a partition that moves, or whose node stops, and restarts single ones for an operator.
+//!
+//! ```text
+//!  Serving ─ stop signal ─▶ Finishing ─┬──────────────────────────────┬─ slot closed ─▶ last handlers, `on_deactivate`
+//!                                      └─ last node ─▶ Deactivating ─┘
+//! ```
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::oneshot;
+use tumen_core::supervision::ActorName;
+
+use super::EntityHost;
+use super::activations::{Cause, Place};
+use crate::alarm::Alarm;
+use crate::entities::kind::Trigger;
+use crate::supervision::{Count, Watched};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Serving,
+    /// Only calls begin for which another handler waits.
+    Finishing,
+    /// No other node takes the entities over. Messages are handled again, because the hooks may send some.
+    Deactivating,
+}
+
+/// Returns the entities that an operator restarts. Each one raises the alarm.
+pub(super) fn subscribe_restarts(watched: &Watched, alarm: &Alarm) -> UnboundedReceiver<ActorName> {
+    let (sender, restarts) = unbounded_channel();
+    let waker = alarm.context().waker().clone();
+    watched.on_restart(move |entity| {
+        if sender.send(entity.clone()).is_ok() {
+            waker.wake_by_ref();
+        }
+    });
+    restarts
+}
+
+impl EntityHost {
+    /// Drops `done` when the handlers that run now are logged.
+    pub(in crate::entities) fn handle_finish(&mut self, done: oneshot::Sender<()>) {
+        self.read_clocks();
+        let done = Arc::new(done);
+        for place in self.active.places() {
+            let activation = &mut self.active[place];
+            if activation.running.as_ref().is_some_and(|cause| !matches!(cause, Cause::Loading)) {
+                activation.awaited_by.push(Arc::clone(&done));
+            }
+        }
+        self.end_event();
+    }
+
+    /// The node stops. Deactivates each active entity once it is free, and then drops `done`. Messages are still handled.
+    pub(in crate::entities) fn handle_node_stopping(&mut self, done: oneshot::Sender<()>) {
+        self.read_clocks();
+        self.phase = Phase::Deactivating;
+        let done = Arc::new(done);
+        for place in self.active.places() {
+            self.active[place].stop = Some(Arc::clone(&done));
+            self.set_check(place, Some(self.now.0));
+        }
+        self.end_event();
+    }
+
+    /// The partition moves or the node stops, and the slot is closed. Waits for the running handlers and deactivates all entities.
+    pub(in crate::entities) async fn hand_over(&mut self) {
+        self.read_clocks();
+        for place in self.active.places() {
+            self.deactivate(place);
+            self.run_batch();
+            tokio::task::consume_budget().await;
+        }
+        self.services.log.flush();
+        while let Some((place, result)) = self.running.next().await {
+            self.read_clocks();
+            self.handle_ended(place, result, false);
+            self.run_batch();
+            self.deactivate(place);
+            self.run_batch();
+            self.services.log.flush();
+        }
+    }
+
+    pub(super) fn deactivate(&mut self, place: Place) {
+        if self.active.at(place).is_some_and(|activation| activation.entity.is_some()) {
+            self.begin(place, Cause::Deactivation, Trigger::Deactivate);
+        }
+    }
+
+    /// Drops the objects of restarted entities as a rollback does, so they keep their timers. The overseer has interrupted
+    /// those with a running handler.
+    pub(super) fn take_restarts(&mut self) {
+        while let Ok(entity) = self.restarts.try_recv() {
+            let id = entity.entity_id();
+            self.services.watched.overseer().count(&entity, Count::Restart);
+            self.mail.inboxes.resume(&id);
+            if let Some(place) = self.active.find(&id)
+                && let Some(object) = self.active[place].entity.take()
+            {
+                self.active[place].timers.begin(Some(&*object), false);
+                drop(object);
+                self.advance(place, true);
+            }
+        }
+    }
+}

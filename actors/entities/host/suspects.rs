@@ -1,0 +1,71 @@
+//! Holds back letters and reminders that may [end the process](tumen_core::crashes), until the cluster can bear that.
+
+use std::time::Duration;
+
+use tumen_core::UnixMillis;
+use tumen_core::crashes::{Work, fingerprint};
+use tumen_core::entities::mail::Letter;
+use tumen_core::entities::{EntityRecord, Reminders};
+use tumen_core::supervision::Activity;
+
+use super::EntityHost;
+use crate::crashes::Crashes;
+
+/// Interval at which held work is looked at again.
+pub(super) const HELD_CHECK_EVERY: Duration = Duration::from_millis(250);
+/// Number of held reminders behind which the next one is looked for.
+const PASSED_MAX: usize = 8;
+
+impl EntityHost {
+    pub(super) fn crashes(&self) -> &Crashes {
+        self.services.watched.overseer().crashes()
+    }
+
+    pub(super) fn holds_letter(&self, letter: &Letter<'_>) -> bool {
+        self.crashes().is_alert() && self.holds(&work_of(letter), letter.since)
+    }
+
+    /// Returns whether the first reminder of an entity is held.
+    pub(super) fn holds_reminder(&self, id: &str, reminders: &Reminders) -> bool {
+        reminders.first().filter(|_| self.crashes().is_alert()).is_some_and(|first| {
+            self.holds(&Work::of_entity(id, Activity::Timer, fingerprint(first.name.as_bytes())), first.due)
+        })
+    }
+
+    pub(super) fn holds_reminder_of(&self, record: &EntityRecord) -> bool {
+        self.crashes().is_alert() && self.holds_reminder(record.id(), &record.reminders())
+    }
+
+    /// The time at which the first of these sorted reminders may begin, or has to be looked at again.
+    pub(super) fn next_reminder_check<'a>(
+        &self,
+        reminders: impl Iterator<Item = &'a (UnixMillis, EntityRecord)>,
+    ) -> Option<UnixMillis> {
+        let mut recheck: Option<UnixMillis> = None;
+        // This runs after each event, so it passes only a few.
+        for (due, record) in reminders.take(PASSED_MAX) {
+            if !self.holds_reminder_of(record) {
+                return Some(recheck.map_or(*due, |recheck| recheck.min(*due)));
+            }
+            recheck = Some(UnixMillis(self.unix().0 + HELD_CHECK_EVERY.as_millis() as u64));
+        }
+        recheck
+    }
+
+    /// An operator has retried or dropped this dead letter, so its crashes no longer count.
+    pub(super) fn forget_crashes_of(&self, letter: &Letter<'_>) {
+        let work = work_of(letter);
+        self.crashes().forget(|found| *found == work);
+    }
+
+    fn holds(&self, work: &Work<'_>, due: UnixMillis) -> bool {
+        let crashes = self.crashes();
+        crashes.holds_interrupted(due, self.started_at)
+            || crashes.holds_suspect(work)
+            || crashes.holds_suspect(&Work { activity: Activity::Start, content: 0, ..*work })
+    }
+}
+
+fn work_of<'a>(letter: &Letter<'a>) -> Work<'a> {
+    Work::of_entity(letter.to, Activity::Message(letter.message), fingerprint(letter.body))
+}
