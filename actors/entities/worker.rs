@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicUsize;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tumen_core::partitions::entry::KindIndex;
+use tumen_core::supervision::{ActorName, Supervision};
 
 use super::host::{EntityHost, Services};
 use super::records::Records;
@@ -58,7 +59,9 @@ impl Actor for EntityWorker {
         match (message, &mut state.host) {
             (PartitionWorkerMsg::AssignSlot(slot), host) => {
                 slot.handle_started(Some(&state.log));
+                let actor = ActorName::entities(slot.fence().partition);
                 let services = Services {
+                    watched: self.lease_guard.overseer().watch(actor, Supervision::new()),
                     log: Arc::new(state.log.clone()),
                     slot,
                     lease_guard: self.lease_guard.clone(),

@@ -22,6 +22,7 @@ use tumen_core::supervision::ActorName;
 use super::activations::{Activation, Cause, Place};
 use super::letters::Verdict;
 use super::{EntityHost, RUNNING_MAX};
+use crate::alarm::LEASE_CHECK_EVERY;
 use crate::crashes::Noting;
 use crate::entities::busy_keys;
 use crate::entities::handler::{HandlerResult, HandlerRun, Instance, Update};
@@ -250,6 +251,8 @@ impl EntityHost {
 
     /// Frees an entity without logging anything, so that the next primary runs its call, letter or reminder again.
     fn handle_abandoned(&mut self, place: Place, reply: Reply) {
+        // A reminder is still due, and would be abandoned again at once.
+        self.paused_until = self.now.0 + LEASE_CHECK_EVERY;
         if let Some(Cause::Call(delivery)) = self.active[place].running.replace(Cause::Logging) {
             self.services.log.lock(self.now.1).abandon(&delivery);
             delivery.reply(reply);
