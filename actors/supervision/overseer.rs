@@ -18,6 +18,7 @@ use super::reported::{Reported, ReportedTroubles};
 use super::stop_signal::StopSignal;
 use super::watched::{Instance, Watched};
 use crate::clock::Clock;
+use crate::crashes::Crashes;
 
 /// Chooses the fault, if any, that a test injects into a handler or hook.
 pub type Injector = Arc<dyn Fn(&ActorName, Activity) -> Option<Fault> + Send + Sync>;
@@ -55,6 +56,7 @@ pub(super) struct Shared {
     lease_end: Arc<AtomicU64>,
     /// True if a handler may be waiting for the lease.
     is_lease_awaited: AtomicBool,
+    crashes: Crashes,
     message_names: Mutex<BTreeMap<MessageId, &'static str>>,
     /// The clock that the application sees. It differs from the lease's in a simulation.
     pub(super) clock: Clock,
@@ -71,6 +73,7 @@ impl Overseer {
             lease_clock: clock,
             lease_end,
             is_lease_awaited: AtomicBool::new(false),
+            crashes: Crashes::default(),
             message_names: Mutex::default(),
             clock: clock.running(),
             instances: Mutex::default(),
@@ -191,6 +194,12 @@ impl Overseer {
             Activity::Stop => "its stop hook".to_owned(),
             Activity::Other => "a function of the application".to_owned(),
         }
+    }
+
+    /// What the node knows about code that ends the process.
+    #[inline]
+    pub fn crashes(&self) -> &Crashes {
+        &self.0.crashes
     }
 
     /// Lets a test inject faults. Only the first call has an effect.

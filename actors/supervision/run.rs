@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep};
+use tumen_core::crashes::Work;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, Supervision, shortened};
 
@@ -36,7 +37,7 @@ pub enum Interrupted {
     /// An operator restarted its actor.
     #[error("an operator restarted it")]
     Restarted,
-    /// A test injected this error in its place.
+    /// It was not run: it ends the process, or a test injected this error.
     #[error("{0}")]
     Failed(String),
     /// Another instance may run.
@@ -76,6 +77,7 @@ struct Guard<'a> {
     limit: Option<Duration>,
     stuck_limit: Duration,
     needs_lease: bool,
+    content: u64,
     /// Its key among the instance's waiters.
     waiter: Option<usize>,
     timer: Option<Pin<Box<Sleep>>>,
@@ -99,6 +101,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             limit: limit_of(activity, watched.policy()),
             stuck_limit: watched.policy().stuck_limit(),
             needs_lease: activity != Activity::Stop,
+            content: 0,
             waiter: None,
             timer: None,
             injected_wait: None,
@@ -112,6 +115,13 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         self.guard.entity = Some(id);
         self.guard.limit = limit_of(self.guard.activity, policy);
         self.guard.stuck_limit = policy.stuck_limit();
+        self
+    }
+
+    /// Tells this message from others of its type, so that they are not blamed if it ends the process.
+    #[inline]
+    pub fn content(mut self, fingerprint: u64) -> Self {
+        self.guard.content = fingerprint;
         self
     }
 
@@ -153,7 +163,11 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             guard.injected_wait = None;
         }
         let future = self.future.as_mut().expect("a run is not polled after its end");
-        let poll = || catch_unwind(AssertUnwindSafe(|| future.poll_unpin(cx)));
+        let attributed = || match guard.work() {
+            Some(work) => guard.watched.overseer().crashes().attribute(&work, || future.poll_unpin(cx)),
+            None => future.poll_unpin(cx),
+        };
+        let poll = || catch_unwind(AssertUnwindSafe(attributed));
         match guard.watched.instance().polls.record(guard.activity, guard.entity, poll) {
             Ok(polled) => polled.map(Ok),
             Err(panic) => Poll::Ready(Err(Interrupted::Panicked(panic_text(&*panic)))),
@@ -182,10 +196,25 @@ impl Guard<'_> {
     #[inline]
     fn begin(&mut self) -> Result<bool, Interrupted> {
         self.check_replaced()?;
+        if let Some(work) = self.work() {
+            self.watched
+                .overseer()
+                .crashes()
+                .check(&work)
+                .map_err(|why| Interrupted::Failed(why.to_string()))?;
+        }
         if let Some(injector) = self.watched.overseer().0.injector.get() {
             self.inject(injector)?;
         }
         Ok(!self.needs_lease || matches!(self.activity, Activity::Message(_) | Activity::Timer))
+    }
+
+    /// Returns the work while the node looks for the cause of a crash. The worker of entities does that itself.
+    #[inline]
+    fn work(&self) -> Option<Work<'_>> {
+        let actor = self.watched.actor();
+        (self.watched.overseer().crashes().is_alert() && !actor.is_built_in())
+            .then(|| Work::of(actor, self.activity, self.content))
     }
 
     #[inline]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use slab::Slab;
 use tokio::time::Instant;
+use tumen_core::crashes::Work;
 use tumen_core::supervision::{Activity, ActorName, Supervision};
 
 use super::ledger::Count;
@@ -161,6 +162,11 @@ impl Watched {
         let of =
             oldest.entity.as_ref().map(|id| format!(" of {}", ActorName::entity(id))).unwrap_or_default();
         Some(format!("{}{of} for {:.1?}", self.overseer().describe(oldest.activity), oldest.since.elapsed()))
+    }
+
+    /// Returns whether this handler must not run now, because it may end the process.
+    pub fn is_suspended(&self, activity: Activity) -> bool {
+        self.overseer().crashes().must_wait(&Work::of(self.actor(), activity, 0))
     }
 
     /// Returns whether a handler or hook runs.
