@@ -22,7 +22,6 @@ use tumen_core::cluster::weights;
 use tumen_core::names::{ChildStatus, Claim, Name};
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::RouteError;
-use tumen_core::supervision::Role;
 use tumen_core::{NodeName, Version};
 
 use super::admin::Admin;
@@ -192,12 +191,6 @@ impl Node {
 
     fn describe_wait(&self, name: &Name, claim: &Claim) -> String {
         let name = name.to_string();
-        let mut troubled = self.admin().troubled_actors().into_iter();
-        if let Some(actor) =
-            troubled.find(|it| it.name == name && matches!(it.role, Role::Child | Role::Singleton))
-        {
-            return format!("{name}: {}", actor.detail);
-        }
         match claim.child().map(|child| &child.status) {
             Some(ChildStatus::Running { .. }) => {
                 format!("{name}: its placement has selected no other node yet")
