@@ -22,6 +22,7 @@
 //! | `reads`, `scan`, `waiting` | lookups and scans that may read files, and the threads on which they do |
 //! | `checkpoint`, `merge`, `stream` | writing files, merging them, and copying a table |
 //! | `readable`, `mending`, `rewrite` | reading around damage, filling its gaps, and replacing the damaged files |
+//! | `lost_rows` | finding what a loss has cost in the data that was set aside |
 
 mod buffer;
 mod cache;
@@ -34,6 +35,7 @@ mod file;
 mod files;
 mod kind_lens;
 mod layer;
+pub mod lost_rows;
 mod mending;
 mod merge;
 mod overlay;

@@ -20,7 +20,7 @@ use tumen_core::cluster::greeting::Greeting;
 use tumen_core::cluster::recovery::{self, HeldReplica, LEAP, Lineage, Remains};
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
-use tumen_core::ids::{NodeName, Term, Version};
+use tumen_core::ids::{GroupId, NodeName, Term, Version};
 
 use super::lifecycle::StartError;
 use super::parts::NodeParts;
@@ -253,6 +253,7 @@ pub(super) async fn recover(
         stopped = %listed(stopped), joining = %listed(&survey.reachable), gives_up,
         "operator ordered a recovery from this node, a new generation begins with its data"
     );
+    set_outdated_aside(parts, &survey).await;
     let aside = set_aside_dir(parts, survey.lineage);
     let begun = raft_events::replace_raft_node(parts, |former| {
         back_up_votes(former, aside.as_deref())?;
@@ -289,6 +290,18 @@ pub(super) async fn recover(
         parts.transport.disconnect(&session.peer);
     }
     Ok(recovered)
+}
+
+/// Copies the replicas of which another survivor has more. By them, `tumen set-aside restore` tells the keys that lack its writes
+/// from those that clients have changed since.
+async fn set_outdated_aside(parts: &NodeParts, survey: &Survey) {
+    let is_outdated = |one: &&Remains| one.better.is_some() && one.partition.group == GroupId::Users;
+    let outdated = survey.remains.iter().filter(is_outdated).map(|one| one.partition).collect();
+    let why = "the cluster was recovered from these replicas, although other nodes had newer ones";
+    // No data depends on the copy, so a full disk must not keep the cluster down.
+    if let Err(error) = parts.runtime.replication.set_partitions_aside(outdated, why).await {
+        tracing::warn!(%error, "outdated replicas not set aside, `tumen set-aside restore` may take their keys for changed");
+    }
 }
 
 /// Returns the directory for the data of a generation that this node leaves. `None`: it has no data directory.

@@ -18,6 +18,9 @@
 //! A node reads the next page of records after the client has received the page before. Neither side holds more than a few
 //! MiB.
 
+// Only for the package `tumen-cli`; it may change in every version.
+#[doc(hidden)]
+pub mod lost_rows;
 mod records;
 mod restoring;
 // Only for the package `tumen-cli`; it may change in every version.

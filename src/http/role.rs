@@ -46,6 +46,8 @@ pub(super) fn required_roles(method: &Method, uri: &Uri, routes: &[JsonRoute]) -
     let is_post = method == Method::POST;
     match segments(uri.path()) {
         [Some("entities"), _, _, Some("events"), None] if is_get => &[Role::Client, Role::Read],
+        // These files also have deleted data, and that of other clusters.
+        [Some("cluster"), Some("set-aside"), Some(_), ..] => &[Role::Operate],
         _ if is_get => &[Role::Read],
         // A backup only reads.
         [Some("backup"), Some("cuts"), ..] => &[Role::Read],

@@ -1,5 +1,7 @@
 //! `/cluster/set-aside`: the data that nodes stopped using although it had no durable replacement.
 
+pub(super) mod streams;
+
 use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};

@@ -1,4 +1,6 @@
-//! Lists and removes the data that the nodes have set aside.
+//! Lists, reads and removes the data that the nodes have set aside.
+
+mod reading;
 
 use std::path::Path;
 use std::time::Duration;
@@ -64,8 +66,11 @@ impl Node {
         serde_json::from_slice(&answer.await.ok()?).ok()
     }
 
-    /// Answers either request.
+    /// Answers any of the requests.
     pub(super) async fn answer_set_aside(self, request: Vec<u8>) -> Vec<u8> {
+        if let Some(request) = request.strip_prefix(reading::ASK_PIECE) {
+            return self.answer_piece(request).await;
+        }
         let removed =
             request.strip_prefix(ASK_REMOVAL).map(|name| String::from_utf8_lossy(name).into_owned());
         let node = self.name().clone();

@@ -108,7 +108,7 @@ impl Readable {
         Self::with(stored, OlderRows::Omit)
     }
 
-    fn with(stored: &Stored, older_rows: OlderRows) -> Result<Arc<Self>> {
+    pub(super) fn with(stored: &Stored, older_rows: OlderRows) -> Result<Arc<Self>> {
         stored.check_files(File::is_suspected)?;
         let remains: BTreeMap<_, _> =
             stored.all_files().filter_map(|file| Some((file.id, file.remains()?))).collect();

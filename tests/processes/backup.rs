@@ -71,6 +71,18 @@ impl Apps {
 
     /// `adjust` receives the command of each node, and a place for its data.
     fn start_with(count: usize, partitions: u32, adjust: impl Fn(&mut Command, &Path)) -> Self {
+        let apps = Self::launch(count, partitions, adjust);
+        for node in &apps.nodes {
+            wait_until("a node is ready", PATIENCE, || {
+                let answer = node.ask("ready");
+                check(answer == "ready", || answer)
+            });
+        }
+        apps
+    }
+
+    /// As [`Self::start_with`], for nodes that may not become ready.
+    fn launch(count: usize, partitions: u32, adjust: impl Fn(&mut Command, &Path)) -> Self {
         own_process::play_role(IS_NODE, run_node);
         let dir = TempDir::new().unwrap();
         let addresses: Vec<String> = (0..count).map(|_| ports::take()).collect();
@@ -93,14 +105,7 @@ impl Apps {
             let pipes = (child.stdin.take().unwrap(), BufReader::new(child.stdout.take().unwrap()));
             App { child, pipes: Mutex::new(pipes), http }
         });
-        let apps = Self { nodes: nodes.collect(), dir, client: Http::new() };
-        for node in &apps.nodes {
-            wait_until("a node is ready", PATIENCE, || {
-                let answer = node.ask("ready");
-                check(answer == "ready", || answer)
-            });
-        }
-        apps
+        Self { nodes: nodes.collect(), dir, client: Http::new() }
     }
 
     /// Runs `tumen` with these arguments. Returns whether it succeeded, its stdout and its stderr.

@@ -1,14 +1,12 @@
 //! A seeded storm of flipped bits, cut files, missing files and passing errors, after which the test does what `tumen doctor`
-//! advises. A row that is intact on some replica is never lost, no wrong value is served, and whatever is lost is named.
-//!
-//! Nothing combines the remains of several nodes. So if all nodes are damaged in different ways, a row may be saved only in a
-//! directory that was set aside.
+//! advises. A row that is intact on some replica is served again, no wrong value is served, and whatever is lost is named.
 //!
 //! A seed decides the size of the cluster, the writes and the faults. The bytes that a fault meets also depend on timing.
 //! `TUMEN_DAMAGE_SEEDS` sets the number of seeds, and `TUMEN_DAMAGE_FIRST_SEED` the first one.
 
 mod faults;
 mod operator;
+mod scenarios;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -43,14 +41,6 @@ struct Row {
     partition: String,
     /// All acknowledged values, the newest last.
     values: Vec<Vec<u8>>,
-}
-
-/// What the faults of one round can have cost.
-struct Harm {
-    /// The keys that may be damaged on all nodes.
-    destroyed: BTreeSet<usize>,
-    /// The keys for which the nodes' remains can disagree. It is enough if their newest values are set aside.
-    disputed: BTreeSet<usize>,
 }
 
 struct Storm {
@@ -108,7 +98,7 @@ impl Storm {
             let key = self.chance.below(ROWS);
             self.write(key);
         }
-        let harm = self.strike();
+        let mut destroyed = self.strike();
         self.start_with_read_errors();
         let mut operator = Operator::default();
         wait_until("doctor finds no problem", PATIENCE, || {
@@ -123,20 +113,17 @@ impl Storm {
             }
             operator.step(&mut self.cluster)
         });
-        operator.salvage(&self.cluster);
-        operator.copy_missing_keys(&self.cluster);
+        // Clients continue before the operator has finished, and no restore may take their writes back.
+        for key in (0..ROWS).step_by(ROWS / 4) {
+            self.write(key);
+            destroyed.remove(&key);
+        }
+        operator.restore(&self.cluster);
         let lost = Vec::from_iter(self.rows.iter().filter(|row| self.is_lost(row)).map(|row| row.key));
-        eprintln!(
-            "  {} rows had no intact replica for certain, {} are lost",
-            harm.destroyed.len(),
-            lost.len()
-        );
-        let kept = if lost.is_empty() { BTreeSet::new() } else { &harm.disputed & &self.keys_set_aside() };
+        eprintln!("  {} rows had no intact replica, {} are lost", destroyed.len(), lost.len());
+        let intact = Vec::from_iter(lost.iter().filter(|key| !destroyed.contains(key)));
+        assert!(intact.is_empty(), "keys {intact:?} are lost, although a replica had them");
         for key in lost {
-            assert!(
-                harm.destroyed.contains(&key) || kept.contains(&key),
-                "key {key} is lost, although a replica had it"
-            );
             assert!(operator.was_told_of(&self.rows[key].partition), "the loss of key {key} was not named");
             self.write(key);
         }
@@ -146,40 +133,20 @@ impl Storm {
         }
     }
 
-    /// Kills all nodes, and damages a file of one or more.
-    fn strike(&mut self) -> Harm {
+    /// Kills all nodes, and damages a file of one or more. Returns the keys whose newest values no node has intact.
+    fn strike(&mut self) -> BTreeSet<usize> {
         self.wait_until_quiet();
         let nodes = self.cluster.len();
         (0..nodes).for_each(|node| self.cluster.kill9(node));
         let spared = self.chance.below(2) * self.chance.below(nodes);
         let first = self.chance.below(nodes);
         let mut destroyed = if spared > 0 { BTreeSet::new() } else { BTreeSet::from_iter(0..ROWS) };
-        let mut in_doubt = destroyed.clone();
-        let mut kinds = Vec::new();
         for node in (spared..nodes).map(|nth| (first + nth) % nodes) {
             let kind = faults::KINDS[self.chance.below(faults::KINDS.len())];
             let dir = self.cluster.node(node).data_dir();
-            let hit = faults::strike(&dir, kind, &self.rows, &mut self.chance);
-            destroyed = &destroyed & &hit.destroyed;
-            in_doubt = &in_doubt & &hit.in_doubt;
-            kinds.push(kind);
+            destroyed = &destroyed & &faults::strike(&dir, kind, &self.rows, &mut self.chance);
         }
-        kinds.dedup();
-        let is_mixed = spared == 0 && kinds.len() > 1 && kinds.contains(&faults::Kind::States);
-        let disputed = match nodes {
-            1 => BTreeSet::new(),
-            _ if is_mixed => BTreeSet::from_iter(0..ROWS),
-            _ => in_doubt,
-        };
-        Harm { destroyed, disputed }
-    }
-
-    /// The keys whose newest values are in files that were set aside.
-    fn keys_set_aside(&self) -> BTreeSet<usize> {
-        let list = self.cluster.get(0, "/cluster/set-aside");
-        let dirs = list["entries"].as_array().unwrap().iter().map(|entry| entry["path"].as_str().unwrap());
-        let all = dirs.flat_map(|dir| files(std::path::Path::new(dir), ""));
-        all.flat_map(|file| faults::places(&std::fs::read(file).unwrap(), &self.rows).into_keys()).collect()
+        destroyed
     }
 
     /// Starts all nodes. One cannot read a kind of file until it has ended or answers.

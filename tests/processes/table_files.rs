@@ -1,5 +1,6 @@
 //! A table file that is missing, truncated or changed is never served, and its rows are fetched again.
 
+mod budget;
 mod repairs;
 
 use std::collections::BTreeSet;

@@ -63,9 +63,17 @@ pub(super) struct Manifest {
     /// Kinds that the program no longer registers. The cluster keeps their data, and the backup lacks it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) unregistered: Vec<String>,
+    /// `true` if it has only rows that the cluster has lost, so that the cluster's messages stay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) keeps_messages: bool,
 }
 
 impl Manifest {
+    /// The name by which a second attempt recognises its restore.
+    pub(super) fn name(&self) -> String {
+        format!("{}@{}", self.id, self.begun_at_ms)
+    }
+
     /// Sets the version of tumen, and the oldest format that can describe the backup.
     pub(super) fn with_versions(self) -> Self {
         let is_plain = self.missing.is_empty() && !self.files.iter().any(|file| file.is_state);

@@ -25,7 +25,7 @@ pub(super) struct RecoverArgs {
     /// Do not ask for confirmation. If members are unreachable, --stopped must name them.
     #[arg(long)]
     yes: bool,
-    /// Continue even if another reachable node has newer data.
+    /// Continue even if another reachable node has newer data, or fewer damaged files.
     #[arg(long)]
     give_up_newer: bool,
     /// Show what would be kept and lost, without changing anything.
@@ -131,7 +131,9 @@ fn survey_text(found: &Recovery) -> String {
         lines.push(format!("and {} more; --json lists all", incomplete.len() - LISTED_MAX));
     }
     if let Some(better) = &found.better_node {
-        lines.push(format!("{better} has newer data; send this command to that node (--http)"));
+        lines.push(format!(
+            "{better} has newer data, or fewer damaged files; send this command to that node (--http)"
+        ));
     }
     lines.join("\n")
 }
@@ -159,7 +161,8 @@ const fn kept_text(kept: Kept) -> &'static str {
 fn recovery_text(done: &Recovered) -> String {
     let Recovered { generation, version, .. } = done;
     format!(
-        "generation {generation} has begun with snapshot {version}; start the other nodes with their usual command lines"
+        "generation {generation} has begun with snapshot {version}; start the other nodes with their usual command lines\n\
+         once they have joined, `tumen set-aside restore` brings back the keys and entities that only they had"
     )
 }
 

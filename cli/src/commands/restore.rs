@@ -4,6 +4,7 @@
 //! backup.json ─▶ checksums ─▶ check for existing data ─▶ begin ─▶ (delete) ─▶ workers, config, meta ─▶ children ─▶ end
 //! ```
 
+pub(super) mod lost_rows;
 mod replacing;
 mod scope;
 
@@ -116,8 +117,7 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     check_kinds(client, &hosted, &files)?;
     let scope = Scope::new(client, args)?;
     let source = std::path::absolute(dir).unwrap_or_else(|_| dir.clone()).display().to_string();
-    let backup = format!("{}@{}", archive.manifest.id, archive.manifest.begun_at_ms);
-    let begin = scope.begin(&backup, &source, args);
+    let begin = scope.begin(&archive.manifest.name(), &source, args);
     let continues = check_unfinished(client, &begin)?;
     check_others(client, &archive, &files, &scope, begin.overwrite || continues)?;
     if args.overwrite && !args.drop_messages && !continues && files.iter().any(|file| has_entities(file)) {
@@ -301,7 +301,7 @@ fn write_files(
     let writing =
         bar(files.iter().map(|file| file.records).sum(), "{msg} {bar:30} {pos}/{len} records, {elapsed}");
     if unfinished.stage == RestoreStage::Data {
-        if data.iter().any(|file| has_entities(file)) {
+        if data.iter().any(|file| has_entities(file)) && !archive.manifest.keeps_messages {
             match client.delete(&format!("/backup/messages?restore={}{}", unfinished.id, scope.query())) {
                 // A node of an older version has no messages.
                 Err(CliError::Rejected(why)) if why.code == "method_not_allowed" => {}

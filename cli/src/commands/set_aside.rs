@@ -9,6 +9,7 @@ use tumen_core::cluster::capacity::ByteSize;
 
 use super::client::{CliError, Client, CommonArgs, encoded};
 use super::output::{print_error, print_line, show, table};
+use super::restore::lost_rows::{self, LostRowsArgs};
 
 const PATH: &str = "/cluster/set-aside";
 
@@ -20,9 +21,17 @@ pub(super) enum SetAsideCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
+    /// Bring back the keys and entities that `accept-loss` or `cluster recover` gave up, as far as any node has set them aside.
+    ///
+    /// It copies the directories of all nodes here, and takes the newest intact version of each row. Rows that no loss has hit, or
+    /// that have changed since, stay. The application pauses while the affected partitions are compared and written.
+    ///
+    /// It restores no messages, metadata, children or workers of your own: `tumen data salvage` saves those.
+    Restore(LostRowsArgs),
     /// Remove data that was set aside, for good.
     ///
-    /// It may be the last copy of some writes. `tumen data salvage PATH`, on the node's machine, saves them as a backup.
+    /// It may be the last copy of some writes. `tumen set-aside restore` brings lost rows back, and `tumen data salvage PATH`, on
+    /// the node's machine, saves everything as a backup.
     Remove(RemoveArgs),
 }
 
@@ -47,7 +56,9 @@ pub(super) struct RemoveArgs {
 
 impl SetAsideCommand {
     pub(super) const fn common(&self) -> &CommonArgs {
-        let (Self::List { common } | Self::Remove(RemoveArgs { common, .. })) = self;
+        let (Self::List { common }
+        | Self::Restore(LostRowsArgs { common, .. })
+        | Self::Remove(RemoveArgs { common, .. })) = self;
         common
     }
 
@@ -58,6 +69,7 @@ impl SetAsideCommand {
         }
         match self {
             Self::List { common } => show(&response, common.json, |list| list_text(&list.entries)),
+            Self::Restore(args) => lost_rows::run(client, args, response.value),
             Self::Remove(args) => remove(client, args, response.value.entries),
         }
     }

@@ -101,7 +101,7 @@ pub fn read(dir: &Path, older_rows: OlderRows, sink: Sink<'_>) -> io::Result<Rep
     Ok(salvage.report)
 }
 
-fn load_values(state: &[u8], table: &Table) -> Result<(), String> {
+pub(super) fn load_values(state: &[u8], table: &Table) -> Result<(), String> {
     let read = Kv::restore(state).map_err(|why| why.to_string())?;
     read.values_table().into_iter().for_each(|values| table.replace_values(values));
     Ok(())

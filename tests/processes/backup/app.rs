@@ -33,6 +33,10 @@ impl Diary {
         self.lines.len()
     }
 
+    fn count_letters(&self) -> Result<usize> {
+        self.lines.iter().map(|line| Ok(line?.len())).sum()
+    }
+
     /// Sends a message that waits for good.
     fn post(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
         cx.send_to::<Diary>("closed").refuse()?;
@@ -231,6 +235,7 @@ async fn answer(node: &Node, line: &str) -> Result<String> {
         "write" => format!("{:?}", node.entity::<Diary>(words[1]).write(number(2) as usize).await?),
         "post" => format!("{:?}", node.entity::<Diary>(words[1]).post().await?),
         "lines" => node.entity::<Diary>(words[1]).count_lines().await?.to_string(),
+        "letters" => node.entity::<Diary>(words[1]).count_letters().await?.to_string(),
         "waiting" => node.admin().message_backlog().await?.waiting.to_string(),
         "bill" => {
             let terms = Terms { currency: words[2].to_owned(), cents: u128::MAX };

@@ -174,3 +174,38 @@ fn a_backup_of_entities_names_the_one_whose_items_are_damaged() {
         assert_eq!(apps.nodes[0].ask("post 0"), "()");
     }
 }
+
+#[test]
+fn entities_come_back_with_their_items_after_their_state_snapshot_is_lost() {
+    let data = tempfile::tempdir().unwrap();
+    let settings = [(WITH_DIARIES, "1"), ("TUMEN_MEMORY_BUDGET", "1MB")];
+    let adjust = |node: &mut std::process::Command, _: &Path| {
+        _ = node.envs(settings).env("TUMEN_DATA_DIR", data.path())
+    };
+    let apps = Apps::start_with(1, 1, adjust);
+    for nth in 0..24 {
+        assert_eq!(apps.nodes[0].ask(&format!("write {} 40000", nth % 8)), "()");
+    }
+    wait_until("the table has a file", PATIENCE, || {
+        check(files_in(data.path()).keys().any(|path| path.starts_with("tables")), || "none".into())
+    });
+    drop(apps);
+    fs::remove_file(data.path().join("copies.redb")).unwrap();
+    let apps = Apps::launch(1, 1, adjust);
+    wait_until("the partition continues empty", PATIENCE, || {
+        let (_, printed, errors) = apps.tumen(&["partition", "accept-loss", "--all", "--yes"]);
+        check(apps.nodes[0].ask("ready") == "ready" && apps.nodes[0].ask("lines 0") == "0", || {
+            printed + &errors
+        })
+    });
+    for order in ["write 7 10", "post other"] {
+        assert_eq!(apps.nodes[0].ask(order), "()");
+    }
+    let (done, printed, errors) = apps.tumen(&["set-aside", "restore", "--work-dir", &apps.path("work")]);
+    assert!(done && printed.contains("entity \"diary/7\""), "{printed}{errors}");
+    for key in 0..8 {
+        let expected = if key == 7 { "10" } else { "120000" };
+        assert_eq!(apps.nodes[0].ask(&format!("letters {key}")), expected, "{key}: {printed}");
+    }
+    assert_eq!(apps.nodes[0].ask("waiting"), "1");
+}

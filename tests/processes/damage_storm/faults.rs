@@ -1,14 +1,18 @@
-//! Damages the files of a stopped node, and derives from their bytes which rows that can have cost.
+//! Damages the files of a stopped node, and derives from their bytes which rows that has cost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 
 use super::{Chance, Row, VALUE_LEN};
 use crate::damaged_start::files;
 
-/// A value that is this far from a flipped bit is in another block.
-const BLOCK_REACH: usize = 4 * VALUE_LEN;
+/// Each value has a block of its own, whose header and trailer are shorter than this.
+const BLOCK_OVERHEAD: usize = 100;
+/// Lengths of a segment's stamps, and of the header of a record.
+const STAMP_LEN: usize = 20;
+const RECORD_HEADER_LEN: usize = 12;
 /// Number of bytes by which a value is found in a file.
 const MARK_LEN: usize = 8;
 /// Length of a segment's first stamp and first head.
@@ -46,16 +50,8 @@ impl Kind {
     }
 }
 
-/// The keys whose newest values a fault can have cost.
-pub(super) struct Hit {
-    /// Their bytes may be gone.
-    pub(super) destroyed: BTreeSet<usize>,
-    /// The same, and those of which it is unknown whether the damaged file has replaced them.
-    pub(super) in_doubt: BTreeSet<usize>,
-}
-
-/// Damages one file.
-pub(super) fn strike(dir: &Path, kind: Kind, rows: &[Row], chance: &mut Chance) -> Hit {
+/// Damages one file. Returns the keys whose newest values are cut off, or share a checksum with the flipped bit.
+pub(super) fn strike(dir: &Path, kind: Kind, rows: &[Row], chance: &mut Chance) -> BTreeSet<usize> {
     let fault = FAULTS[chance.below(FAULTS.len())];
     let all = files(dir, kind.text());
     let file = &all[chance.below(all.len())];
@@ -65,43 +61,53 @@ pub(super) fn strike(dir: &Path, kind: Kind, rows: &[Row], chance: &mut Chance) 
     let at =
         if fault == Fault::FlipInHeader { chance.below(HEADER_LEN) } else { used[chance.below(used.len())] };
     eprintln!("  {fault:?} at {at} of {} in {}", bytes.len(), file.display());
-    let keys = rows.iter().map(|row| row.key);
-    let in_doubt = match (kind, fault) {
+    let unit = match kind {
+        Kind::Segment => record_around(&bytes, at),
+        _ => at.saturating_sub(BLOCK_OVERHEAD)..at + BLOCK_OVERHEAD,
+    };
+    let harmed = match (kind, fault) {
         // The rows are in the tables and the segments.
-        (Kind::Votes | Kind::States, _) | (Kind::Segment, Fault::FlipInHeader) => BTreeSet::new(),
-        (Kind::Segment, _) => {
-            let tables = files(dir, Kind::Table.text()).into_iter().map(|file| fs::read(file).unwrap());
-            let saved = places(&Vec::from_iter(tables).concat(), rows);
-            keys.filter(|key| !saved.contains_key(key)).collect()
-        }
-        (Kind::Table, _) => {
-            let places = places(&bytes, rows);
-            let partition = places.keys().next().map(|key| &rows[*key].partition);
-            let is_in_block = fault == Fault::Flip
-                && places.values().any(|place| (*place..place + VALUE_LEN).contains(&at));
-            let is_spared = |key: &usize| {
-                is_in_block && places.get(key).is_some_and(|place| place.abs_diff(at) > BLOCK_REACH)
-            };
-            // The file may have had a newer value for any row in another file of its table.
-            keys.filter(|key| partition.is_none_or(|it| *it == rows[*key].partition) && !is_spared(key))
-                .collect()
-        }
+        (Kind::Votes | Kind::States, _) | (Kind::Segment, Fault::FlipInHeader) => 0..0,
+        (_, Fault::Flip | Fault::FlipInHeader) => unit,
+        (_, Fault::Cut) => unit.start..usize::MAX,
+        (_, Fault::Remove) => 0..usize::MAX,
     };
-    let destroyed = match kind {
-        Kind::Table => &in_doubt & &places(&bytes, rows).into_keys().collect(),
-        Kind::Segment | Kind::States | Kind::Votes => in_doubt.clone(),
-    };
+    let (hit, mut spared): (Vec<_>, Vec<_>) = places(&bytes, rows)
+        .into_iter()
+        .partition(|it| it.at < harmed.end && harmed.start < it.at + VALUE_LEN);
+    // A record whose rows have reached a table file is no part of a replica any more.
+    for other in all.iter().chain(&files(dir, Kind::Table.text())).filter(|other| *other != file) {
+        spared.extend(places(&fs::read(other).unwrap(), rows));
+    }
     match fault {
         Fault::Flip | Fault::FlipInHeader => bytes[at] ^= 1 << chance.below(8),
         Fault::Cut | Fault::Remove => bytes.truncate(at),
     }
     let struck = if fault == Fault::Remove { fs::remove_file(file) } else { fs::write(file, bytes) };
     struck.unwrap();
-    Hit { destroyed, in_doubt }
+    hit.iter().map(|place| place.key).filter(|key| spared.iter().all(|place| place.key != *key)).collect()
 }
 
-/// The places of the keys' newest values.
-pub(super) fn places(bytes: &[u8], rows: &[Row]) -> BTreeMap<usize, usize> {
+/// The record or stamp of a segment that has this byte.
+fn record_around(bytes: &[u8], at: usize) -> Range<usize> {
+    let mut record = 0..0;
+    while record.end <= at {
+        let len = match u32::from_le_bytes(*bytes[record.end..].first_chunk().unwrap()) {
+            kind if kind >= u32::MAX - 1 => STAMP_LEN,
+            len => RECORD_HEADER_LEN + len as usize,
+        };
+        record = record.end..record.end + len;
+    }
+    record
+}
+
+/// The beginning of a key's newest value in a file.
+struct Place {
+    key: usize,
+    at: usize,
+}
+
+fn places(bytes: &[u8], rows: &[Row]) -> Vec<Place> {
     let marks =
         BTreeMap::from_iter(rows.iter().map(|row| (&row.values.last().unwrap()[..MARK_LEN], row.key)));
     // Without this filter the search takes seconds.
@@ -109,5 +115,5 @@ pub(super) fn places(bytes: &[u8], rows: &[Row]) -> BTreeMap<usize, usize> {
     marks.keys().for_each(|mark| may_begin[mark[0] as usize][mark[1] as usize] = true);
     let likely =
         bytes.windows(MARK_LEN).enumerate().filter(|(_, here)| may_begin[here[0] as usize][here[1] as usize]);
-    likely.filter_map(|(at, here)| Some((*marks.get(here)?, at))).collect()
+    likely.filter_map(|(at, here)| Some(Place { key: *marks.get(here)?, at })).collect()
 }

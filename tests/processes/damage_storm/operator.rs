@@ -1,12 +1,11 @@
 //! An operator who knows nothing of the faults, and does what the nodes and `tumen doctor` advise.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
-use tumen_harness::node::bare;
-use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
+use tumen_harness::{Cluster, PATIENCE, check, wait_until};
 
 use crate::damaged_start::run;
 
@@ -14,6 +13,8 @@ use crate::damaged_start::run;
 const HARMLESS: [&str; 3] = ["few_partitions", "uneven", "single_replica"];
 /// Commands that give data up. They need a confirmation.
 const CONFIRMED: [&str; 2] = ["partition accept-loss", "cluster recover"];
+/// The command that follows them.
+const RESTORE: &str = "set-aside restore";
 /// Pause before each look, which starts a process.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 /// Time for which a finding must last, because the nodes have just started.
@@ -27,10 +28,8 @@ pub(super) struct Operator {
     since: BTreeMap<String, Instant>,
     /// The output of the commands that gave data up.
     told: String,
-    /// The advice for the time after an accepted loss.
-    salvage_advice: Option<String>,
-    /// The finding about rows that were set aside.
-    rows_finding: Option<Json>,
+    /// The commands that were advised for the time after a loss.
+    restores: BTreeSet<String>,
 }
 
 impl Operator {
@@ -54,12 +53,7 @@ impl Operator {
             if HARMLESS.contains(&code) {
                 continue;
             }
-            if code == "salvageable" {
-                self.salvage_advice = finding["advice"].as_str().map(str::to_owned);
-            }
-            if code == "rows_salvageable" {
-                self.rows_finding = Some(finding.clone());
-            }
+            self.note_restores(finding["advice"].as_str().unwrap());
             let mut since = former.get(code).copied().unwrap_or_else(Instant::now);
             if since.elapsed() > if code == "no_leader" { NO_LEADER_FOR } else { LASTS_FOR } {
                 eprintln!("  doctor: {code}: {:.300}", finding["what"].as_str().unwrap());
@@ -75,53 +69,22 @@ impl Operator {
         run(cluster, 0, "partitions --verify").map(drop)
     }
 
-    /// Restores each partition whose loss was accepted from the directory that doctor has advised.
-    pub(super) fn salvage(&self, cluster: &Cluster) {
-        let Some(advice) = &self.salvage_advice else { return };
-        let list = cluster.get(0, "/cluster/set-aside");
-        for line in self.told.lines().filter(|line| line.starts_with("version ")) {
-            let outcome = line.split(';').next().unwrap();
-            let Some(id) = outcome.split(' ').find(|word| word.starts_with("partition-")) else { continue };
-            let is_advised = |entry: &&Json| {
-                entry["name"].as_str().unwrap().starts_with("damaged-")
-                    && (outcome.contains("starts empty") || outcome.contains(entry["node"].as_str().unwrap()))
-            };
-            let Some(entry) = list["entries"].as_array().unwrap().iter().find(is_advised) else { continue };
-            restore(&advice.replace(" ID", &format!(" {id}")), entry["path"].as_str().unwrap(), cluster);
+    /// Runs the commands that were advised for the time after a loss.
+    pub(super) fn restore(&self, cluster: &Cluster) {
+        for command in &self.restores {
+            let printed = run(cluster, 0, &format!("{command} --work-dir {}", cluster.dir().display()));
+            eprintln!("  tumen {command}: {:.300}", format!("{:?}", printed.unwrap()));
         }
         wait_until("all replicas have the rows", PATIENCE, || run(cluster, 0, "partitions --verify"));
     }
 
-    /// Copies the keys that were given up from the directories that were set aside.
-    pub(super) fn copy_missing_keys(&self, cluster: &Cluster) {
-        let Some(finding) = &self.rows_finding else { return };
-        let list = cluster.get(0, "/cluster/set-aside");
-        let dirs = list["entries"].as_array().unwrap().iter().map(|entry| entry["path"].as_str().unwrap());
-        let dirs = Vec::from_iter(dirs.filter(|dir| !dir.contains("/votes-")));
-        let advice = finding["advice"].as_str().unwrap();
-        assert!(advice.contains("repeat it with --older-rows"), "{advice}");
-        let passes = [advice.to_owned(), advice.replace("PATH --to", "PATH --older-rows --to")];
-        for (advice, dir) in passes.iter().flat_map(|advice| dirs.iter().map(move |dir| (advice, dir))) {
-            let scratch = Cluster::start(1, Options::default().flags(&["--partitions", "2"]));
-            restore(advice, dir, &scratch);
-            for path in (0..super::ROWS).map(|key| format!("/kv/{key}")) {
-                wait_until("a missing key is copied", PATIENCE, || {
-                    let saved = scratch.http.get(&scratch.node(0).http, &path)?;
-                    let mut present = cluster.http.get(&cluster.node(0).http, &path)?;
-                    if saved.status == 200 && present.status == 404 {
-                        present = cluster.http.put(&cluster.node(0).http, &path, &saved.body)?;
-                    }
-                    check(saved.status.max(present.status) < 500, || path.clone())
-                });
-            }
-        }
-        wait_until("all replicas have the rows", PATIENCE, || run(cluster, 0, "partitions --verify"));
+    fn note_restores(&mut self, advice: &str) {
+        self.restores.extend(commands_in(advice).filter(|it| it.starts_with(RESTORE)).map(str::to_owned));
     }
 
-    /// Runs each command in the advice that has no placeholder, at the first node that accepts it.
+    /// Runs each command in the advice that is due now, at the first node that accepts it.
     fn follow(&mut self, cluster: &Cluster, advice: &str) {
-        let commands = advice.split('`').filter_map(|part| part.strip_prefix("tumen "));
-        for command in commands.filter(|command| !command.contains(char::is_uppercase)) {
+        for command in commands_in(advice).filter(|command| !command.starts_with(RESTORE)) {
             let gives_up =
                 CONFIRMED.iter().any(|it| command.starts_with(it)) && !command.contains("--dry-run");
             let command = if gives_up { format!("{command} --yes") } else { command.to_owned() };
@@ -131,6 +94,7 @@ impl Operator {
                 let (Ok(printed) | Err(printed)) = &result;
                 if gives_up {
                     self.told += printed;
+                    self.note_restores(printed);
                 }
                 if result.is_ok() {
                     break;
@@ -140,18 +104,10 @@ impl Operator {
     }
 }
 
-/// Runs the two commands of an advice that salvage a directory and restore it.
-fn restore(advice: &str, dir: &str, to: &Cluster) {
-    let backup = tempfile::tempdir().unwrap();
-    let filled = advice
-        .replace(" PATH", &format!(" {dir}"))
-        .replace(" BACKUP", &format!(" {}", backup.path().display()));
-    let mut commands = Vec::from_iter(filled.split('`').filter_map(|part| part.strip_prefix("tumen ")));
-    commands.retain(|command| *command != "set-aside list");
-    // It fails for a backup that lacks anything.
-    let saved = bare().args(commands[0].split(' ')).output().unwrap();
-    eprintln!("  tumen {}: {:.600}", commands[0], format!("{saved:?}"));
-    run(to, 0, commands[1]).unwrap();
+/// The commands without a placeholder.
+fn commands_in(advice: &str) -> impl Iterator<Item = &str> {
+    let commands = advice.split('`').filter_map(|part| part.strip_prefix("tumen "));
+    commands.filter(|command| !command.contains(char::is_uppercase))
 }
 
 fn restart_if_ended(cluster: &mut Cluster, node: usize) {

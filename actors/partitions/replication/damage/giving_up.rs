@@ -155,7 +155,7 @@ impl Replication {
         if gives_up {
             self.set_others_aside(&snapshot, replica.partition, &attempts.laggards).await?;
             // The files have older versions of the rows, and damaged bytes that somebody may still decipher.
-            let kept = self.set_aside(replica, "its damaged rows were given up").await;
+            let kept = self.set_aside_with_gaps(replica, gaps.missing.clone()).await;
             let set_aside = kept
                 .map_err(|error| RowsNotGivenUp::Refused(format!("{me} cannot set them aside: {error}")))?;
             tracing::warn!(partition = %replica.partition, ?ranges, ?set_aside, "loss of damaged rows accepted");

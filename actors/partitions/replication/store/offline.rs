@@ -9,6 +9,7 @@
 //! States and logs are in memory, as on a node. The tables' files are read as streams.
 
 mod logs;
+mod lost_rows;
 mod rebuilding;
 
 use std::cell::OnceCell;
@@ -31,6 +32,7 @@ use tumen_core::partitions::routing::RoutingTable;
 use tumen_core::table::Write;
 
 use self::logs::{Log, Logs};
+pub use self::lost_rows::LostRows;
 use self::rebuilding::{Rebuilt, Sources};
 use super::records::SNAPSHOT_KEY;
 use super::snapshot;

@@ -1,13 +1,15 @@
 //! Sets replicas aside before they go without a durable replacement. Each copy has the layout of a data directory.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::fence::Fence;
+use tumen_core::table::KeyRange;
 
 use super::Disk;
 use super::journal::{legacy, segments};
@@ -18,14 +20,39 @@ use crate::clock::Clock;
 use crate::partitions::replication::leadership::local_replica::{LocalReplica, ReplicaActions};
 use crate::partitions::replication::shared::Replication;
 use crate::store::{Batch, DataDir, NewReplicasFile, REPLICAS_FILE_NAME, StoreError, set_aside};
-use crate::{private_files, task};
+use crate::{codec, private_files, task};
 
 /// Directory of the tables' files in a data directory.
 const TABLES_DIR: &str = "tables";
 /// An empty file in the copy of a start that has not succeeded yet.
 const STARTING_FILE: &str = "starting";
+/// The file with [`GivenUpRows`].
+const GIVEN_UP_FILE: &str = "given-up";
 /// Pause after a replica could not be set aside.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// The ranges that a replica gave up after it was set aside.
+#[derive(Serialize, Deserialize)]
+pub(super) struct GivenUpRows {
+    pub(super) partition: PartitionId,
+    pub(super) ranges: Vec<KeyRange>,
+}
+
+impl GivenUpRows {
+    /// `None`: the directory was set aside for another reason, or a crash came before the loss.
+    pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
+        match fs::read(dir.join(GIVEN_UP_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            bytes => Ok(codec::read_state(&bytes?).ok()),
+        }
+    }
+
+    fn write(&self, dir: &Path) -> io::Result<()> {
+        let mut file = private_files::create(&dir.join(GIVEN_UP_FILE))?;
+        file.write_all(&codec::encode_state(self).map_err(io::Error::other)?)?;
+        file.sync_all()
+    }
+}
 
 /// Keeps all files of the replicas as they are now. Nothing may write to them meanwhile.
 pub(super) fn keep_all_files(path: &Path, why: &str) -> io::Result<PathBuf> {
@@ -92,13 +119,42 @@ impl Replication {
         replica: &Arc<LocalReplica>,
         why: &str,
     ) -> Result<Option<PathBuf>, StoreError> {
+        self.set_aside_together(vec![Arc::clone(replica)], format!("{}: {why}", replica.partition), None)
+            .await
+    }
+
+    /// As [`Self::set_aside`], with a note of the ranges that the replica is about to give up.
+    pub(in super::super) async fn set_aside_with_gaps(
+        &self,
+        replica: &Arc<LocalReplica>,
+        ranges: Vec<KeyRange>,
+    ) -> Result<Option<PathBuf>, StoreError> {
+        let partition = replica.partition;
+        let why = format!("{partition}: its damaged rows were given up");
+        self.set_aside_together(vec![Arc::clone(replica)], why, Some(GivenUpRows { partition, ranges })).await
+    }
+
+    /// As [`Self::set_aside`], for the replicas of these partitions.
+    pub(crate) async fn set_partitions_aside(
+        &self,
+        partitions: Vec<PartitionId>,
+        why: &str,
+    ) -> Result<Option<PathBuf>, StoreError> {
+        let replicas = partitions.into_iter().filter_map(|partition| self.replica(partition)).collect();
+        self.set_aside_together(replicas, why.to_owned(), None).await
+    }
+
+    async fn set_aside_together(
+        &self,
+        replicas: Vec<Arc<LocalReplica>>,
+        why: String,
+        given_up: Option<GivenUpRows>,
+    ) -> Result<Option<PathBuf>, StoreError> {
         let Some(disk) = self.real_disk() else { return Ok(None) };
         // No state is deleted meanwhile, and only one is in memory.
         let _trimming = disk.trimming.lock().await;
         let this = self.clone();
-        let replica = Arc::clone(replica);
-        let why = format!("{}: {why}", replica.partition);
-        task::spawn_blocking(move || this.set_aside_blocking(&[replica], &why))
+        task::spawn_blocking(move || this.set_aside_blocking(&replicas, &why, given_up.as_ref()))
             .await
             .unwrap_or(Err(StoreError::Closed))
     }
@@ -106,7 +162,7 @@ impl Replication {
     /// Sets the replicas of another cluster aside. `false`: that failed, so the node ends and deletes nothing.
     pub(in super::super) fn set_foreign_replicas_aside(&self, disk: &Disk) -> bool {
         // This blocks, because no snapshot may be applied before. The node serves nothing yet.
-        let kept = self.set_aside_blocking(&self.replicas(), "the replicas belong to another cluster");
+        let kept = self.set_aside_blocking(&self.replicas(), "the replicas belong to another cluster", None);
         if let Err(error) = &kept {
             self.distrust();
             self.handle_disk_failed(disk, error);
@@ -145,9 +201,13 @@ impl Replication {
         &self,
         replicas: &[Arc<LocalReplica>],
         why: &str,
+        given_up: Option<&GivenUpRows>,
     ) -> Result<Option<PathBuf>, StoreError> {
         let Some(disk) = self.real_disk().filter(|_| !replicas.is_empty()) else { return Ok(None) };
-        let write = |to: &Path| disk.write_replicas(replicas, to, self.shared.clock);
+        let write = |to: &Path| {
+            disk.write_replicas(replicas, to, self.shared.clock)?;
+            given_up.map_or(Ok(()), |rows| rows.write(to))
+        };
         let aside = set_aside::create(&disk.journal.dir.path_of(""), "replica", why, write)
             .map_err(|error| disk.failure_of(format!("a replica cannot be set aside: {error}")))?;
         tracing::warn!(aside = %aside.display(), why, "data was set aside, `tumen data salvage` reads it");

@@ -7,13 +7,12 @@ use crate::commands::{health, set_aside};
 /// Number of directories that are named.
 const NAMED_MAX: usize = 8;
 
-const FOR_PARTITIONS: &str = "Stop the clients before you accept the loss. Then take the directory of this damage on the node from \
-    which a partition continues, or on any node if it starts empty; others can have older values. Run \
-    `tumen data salvage PATH --to BACKUP` there, and `tumen restore BACKUP --incomplete --overwrite --partition ID`.";
-const FOR_ROWS: &str = "After you have accepted the loss, `tumen set-aside list` shows the directories. Their values can be outdated, \
-     so do not restore them here. Run `tumen data salvage PATH --to BACKUP` on their nodes, and \
-     `tumen restore BACKUP --incomplete` in a new, empty cluster. Check the missing keys there, and copy them. For the keys \
-     that no directory provides in this way, repeat it with --older-rows.";
+const FOR_ROWS: &str = "After you have accepted the loss, `tumen set-aside restore` brings back the keys and entities that any node \
+    has intact, and leaves all others alone. It lists those that may be outdated; `tumen set-aside restore --older-rows` writes them too.";
+const FOR_PARTITIONS: &str = "After you have accepted the loss, `tumen set-aside restore` brings back the keys and entities that any node \
+    has intact, unless clients have changed them since. It lists those that may be outdated; `tumen set-aside restore --older-rows` \
+    writes them too. For messages and your own workers, first run `tumen data salvage PATH --to BACKUP` on the node with the newest \
+    data, and `tumen restore BACKUP --incomplete --overwrite --partition ID` while the clients are stopped.";
 
 /// `None`: nothing is lost, or nothing of the lost partitions was set aside.
 pub(super) fn finding(client: &Client, has_lost_partitions: bool) -> Result<Option<Finding>, CliError> {

@@ -14,6 +14,7 @@ use crate::commands::doctor::lost_partitions;
 const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Names of partitions and directories. Empty: all.
+#[derive(Default)]
 pub(super) struct Scope(BTreeSet<String>);
 
 impl Scope {

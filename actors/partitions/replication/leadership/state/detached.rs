@@ -125,6 +125,15 @@ pub fn load_worker(salvaged: Bytes, worker: &mut dyn StateMachine) -> Result<(),
     Ok(())
 }
 
+/// The changes of rows in a log entry. `None`: it cannot be read.
+pub(crate) fn row_changes(entry: Bytes, numbering: &Numbering) -> Option<Vec<(Part, Vec<u8>)>> {
+    let mut changes = Vec::new();
+    for change in Entry::decode(entry).ok()?.changes() {
+        changes.extend(part_of(numbering.kind_of(&change.kind)?).map(|part| (part, change.bytes.to_vec())));
+    }
+    Some(changes)
+}
+
 fn part_of(kind: &Kind) -> Option<Part> {
     match kind.as_str() {
         VALUES_KIND => Some(Part::Values),

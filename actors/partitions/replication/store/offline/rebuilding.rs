@@ -87,7 +87,12 @@ impl Sources<'_> {
     }
 
     /// The state that a whole log names, or else the newest readable one.
-    fn best_state(&self, partition: PartitionId, log: &Log, numbering: &Numbering) -> Option<DetachedState> {
+    pub(super) fn best_state(
+        &self,
+        partition: PartitionId,
+        log: &Log,
+        numbering: &Numbering,
+    ) -> Option<DetachedState> {
         let mut states = records::states(self.store, partition).ok()?;
         states.retain(|state| !log.is_whole || Some(state.number) <= log.state);
         states.sort_by_key(|state| Reverse(state.number));
@@ -98,7 +103,7 @@ impl Sources<'_> {
         })
     }
 
-    fn rows_by_keys(&self, partition: PartitionId) -> Option<Rows> {
+    pub(super) fn rows_by_keys(&self, partition: PartitionId) -> Option<Rows> {
         (partition.group == GroupId::Users).then_some(())?;
         let unnamed = self.unnamed.get_or_init(|| UnnamedFiles::read(&self.files, self.dir));
         unnamed.rows(|key| self.routing.partition_of(GroupId::Users, key) == Ok(partition))
