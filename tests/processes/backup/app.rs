@@ -33,8 +33,12 @@ impl Diary {
         self.lines.len()
     }
 
-    fn count_letters(&self) -> Result<usize> {
-        self.lines.iter().map(|line| Ok(line?.len())).sum()
+    async fn count_letters(&self) -> Result<usize> {
+        let mut count = 0;
+        for index in 0..self.lines.len() {
+            count += self.lines.get(index).await?.unwrap_or_default().len();
+        }
+        Ok(count)
     }
 
     /// Sends a message that waits for good.
