@@ -16,12 +16,16 @@
 //! | `directory_client` | requests to the directories |
 //! | [`registry`], `local_actors` | actors of this node, and the names that they hold |
 //! | `messenger`, `queue` | messages to actors, queued while a name has no holder |
+//! | [`mailbox`] | the limit of the messages that wait for one actor |
 //! | `children`, [`distributed_supervisor`] | children: requests from any node, and those that run on this one |
 //! | `reclaim` | claims names again after the node has joined another cluster |
 
 pub mod child;
+mod child_reports;
+mod child_troubles;
 mod children;
 pub mod conflicts;
+mod departing_children;
 pub mod directory_agent;
 mod directory_client;
 pub mod directory_worker;
@@ -29,6 +33,7 @@ pub mod distributed_supervisor;
 mod failure;
 mod local_actors;
 mod log_follower;
+pub mod mailbox;
 mod messenger;
 mod partial_directory;
 mod peer_requests;
@@ -59,6 +64,7 @@ use self::child::ChildKinds;
 pub(crate) use self::child::child_service;
 use self::children::Children;
 use self::conflicts::NameLost;
+pub use self::departing_children::{DepartingChildren, has_children_for_others};
 use self::directory_agent::SupervisionContext;
 use self::directory_client::DirectoryClient;
 pub(crate) use self::distributed_supervisor::AppliedCallback;
@@ -66,6 +72,7 @@ use self::distributed_supervisor::DistributedSupervisor;
 pub use self::failure::{NameFailure, WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
 use self::local_actors::LocalActors;
 use self::log_follower::LogFollower;
+use self::mailbox::hosted::{Converted, HostedMailbox};
 use self::messenger::Messenger;
 use self::peer_requests::PeerRequests;
 use self::pending_reclaims::PendingReclaims;
@@ -273,7 +280,7 @@ impl Names {
     /// Applies a committed snapshot. A node that is not a member of it no longer answers under any name.
     pub(crate) fn handle_snapshot(&self, snapshot: &Arc<Snapshot>) {
         self.parts.table.handle_snapshot(snapshot);
-        self.parts.messenger.wake_queues();
+        self.parts.messenger.handle_snapshot(snapshot);
         self.registry_port().cast(RegistryMsg::Snapshot(Arc::clone(snapshot)));
         self.supervisor_port().cast(DistributedSupervisorMsg::Snapshot(Arc::clone(snapshot)));
     }
@@ -295,9 +302,25 @@ impl Names {
         self.parts.reclaimer.follow_conflicts().await;
     }
 
+    /// Waits a short time until this node's casts have reached their mailboxes, because it stops.
+    pub(crate) async fn flush_casts(&self) {
+        self.parts.messenger.flush_casts().await;
+    }
+
     /// Ends all waits for a name, because this node stops.
     pub(crate) fn handle_stopped(&self) {
         self.parts.messenger.handle_stopped();
+    }
+
+    /// This node begins to stop. Handlers and hooks of children that stop from now on end before `until`.
+    pub(crate) fn stop_children_by(&self, until: tokio::time::Instant) {
+        self.parts.supervisor.set_node_deadline(until);
+    }
+
+    /// The longest stop time of this node's kinds of children.
+    pub fn longest_child_stop(&self) -> Duration {
+        let kinds = &self.parts.children.kinds;
+        kinds.iter().map(|kind| kinds.policy(kind).stop_limit()).max().unwrap_or_default()
     }
 
     /// Ends the children that run here, because this node stops, and waits for their hooks.
@@ -417,6 +440,16 @@ impl Names {
         self.parts.registry.host(deliver)
     }
 
+    /// Like [`Self::host`], for a ractor actor whose mailbox and handlers are watched under `kind`.
+    pub fn host_watched(
+        &self,
+        cell: ActorCell,
+        kind: String,
+        convert: impl Fn(&Delivery) -> Result<Converted, CallError> + Send + Sync + 'static,
+    ) -> (ActorAddress, Arc<HostedMailbox>) {
+        self.parts.registry.host_watched(cell, kind, convert)
+    }
+
     /// An actor of this node ended, so its names are released.
     pub fn unhost(&self, actor: u64, reason: Reason) {
         self.parts.registry.unhost(actor, reason);
@@ -524,7 +557,7 @@ impl Names {
     }
 
     /// Sends a message to the holder of a name without waiting for an answer. `Ok`: the message is on its way to the
-    /// holder's node, or waits for the next instance until the options' time has passed. Casts and calls of one sender
+    /// holder's node, or waits for the next instance, without a deadline. Casts and calls of one sender
     /// keep their order. The sender doesn't learn whether the message was handled.
     ///
     /// # Errors
@@ -604,6 +637,19 @@ impl Names {
         within: Duration,
     ) -> BoxFuture<'a, Result<NameHolder, NameFailure>> {
         Box::pin(self.parts.children.start(name, spec, value, request_within, within))
+    }
+
+    /// Requests a child that is kept even if its first start fails. Doesn't wait for the start.
+    ///
+    /// # Errors
+    /// The name is taken, or the directory was unreachable.
+    pub fn keep_running<'a>(
+        &'a self,
+        name: &'a Name,
+        spec: Spec,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<(), NameFailure>> {
+        Box::pin(self.parts.children.keep_running(name, spec, within))
     }
 
     /// Ends a child for good, and waits until it no longer runs.

@@ -20,8 +20,10 @@
 //! ```
 
 mod cluster;
+mod injection;
 mod recorder;
 
-pub use cluster::{TestCluster, TestClusterBuilder};
+pub use cluster::{Injected, TestCluster, TestClusterBuilder};
+pub use injection::{Hook, Injection};
 pub use recorder::Recorder;
 pub use tumen_lab::history::{Call, HistorySummary, Reply, Violation};
