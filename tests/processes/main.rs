@@ -37,6 +37,7 @@ mod example_singleton;
 mod failing_disk;
 mod health;
 mod hosts;
+mod journal_end;
 mod names;
 mod names_join;
 mod open_files;
