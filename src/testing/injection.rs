@@ -119,6 +119,12 @@ impl Injection {
         self
     }
 
+    /// Only in this method of a [`#[tumen::entity]`](macro@crate::entity). A renamed method has the name in its `was`.
+    pub const fn method(mut self, name: &'static str) -> Self {
+        self.message = Some(name);
+        self
+    }
+
     /// Only this often, in the whole cluster.
     pub const fn times(mut self, times: u64) -> Self {
         self.times = Some(times);

@@ -156,7 +156,7 @@ impl Hosted {
             drop(message.place.take());
             match outcome {
                 Ok(()) => self.end_cast(message, watched.actor()),
-                Err(why) => Box::pin(self.interrupt(message, &why)).await,
+                Err(why) => Box::pin(self.interrupt(message, watched.actor(), &why)).await,
             }
         }
     }
@@ -224,7 +224,11 @@ impl Hosted {
     }
 
     /// ractor can end a handler only together with its actor. The actor's own supervisor may restart it.
-    async fn interrupt(&self, message: Followed, why: &Interrupted) {
+    async fn interrupt(&self, message: Followed, actor: &ActorName, why: &Interrupted) {
+        // An error ends a ractor actor. The overseer has recorded the other failures.
+        if let Interrupted::Failed(error) = why {
+            self.overseer.record_failure(actor, error);
+        }
         self.cell.kill();
         let delivery = message.held.map(|held| held.delivery).or(message.cast.map(|cast| cast.delivery));
         if let Some(delivery) = delivery {
