@@ -20,6 +20,7 @@
 //!  parts ─▶ lifecycle, cluster_view, cluster_identity, admission, sides, raft_node, cluster_config, …
 //! ```
 
+mod actor_troubles;
 mod admission;
 mod assembly;
 mod capacity;

@@ -18,7 +18,7 @@ mod watched;
 pub use self::ledger::{Count, KindCount};
 pub use self::overseer::{Fault, Injector, KindMailboxes, Overseer};
 pub use self::reported::Reported;
-pub use self::run::{Interrupted, Run};
+pub use self::run::{Interrupted, Run, catch_panic};
 pub use self::stop_signal::StopSignal;
 pub use self::watchdog::Watchdog;
 pub use self::watched::Watched;

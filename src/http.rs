@@ -11,6 +11,7 @@
 //!
 //! The body of every error response is JSON and says whether anything changed. See [`shapes::ErrorBody`].
 
+mod actors;
 mod app;
 mod audit_layer;
 mod backup;

@@ -80,6 +80,7 @@ pub mod node;
 mod old_names;
 pub mod prelude;
 pub mod state;
+pub mod supervision;
 pub mod telemetry;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -23,7 +23,8 @@ use tracing::field::display;
 use tumen_core::Moment;
 use tumen_core::cluster::health::{Assessment, Change, Config, Monitor, Reason, Seen, Status, Told};
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::{Epoch, Generation, NodeBoot, PartitionId};
+use tumen_core::ids::{Epoch, Generation, NodeBoot, NodeName, PartitionId};
+use tumen_core::supervision::TroubleReport;
 
 use crate::clock::Clock;
 use crate::task;
@@ -84,6 +85,8 @@ struct Shared {
     disks: Mutex<Vec<Reason>>,
     /// The members that are short of disk or memory.
     shortages: Mutex<Vec<Reason>>,
+    /// The reports of the members that have troubled actors.
+    actors: Mutex<BTreeMap<NodeName, Arc<TroubleReport>>>,
     /// True for a development node that has seen no other member.
     is_meant_to_be_alone: AtomicBool,
 }
@@ -108,6 +111,7 @@ impl Health {
                 certificate,
                 disks,
                 shortages: Mutex::default(),
+                actors: Mutex::default(),
                 is_meant_to_be_alone: AtomicBool::new(is_for_development),
             }),
         }
@@ -173,6 +177,22 @@ impl Health {
         }
     }
 
+    /// Sets the members' troubled actors, and requests a check if more than ages and details has changed.
+    pub fn report_actors(&self, reports: BTreeMap<NodeName, Arc<TroubleReport>>) {
+        let mut present = self.shared.actors.lock();
+        let is_similar = present.keys().eq(reports.keys())
+            && present.values().zip(reports.values()).all(|(one, other)| one.resembles(other));
+        *present = reports;
+        if !is_similar {
+            self.request_check();
+        }
+    }
+
+    /// Returns the reports of the members that have troubled actors.
+    pub fn actor_reports(&self) -> BTreeMap<NodeName, Arc<TroubleReport>> {
+        self.shared.actors.lock().clone()
+    }
+
     /// Performs a check. Returns the changes, and the delay until the next check.
     fn check(&self, inputs: &HealthInputs) -> (Vec<Change>, Duration) {
         let now = self.shared.clock.now();
@@ -181,6 +201,7 @@ impl Health {
         reported.extend(self.shared.certificate.lock().clone());
         reported.extend_from_slice(&self.shared.disks.lock());
         reported.extend_from_slice(&self.shared.shortages.lock());
+        reported.extend(self.actor_reports().iter().flat_map(|(node, report)| report.reasons(node)));
         let lone = inputs.snapshot.as_deref().and_then(|snapshot| self.with_one_replica(snapshot));
         let mut monitor = self.shared.monitor.lock();
         let (assessment, changes) = monitor.look_with(

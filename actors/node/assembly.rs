@@ -32,8 +32,8 @@ use super::settings::Settings;
 use super::sides::Sides;
 use super::store_rollback::{RollbackDetector, StoreMemory};
 use super::{
-    capacity, crashes, disk_stalls, environment, format_switch, founding, periodic_checks, raft_events,
-    restores, sessions, side_changes, snapshot_distribution, supervision, uncounted_replicas,
+    actor_troubles, capacity, crashes, disk_stalls, environment, format_switch, founding, periodic_checks,
+    raft_events, restores, sessions, side_changes, snapshot_distribution, supervision, uncounted_replicas,
 };
 use crate::capacity::Meter;
 use crate::cluster::consensus;
@@ -395,6 +395,8 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_damage());
     let watching = Box::pin(disk_stalls::follow(Arc::clone(parts)));
     lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watching);
+    let watchdog = Box::pin(actor_troubles::follow(Arc::clone(parts)));
+    lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watchdog);
     lifecycle.spawn_until_stopping(uncounted_replicas::delete_replaced(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(uncounted_replicas::set_given_up_aside(runtime.replication.clone()));
     lifecycle.spawn_until_stopping(restores::follow(Arc::clone(parts)));

@@ -15,6 +15,7 @@ use tumen_core::supervision::{Activity, ActorName, Role, Supervision, Trouble};
 
 use super::ledger::{Count, KindCount, Ledger};
 use super::reported::{Reported, ReportedTroubles};
+use super::run::catch_panic;
 use super::stop_signal::StopSignal;
 use super::watched::{Instance, Watched};
 use crate::clock::Clock;
@@ -93,6 +94,18 @@ impl Overseer {
         Watched::register(self.clone(), actor, policy, signal)
     }
 
+    /// Calls a function of the application that belongs to no actor. Health names it if it blocks or keeps panicking.
+    ///
+    /// # Errors
+    /// It panicked with this text.
+    pub fn call<T>(&self, name: &ActorName, function: impl FnOnce() -> T) -> Result<T, String> {
+        let watched = self.watch(name.clone(), Supervision::new());
+        watched.instance().polls.record(Activity::Other, None, || catch_panic(function)).inspect_err(|why| {
+            self.count(name, Count::Panic);
+            self.record_failure(name, &format!("it panicked: {why}"));
+        })
+    }
+
     /// Reports a trouble until the result is dropped. A further report about it replaces the detail and keeps the age.
     pub fn report(&self, actor: ActorName, trouble: Trouble, detail: impl Into<String>) -> Reported {
         self.0.reported.add(self.0.clock.now(), actor, trouble, &detail.into())
@@ -156,7 +169,7 @@ impl Overseer {
         for instance in running {
             is_found |= instance.restart();
         }
-        self.0.reported.start_now(is_meant) || is_found
+        self.start_waiting(is_meant) || is_found
     }
 
     /// Drops an entity's handler and object for an operator. Returns whether this node runs the entities of its partition.
@@ -164,7 +177,12 @@ impl Overseer {
         let worker = ActorName::entities(partition);
         let running = self.instances(|it| it.actor == worker && !it.is_replaced());
         running.iter().for_each(|it| it.restart_entity(entity));
-        self.0.reported.start_now(|it| it == entity) || !running.is_empty()
+        !running.is_empty()
+    }
+
+    /// Starts actors that pause, are suspended or are given up, for an operator. Returns whether this node reports any.
+    pub fn start_waiting(&self, is_meant: impl Fn(&ActorName) -> bool) -> bool {
+        self.0.reported.start_now(is_meant)
     }
 
     /// Adds the names by which reports call these types of messages.

@@ -167,10 +167,10 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             Some(work) => guard.watched.overseer().crashes().attribute(&work, || future.poll_unpin(cx)),
             None => future.poll_unpin(cx),
         };
-        let poll = || catch_unwind(AssertUnwindSafe(attributed));
+        let poll = || catch_panic(attributed);
         match guard.watched.instance().polls.record(guard.activity, guard.entity, poll) {
             Ok(polled) => polled.map(Ok),
-            Err(panic) => Poll::Ready(Err(Interrupted::Panicked(panic_text(&*panic)))),
+            Err(why) => Poll::Ready(Err(Interrupted::Panicked(why))),
         }
     }
 }
@@ -184,7 +184,7 @@ impl<F: Future + Unpin> Future for Run<'_, F> {
         if let Err(why) = &output {
             self.guard.record(why);
             // Destructors are the application's code too.
-            drop(catch_unwind(AssertUnwindSafe(|| self.future = None)));
+            drop(catch_panic(|| self.future = None));
         }
         self.guard.end();
         Poll::Ready(output)
@@ -333,6 +333,15 @@ impl Drop for Guard<'_> {
     fn drop(&mut self) {
         self.end();
     }
+}
+
+/// Calls the application's code.
+///
+/// # Errors
+/// It panicked with this text.
+#[inline]
+pub fn catch_panic<T>(function: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(function)).map_err(|panic| panic_text(&*panic))
 }
 
 #[inline]

@@ -75,7 +75,7 @@ impl Watchdog {
     fn blocking(&self) -> impl Iterator<Item = Case> {
         self.polls.iter().filter(|it| it.age >= BLOCKING_AFTER).map(|SeenPoll { instance, age, .. }| Case {
             actor: instance.name_of(instance.polls.entity().as_ref()),
-            detail: format!("it does not yield in {}", self.overseer.describe(instance.polls.activity())),
+            detail: self.overseer.describe(instance.polls.activity()),
             age: *age,
         })
     }
@@ -87,8 +87,7 @@ impl Watchdog {
             for (_, waiter) in &instance.waiting.lock().waiters {
                 let age = waiter.held_since.unwrap_or(now).saturating_duration_since(waiter.since);
                 if age >= waiter.stuck_limit {
-                    let detail =
-                        format!("it has not returned from {}", self.overseer.describe(waiter.activity));
+                    let detail = self.overseer.describe(waiter.activity);
                     cases.push(Case { actor: instance.name_of(waiter.entity.as_ref()), detail, age });
                 }
             }

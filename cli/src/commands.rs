@@ -8,6 +8,7 @@
 //! Results go to stdout and everything else to stderr. The exit code is 0 on success, 1 if the command failed and 2 for
 //! wrong usage. `health` and `doctor` report their findings through it.
 
+mod actors;
 mod archive;
 mod backup;
 mod certs;

@@ -4,6 +4,7 @@
 //!  invariants · request ledger · replicas and their phases · snapshot · lease · consensus · names ─▶ Page ─▶ text
 //! ```
 
+mod actors;
 mod page;
 mod storage;
 
@@ -52,6 +53,7 @@ fn page(app: &AppState) -> String {
     put_exchange(&mut page, node);
     put_entities(&mut page, node);
     put_backlogs(&mut page, node);
+    actors::put(&mut page, node);
     storage::put(&mut page, &node.storage());
     put_durations(&mut page, app);
     put_queues(&mut page, node);

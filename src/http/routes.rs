@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tumen_core::GroupId;
 use tumen_core::partitions::replication::State as PartitionState;
 
+use super::actors;
 use super::app::{AppState, no_member, no_snapshot, node_name};
 use super::backup;
 use super::children;
@@ -85,6 +86,8 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
         .route("/health/partitions", get(health::partitions))
         .route("/ready", get(ready))
         .route("/cluster", get(cluster))
+        .route("/cluster/actors", get(actors::list))
+        .route("/cluster/actors/restart", post(actors::restart))
         .route("/cluster/recovery", get(recovery::survey).post(recovery::recover))
         .route("/cluster/seeds", get(seeds::list))
         .route("/cluster/set-aside", get(set_aside::list))

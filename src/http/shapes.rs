@@ -11,6 +11,7 @@ use tumen_core::GroupId;
 
 use crate::state::KvEntry;
 
+mod actors;
 mod backup;
 mod catching_up;
 mod configuration;
@@ -32,6 +33,7 @@ mod views;
 
 /// Response to `POST /children/{name}/echo`, sent by a child of the built-in kind `echo`.
 pub use crate::names::echo::Echoed;
+pub use actors::{ActorRestarted, TroubledActors};
 pub use backup::{
     BackupContents, BackupCut, BackupKind, BeginRestore, Cleared, EndOfRecords, Gaps, KeptByKind,
     MissingData, RestoreStage, RestoreStatus, RestoreSupport, Restored, UnfinishedRestore, UnregisteredKinds,

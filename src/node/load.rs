@@ -16,6 +16,7 @@ use tumen_actors::transport::{IncomingRequest, Service};
 
 use super::handle::Node;
 use super::set_aside::ASK_SET_ASIDE;
+use crate::supervision::ASK_RESTART;
 
 /// Maximum wait for another node's load.
 const LOAD_WITHIN: Duration = Duration::from_millis(400);
@@ -48,6 +49,13 @@ impl Node {
                     asked if asked.starts_with(ASK_SET_ASIDE) => {
                         let answer = node.clone().answer_set_aside(asked.to_vec());
                         tokio::spawn(async move { reply.send(&answer.await) });
+                    }
+                    asked if asked.starts_with(ASK_RESTART) => {
+                        let node = node.clone();
+                        let asked = asked.to_vec();
+                        tokio::spawn(async move {
+                            reply.send(json!(node.answer_restart(&asked)).to_string().as_bytes())
+                        });
                     }
                     _ => reply.send(node.own_load().to_string().as_bytes()),
                 }

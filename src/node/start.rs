@@ -38,6 +38,7 @@ use super::subscription::{AssignmentsUpdated, Subscription};
 use crate::config::{Address, Config};
 use crate::error::{ChildError, Error, Result};
 use crate::http;
+use crate::supervision::CallbackGuard;
 
 /// Starts a node. After an error, all ports are closed again.
 ///
@@ -92,7 +93,9 @@ async fn start_node(
     let child_kinds = ChildKinds::new(child_types.into_iter().map(|one| (one.kind, one.start)).collect())
         .map_err(ChildError::from)?
         .with_policies(policies);
-    let placements = placements(children.placements)?;
+    let callback_guard = CallbackGuard::default();
+    let strategies = strategies.into_iter().map(|it| callback_guard.strategy(it)).collect();
+    let placements = placements(children.placements, &callback_guard)?;
     let secrets = Secrets::new(&config)?;
     let resources = application.providers.create(&config.name);
     let Surroundings { ports, adapt } = match hooks.surroundings.take() {
@@ -118,6 +121,9 @@ async fn start_node(
     let settings = adapt(settings(&config, addresses, hooks, connect, strategies, hosted_code));
     let replicated_kinds = backup::replicated_kinds(&kinds);
     let runtime = Runtime::start(settings, kinds).await?;
+    let overseer = runtime.lease_guard().overseer();
+    overseer.name_messages(application.message_names.iter().flatten().copied());
+    callback_guard.report_to(overseer);
     let stopping = CancellationToken::new();
     let inner = Inner {
         config,
@@ -194,8 +200,9 @@ async fn open_ports(config: &Config, secrets: &Secrets) -> Result<Ports> {
 }
 
 /// Checks the names of the user's placements.
-fn placements(registered: Placements) -> Result<PlacementRegistry, ChildError> {
+fn placements(registered: Placements, guard: &CallbackGuard) -> Result<PlacementRegistry, ChildError> {
     let named = registered.0.into_iter().map(|(name, placement)| {
+        let placement = guard.placement(&name, placement);
         let named = PlacementName::new(&name);
         named.map(|name| (name, placement)).map_err(|why| ChildError::PlacementName { name, why })
     });

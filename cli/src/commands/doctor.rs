@@ -1,5 +1,6 @@
 //! `tumen doctor`: detects common problems and suggests a remedy for each. `tumen status` uses the same queries.
 
+mod actors;
 mod comparison;
 mod damage;
 mod quorums;
@@ -81,6 +82,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     found.splice(..0, stalled_disks(&survey));
     found.splice(..0, shortages(&survey));
     found.splice(..0, damage::findings(&survey));
+    found.extend(actors::findings(&survey));
     found.extend(comparison::local_problems(&survey));
     found.extend(violation_finding(&violations(client)?));
     found.extend(settings::differences(client)?.iter().map(|difference| setting_finding(difference)));

@@ -13,8 +13,8 @@ use super::doctor::{count, lost_partitions, name_list, not_ready_reason, violati
 use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::upgrade::{data_format, format_text};
 use super::{
-    backup, check, cluster, configuration, doctor, draining, entity, exchange, founding, health, messages,
-    names, partition, process, restore, set_aside, settings, state, storage, transfers, watch,
+    actors, backup, check, cluster, configuration, doctor, draining, entity, exchange, founding, health,
+    messages, names, partition, process, restore, set_aside, settings, state, storage, transfers, watch,
 };
 
 /// The operator commands.
@@ -163,6 +163,8 @@ pub(super) enum OperatorCommand {
     /// covers all other data.
     #[command(subcommand)]
     State(state::StateCommand),
+    /// List the actors that are stuck, keep failing or are given up, or restart an actor.
+    Actors(actors::ActorsArgs),
     /// List or remove the data that nodes have set aside, such as damaged files and replicas that were given up.
     #[command(subcommand)]
     SetAside(set_aside::SetAsideCommand),
@@ -249,6 +251,7 @@ impl OperatorCommand {
             Self::Topics(_) => exchange::topics(&client, common.json),
             Self::Publish(args) => exchange::publish(&client, args),
             Self::Groups(args) => exchange::groups(&client, args),
+            Self::Actors(args) => args.run(&client),
             Self::SetAside(command) => command.run(&client),
             Self::State(command) => command.run(&client),
             Self::Backup(args) => backup::run(&client, args),
@@ -303,6 +306,7 @@ impl OperatorCommand {
             Self::Messages { command } => command.common(),
             Self::Publish(args) => &args.common,
             Self::Groups(args) => &args.common,
+            Self::Actors(args) => args.common(),
             Self::SetAside(command) => command.common(),
             Self::State(command) => command.common(),
             Self::Backup(args) => &args.common,

@@ -1,0 +1,49 @@
+//! Findings about the application's actors.
+
+use std::collections::BTreeMap;
+
+use tumen::supervision::Trouble;
+
+use super::Finding;
+use super::survey::Survey;
+
+const ADVICE: [(Trouble, &str); 8] = [
+    (
+        Trouble::Blocking,
+        "Move blocking work to `spawn_blocking`. If the handler never returns, restart its node.",
+    ),
+    (
+        Trouble::Stuck,
+        "Find what it waits for, or run `tumen actors restart`. Its kind can set `restart_after`, or a longer `stuck_after`.",
+    ),
+    (
+        Trouble::KeepsFailing,
+        "Mend the cause or deploy a fix. The report ends by itself after the last failure.",
+    ),
+    (Trouble::Overloaded, "Send less to this actor, or make its handlers faster."),
+    (
+        Trouble::FailsToStart,
+        "Mend the cause. The start is tried again by itself, or at once by `tumen actors restart kind KIND`.",
+    ),
+    (
+        Trouble::GivenUp,
+        "Mend the cause and run `tumen actors restart kind KIND`, or dismiss it with `tumen children stop NAME`.",
+    ),
+    (Trouble::LacksKind, "Register the kind on that node, or drain the node."),
+    (Trouble::CrashesNode, "Deploy a fix. `tumen actors restart kind KIND` lets the code run again."),
+];
+
+/// Reports each trouble that any node knows of. The contacted node may have a version that knows none.
+pub(super) fn findings(survey: &Survey) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (trouble, advice) in ADVICE {
+        let reasons =
+            survey.views.values().flat_map(|view| &view.reasons).filter(|it| it.code == trouble.code());
+        let by_node: BTreeMap<_, _> =
+            reasons.filter_map(|it| Some((it.node.as_ref()?, &it.message))).collect();
+        for (node, message) in by_node {
+            found.push(Finding::new(trouble.code(), format!("{message}."), advice).about(node));
+        }
+    }
+    found
+}

@@ -1,0 +1,35 @@
+//! `/cluster/actors`: the actors that hang, fail or do not run, and their restart.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use tumen_core::cluster::feature::Feature;
+
+use super::app::AppState;
+use super::error_response::ErrorResponse;
+use super::kv;
+use super::shapes::{ActorRestarted, TroubledActors};
+
+/// Maximum size of an order in bytes.
+const ORDER_LEN_MAX: usize = 16 << 10;
+
+pub(super) async fn list(State(app): State<AppState>) -> Json<TroubledActors> {
+    let live = app.node.live_nodes();
+    let snapshot = app.node.snapshot();
+    let members = snapshot.iter().flat_map(|snapshot| &snapshot.members);
+    let silent = members.filter(|it| !it.info.has(Feature::Supervision) || !live.contains(it.name()));
+    let unreported = silent.map(|it| it.name().clone()).collect();
+    Json(TroubledActors { actors: app.node.admin().troubled_actors(), unreported })
+}
+
+pub(super) async fn restart(
+    State(app): State<AppState>,
+    body: Body,
+) -> Result<Json<ActorRestarted>, ErrorResponse> {
+    let (body, _permit) = kv::read_body(&app, body, ORDER_LEN_MAX, "the request").await?;
+    let actor = serde_json::from_slice(&body).map_err(|why| {
+        let example = r#"{"role":"worker","kind":"cart","name":"partition-7"}"#;
+        ErrorResponse::bad_request(format!("the body names no actor: {why}; expected JSON such as {example}"))
+    })?;
+    Ok(Json(ActorRestarted { nodes: app.node.admin().restart_actor(actor).await? }))
+}

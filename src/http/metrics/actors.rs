@@ -1,0 +1,77 @@
+//! Metrics of the application's actors on this node, by role and kind.
+
+use tumen_actors::supervision::{Count, KindCount, KindMailboxes};
+use tumen_core::supervision::{ActorName, Case, Trouble, TroubleReport};
+
+use super::page::{Kind, Page, Seconds};
+use crate::node::Node;
+
+pub(super) fn put(page: &mut Page, node: &Node) {
+    let overseer = node.runtime().lease_guard().overseer();
+    put_counts(page, &overseer.counts());
+    put_mailboxes(page, &overseer.mailboxes());
+    put_troubles(page, &node.runtime().health().actor_reports().remove(node.name()).unwrap_or_default());
+}
+
+fn put_counts(page: &mut Page, counts: &[KindCount]) {
+    let mut put = |name, help, count| {
+        page.family(name, Kind::Counter, help);
+        for it in counts.iter().filter(|it| it.count == count) {
+            page.sample(&[("role", it.role.as_str()), ("kind", &it.kind)], it.total);
+        }
+    };
+    put("tumen_actor_restarts_total", "Restarts of actors.", Count::Restart);
+    put("tumen_actor_failed_starts_total", "Starts of actors that failed.", Count::FailedStart);
+    put("tumen_actor_give_ups_total", "Actors that exceeded their limit of restarts.", Count::GiveUp);
+    put("tumen_actor_panics_total", "Handlers and hooks that panicked.", Count::Panic);
+    put("tumen_actor_timeouts_total", "Handlers and hooks that exceeded their time limit.", Count::Timeout);
+    put(
+        "tumen_actor_kills_total",
+        "Handlers and hooks that were dropped because their actor had to end.",
+        Count::Kill,
+    );
+    page.family("tumen_actor_dropped_casts_total", Kind::Counter, "Accepted casts that were not handled.");
+    for KindCount { role, kind, count, total } in counts {
+        if let Count::DroppedCast(reason) = count {
+            page.sample(&[("role", role.as_str()), ("kind", kind), ("reason", reason)], total);
+        }
+    }
+}
+
+fn put_mailboxes(page: &mut Page, mailboxes: &[KindMailboxes]) {
+    let mut put = |name, help, read: fn(&KindMailboxes) -> u64| {
+        page.family(name, Kind::Gauge, help);
+        mailboxes
+            .iter()
+            .for_each(|it| page.sample(&[("role", it.role.as_str()), ("kind", &it.kind)], read(it)));
+    };
+    put("tumen_actor_mailbox_messages", "Messages in all mailboxes of a kind.", |it| it.messages);
+    put("tumen_actor_mailbox_longest", "Messages in the fullest mailbox of a kind.", |it| it.longest);
+}
+
+fn put_troubles(page: &mut Page, report: &TroubleReport) {
+    page.family("tumen_actors_troubled", Kind::Gauge, "Actors that hang, fail or do not run.");
+    for it in &report.kinds {
+        let ActorName { role, kind, .. } = &it.oldest.actor;
+        page.sample(&[("role", role.as_str()), ("kind", kind), ("trouble", it.trouble.as_str())], it.actors);
+    }
+    // Only one actor of each kind is named, which bounds the number of series.
+    page.family(
+        "tumen_actor_stuck_seconds",
+        Kind::Gauge,
+        "Age of the oldest handler of a kind that is stuck or blocks.",
+    );
+    for it in report.kinds.iter().filter(|it| matches!(it.trouble, Trouble::Stuck | Trouble::Blocking)) {
+        let Case { actor: ActorName { role, kind, name }, detail, age } = &it.oldest;
+        page.sample(
+            &[
+                ("role", role.as_str()),
+                ("kind", kind),
+                ("trouble", it.trouble.as_str()),
+                ("name", name),
+                ("running", detail),
+            ],
+            Seconds(age.as_micros() as u64),
+        );
+    }
+}

@@ -1,0 +1,28 @@
+//! What happens when the application's code fails, hangs or is slow.
+//!
+//! A kind of worker, child or entity sets its [`Supervision`]. [`Admin::troubled_actors`](crate::Admin::troubled_actors) lists
+//! the actors that health reports, and [`Admin::restart_actor`](crate::Admin::restart_actor) restarts one.
+//!
+//! ```
+//! use std::time::Duration;
+//! use tumen::prelude::*;
+//! use tumen::supervision::Supervision;
+//!
+//! struct Importer;
+//!
+//! impl Worker for Importer {
+//!     const KIND: &'static str = "importer";
+//!     const SUPERVISION: Supervision = Supervision::new().restart_after(Duration::from_secs(30));
+//! }
+//! ```
+
+mod callbacks;
+mod restart;
+mod troubled;
+
+pub use tumen_core::supervision::{Role, Supervision, Trouble};
+
+pub(crate) use self::callbacks::CallbackGuard;
+pub(crate) use self::restart::ASK_RESTART;
+pub use self::restart::ActorId;
+pub use self::troubled::TroubledActor;

@@ -1,0 +1,173 @@
+//! An operator's restart of an actor. The order goes to all nodes, because an actor that does not run has no address.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tumen_actors::transport::Service;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::{ActorName, Role};
+use tumen_core::{NodeName, PartitionId};
+
+use crate::audit;
+use crate::error::{Error, Result};
+use crate::node::{Admin, Node};
+
+/// Beginning of a request that restarts the actor whose id follows as JSON.
+pub(crate) const ASK_RESTART: &[u8] = b"restart ";
+/// Maximum wait for a node, whose threads may be blocked.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// The actor that [`Admin::restart_actor`] restarts. As JSON it is the body of `POST /cluster/actors/restart`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ActorId(Target);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "role", rename_all = "snake_case")]
+enum Target {
+    /// `name` is the index or the name of the partition.
+    Worker {
+        kind: String,
+        name: String,
+    },
+    #[serde(alias = "singleton", alias = "hosted")]
+    Child {
+        name: String,
+    },
+    Entity {
+        kind: String,
+        name: String,
+    },
+    Kind {
+        kind: String,
+    },
+}
+
+impl ActorId {
+    /// The worker of one partition, which is given by its index or its name.
+    pub fn worker(kind: impl Into<String>, partition: impl fmt::Display) -> Self {
+        Self(Target::Worker { kind: kind.into(), name: partition.to_string() })
+    }
+
+    /// The child, singleton or hosted actor with this name.
+    pub fn child(name: impl AsRef<[u8]>) -> Self {
+        let name = name.as_ref();
+        let name = std::str::from_utf8(name).map_or_else(|_| name.escape_ascii().to_string(), str::to_owned);
+        Self(Target::Child { name })
+    }
+
+    /// An entity.
+    pub fn entity(kind: impl Into<String>, key: impl Into<String>) -> Self {
+        Self(Target::Entity { kind: kind.into(), name: key.into() })
+    }
+
+    /// All actors of a kind that are given up, suspended or waiting for their next start. Running ones continue.
+    pub fn kind(kind: impl Into<String>) -> Self {
+        Self(Target::Kind { kind: kind.into() })
+    }
+}
+
+impl fmt::Display for ActorId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Target::Worker { kind, name } => write!(f, "worker {kind:?} of partition {name:?}"),
+            Target::Child { name } => write!(f, "actor {name:?}"),
+            Target::Entity { kind, name } => write!(f, "entity {name:?} of kind {kind:?}"),
+            Target::Kind { kind } => write!(f, "waiting actors of kind {kind:?}"),
+        }
+    }
+}
+
+impl Admin<'_> {
+    /// Restarts an actor on whichever node it runs, or starts one that is given up. Returns the nodes that accepted the order,
+    /// and does not wait for the next instance.
+    ///
+    /// A running handler is dropped at its present `await`, and its call fails. A handler that blocks its thread continues
+    /// until it yields. The actor loses what it keeps only in memory. A hosted actor is killed, for its own supervisor to
+    /// restart.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]: no node has the actor. [`CallError::Timeout`]: a node that may have it did not answer.
+    pub async fn restart_actor(self, actor: ActorId) -> Result<Vec<NodeName>> {
+        let result = self.node.order_restart(&actor).await;
+        audit::record_program_call(self.node.name(), &format!("restart {actor}"), &result);
+        result
+    }
+}
+
+impl Node {
+    async fn order_restart(&self, actor: &ActorId) -> Result<Vec<NodeName>> {
+        let (nodes, older): (Vec<_>, Vec<_>) =
+            self.live_node_infos().into_iter().partition(|node| node.has(Feature::Supervision));
+        let request = [ASK_RESTART, serde_json::json!(actor).to_string().as_bytes()].concat();
+        let answers: Vec<_> = nodes.iter().map(|node| self.ask_to_restart(node.name(), &request)).collect();
+        let answers = join_all(answers).await;
+        let accepted = nodes.iter().zip(&answers).filter(|(_, answer)| **answer == Some(true));
+        let accepted: Vec<_> = accepted.map(|(node, _)| node.name().clone()).collect();
+        if !accepted.is_empty() {
+            return Ok(accepted);
+        }
+        if answers.contains(&None) {
+            return Err(CallError::Timeout { maybe_applied: true }.into());
+        }
+        let advice = match older.first() {
+            Some(node) => format!("{} runs a version before 0.1.4, which restarts no actors", node.name()),
+            None => "`tumen actors` lists the troubled ones".to_owned(),
+        };
+        Err(Error::NotFound(format!("found no {actor}; nothing was changed; {advice}")))
+    }
+
+    /// `None`: the node did not answer.
+    async fn ask_to_restart(&self, node: &NodeName, request: &[u8]) -> Option<bool> {
+        if node == self.name() {
+            return Some(self.answer_restart(request));
+        }
+        let transport = self.runtime().transport();
+        let answer =
+            transport.call(node, Service::Load, ANSWER_WITHIN, |body| body.extend_from_slice(request));
+        serde_json::from_slice(&answer.await.ok()?).ok()
+    }
+
+    /// Carries an order out. Returns whether this node has the actor.
+    pub(crate) fn answer_restart(&self, request: &[u8]) -> bool {
+        let actor =
+            request.strip_prefix(ASK_RESTART).and_then(|it| serde_json::from_slice::<ActorId>(it).ok());
+        let Some(actor) = actor.filter(|actor| self.restart_here(&actor.0)) else { return false };
+        tracing::info!(%actor, "operator restarted an actor");
+        true
+    }
+
+    fn restart_here(&self, target: &Target) -> bool {
+        let overseer = self.runtime().lease_guard().overseer();
+        match target {
+            Target::Worker { kind, name } => self.partition_id(name).is_some_and(|partition| {
+                let worker = ActorName::new(Role::Worker, kind, partition.to_string());
+                !worker.is_built_in() && overseer.restart(|it| *it == worker)
+            }),
+            Target::Child { name } => {
+                // Lists show a name escaped, and an operator may pass either form.
+                let escaped = name.as_bytes().escape_ascii().to_string();
+                let has_name =
+                    |it: &ActorName| matches!(it.role, Role::Child | Role::Singleton | Role::Hosted);
+                !name.is_empty()
+                    && overseer.restart(|it| has_name(it) && (it.name == *name || it.name == escaped))
+            }
+            Target::Entity { kind, name } => {
+                let entity = ActorName::new(Role::Entity, kind, name);
+                let has_kind = self.entity_kinds().0.iter().any(|it| it.name == kind.as_str());
+                let partition = self.partition_of(name.as_bytes());
+                let is_running = has_kind && partition.is_ok_and(|it| overseer.restart_entity(&entity, it));
+                overseer.start_waiting(|it| *it == entity) || is_running
+            }
+            Target::Kind { kind } => overseer.start_waiting(|it| it.kind == *kind),
+        }
+    }
+
+    fn partition_id(&self, text: &str) -> Option<PartitionId> {
+        let by_number = text.parse().map(PartitionId::user).ok().or_else(|| text.parse().ok());
+        by_number.or_else(|| Some(self.admin().partition(text).ok()?.id))
+    }
+}
