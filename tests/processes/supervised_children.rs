@@ -88,7 +88,8 @@ fn script(path: PathBuf, words: &[&str]) -> PathBuf {
     path
 }
 
-fn start_jobs() -> Cluster {
+/// Starts three processes that run `run_node`.
+pub(crate) fn start_application(run_node: fn(&str)) -> Cluster {
     own_process::play_role(ROLE, run_node);
     let mut cluster = Cluster::prepare(3, Options::default());
     let command = own_process::command();
@@ -127,13 +128,13 @@ fn begin(cluster: &Cluster, asked: usize, count: u32) {
     wait_until("the handler runs", PATIENCE, || check(steps(cluster) > before, || "no step".to_owned()));
 }
 
-fn tumen(cluster: &Cluster, asked: usize, words: &[&str]) -> std::process::Output {
+pub(crate) fn tumen(cluster: &Cluster, asked: usize, words: &[&str]) -> std::process::Output {
     bare().args(words).args(["--http", &format!("http://{}", cluster.node(asked).http)]).output().unwrap()
 }
 
 #[test]
 fn a_singleton_keeps_its_state_through_a_drain_in_an_outage_and_a_stop_in_a_handler() {
-    let mut cluster = start_jobs();
+    let mut cluster = start_application(run_node);
     let first = host_of(&cluster, "job");
     let name = cluster.node(first).name.clone();
     assert_eq!(cluster.get(first, "/count"), 1);
@@ -155,7 +156,7 @@ fn a_singleton_keeps_its_state_through_a_drain_in_an_outage_and_a_stop_in_a_hand
 
 #[test]
 fn a_handler_of_a_replaced_singleton_does_not_continue_after_a_thaw() {
-    let mut cluster = start_jobs();
+    let mut cluster = start_application(run_node);
     let first = host_of(&cluster, "job");
     begin(&cluster, first, 1000);
     cluster.freeze(first);
