@@ -81,6 +81,9 @@ pub enum Error {
     /// idempotency key stays unused. A handler that returns this error passes it on to its caller.
     #[error("{0}")]
     NodeFull(String),
+    /// The worker's start fails or hangs, or it waits for a restart. The text names kind, node and error. Nothing changed.
+    #[error("{0}")]
+    NotRunning(String),
     /// A handler could not read stored data, because a file is damaged or the disk refuses the read. If the handler returns this
     /// error, its caller receives the contained one, and an idempotency key stays unused.
     #[error(transparent)]
@@ -273,6 +276,7 @@ impl Error {
             | Self::KeysFull
             | Self::BacklogFull(_)
             | Self::NodeFull(_)
+| Self::NotRunning(_)
             | Self::Restoring => true,
             Self::Refused(why) => matches!(
                 why,
@@ -333,6 +337,7 @@ impl Error {
             Self::Lost(_) => "lost",
             Self::BacklogFull(_) => "backlog_full",
             Self::NodeFull(_) => "node_full",
+Self::NotRunning(_) => "not_running",
             Self::Storage(_) => "storage",
             Self::Restoring => "restoring",
             Self::Refused(AskError::NotLost { .. }) => "not_lost",

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use serde::Serialize;
+use tumen_core::supervision::Supervision;
 use tumen_core::Kind;
 use tumen_core::cluster::restore::Clear;
 use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
@@ -48,7 +49,7 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
     };
     let name = Kind::new(WORKER_KIND).expect("the name is valid");
     let factory = WorkerFactory::Replicated(Arc::new(create));
-    WorkerKind { name, messages, queries, mode: None, can_merge: false, factory }
+    WorkerKind { name, messages, queries, mode: None, can_merge: false, supervision: Supervision::new(), factory }
 }
 
 /// Returns the kinds of entity that one of these workers runs.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use tumen_core::supervision::Supervision;
 use tumen_core::ids::{Kind, PartitionId};
 use tumen_core::names::conflict::Resolution;
 use tumen_core::names::directory::{Change, Refused, TransferCheck};
@@ -63,7 +64,7 @@ pub(crate) fn worker_kind(
         messages: vec![(request_message(), REQUEST), (log_message(), LOG)],
         queries: Vec::new(),
         mode: None,
-        can_merge: false,
+        can_merge: false, supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     }
 }

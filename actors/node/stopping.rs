@@ -1,14 +1,17 @@
 //! Stops a node gracefully. It hands over its partitions, then its children, its vote and its leadership; after that it
-//! runs the hooks of the children and entities that remain, returns its lease and ends its sessions.
+//! runs the hooks of the children, workers and entities that remain, returns its lease and ends its sessions.
 //!
 //! ```text
 //!  departure, committed ─▶ partitions served and writable elsewhere ─▶ children ─▶ vote ─▶ leadership ─▶ hooks ─▶ close
 //!        └ each step has a time limit, and all of them end immediately if no node stays that could take over
 //! ```
+//!
+//! Handlers of workers and entities may run for 80 % of the time, and hooks for 95 %. A step that only waits for other nodes
+//! gets half of the remaining time, so that the last one has some too.
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tumen_core::cluster::coordinator::Departure;
 use tumen_core::cluster::member::Status;
 use tumen_core::cluster::requests::ClusterRequest;
@@ -38,9 +41,25 @@ const EMPTY_CHECKS_MAX: u32 = 4;
 /// Deadline for a successor to lead. The other voters elect a leader in less time.
 const LEADERSHIP_WITHIN: Duration = Duration::from_secs(1);
 
+/// The times by which the stages of a stop end.
+#[derive(Clone, Copy)]
+struct Deadlines {
+    handlers: Instant,
+    handovers: Instant,
+    hooks: Instant,
+    all: Instant,
+}
+
+impl Deadlines {
+    fn within(time: Duration) -> Self {
+        let all = Instant::now() + time;
+        Self { handlers: all - time / 5, handovers: all - time / 10, hooks: all - time / 20, all }
+    }
+}
+
 /// Stops a node's parts in the reverse order of their start.
 pub(super) async fn stop(parts: &NodeParts) {
-    let deadline = Instant::now() + parts.lifecycle.stop_within;
+    let deadlines = Deadlines::within(parts.lifecycle.stop_within);
     if !parts.lifecycle.begin_stopping() {
         parts.lifecycle.tasks_ended().await;
         return;
@@ -48,37 +67,72 @@ pub(super) async fn stop(parts: &NodeParts) {
     tracing::info!(node = %parts.id, "stopping, handing over partitions and children");
     if parts.lifecycle.failure().is_some() {
         // A failed node no longer serves, and cannot commit anything.
-        return close(parts, deadline).await;
+        return close(parts, deadlines.all).await;
     }
-    // Each step gets half of the remaining time, so that the last one has some too.
-    while_others_stay(parts, deadline, hand_over_partitions(parts)).await;
-    while_others_stay(parts, deadline, hand_over_children(&parts.runtime.names)).await;
-    while_others_stay(parts, deadline, hand_over_vote(parts)).await;
-    if while_others_stay(parts, deadline, hand_over_leadership(parts)).await == Some(true) {
+    tokio::select! {
+        biased;
+        () = hand_over(parts, deadlines) => {}
+        () = end_handlers_from(parts, deadlines.handlers) => {}
+    }
+    close(parts, deadlines.all).await;
+}
+
+async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
+    let names = &parts.runtime.names;
+    let table = &parts.runtime.worker_table;
+    let half = || sleep(time_until(deadlines.hooks) / 2);
+    let workers_finish = || !table.handovers().is_empty();
+    while_others_stay(parts, patience(parts, deadlines, workers_finish), hand_over_partitions(parts)).await;
+    while_others_stay(parts, patience(parts, deadlines, || is_leaving(parts)), hand_over_children(names)).await;
+    while_others_stay(parts, half(), hand_over_vote(parts)).await;
+    if while_others_stay(parts, half(), hand_over_leadership(parts)).await == Some(true) {
         // A new leader that runs version 0.1.0 does not know yet that this node is leaving.
-        while_others_stay(parts, deadline, hand_over_partitions(parts)).await;
+        while_others_stay(parts, half(), hand_over_partitions(parts)).await;
     }
-    run_remaining_hooks(parts, deadline).await;
-    close(parts, deadline).await;
+    // The remaining children end first, because their hooks may call workers and entities.
+    let for_children = time_until(deadlines.hooks) * 3 / 4;
+    if tokio::time::timeout(for_children, names.stop_children()).await.is_err() {
+        tracing::warn!(within = ?for_children, "children did not stop in time, their node stops");
+    }
+    stop_hooks::stop_remaining(table, &parts.runtime.lease_guard, deadlines.hooks).await;
 }
 
-/// Ends the children and entities that no other node has taken over. Children go first, because their hooks may call
-/// entities.
-async fn run_remaining_hooks(parts: &NodeParts, deadline: Instant) {
-    let patience = deadline.saturating_duration_since(Instant::now()) / 2;
-    if tokio::time::timeout(patience, parts.runtime.names.stop_children()).await.is_err() {
-        tracing::warn!(within = ?patience, "children did not stop in time, their node stops");
+/// Drops each handler that runs at this time or later. Never returns.
+async fn end_handlers_from(parts: &NodeParts, time: Instant) {
+    tokio::time::sleep_until(time).await;
+    loop {
+        stop_hooks::end_handlers(&parts.runtime.worker_table);
+        sleep(CHECK_EVERY).await;
     }
-    stop_hooks::deactivate_entities(&parts.runtime.worker_table, &parts.runtime.lease_guard, deadline).await;
 }
 
-/// Runs a step while there are nodes that stay, and for at most half of the remaining time.
+/// Waits for half of the remaining time, and again whenever the application's code was still finishing.
+async fn patience(parts: &NodeParts, deadlines: Deadlines, is_finishing: impl Fn() -> bool) {
+    loop {
+        sleep((time_until(deadlines.all) / 2).min(time_until(deadlines.handovers))).await;
+        if Instant::now() >= deadlines.handovers || !parts.runtime.lease_guard.is_open() || !is_finishing() {
+            return;
+        }
+    }
+}
+
+/// Returns whether the cluster has begun to move this node's work.
+fn is_leaving(parts: &NodeParts) -> bool {
+    let Some(snapshot) = parts.view.snapshots.newest() else { return false };
+    snapshot.member(parts.id.node.as_str()).is_some_and(|member| member.status == Status::Leaving)
+}
+
+fn time_until(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
+}
+
+/// Runs a step while there are nodes that stay, and until `patience` ends.
 async fn while_others_stay<T>(
     parts: &NodeParts,
-    deadline: Instant,
+    patience: impl Future<Output = ()>,
     step: impl Future<Output = T>,
 ) -> Option<T> {
-    let patience = deadline.saturating_duration_since(Instant::now()) / 2;
+    let begun = Instant::now();
     tokio::select! {
         biased;
         done = step => Some(done),
@@ -86,9 +140,9 @@ async fn while_others_stay<T>(
             tracing::info!("no other member remains, stopping without a hand-over");
             None
         }
-        () = tokio::time::sleep(patience) => {
+        () = patience => {
             tracing::warn!(
-                within = ?patience,
+                within = ?begun.elapsed(),
                 "hand-over incomplete at its deadline, stopping; other nodes take over the rest"
             );
             None
@@ -101,7 +155,7 @@ async fn wait_until_alone(parts: &NodeParts) {
     let mut checks = 0;
     while checks < EMPTY_CHECKS_MAX {
         checks = if successors(parts).is_empty() { checks + 1 } else { 0 };
-        tokio::time::sleep(CHECK_EVERY).await;
+        sleep(CHECK_EVERY).await;
     }
 }
 
@@ -122,7 +176,7 @@ async fn close(parts: &NodeParts, deadline: Instant) {
     parts.lifecycle.close_workers();
     parts.members.leave().await;
     parts.lifecycle.stop_actors().await;
-    tokio::time::sleep(LEASE_RETURN_DELAY).await;
+    sleep(LEASE_RETURN_DELAY).await;
     tracing::debug!("stopping, closing the Raft node");
     parts.lifecycle.end_tasks();
     parts.raft.stop().await;
@@ -155,7 +209,7 @@ async fn hand_over_partitions(parts: &NodeParts) {
 /// Waits until the children of this node run elsewhere, if they can.
 async fn hand_over_children(names: &Names) {
     while names.has_children_for_others() {
-        tokio::time::sleep(CHECK_CHILDREN_EVERY).await;
+        sleep(CHECK_CHILDREN_EVERY).await;
     }
 }
 

@@ -2,27 +2,33 @@
 //!
 //! ```text
 //!  Snapshot       ─▶ Reconciler ─▶ close slots ─▶ snapshot applied ─▶ (lease is valid) ─▶ stop the rest, start what is missing
-//!  RequestRelease ─▶ Reconciler ─▶ close slot ─▶ worker has ended ─▶ released ─▶ (leader receives the release)
+//!  RequestRelease ─▶ Reconciler ─▶ handlers, hooks ─▶ close slot ─▶ released ─▶ (leader receives the release)
 //! ```
 //!
-//! The manager restarts a failed worker under the same epoch, with back-off. Workers of other partitions continue.
+//! A worker whose code fails restarts inside its actor. If an actor itself fails, as it does on an unreadable log, the manager
+//! restarts its partition under the same epoch.
+
+mod progress;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tumen_core::cluster::lease::Release;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::{Epoch, GroupId, Kind, NodeBoot, PartitionId, Version};
+use tumen_core::ids::{Epoch, GroupId, Kind, NodeBoot, PartitionId};
 use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::reconcile::{Effect, Reconciler};
+use tumen_core::supervision::{ActorName, Supervision};
 
+pub use self::progress::Progress;
 use super::held_worker::HeldWorker;
 use super::lease_guard::LeaseGuard;
 use super::partition_worker::{PartitionWorker, PartitionWorkerMsg};
@@ -31,21 +37,12 @@ use super::replication::Replication;
 use super::router::Router;
 use super::worker::{KindsByGroup, WorkerInfo, WorkerKind};
 use super::worker_table::{Mailbox, WorkerSlot, WorkerTable};
+use super::{merging, stop_hooks};
+use crate::clock::random_u64;
+use crate::supervision::Watched;
 use crate::entities::EntityWorker;
 use crate::task;
 use crate::watch;
-
-/// Time for a worker that must stop to finish its present message. After it the worker is killed.
-const STOP_WITHIN: Duration = Duration::from_secs(2);
-/// Time for the `hand_over` hooks before a planned move, including the message that a worker is handling. It is longer
-/// than [`HAND_OVER_WITHIN`](super::partition_worker::HAND_OVER_WITHIN).
-pub(super) const HAND_OVER_HOOKS_WITHIN: Duration = Duration::from_secs(1);
-/// The first wait before a failed worker is restarted. It doubles up to [`RESTART_WAIT_MAX`].
-const RESTART_WAIT: Duration = Duration::from_millis(20);
-/// The longest wait before a failed worker is restarted.
-const RESTART_WAIT_MAX: Duration = Duration::from_secs(10);
-/// A worker that ran this long before it failed is restarted after the shortest wait.
-const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// The task that starts a worker.
 type WorkerStart = JoinHandle<Result<JoinHandle<()>, SpawnErr>>;
@@ -70,26 +67,6 @@ pub trait ManagerListener: Send + Sync + 'static {
     fn unanswered_releases(&self) -> Vec<Release>;
 }
 
-/// Progress towards the newest snapshot, for operators and the readiness check.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// Version of the newest snapshot that was applied.
-    pub version: Version,
-    /// Number of partitions that this node has to serve by that snapshot.
-    pub wanted: usize,
-    /// Number of partitions whose workers have all started.
-    pub running: usize,
-    /// Partitions whose workers failed and wait for a restart, with the last failure.
-    pub failing: BTreeMap<PartitionId, String>,
-}
-
-impl Progress {
-    /// Returns whether all partitions are served.
-    pub const fn is_complete(&self) -> bool {
-        self.wanted == self.running
-    }
-}
-
 /// Messages of the partition manager.
 #[derive(Debug)]
 pub enum PartitionManagerMsg {
@@ -106,7 +83,23 @@ pub enum PartitionManagerMsg {
         /// Epoch under which they served.
         epoch: Epoch,
     },
-    /// A worker couldn't be started. ractor sends a supervisor no event for a child that ends before it has started.
+    /// An instance of a [`PartitionWorker`] has started.
+    WorkerStarted {
+        /// Actor of the worker.
+        actor: ActorId,
+        /// Its kind.
+        kind: Kind,
+    },
+    /// The starts of a [`PartitionWorker`] keep failing. It continues to try.
+    WorkerFailsToStart {
+        /// Actor of the worker.
+        actor: ActorId,
+        /// Its kind.
+        kind: Kind,
+        /// The last error.
+        why: String,
+    },
+    /// An actor couldn't be started. ractor sends a supervisor no event for a child that ends before it has started.
     WorkerNotStarted {
         /// Actor of the worker.
         actor: ActorId,
@@ -137,6 +130,16 @@ pub struct PartitionManager {
     router: Router,
 }
 
+/// The state of one worker's start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Start {
+    /// The worker has started once its actor has.
+    AwaitsActor,
+    /// The worker reports the end of its start hooks.
+    AwaitsHooks,
+    Done,
+}
+
 #[derive(Debug)]
 struct RunningPartition {
     epoch: Epoch,
@@ -144,9 +147,10 @@ struct RunningPartition {
     /// True if this node leads the partition's log under this epoch.
     has_log: bool,
     /// Actors of the workers, and whether each has started.
-    workers: BTreeMap<ActorId, bool>,
+    workers: BTreeMap<ActorId, Start>,
     started_at: Instant,
-    restart_wait: Duration,
+    /// Number of failures of its actors in a row.
+    failures: u32,
     /// Time at which the snapshot that named this boot arrived. `None` once the partition has been served.
     named_at: Option<Instant>,
     /// True if it is included in [`PartitionManagerState::complete`].
@@ -156,7 +160,7 @@ struct RunningPartition {
 impl RunningPartition {
     /// Returns whether every worker has started.
     fn is_complete(&self) -> bool {
-        self.slot.is_some() && self.workers.values().all(|started| *started)
+        self.slot.is_some() && self.workers.values().all(|start| *start == Start::Done)
     }
 }
 
@@ -171,7 +175,8 @@ pub struct PartitionManagerState {
     held_kinds: BTreeMap<Kind, &'static str>,
     running: BTreeMap<PartitionId, RunningPartition>,
     by_actor: BTreeMap<ActorId, PartitionId>,
-    failing: BTreeMap<PartitionId, String>,
+    /// Partitions that hand over, and whose slots are not closed yet.
+    handing_over: BTreeMap<PartitionId, Epoch>,
     /// Number of complete partitions in `running`. It is updated on each change, because counting many thousands takes
     /// too long.
     complete: usize,
@@ -266,8 +271,11 @@ impl PartitionManager {
             let index = KindIndex(replicated);
             replicated += u16::from(kind.is_replicated());
             let waiting = Arc::new(AtomicUsize::new(0));
+            let watched = self.watch(kind, partition, Arc::clone(&waiting));
+            let has_hooks = held(kind).is_none() && !kind.runs_entities();
+            let needs_log = held(kind).is_none() && kind.is_replicated();
             let spawned = match held(kind) {
-                None => self.spawn_worker(myself, (kind, index), worker_info.clone(), Arc::clone(&waiting)),
+                None => self.spawn_worker(myself, (kind, index), worker_info.clone(), Arc::clone(&waiting), &watched),
                 Some(why) => {
                     let worker = HeldWorker {
                         kind: kind.name.clone(),
@@ -281,9 +289,9 @@ impl PartitionManager {
             match spawned {
                 Ok((actor, started)) => {
                     task::spawn(report_start_failure(myself.clone(), actor.get_id(), started));
-                    workers.insert(actor.get_id(), false);
+                    workers.insert(actor.get_id(), if has_hooks { Start::AwaitsHooks } else { Start::AwaitsActor });
                     state.by_actor.insert(actor.get_id(), partition);
-                    mailboxes.push(Mailbox::new(kind.name.clone(), actor, waiting));
+                    mailboxes.push(Mailbox { kind: kind.name.clone(), actor, waiting, watched, needs_log });
                 }
                 Err(error) => {
                     tracing::error!(%partition, kind = %kind.name, %error, "worker not spawned");
@@ -299,9 +307,9 @@ impl PartitionManager {
             drop(worker.actor().cast(PartitionWorkerMsg::AssignSlot(Arc::clone(&slot))));
         }
         self.worker_table.open(Arc::clone(&slot));
-        let (restart_wait, named_at) = match state.remove(partition) {
-            Some(running) => (running.restart_wait, running.named_at),
-            None => (RESTART_WAIT, Promotions::is_promotion(epoch).then_some(state.snapshot_received_at)),
+        let (failures, named_at) = match state.remove(partition) {
+            Some(running) => (running.failures, running.named_at),
+            None => (0, Promotions::is_promotion(epoch).then_some(state.snapshot_received_at)),
         };
         let slot = Some(slot);
         let started_at = Instant::now();
@@ -312,12 +320,25 @@ impl PartitionManager {
             has_log,
             workers,
             started_at,
-            restart_wait,
+            failures,
             named_at,
             is_counted: false,
         };
         state.running.insert(partition, running);
         self.update_complete(state, partition);
+    }
+
+    fn watch(&self, kind: &WorkerKind, partition: PartitionId, waiting: Arc<AtomicUsize>) -> Watched {
+        let worker = ActorName::worker(&kind.name, partition);
+        let name = match partition.group {
+            GroupId::Users if kind.runs_entities() => ActorName::entities(partition),
+            GroupId::Users => worker,
+            // The prefix marks the runtime's own code.
+            GroupId::Names => ActorName { kind: format!("tumen.{}", kind.name), ..worker },
+        };
+        let watched = self.lease_guard.overseer().watch(name, kind.supervision);
+        watched.set_mailbox(move || waiting.load(Ordering::Relaxed));
+        watched
     }
 
     /// Spawns a worker without waiting for its start, so a slow one doesn't delay the others. Messages wait in its mailbox.
@@ -327,6 +348,7 @@ impl PartitionManager {
         (kind, kind_index): (&WorkerKind, KindIndex),
         info: WorkerInfo,
         waiting: Arc<AtomicUsize>,
+ watched: &Watched,
     ) -> Result<(ActorRef<PartitionWorkerMsg>, WorkerStart), SpawnErr> {
         let lease_guard = self.lease_guard.clone();
         let replication = self.replication.clone();
@@ -337,7 +359,7 @@ impl PartitionManager {
         }
         let merge_counters = self.worker_table.merge_counters().clone();
         let worker =
-            PartitionWorker::new(kind.clone(), waiting, lease_guard, replication, kind_index, merge_counters);
+            PartitionWorker { kind: kind.clone(), waiting, lease_guard, replication, kind_index, merge_counters, merge_message: merging::message_id(), manager: myself.clone(), watched: watched.clone(), stop_signal: watched.stop_signal() };
         ractor::ActorRuntime::spawn_linked_instant(None, worker, info, myself.get_cell())
     }
 
@@ -355,16 +377,20 @@ impl PartitionManager {
         epoch: Epoch,
         reason: StopReason,
     ) {
-        let hooks =
-            (reason == StopReason::ReleaseRequested).then(|| self.worker_table.hand_over_hooks().token());
-        // From here on no reply leaves, even if a worker is still handling a message.
-        let slot = self.worker_table.close(partition, epoch);
+        let slot = self.worker_table.slot(partition).filter(|slot| slot.fence().epoch == epoch);
+        let handover = (reason == StopReason::ReleaseRequested).then(|| self.worker_table.handovers().token());
+        if handover.is_some() {
+            state.handing_over.insert(partition, epoch);
+        } else {
+            // From here on no reply leaves, and no handler continues.
+            self.worker_table.close(partition, epoch);
+        }
         if let Some(running) = state.remove(partition) {
             running.workers.keys().for_each(|actor| {
                 state.by_actor.remove(actor);
             });
         }
-        state.failing.remove(&partition);
+        self.progress.send_if_modified(|progress| progress.forget_failures(partition));
         self.replication.stop_opening(partition, epoch);
         let myself = myself.clone();
         let replication = self.replication.clone();
@@ -372,21 +398,17 @@ impl PartitionManager {
         let counters = self.worker_table.request_counters().of_partition(partition);
         counters.handle_handover_begun(epoch);
         task::spawn(async move {
-            let all_ended = match slot {
-                Some(slot) => {
-                    if let Some(hooks) = hooks {
-                        hand_over(&slot).await;
-                        drop(hooks);
-                    }
-                    stop_workers(&slot).await
+            let mut all_ended = false;
+            if let Some(slot) = slot {
+                if handover.is_some() {
+                    stop_hooks::hand_over(&slot).await;
+                    worker_table.close(partition, epoch);
                 }
-                None => {
-                    drop(hooks);
-                    false
-                }
-            };
+                all_ended = stop_hooks::stop_actors(&slot).await;
+            }
             // Before another node may continue, all accepted changes must be committed and answered.
             replication.release(partition, epoch).await;
+            drop(handover);
             counters.handle_handover_ended();
             drop(myself.cast(PartitionManagerMsg::WorkersStopped { partition, epoch }));
             if all_ended {
@@ -395,7 +417,20 @@ impl PartitionManager {
         });
     }
 
-    /// A worker stopped unexpectedly: stops the partition's other workers too, and restarts all of them later.
+    /// Ends the handovers of the partitions that have a new epoch, because this node's lease ended before their release.
+    fn close_overtaken(&self, state: &PartitionManagerState) {
+        for (partition, epoch) in &state.handing_over {
+            let assigned = state.snapshot.as_ref().and_then(|snapshot| {
+                let assignment = snapshot.assignment(*partition)?;
+                (*snapshot.primary(assignment)?.id() == self.me).then_some(assignment.epoch)
+            });
+            if assigned != Some(*epoch) {
+                self.worker_table.close(*partition, *epoch);
+            }
+        }
+    }
+
+    /// An actor stopped unexpectedly: stops the partition's other workers too, and restarts all of them later.
     fn handle_failure(
         &self,
         myself: &ActorRef<PartitionManagerMsg>,
@@ -406,15 +441,15 @@ impl PartitionManager {
         let Some(partition) = state.by_actor.remove(&actor) else { return };
         let Some(running) = state.running.get_mut(&partition) else { return };
         let epoch = running.epoch;
-        let wait =
-            if running.started_at.elapsed() >= STABLE_AFTER { RESTART_WAIT } else { running.restart_wait };
-        running.restart_wait = (wait * 2).min(RESTART_WAIT_MAX);
+        let was_stable = running.started_at.elapsed() >= Supervision::STABLE_AFTER;
+        running.failures = if was_stable { 1 } else { running.failures.saturating_add(1) };
+        let wait = Supervision::new().pause(running.failures, random_u64());
         tracing::warn!(
             %partition, %epoch, error = why, retry_in = ?wait,
             "worker failed, restarting the workers of its partition"
         );
-        state.failing.insert(partition, why);
         self.restart_workers(myself, state, partition, wait);
+        self.progress.send_modify(|progress| drop(progress.failing.insert(partition, why)));
         self.publish_progress(state);
     }
 
@@ -432,12 +467,13 @@ impl PartitionManager {
             state.by_actor.remove(&other);
         }
         let slot = running.slot.take();
+        self.progress.send_if_modified(|progress| progress.forget_failures(partition));
         self.update_complete(state, partition);
         self.worker_table.close(partition, epoch);
         let myself = myself.clone();
         task::spawn(async move {
             if let Some(slot) = slot {
-                stop_workers(&slot).await;
+                stop_hooks::stop_actors(&slot).await;
             }
             tokio::time::sleep(wait).await;
             drop(myself.cast(PartitionManagerMsg::Restart { partition, epoch }));
@@ -479,46 +515,39 @@ impl PartitionManager {
         }
     }
 
-    fn handle_started(&self, state: &mut PartitionManagerState, actor: ActorId) {
+    /// A worker has started if this is what it awaited.
+    fn handle_started(&self, state: &mut PartitionManagerState, actor: ActorId, awaited: Start) {
         let Some(partition) = state.by_actor.get(&actor).copied() else { return };
-        if let Some(running) = state.running.get_mut(&partition) {
-            running.workers.insert(actor, true);
-            if running.is_complete() {
-                state.failing.remove(&partition);
-            }
+        let Some(running) = state.running.get_mut(&partition) else { return };
+        let Some(start) = running.workers.get_mut(&actor).filter(|start| **start == awaited) else { return };
+        *start = Start::Done;
+        if running.is_complete() {
+            self.progress.send_if_modified(|progress| progress.forget_failures(partition));
         }
         self.update_complete(state, partition);
         self.publish_progress(state);
     }
 
-    fn publish_progress(&self, state: &PartitionManagerState) {
-        let progress = Progress {
-            version: state.reconciler.version(),
-            wanted: state.reconciler.serving_len(),
-            running: state.complete,
-            failing: state.failing.clone(),
-        };
-        self.progress.send_if_modified(|published| {
-            let changed = *published != progress;
-            *published = progress;
-            changed
+    fn handle_fails_to_start(&self, state: &mut PartitionManagerState, actor: ActorId, kind: Kind, why: String) {
+        let Some(partition) = state.by_actor.get(&actor).copied() else { return };
+        let Some(running) = state.running.get_mut(&partition) else { return };
+        running.workers.insert(actor, Start::AwaitsHooks);
+        self.progress.send_modify(|progress| {
+            progress.failing.insert(partition, format!("{kind}: {why}"));
+            progress.failed_starts.entry(kind).or_default().insert(partition, why);
         });
+        self.update_complete(state, partition);
+        self.publish_progress(state);
     }
-}
 
-/// Runs the `hand_over` hooks of all workers at the same time. If one doesn't end in time, all workers are killed.
-async fn hand_over(slot: &WorkerSlot) {
-    let hooks = slot.workers().iter().map(|worker| {
-        let (done, ended) = oneshot::channel();
-        // A worker that just stopped has no hook to run.
-        drop(worker.actor().cast(PartitionWorkerMsg::HandOver(done)));
-        ended
-    });
-    let all = futures_util::future::join_all(hooks);
-    if tokio::time::timeout(HAND_OVER_HOOKS_WITHIN, all).await.is_err() {
-        for worker in slot.workers() {
-            worker.actor().kill();
-        }
+    fn publish_progress(&self, state: &PartitionManagerState) {
+        self.progress.send_if_modified(|progress| {
+            let former = (progress.version, progress.wanted, progress.running);
+            progress.version = state.reconciler.version();
+            progress.wanted = state.reconciler.serving_len();
+            progress.running = state.complete;
+            former != (progress.version, progress.wanted, progress.running)
+        });
     }
 }
 
@@ -533,19 +562,6 @@ async fn report_start_failure(manager: ActorRef<PartitionManagerMsg>, actor: Act
     drop(manager.cast(PartitionManagerMsg::WorkerNotStarted { actor, why }));
 }
 
-/// Stops the workers of a slot. Each may finish its present message and is killed if that takes too long. Returns
-/// whether all of them have surely ended.
-async fn stop_workers(slot: &WorkerSlot) -> bool {
-    let mut all_ended = true;
-    for worker in slot.workers() {
-        if worker.actor().stop_and_wait(None, Some(STOP_WITHIN)).await.is_err() {
-            // The worker has already stopped, or its handler doesn't return.
-            all_ended &= worker.actor().kill_and_wait(Some(STOP_WITHIN)).await.is_ok();
-        }
-    }
-    all_ended
-}
-
 impl Actor for PartitionManager {
     type Msg = PartitionManagerMsg;
     type State = PartitionManagerState;
@@ -554,6 +570,7 @@ impl Actor for PartitionManager {
     async fn pre_start(&self, _: ActorRef<Self::Msg>, (): ()) -> Result<Self::State, ActorProcessingErr> {
         // Workers that a former run of this actor left behind have lost their supervisor.
         self.worker_table.close_all();
+        self.progress.send_replace(Progress::default());
         let mut reconciler = Reconciler::new(self.me.clone());
         for Release { partition, epoch } in self.listener.unanswered_releases() {
             reconciler.handle_release_requested(partition, epoch);
@@ -565,7 +582,7 @@ impl Actor for PartitionManager {
             held_kinds: BTreeMap::new(),
             running: BTreeMap::new(),
             by_actor: BTreeMap::new(),
-            failing: BTreeMap::new(),
+            handing_over: BTreeMap::new(),
             complete: 0,
             idle_waiter: None,
         })
@@ -590,12 +607,14 @@ impl Actor for PartitionManager {
                     self.handle_kinds(&myself, state, &snapshot);
                 }
                 self.apply_effects(&myself, state, effects, StopReason::Reassigned);
+                self.close_overtaken(state);
                 self.listener.snapshot_applied(&snapshot);
             }
             PartitionManagerMsg::LeaveCluster(done) => {
                 self.replication.handle_left();
                 let effects = state.reconciler.handle_cluster_left();
                 (state.snapshot, state.idle_waiter) = (None, Some(done));
+ self.close_overtaken(state);
                 self.apply_effects(&myself, state, effects, StopReason::Reassigned);
                 state.notify_if_idle();
             }
@@ -607,9 +626,19 @@ impl Actor for PartitionManager {
                 self.apply_effects(&myself, state, effects, StopReason::ReleaseRequested);
             }
             PartitionManagerMsg::WorkersStopped { partition, epoch } => {
+                state.handing_over.remove(&partition);
                 let effects = state.reconciler.handle_stopped(partition, epoch);
                 self.apply_effects(&myself, state, effects, StopReason::Reassigned);
                 state.notify_if_idle();
+            }
+            PartitionManagerMsg::WorkerStarted { actor, kind } => {
+                if let Some(partition) = state.by_actor.get(&actor) {
+                    self.progress.send_if_modified(|progress| progress.forget_failed_starts(*partition, Some(&kind)));
+                }
+                self.handle_started(state, actor, Start::AwaitsHooks);
+            }
+            PartitionManagerMsg::WorkerFailsToStart { actor, kind, why } => {
+                self.handle_fails_to_start(state, actor, kind, why);
             }
             PartitionManagerMsg::WorkerNotStarted { actor, why } => {
                 self.handle_failure(&myself, state, actor, why);
@@ -634,7 +663,7 @@ impl Actor for PartitionManager {
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
         match event {
-            SupervisionEvent::ActorStarted(actor) => self.handle_started(state, actor.get_id()),
+            SupervisionEvent::ActorStarted(actor) => self.handle_started(state, actor.get_id(), Start::AwaitsActor),
             SupervisionEvent::ActorFailed(actor, why) => {
                 self.handle_failure(&myself, state, actor.get_id(), why.to_string());
             }
@@ -655,9 +684,7 @@ impl Actor for PartitionManager {
         let slots: Vec<Arc<WorkerSlot>> =
             state.running.values().filter_map(|running| running.slot.clone()).collect();
         self.worker_table.close_all();
-        for slot in slots {
-            stop_workers(&slot).await;
-        }
+        join_all(slots.iter().map(|slot| stop_hooks::stop_actors(slot))).await;
         Ok(())
     }
 }

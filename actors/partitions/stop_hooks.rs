@@ -1,20 +1,22 @@
-//! Deactivates the entities of partitions that no other node takes over, before their node stops.
+//! The orderly stop of a partition's workers, before a planned move or with their node.
 //!
 //! ```text
-//!  slots open: hooks can call other entities ─▶ slots closed: hooks of the entities that are active again ─▶ replicas
+//!  busy workers finish, the others serve ─▶ all finish ─▶ the slot admits nothing ─▶ hooks ─▶ the actors end
+//!  └──── a handler that finishes can call its neighbours ────┘
 //! ```
+//!
+//! The overseer limits each handler and hook. The limits here only end an actor that is stuck elsewhere.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tumen_core::entities::WORKER_KIND;
+use tokio::time::{Instant, sleep, timeout};
+use tumen_core::ids::GroupId;
 use tumen_core::partitions::entry::Changes;
 
 use super::lease_guard::LeaseGuard;
-use super::partition_manager::HAND_OVER_HOOKS_WITHIN;
 use super::partition_worker::PartitionWorkerMsg;
 use super::state_machine::DurableLog;
 use super::worker_table::{Mailbox, WorkerSlot, WorkerTable};
@@ -22,67 +24,138 @@ use crate::alarm::LEASE_CHECK_EVERY;
 
 /// Maximum wait until other replicas have the changes of the hooks. Their nodes may be stopping too.
 const REPLICATE_WITHIN: Duration = Duration::from_millis(250);
+/// Time for an actor's own work in each step, beside the application's code.
+const MARGIN: Duration = Duration::from_secs(1);
+/// A stopping node that had no lease for this long expects none.
+const LEASE_RETURNS_WITHIN: Duration = Duration::from_secs(1);
 
-/// Runs `on_deactivate` for all active entities, and closes their slots. Returns at the deadline at the latest.
-pub(crate) async fn deactivate_entities(table: &WorkerTable, lease_guard: &LeaseGuard, deadline: Instant) {
-    let patience = deadline.saturating_duration_since(Instant::now()) / 2;
-    let slots = open_entity_slots(table);
+/// Lets the handlers of a partition finish, and runs its hooks. The partition's log still accepts changes.
+pub(super) async fn hand_over(slot: &WorkerSlot) {
+    slot.begin_stopping();
+    join_all(reachable(slot).filter(|worker| worker.watched().is_busy()).map(finish)).await;
+    join_all(reachable(slot).map(finish)).await;
+    run_hooks(slot).await;
+}
+
+/// Ends the actors of a closed slot. Returns whether all of them have surely ended.
+pub(super) async fn stop_actors(slot: &WorkerSlot) -> bool {
+    let stops = slot.workers().iter().map(|worker| async move {
+        let hooks = if slot.waits_for_log(worker) { Duration::ZERO } else { stop_limit(worker) };
+        // The first call also fails for an actor that has already stopped.
+        worker.actor().stop_and_wait(None, Some(hooks + MARGIN)).await.is_ok()
+            || worker.actor().kill_and_wait(Some(MARGIN)).await.is_ok()
+    });
+    join_all(stops).await.into_iter().all(|has_ended| has_ended)
+}
+
+/// Stops the workers and entities of the partitions that no other node takes over. Returns at the deadline at the latest.
+pub(crate) async fn stop_remaining(table: &WorkerTable, lease_guard: &LeaseGuard, deadline: Instant) {
     tokio::select! {
         biased;
-        () = notify_entity_workers(&slots, PartitionWorkerMsg::NodeStopping) => {}
-        // No call succeeds without a lease, so the slots have no reason to stay open.
-        () = wait_until_closed(lease_guard) => {}
-        () = sleep(patience) => {}
-    }
-    if timeout_at(deadline, close_entity_slots(table)).await.is_err() {
-        tracing::warn!("handlers of entities cancelled, their node stops");
+        () = stop_open_slots(table, lease_guard, deadline) => {}
+        () = drop_handlers_without_lease(table, lease_guard) => {}
+        () = tokio::time::sleep_until(deadline) => {
+            for slot in table.slots() {
+                let busy = slot.workers().iter().filter(|worker| worker.watched().is_busy());
+                busy.for_each(|worker| kill(worker, "its node has reached its stop_deadline"));
+            }
+        }
     }
 }
 
-async fn close_entity_slots(table: &WorkerTable) {
+/// Drops the handlers that still run, so that the other workers of their partitions have time for their hooks.
+pub(crate) fn end_handlers(table: &WorkerTable) {
+    for slot in table.slots() {
+        let busy = slot.workers().iter().filter(|worker| worker.watched().is_busy());
+        busy.for_each(|worker| worker.watched().kill_at(Instant::now()));
+    }
+}
+
+async fn stop_open_slots(table: &WorkerTable, lease_guard: &LeaseGuard, deadline: Instant) {
     // Another node that stops may hand a partition over to this one meanwhile.
     loop {
-        let slots = open_entity_slots(table);
-        slots.iter().for_each(|slot| slot.close());
-        let hooks = notify_entity_workers(&slots, PartitionWorkerMsg::HandOver);
-        let _ = timeout(HAND_OVER_HOOKS_WITHIN, hooks).await;
-        table.hand_over_hooks().wait().await;
+        let mut slots = table.slots();
+        slots.retain(|slot| slot.fence().partition.group == GroupId::Users && slot.begin_stopping());
         if slots.is_empty() {
-            return;
+            return table.handovers().wait().await;
         }
-        let logs = slots.iter().filter_map(|slot| slot.log());
-        drop(timeout(REPLICATE_WITHIN, join_all(logs.map(|log| log.make_durable(Changes::default())))).await);
+        join_all(slots.iter().map(|slot| join_all(reachable(slot).map(finish)))).await;
+        tokio::select! {
+            biased;
+            () = deactivate_entities(&slots) => {}
+            // No call succeeds without a lease, so the slots have no reason to stay open.
+            () = wait_without_lease(lease_guard, Duration::ZERO) => {}
+            () = sleep(deadline.saturating_duration_since(Instant::now()) / 2) => {}
+        }
+        join_all(slots.iter().map(|slot| run_last_hooks(slot))).await;
     }
 }
 
-/// The open slots with a worker for entities. One whose log isn't open yet has no active entity.
-fn open_entity_slots(table: &WorkerTable) -> Vec<Arc<WorkerSlot>> {
-    let mut slots = table.slots();
-    slots.retain(|slot| slot.is_open() && slot.log().is_some() && entity_worker(slot).is_some());
-    slots
+async fn run_last_hooks(slot: &WorkerSlot) {
+    run_hooks(slot).await;
+    if let Some(log) = slot.log() {
+        drop(timeout(REPLICATE_WITHIN, log.make_durable(Changes::default())).await);
+    }
 }
 
-fn entity_worker(slot: &WorkerSlot) -> Option<&Mailbox> {
-    slot.workers().iter().find(|worker| worker.kind.as_str() == WORKER_KIND)
+/// No handler continues without a lease, so the stop would wait for them in vain. Never returns.
+async fn drop_handlers_without_lease(table: &WorkerTable, lease_guard: &LeaseGuard) {
+    wait_without_lease(lease_guard, LEASE_RETURNS_WITHIN).await;
+    for slot in table.slots() {
+        slot.close();
+    }
+    std::future::pending::<()>().await;
 }
 
-/// Sends each worker a message, and waits until all have dropped its channel.
-async fn notify_entity_workers(
-    slots: &[Arc<WorkerSlot>],
-    message: fn(oneshot::Sender<()>) -> PartitionWorkerMsg,
-) {
-    let workers = slots.iter().filter_map(|slot| entity_worker(slot));
-    let hooks = workers.map(|worker| {
-        let (done, ended) = oneshot::channel();
-        // A worker that just stopped has no hook to run.
-        drop(worker.actor().cast(message(done)));
-        ended
-    });
+async fn wait_without_lease(lease_guard: &LeaseGuard, time: Duration) {
+    while lease_guard.closed_for().is_none_or(|closed_for| closed_for < time) {
+        sleep(LEASE_CHECK_EVERY).await;
+    }
+}
+
+/// Runs `on_deactivate` while the slots are open, so that it can call other entities.
+async fn deactivate_entities(slots: &[Arc<WorkerSlot>]) {
+    let mut hooks = Vec::new();
+    for slot in slots {
+        hooks.extend(reachable(slot).map(|worker| notify(worker, PartitionWorkerMsg::NodeStopping)));
+    }
     join_all(hooks).await;
 }
 
-async fn wait_until_closed(lease_guard: &LeaseGuard) {
-    while lease_guard.is_open() {
-        sleep(LEASE_CHECK_EVERY).await;
+async fn finish(worker: &Mailbox) {
+    worker.watched().kill_at(Instant::now() + stop_limit(worker));
+    take_step(worker, PartitionWorkerMsg::Finish, stop_limit(worker)).await;
+}
+
+async fn run_hooks(slot: &WorkerSlot) {
+    slot.stop_admitting();
+    // A last handler, the handover and the stop have the limit each.
+    join_all(reachable(slot).map(|worker| take_step(worker, PartitionWorkerMsg::HandOver, 3 * stop_limit(worker)))).await;
+}
+
+async fn take_step(worker: &Mailbox, step: fn(oneshot::Sender<()>) -> PartitionWorkerMsg, limit: Duration) {
+    if timeout(limit + MARGIN, notify(worker, step)).await.is_err() {
+        kill(worker, "it did not stop within its limit");
     }
+}
+
+fn notify(worker: &Mailbox, step: fn(oneshot::Sender<()>) -> PartitionWorkerMsg) -> oneshot::Receiver<()> {
+    let (done, ended) = oneshot::channel();
+    // A worker that just stopped has nothing to do.
+    drop(worker.actor().cast(step(done)));
+    ended
+}
+
+fn kill(worker: &Mailbox, why: &str) {
+    worker.watched().record_kill(why);
+    worker.actor().kill();
+}
+
+/// The workers that read their mailboxes. The others have run none of the application's code.
+fn reachable(slot: &WorkerSlot) -> std::vec::IntoIter<&Mailbox> {
+    Vec::from_iter(slot.workers().iter().filter(|worker| !slot.waits_for_log(worker))).into_iter()
+}
+
+fn stop_limit(worker: &Mailbox) -> Duration {
+    worker.watched().policy().stop_limit()
 }

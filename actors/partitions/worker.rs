@@ -1,5 +1,7 @@
 //! The runtime's view of a partition's worker: bytes in, bytes out.
 
+mod guarded_machine;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -13,9 +15,12 @@ use tumen_core::ids::{GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::control::SessionControl;
+use tumen_core::supervision::Supervision;
 
+pub use self::guarded_machine::GuardedMachine;
 use super::merging;
 use super::state_machine::{ChangeBuffer, StateMachineFactory};
+use crate::supervision::StopSignal;
 
 /// The node and the partition where a worker runs, with its fencing token.
 #[derive(Clone, Debug)]
@@ -54,6 +59,11 @@ pub trait RunningWorker: Send + 'static {
     /// The buffer to which its handlers commit. `None` for a worker without replicated state.
     fn change_buffer(&mut self) -> Option<&mut ChangeBuffer> {
         None
+    }
+
+    /// Receives the signal that is raised when the worker has to stop. Called before [`Self::promote`].
+    fn set_stop_signal(&mut self, signal: StopSignal) {
+        drop(signal);
     }
 
     /// The worker has become primary and has handled no message yet. The runtime logs what it commits here.
@@ -118,6 +128,8 @@ pub struct WorkerKind {
     /// True if a state from another cluster can be merged into this one's ([`RunningWorker::changes_to_merge`]). Only replicated kinds
     /// can merge.
     pub can_merge: bool,
+    /// Pauses and time limits of its workers.
+    pub supervision: Supervision,
     /// Creates the workers of this kind.
     pub factory: WorkerFactory,
 }

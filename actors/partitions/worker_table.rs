@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tumen_core::Moment;
 use tumen_core::cluster::restore;
+use tumen_core::entities::WORKER_KIND;
 use tumen_core::entities::mail::requests::DROP_ALL;
 use tumen_core::entities::requests::RESTORE;
 use tumen_core::ids::{Epoch, GroupId, Kind, PartitionId};
@@ -26,6 +27,7 @@ use super::promotions::Promotions;
 use super::replication::WorkerLog;
 use super::request_counters::{PartitionCounters, RequestCounters};
 use super::serving_log::ServingLog;
+use crate::supervision::Watched;
 
 /// Number of messages that can wait for one worker. Further ones return `Overloaded`.
 pub const MAILBOX_LEN_MAX: usize = 16_384;
@@ -37,7 +39,11 @@ const REPLIES_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct WorkerSlot {
     fence: Fence,
+    /// True while it admits messages.
     open: AtomicBool,
+    /// True until another node may serve the partition.
+    may_reply: AtomicBool,
+    is_stopping: AtomicBool,
     workers: Box<[Mailbox]>,
     counters: Arc<PartitionCounters>,
     /// Number of workers that have started.
@@ -51,14 +57,17 @@ pub struct WorkerSlot {
 pub struct Mailbox {
     /// Kind of the worker: the `id` of `<partition, epoch, id>`.
     pub kind: Kind,
-    actor: ActorRef<PartitionWorkerMsg>,
-    waiting: Arc<AtomicUsize>,
+    pub(super) actor: ActorRef<PartitionWorkerMsg>,
+    /// Shared with the worker, which subtracts the messages that it takes out.
+    pub(super) waiting: Arc<AtomicUsize>,
+    pub(super) watched: Watched,
+    pub(super) needs_log: bool,
 }
 
 impl Mailbox {
-    /// Creates the mailbox of a worker. Both share `waiting`, and the worker subtracts the messages that it takes out.
-    pub const fn new(kind: Kind, actor: ActorRef<PartitionWorkerMsg>, waiting: Arc<AtomicUsize>) -> Self {
-        Self { kind, actor, waiting }
+    /// The overseer's record of the worker.
+    pub(super) const fn watched(&self) -> &Watched {
+        &self.watched
     }
 
     /// Number of messages that wait.
@@ -75,6 +84,9 @@ impl Mailbox {
     pub fn deliver(&self, mut batch: Vec<Delivery>) -> Vec<Delivery> {
         let room = MAILBOX_LEN_MAX.saturating_sub(self.waiting());
         let refused = if batch.len() > room { batch.split_off(room) } else { Vec::new() };
+        if !refused.is_empty() {
+ self.watched.record_overload();
+}
         if !batch.is_empty() {
             self.waiting.fetch_add(batch.len(), Ordering::Relaxed);
             // A worker that just stopped drops the batch, and each dropped delivery answers its caller.
@@ -89,7 +101,7 @@ impl WorkerSlot {
     pub fn new(fence: Fence, workers: Vec<Mailbox>, counters: Arc<PartitionCounters>) -> Self {
         Self {
             fence,
-            open: AtomicBool::new(true),
+            open: AtomicBool::new(true), may_reply: AtomicBool::new(true), is_stopping: AtomicBool::new(false),
             workers: workers.into(),
             counters,
             started: AtomicUsize::new(0),
@@ -100,9 +112,24 @@ impl WorkerSlot {
     /// One of the workers has started. A replicated one passes its log.
     pub(crate) fn handle_started(&self, log: Option<&WorkerLog>) {
         self.started.fetch_add(1, Ordering::Relaxed);
+        self.set_log(log);
+    }
+
+    /// Makes the partition's log known, so that sessions open whether or not the workers start.
+    pub(super) fn set_log(&self, log: Option<&WorkerLog>) {
         if let Some(log) = log {
             self.log.get_or_init(|| log.clone());
         }
+    }
+
+    /// Returns whether this worker reads no message yet, because the partition's log isn't open.
+    pub(super) fn waits_for_log(&self, worker: &Mailbox) -> bool {
+        worker.needs_log && self.log().is_none()
+    }
+
+    /// The overseer's record of the worker that runs entities.
+    pub fn entity_watched(&self) -> Option<&Watched> {
+        self.workers.iter().find(|worker| worker.kind.as_str() == WORKER_KIND).map(Mailbox::watched)
     }
 
     /// Returns whether all workers have started.
@@ -164,12 +191,29 @@ impl WorkerSlot {
         self.fence
     }
 
-    /// Closes the slot: from now on it admits no message and releases no reply.
-    pub fn close(&self) {
+    /// Records that the orderly stop of the workers begins. `false`: it has begun before.
+    pub(super) fn begin_stopping(&self) -> bool {
+        !self.is_stopping.swap(true, Ordering::SeqCst)
+    }
+
+    /// From now on the slot admits no message. Running handlers still reply.
+    pub(super) fn stop_admitting(&self) {
         self.open.store(false, Ordering::SeqCst);
     }
 
+    /// Closes the slot: from now on it admits no message and releases no reply, and no handler continues.
+    pub fn close(&self) {
+        self.stop_admitting();
+        self.may_reply.store(false, Ordering::SeqCst);
+        self.workers.iter().for_each(|worker| worker.watched.replace());
+    }
+
     /// Returns whether the slot's workers may still reply.
+    pub(super) fn may_reply(&self) -> bool {
+        self.may_reply.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether the slot admits messages.
     pub fn is_open(&self) -> bool {
         self.open.load(Ordering::SeqCst)
     }
@@ -189,7 +233,7 @@ pub struct WorkerTable {
     promotions: Promotions,
     merge_counters: MergeCounters,
     invariant_monitor: InvariantMonitor,
-    hand_over_hooks: TaskTracker,
+    handovers: TaskTracker,
 }
 
 impl WorkerTable {
@@ -198,11 +242,11 @@ impl WorkerTable {
         let request_counters = RequestCounters::default();
         let promotions = Promotions::default();
         let merge_counters = MergeCounters::default();
-        let hand_over_hooks = TaskTracker::new();
+        let handovers = TaskTracker::new();
         // Only a closed tracker reports that it is empty. It still counts new tokens.
-        hand_over_hooks.close();
+        handovers.close();
         Self {
-            hand_over_hooks,
+            handovers,
             slots: Arc::default(),
             serving_log,
             request_counters,
@@ -227,9 +271,9 @@ impl WorkerTable {
         &self.merge_counters
     }
 
-    /// Counts the partitions that have left this table and whose `hand_over` hooks still run.
-    pub(super) const fn hand_over_hooks(&self) -> &TaskTracker {
-        &self.hand_over_hooks
+    /// Counts the partitions that move as planned, and whose handlers or hooks still run.
+    pub(crate) const fn handovers(&self) -> &TaskTracker {
+        &self.handovers
     }
 
     /// All slots, sorted by partition.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tumen_actors::partitions::partition_worker::NOT_RUNNING;
 use tumen_core::cluster::capacity::NODE_FULL;
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::feature::Feature;
@@ -193,6 +194,7 @@ impl Node {
                 Err(Error::BacklogFull(why.clone()))
             }
             Err(CallError::Rejected(why)) if why.starts_with(NODE_FULL) => Err(Error::NodeFull(why.clone())),
+            Err(CallError::Rejected(why)) if why.starts_with(NOT_RUNNING) => Err(Error::NotRunning(why.clone())),
             Err(failure) if !failure.maybe_changed() => self.check_served(partition),
             Ok(_) | Err(_) => Ok(()),
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_actors::partitions::{ChangeBuffer, WorkerInfo};
+use tumen_actors::supervision::StopSignal;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::Reply;
@@ -33,6 +34,7 @@ pub struct Context<W> {
     pub(super) has_committed: bool,
     pub(super) unknown: UnknownData,
     pub(super) node: OwnNode,
+    pub(super) stop_signal: StopSignal,
     pub(super) timers: Timers<RunHandler<W>>,
     /// True once the application's handler has received the present message.
     pub(super) has_handler_begun: bool,
@@ -41,7 +43,7 @@ pub struct Context<W> {
 }
 
 impl<W> Context<W> {
-    pub(super) const fn new(info: WorkerInfo, node: OwnNode) -> Self {
+    pub(super) fn new(info: WorkerInfo, node: OwnNode) -> Self {
         Self {
             info,
             changes: None,
@@ -50,22 +52,14 @@ impl<W> Context<W> {
             is_handling_message: false,
             unknown: UnknownData::NONE,
             node,
+ stop_signal: StopSignal::default(),
             timers: Timers::new(),
         }
     }
 
     /// The node follows when the worker is promoted.
     pub(super) fn with_changes(info: WorkerInfo, changes: ChangeBuffer) -> Self {
-        Self {
-            info,
-            changes: Some(changes),
-            has_committed: false,
-            has_handler_begun: false,
-            is_handling_message: false,
-            unknown: UnknownData::NONE,
-            node: OwnNode::default(),
-            timers: Timers::new(),
-        }
+        Self { changes: Some(changes), ..Self::new(info, OwnNode::default()) }
     }
 
     /// Returns the partition that the worker serves.
@@ -105,6 +99,17 @@ impl<W> Context<W> {
     /// The node has none.
     pub fn get<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
         self.node_handle().resource()
+    }
+
+    /// Returns whether the worker has to stop, because its partition moves or its node stops. A long handler should return
+    /// then. It is dropped after the stop time of [`Worker::SUPERVISION`](super::Worker::SUPERVISION).
+    pub fn is_stopping(&self) -> bool {
+        self.stop_signal.is_stopping()
+    }
+
+    /// Waits until [`Self::is_stopping`] is true. The future can be used in `select!`, or moved into a task.
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<W> {
+        self.stop_signal.stopping()
     }
 
     timer_methods!(W: Handle, run_handler);

@@ -2,6 +2,8 @@
 
 use std::future::Future;
 
+use tumen_core::supervision::Supervision;
+
 use super::context::Context;
 use super::message::Message;
 use crate::error::Result;
@@ -19,18 +21,24 @@ pub trait Worker: Sized + Send + 'static {
     /// Name of the kind, unique in the cluster, such as `carts`: 1 to 128 letters, digits and `._-@:`.
     const KIND: &'static str;
 
+    /// The pauses between restarts, and the time limits of starts, handlers and stops. A worker that fails restarts alone, and
+    /// is never given up.
+    const SUPERVISION: Supervision = Supervision::new();
+
     /// Called before the first message, and before [`Replicated::on_promote`](super::Replicated::on_promote). Set timers
     /// here.
     ///
     /// # Errors
-    /// The worker cannot serve yet. The runtime starts a new one, with growing delays.
+    /// The worker cannot serve yet. The runtime starts a new one, with growing pauses. After a second of failures its
+    /// calls return [`Error::NotRunning`](crate::Error::NotRunning). The partition's other kinds serve meanwhile.
     fn on_start(&mut self, cx: &mut Context<Self>) -> impl Future<Output = Result<()>> + Send {
         let _ = cx;
         async { Ok(()) }
     }
 
     /// Called when the worker stops in good order, because its partition moves or its node stops. The method is not called
-    /// if the worker panicked or its process died. It is cancelled after two seconds.
+    /// if the worker panicked, its handler exceeded a limit, or its process died. It is cancelled after the stop time of
+    /// [`Self::SUPERVISION`].
     fn on_stop(&mut self, cx: &mut Context<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
         async {}

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::partitions::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use tumen_actors::supervision::StopSignal;
 use tumen_core::Kind;
 use tumen_core::cluster::restore::Clear;
 use tumen_core::encoding::Encoding;
@@ -162,14 +163,13 @@ where
         let node = node.clone();
         let started = start(info.clone());
         Box::pin(async move {
-            let mut worker = started.await.map_err(|why| why.to_string())?;
-            let mut cx = Context::new(info, node.wait().await);
-            worker.on_start(&mut cx).await.map_err(|why| why.to_string())?;
+            let worker = started.await.map_err(|why| why.to_string())?;
+            let cx = Context::new(info, node.wait().await);
             Ok(Box::new(TypedWorker { worker, cx, table }) as Box<dyn RunningWorker>)
         })
     };
     let begin = WorkerFactory::Unreplicated(Arc::new(start));
-    Ok(WorkerKind { name: kind, messages, queries, mode: None, can_merge: false, factory: begin })
+    Ok(WorkerKind { name: kind, messages, queries, mode: None, can_merge: false, supervision: W::SUPERVISION, factory: begin })
 }
 
 /// Parts of the registration that all kinds share.
@@ -223,6 +223,14 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
                 Box::pin(async { Err(CallError::Rejected(why)) })
             }
         }
+    }
+
+    fn set_stop_signal(&mut self, signal: StopSignal) {
+        self.cx.stop_signal = signal;
+    }
+
+    fn promote(&mut self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { self.worker.on_start(&mut self.cx).await.map_err(|why| why.to_string()) })
     }
 
     fn next_timer(&self) -> Option<Instant> {

@@ -76,6 +76,9 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// Applies a change to the state. Every replica applies the same changes in the same order, so the result must be
     /// deterministic. The method must not use a clock, random numbers, the iteration order of a `HashMap`, or any external
     /// data.
+    ///
+    /// If it panics on the primary, the change is not logged, and the worker restarts from the log. A replica on which it
+    /// panics counts as unreadable until its node restarts.
     fn apply(&mut self, change: Self::Change);
 
     /// Returns whether a change may make the state larger. Default: `true`.
@@ -188,7 +191,8 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
 
     /// Called when the partition moves to another node as planned, or when this node stops in good order. The worker
     /// receives no further messages. Changes that it commits are handed over with the partition. No node serves the
-    /// partition meanwhile, so the method is cancelled after 750 ms. Changes that it has committed until then are still
+    /// partition meanwhile, so the method is cancelled after the stop time of [`Worker::SUPERVISION`].
+    /// Changes that it has committed until then are still
     /// handed over. The method is not called if the node dies, or if the partition is reassigned after the node's lease has
     /// expired.
     fn on_handover(&mut self, cx: &mut Context<Self>) -> impl Future<Output = ()> + Send {

@@ -7,11 +7,13 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
+use tumen_actors::partitions::worker::GuardedMachine;
 use tumen_actors::partitions::delivery::Delivery;
 use tumen_actors::partitions::state_machine::{
     ChangeBuffer, Completeness, StateFormat, StateMachine, StoredState as StoredBytes,
 };
 use tumen_actors::partitions::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use tumen_actors::supervision::StopSignal;
 use tumen_core::encoding::{Encoding, decode_positional, decode_reporting_skipped};
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -45,14 +47,14 @@ pub(crate) fn replicated_kind<W: Replicated>(
             node: node.clone(),
         })
     };
-    let begin = WorkerFactory::Replicated(Arc::new(create));
+    let begin = WorkerFactory::Replicated(Arc::new(move || GuardedMachine::around(create())));
     Ok(WorkerKind {
         name: kind,
         messages,
         queries,
         mode: W::MODE,
         can_merge: merge.is_some(),
-        factory: begin,
+        supervision: W::SUPERVISION, factory: begin,
     })
 }
 
@@ -223,6 +225,10 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         self.running.cx.is_handling_message = false;
         self.running.cx.changes.as_mut()
     }
+
+    fn set_stop_signal(&mut self, signal: StopSignal) {
+ self.running.set_stop_signal(signal);
+}
 
     fn promote(&mut self) -> BoxFuture<'_, Result<(), String>> {
         let TypedWorker { worker, cx, .. } = &mut self.running;

@@ -15,11 +15,11 @@ use std::time::Duration;
 use std::vec;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_core::partitions::entry::{CHANGES_LEN_MAX, Changes};
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::request::{CallError, Reply};
 
+use super::life::AbsentWorker;
 use super::{PartitionWorker, panic_text};
 use crate::codec;
 use crate::partitions::delivery::{AttemptOutcome, Delivery};
@@ -97,7 +97,7 @@ impl PartitionWorker {
                 delivery.reply(Err(why));
                 return Ok(());
             }
-            if !slot.is_open() {
+            if self.stop_signal.is_stopping() {
                 // The partition is moving. The sender repeats the merge with the next primary, which makes the
                 // remaining changes.
                 delivery.reply(Err(CallError::Fenced { changed: true }));
@@ -183,13 +183,4 @@ fn apply_changes(
         applied.map_err(|panic| format!("a change panicked: {}", panic_text(&*panic)))??;
     }
     Ok(())
-}
-
-/// Takes the worker's place while that is on a blocking thread.
-struct AbsentWorker;
-
-impl RunningWorker for AbsentWorker {
-    fn handle(&mut self, _: MessageId, _: Bytes) -> BoxFuture<'_, Reply> {
-        Box::pin(async { Err(CallError::NotReady) })
-    }
 }

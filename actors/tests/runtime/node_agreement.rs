@@ -14,6 +14,7 @@ use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::partitions::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::transport::Service;
+use tumen_core::supervision::Supervision;
 use tumen_core::cluster::coordinator::Departure;
 use tumen_core::cluster::member::Status;
 use tumen_core::cluster::requests::ClusterRequest;
@@ -102,7 +103,7 @@ fn failing_kinds(tries: &Arc<Mutex<Vec<Instant>>>) -> Kinds {
         messages: vec![(message(), "count")],
         queries: Vec::new(),
         mode: None,
-        can_merge: false,
+        can_merge: false, supervision: Supervision::new(),
         factory: WorkerFactory::Unreplicated(start),
     };
     Kinds::new(vec![hosted]).unwrap()

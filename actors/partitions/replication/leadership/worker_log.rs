@@ -77,6 +77,11 @@ impl WorkerLog {
         self.replica.fork_state_machine(&self.fence, self.kind)
     }
 
+    /// Returns the reason if this program can't read the replica.
+    pub(crate) fn check_readable(&self) -> Result<(), String> {
+        self.replica.unreadable().map_or(Ok(()), Err)
+    }
+
     /// This node's knowledge of the cluster's kinds.
     pub(crate) fn cluster_kinds(&self) -> &crate::partitions::ClusterKinds {
         self.replication.cluster_kinds()

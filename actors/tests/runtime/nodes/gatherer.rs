@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use tumen_actors::codec;
 use tumen_actors::partitions::state_machine::{ChangeBuffer, StateMachine};
 use tumen_actors::partitions::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use tumen_core::supervision::Supervision;
 use tumen_core::ids::Kind;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
@@ -76,7 +77,7 @@ pub fn kinds() -> Kinds {
         messages: vec![(gather(), "gather"), (all(), "all"), (size(), "size")],
         queries: vec![all(), size()],
         mode: None,
-        can_merge: true,
+        can_merge: true, supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
     let hermit = WorkerKind {
@@ -84,7 +85,7 @@ pub fn kinds() -> Kinds {
         messages: vec![(keep(), "keep")],
         queries: Vec::new(),
         mode: None,
-        can_merge: false,
+        can_merge: false, supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
     Kinds::new(vec![gatherer, hermit]).expect("valid")

@@ -23,6 +23,7 @@ use tumen_actors::partitions::replication::Pace;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::partitions::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::transport::{self, Cookie};
+use tumen_core::supervision::Supervision;
 use tumen_core::cluster::coordinator;
 use tumen_core::cluster::health;
 use tumen_core::cluster::loopback::Loopback;
@@ -69,7 +70,7 @@ pub fn kinds() -> Kinds {
         messages: vec![(message(), "count")],
         queries: Vec::new(),
         mode: None,
-        can_merge: false,
+        can_merge: false, supervision: Supervision::new(),
         factory: WorkerFactory::Unreplicated(start),
     };
     Kinds::new(vec![hosted]).expect("valid")

@@ -1,0 +1,289 @@
+//! Runs the handlers of the messages that arrived together, and replies only while the worker may.
+//!
+//! ```text
+//!  slot open? ─▶ in time? ─▶ leased? ─▶ handle ─▶ not replaced? still leased? ─▶ reply
+//! ```
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+
+use tokio::time::Instant;
+use tumen_core::Moment;
+use tumen_core::crashes::fingerprint;
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::request_stats::Ending;
+use tumen_core::supervision::Activity;
+
+use super::life::Life;
+use super::{PartitionWorker, PartitionWorkerState};
+use crate::call_chain;
+use crate::partitions::delivery::Delivery;
+use crate::partitions::replication::{RunningRequest, WorkerLog};
+use crate::partitions::request_counters::BatchCounters;
+use crate::partitions::worker_table::WorkerSlot;
+use crate::partitions::{ChangeBuffer, LeaseGuard, RunningWorker};
+use crate::supervision::Interrupted;
+
+/// Number of replies that may leave together if their handlers don't wait. The first reply waits for the last.
+const REPLIES_TOGETHER_MAX: usize = 8;
+
+impl PartitionWorker {
+    /// Handles messages that arrived together. An error ends the instance.
+    pub(super) async fn serve(&self, state: &mut PartitionWorkerState, mut batch: Vec<Delivery>) -> Result<(), Interrupted> {
+        // No instance starts without its slot.
+        let Some(slot) = &state.slot else { return Ok(()) };
+        let counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
+        let mut context = BatchContext::start(&self.lease_guard, counters, state);
+        let Some(log) = &state.log else {
+            return self.handle_batch(&mut state.worker, slot, &mut batch, &mut context).await;
+        };
+        if let Some(prefetch) = state.worker.prefetch(&batch) {
+            prefetch.await;
+            context.now = self.lease_guard.now();
+        }
+        let handled = self.handle_replicated(&mut state.worker, (slot, log), batch, &mut context).await;
+        log.flush();
+        handled
+    }
+
+    /// Handles the messages of one read from the connection, for a worker without a log.
+    async fn handle_batch(
+        &self,
+        worker: &mut Box<dyn RunningWorker>,
+        slot: &WorkerSlot,
+        batch: &mut [Delivery],
+        context: &mut BatchContext,
+    ) -> Result<(), Interrupted> {
+        let mut ready = Vec::with_capacity(batch.len().min(REPLIES_TOGETHER_MAX));
+        for group in batch.chunks_mut(REPLIES_TOGETHER_MAX) {
+            self.waiting.fetch_sub(group.len(), Ordering::Relaxed);
+            self.handle_group(worker, slot, group, &mut ready, context).await;
+            self.send_ready_replies(slot, group, &mut ready, context);
+        }
+        context.failure.take().map_or(Ok(()), Err)
+    }
+
+    /// Handles a few of these messages.
+    ///
+    /// The worker takes the value first and checks slot and lease afterwards. So a process that froze in the handler,
+    /// or lost the partition meanwhile, sends no reply that contradicts one of the next primary. Replies that are ready
+    /// immediately leave together after one reading of the clock. None of them waits for a handler that waits.
+    async fn handle_group(
+        &self,
+        worker: &mut Box<dyn RunningWorker>,
+        slot: &WorkerSlot,
+        group: &mut [Delivery],
+        ready: &mut Vec<(usize, Reply)>,
+        context: &mut BatchContext,
+    ) {
+        for at in 0..group.len() {
+            if let Err(refusal) = self.admit(slot, &group[at], context) {
+                context.reply(&mut group[at], Err(refusal));
+                continue;
+            }
+            context.counters.record_started();
+            let body = group[at].take_body();
+            let message = group[at].message;
+            let callers = std::mem::take(&mut group[at].callers);
+            let content = fingerprint(&body);
+            let handler = pin!(async { call_chain::called_by(&callers, worker.handle(message, body)).await });
+            let mut handler = self.watched.run(Activity::Message(message), handler).content(content);
+            let handled = match futures_util::poll!(&mut handler) {
+                Poll::Ready(handled) => handled,
+                Poll::Pending => {
+                    self.send_ready_replies(slot, group, ready, context);
+                    context.counters.record_started();
+                    let handled = handler.await;
+                    context.now = self.lease_guard.now();
+                    handled
+                }
+            };
+            ready.push((at, handled.unwrap_or_else(|why| Err(context.handle_interrupted(why)))));
+        }
+    }
+
+    /// Returns an error if the message must not be handled.
+    fn admit(&self, slot: &WorkerSlot, delivery: &Delivery, context: &BatchContext) -> Result<(), CallError> {
+        if let Err(refusal) = slot.admit(&self.lease_guard, delivery, (context.instant(), context.now)) {
+            if matches!(refusal, CallError::Timeout { .. }) {
+                self.watched.record_overload();
+            }
+            return Err(refusal);
+        }
+        if context.failure.is_some() {
+            return Err(CallError::NotReady);
+        }
+        // The backlog goes to the next primary. But a handler that has to finish may need this worker.
+        if self.stop_signal.is_stopping() && (!context.has_finished || delivery.callers.actors().is_empty()) {
+            return Err(CallError::Fenced { changed: false });
+        }
+        // The restore may have ended since this batch began.
+        if context.is_started || slot.admits_during_restore(delivery) {
+            Ok(())
+        } else {
+            Err(CallError::NotReady)
+        }
+    }
+
+    /// Sends the replies that are ready, if slot and lease still allow it.
+    fn send_ready_replies(
+        &self,
+        slot: &WorkerSlot,
+        deliveries: &mut [Delivery],
+        ready: &mut Vec<(usize, Reply)>,
+        context: &mut BatchContext,
+    ) {
+        if ready.is_empty() {
+            return;
+        }
+        context.now = self.lease_guard.now();
+        let may_reply = slot.may_reply();
+        let has_lease =
+            self.lease_guard.is_open_at(context.now) && (!may_reply || self.lease_guard.mark_relied_on());
+        for (at, reply) in ready.drain(..) {
+            let changed = reply.as_ref().map_or_else(CallError::maybe_changed, |_| true);
+            let reply = match reply {
+                _ if !may_reply => Err(CallError::Fenced { changed }),
+                _ if !has_lease => Err(CallError::Timeout { maybe_applied: changed }),
+                reply => reply,
+            };
+            context.reply(&mut deliveries[at], reply);
+        }
+    }
+
+    /// Handles the messages of one read for a replicated worker. An error ends the worker, which then restarts from the
+    /// state in the log.
+    ///
+    /// The entries of a batch are normally sent to the replicas together. If a handler waits, those before it are sent
+    /// first. Each further `async fn` would copy the message twice, so this is a single one.
+    async fn handle_replicated(
+        &self,
+        worker: &mut Box<dyn RunningWorker>,
+        (slot, log): (&WorkerSlot, &WorkerLog),
+        batch: Vec<Delivery>,
+        context: &mut BatchContext,
+    ) -> Result<(), Interrupted> {
+        for mut delivery in batch {
+            self.waiting.fetch_sub(1, Ordering::Relaxed);
+            if let Err(refusal) = self.admit(slot, &delivery, context) {
+                context.reply(&mut delivery, Err(refusal));
+                continue;
+            }
+            // The answer may leave long after this batch has ended.
+            delivery.count_with(context.counters.detach_request());
+            if delivery.is_session_request() {
+                log.handle_session_request(delivery);
+                continue;
+            }
+            if delivery.message == self.merge_message {
+                let merged = Box::pin(self.merge(worker, (slot, log), delivery)).await;
+ context.failure = merged.err().map(Interrupted::Failed);
+                context.now = self.lease_guard.now();
+                continue;
+            }
+            let request = match log.begin_request(context.now, Some(&mut delivery)) {
+                Ok(request) => request,
+                Err(outcome) => {
+                    delivery.send_outcome(outcome);
+                    continue;
+                }
+            };
+            let handled = {
+                let body = delivery.take_body();
+                let message = delivery.message;
+                let callers = &delivery.callers;
+                let content = fingerprint(&body);
+                let handler = pin!(async { call_chain::called_by(callers, worker.handle(message, body)).await });
+                let mut handler = self.watched.run(Activity::Message(message), handler).content(content);
+                match futures_util::poll!(&mut handler) {
+                    Poll::Ready(handled) => handled,
+                    Poll::Pending => {
+                        log.flush();
+                        handler.await
+                    }
+                }
+            };
+            context.now = self.lease_guard.now();
+            finish_replicated(context, &mut **worker, request, delivery, handled);
+            if log.must_wait() {
+                Box::pin(log.wait_for_credit()).await;
+                context.now = self.lease_guard.now();
+            }
+        }
+        context.failure.take().map_or(Ok(()), Err)
+    }
+}
+
+/// Logs the changes and the reply of a handler.
+#[inline]
+fn finish_replicated(
+    context: &mut BatchContext,
+    worker: &mut dyn RunningWorker,
+    request: RunningRequest<'_>,
+    mut delivery: Delivery,
+    handled: Result<Reply, Interrupted>,
+) {
+    let changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
+    let changed = !changes.is_empty();
+    let is_withheld = matches!(handled, Err(Interrupted::Failed(_)));
+    let reply = match handled {
+        Ok(reply) => reply,
+        // As after a crash, the changes are lost, and the next primary handles the caller's retry.
+        Err(why @ (Interrupted::Replaced | Interrupted::Killed)) => {
+            drop(request);
+            return delivery.reply(Err(context.handle_interrupted(why)));
+        }
+        // The changes that it made until then stay. A retry receives the same failure and doesn't run the handler again.
+        Err(why) => Err(context.handle_interrupted(why)),
+    };
+    delivery.is_refused = reply.is_err() && (is_withheld || worker.has_refused());
+    if let Err(why) = request.finish_at(context.now, delivery, changes, reply)
+        && changed
+    {
+        // The worker's state has changes that the log lacks.
+        context.failure = Some(Interrupted::Failed(why.to_string()));
+    }
+}
+
+/// The state of one batch: its request counts, and the time at its start or after the last handler. Only handlers take
+/// time here, so the clock isn't read more often.
+struct BatchContext {
+    counters: BatchCounters,
+    /// True if the worker's start hooks have run.
+    is_started: bool,
+    /// True if the handlers that ran when a stop began have ended.
+    has_finished: bool,
+    /// The reason why the instance can't continue. The callers of the remaining messages send them again.
+    failure: Option<Interrupted>,
+    start_instant: Instant,
+    start: Moment,
+    now: Moment,
+}
+
+impl BatchContext {
+    fn start(lease_guard: &LeaseGuard, counters: BatchCounters, state: &PartitionWorkerState) -> Self {
+        let now = lease_guard.now();
+        Self { counters, is_started: matches!(state.life, Life::Running { .. }), has_finished: state.has_finished, failure: None, start_instant: Instant::now(), start: now, now }
+    }
+
+    /// Returns the caller's error. The instance ends, unless the handler never began.
+    #[cold]
+    fn handle_interrupted(&mut self, why: Interrupted) -> CallError {
+        let error = why.call_error();
+        self.failure = Some(why).filter(|why| !matches!(why, Interrupted::Failed(_)));
+        error
+    }
+
+    fn reply(&mut self, delivery: &mut Delivery, reply: Reply) {
+        self.counters.record_ended(Ending::of(&reply));
+        delivery.reply_in_place(reply);
+    }
+
+    /// The same time on the clock that deadlines use.
+    fn instant(&self) -> Instant {
+        self.start_instant + self.now.since(self.start)
+    }
+}
+

@@ -1,0 +1,91 @@
+//! The messages of a worker that has no running instance. They wait in order for a start that may succeed. If it doesn't
+//! come, their callers receive the reason and not a timeout.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::partitions::request::CallError;
+
+use super::{PartitionWorker, PartitionWorkerState};
+use crate::partitions::delivery::Delivery;
+use crate::partitions::request_counters::BatchCounters;
+
+/// Beginning of the rejection by a worker that doesn't run. It travels as text, which nodes of every version forward.
+pub const NOT_RUNNING: &str = "a worker does not run";
+
+/// Interval at which the deadlines of waiting messages are checked.
+const REVIEW_EVERY: Duration = Duration::from_millis(50);
+
+impl PartitionWorker {
+    pub(super) fn hold(&self, state: &mut PartitionWorkerState, mut batch: Vec<Delivery>) {
+        // The sessions belong to all kinds of the partition.
+        let about_sessions = batch.extract_if(.., |delivery| delivery.is_session_request()).collect();
+        self.answer_without_instance(state, about_sessions);
+        if state.held.is_empty() {
+            state.review_at = Instant::now() + REVIEW_EVERY;
+        }
+        state.held.append(&mut batch);
+    }
+
+    /// Answers the messages that should wait no longer.
+    pub(super) fn review_held(&self, state: &mut PartitionWorkerState) {
+        if state.failures.are_lasting || self.stop_signal.is_stopping() {
+            return self.return_held(state);
+        }
+        if state.held.is_empty() {
+            return;
+        }
+        let now = Instant::now();
+        if now >= state.review_at {
+            state.review_at = now + REVIEW_EVERY;
+            // The answer needs time to reach the caller.
+            let soon = now + 3 * REVIEW_EVERY;
+            let due = state.held.extract_if(.., |delivery| delivery.deadline <= soon).collect::<Vec<_>>();
+            if !due.is_empty() && self.lease_guard.is_open() {
+                self.report_delay(state);
+            }
+            self.answer_without_instance(state, due);
+        }
+        state.alarm.set(Some(state.review_at));
+    }
+
+    /// Answers all messages that wait.
+    pub(super) fn return_held(&self, state: &mut PartitionWorkerState) {
+        let held = std::mem::take(&mut state.held);
+        self.answer_without_instance(state, held);
+    }
+
+    fn answer_without_instance(&self, state: &PartitionWorkerState, batch: Vec<Delivery>) {
+        self.waiting.fetch_sub(batch.len(), Ordering::Relaxed);
+        let Some(slot) = state.slot.as_ref().filter(|_| !batch.is_empty()) else { return };
+        let mut counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
+        let now = self.lease_guard.now();
+        let refusal = format!(
+            "{NOT_RUNNING}: {} on {}: {}; nothing changed; it is started again, retry later",
+            state.label,
+            state.info.node,
+            state.failures.last.as_deref().unwrap_or("its start has not returned yet"),
+        );
+        for mut delivery in batch {
+            delivery.count_with(counters.detach_request());
+            // A state that is refused for good would never be merged.
+            let may_retry = self.stop_signal.is_stopping() || delivery.message == self.merge_message;
+            match (slot.admit(&self.lease_guard, &delivery, (Instant::now(), now)), &state.log) {
+                (Err(why), _) => delivery.reply(Err(why)),
+                (Ok(()), _) if may_retry => delivery.reply(Err(CallError::NotReady)),
+                (Ok(()), Some(log)) if delivery.is_session_request() => log.handle_session_request(delivery),
+                // A repetition of a call that was carried out receives its reply.
+                (Ok(()), Some(log)) => {
+                    let begun = log.begin_request(now, Some(&mut delivery)).map(drop);
+                    match begun {
+                        Ok(()) => delivery.reply(Err(CallError::Rejected(refusal.clone()))),
+                        Err(outcome) => delivery.send_outcome(outcome),
+                    }
+                }
+                (Ok(()), None) => delivery.reply(Err(CallError::Rejected(refusal.clone()))),
+            }
+        }
+    }
+}

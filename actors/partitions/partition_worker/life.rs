@@ -1,0 +1,314 @@
+//! Starts, restarts and ends the instances of a worker. Its actor and mailbox stay, so the partition's other workers notice
+//! nothing.
+//!
+//! ```text
+//!  pausing ─▶ starting ─▶ running ─ the partition moves ─▶ ended
+//!    ▲ ▲─ fails ─┴───────────┤
+//!    └──── restoring ◀───────┘ a restore writes records; start hooks then see the whole restored state
+//! ```
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, timeout};
+use tumen_core::ids::GroupId;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::{Activity, Supervision, Trouble};
+
+use super::{PartitionWorker, PartitionWorkerState, log_changes, panic_text};
+use crate::clock::random_u64;
+use crate::partitions::partition_manager::PartitionManagerMsg;
+use crate::partitions::replication::WorkerLog;
+use crate::partitions::{RunningWorker, WorkerFactory, WorkerInfo};
+use crate::supervision::{Count, Interrupted, Reported};
+
+/// A trouble that is over within this time only delays messages, and moves no partition.
+const BRIEF: Duration = Duration::from_secs(1);
+/// Number of times that the default limit of a start doubles.
+const DOUBLINGS_MAX: u32 = 8;
+
+type Started = Result<Box<dyn RunningWorker>, Interrupted>;
+
+/// The stage of a worker's present instance.
+pub(super) enum Life {
+    Pausing { until: Instant },
+    /// The actor polls the start between its messages, so that it can answer them and stop meanwhile.
+    Starting { start: BoxFuture<'static, Started>, since: Instant },
+    Running { since: Instant },
+    /// The instance has run no hook, and only applies restored records.
+    Restoring,
+    Ended,
+}
+
+/// The recent failures of a worker.
+#[derive(Default)]
+pub(super) struct Failures {
+    in_a_row: u32,
+    /// Number of starts that reached their limit.
+    slow_starts: u32,
+    /// Beginning of the first start that failed since the worker last ran.
+    starts_fail_since: Option<Instant>,
+    /// The last failure since the worker last ran.
+    pub(super) last: Option<String>,
+    /// True if starts have failed for more than a brief time.
+    pub(super) are_lasting: bool,
+    /// Keeps the trouble in the cluster's health.
+    reported: Option<Reported>,
+}
+
+/// Takes the place of an instance while there is none.
+pub(super) struct AbsentWorker;
+
+impl RunningWorker for AbsentWorker {
+    fn handle(&mut self, _: MessageId, _: Bytes) -> BoxFuture<'_, Reply> {
+        Box::pin(async { Err(CallError::NotReady) })
+    }
+}
+
+impl PartitionWorker {
+    /// Returns whether [`Self::advance`] may have anything to do.
+    #[inline]
+    pub(super) fn must_advance(&self, state: &PartitionWorkerState) -> bool {
+        !matches!(state.life, Life::Running { .. }) || self.lease_guard.restore_pause().blocks_calls()
+    }
+
+    /// Takes all steps that are due.
+    ///
+    /// # Errors
+    /// The partition's log is unusable, which no restart of this worker mends.
+    pub(super) async fn advance(&self, state: &mut PartitionWorkerState) -> Result<(), String> {
+        while state.slot.is_some() && !self.stop_signal.is_stopping() {
+            let is_restoring = self.lease_guard.restore_pause().blocks_calls()
+                && state.info.partition().group == GroupId::Users;
+            // A restore doesn't touch a worker without a log, and a stop would lose its state.
+            let must_stop = is_restoring && state.log.is_some();
+            match &mut state.life {
+                Life::Running { .. } | Life::Starting { .. } if must_stop => self.await_restore(state).await?,
+                Life::Pausing { .. } if is_restoring => self.await_restore(state).await?,
+                Life::Pausing { until }
+                    if *until > Instant::now() =>
+                {
+                    state.alarm.set(Some(*until));
+                    break;
+                }
+                Life::Pausing { .. } => self.begin_start(state)?,
+                Life::Restoring if !is_restoring => self.begin_start(state)?,
+                Life::Starting { start, since } => {
+                    let since = *since;
+                    let polled = start.as_mut().poll(&mut state.alarm.context());
+                    let Poll::Ready(started) = polled else { break };
+                    self.handle_start_ended(state, since, started);
+                }
+                Life::Running { .. } | Life::Restoring if !state.held.is_empty() => {
+                    let held = std::mem::take(&mut state.held);
+                    if let Err(why) = self.serve(state, held).await {
+                        self.handle_failure(state, &why);
+                    }
+                }
+                Life::Running { .. } | Life::Restoring | Life::Ended => break,
+            }
+        }
+        self.review_held(state);
+        Ok(())
+    }
+
+    fn begin_start(&self, state: &mut PartitionWorkerState) -> Result<(), String> {
+        drop_instance(state);
+        state.log.iter().try_for_each(WorkerLog::check_readable)?;
+        let factory = self.kind.factory.clone();
+        let info = state.info.clone();
+        let log = state.log.clone();
+        let watched = self.watched.clone();
+        let limit = self.start_limit(&state.failures);
+        let start = Box::pin(async move {
+            let group = info.partition().group;
+            let hooks = pin!(async {
+                let mut worker = match factory {
+                    WorkerFactory::Unreplicated(starter) => starter(info).await?,
+                    WorkerFactory::Replicated(_) => create(info, log.as_ref())?,
+                };
+                worker.set_stop_signal(watched.stop_signal());
+                worker.promote().await?;
+                log_changes(&mut *worker, log.as_ref())?;
+                Ok::<_, String>(worker)
+            });
+            let run = watched.run(Activity::Start, hooks).within(limit);
+            let run = if group == GroupId::Users { run } else { run.without_lease() };
+            run.await?.map_err(Interrupted::Failed)
+        });
+        state.life = Life::Starting { start, since: Instant::now() };
+        Ok(())
+    }
+
+    /// The default limit grows with each start that reached it, so that a worker that sets none starts however long it takes.
+    fn start_limit(&self, failures: &Failures) -> Duration {
+        let limit = self.kind.supervision.start_limit();
+        let is_default = limit == Supervision::new().start_limit();
+        if is_default { limit * 2_u32.pow(failures.slow_starts.min(DOUBLINGS_MAX)) } else { limit }
+    }
+
+    fn handle_start_ended(&self, state: &mut PartitionWorkerState, since: Instant, started: Started) {
+        let why = match started {
+            Ok(worker) => {
+                state.worker = worker;
+                state.life = Life::Running { since: Instant::now() };
+                return self.announce_start(state);
+            }
+            Err(why @ (Interrupted::Restarted | Interrupted::Replaced | Interrupted::Killed)) => {
+                return self.handle_failure(state, &why);
+            }
+            Err(Interrupted::Failed(why)) => why,
+            Err(why) => {
+                state.failures.slow_starts += u32::from(matches!(why, Interrupted::TimedOut(_)));
+                why.to_string()
+            }
+        };
+        self.watched.overseer().count(self.watched.actor(), Count::FailedStart);
+        let pause = self.pause(state, &why);
+        if state.failures.starts_fail_since.is_none() {
+            tracing::warn!(worker = &*state.label, error = why, "worker did not start, retrying with growing pauses");
+        }
+        if state.failures.starts_fail_since.get_or_insert(since).elapsed() + pause >= BRIEF {
+            state.failures.are_lasting = true;
+            self.report(state, Trouble::FailsToStart, &why);
+            let actor = state.actor;
+            let kind = self.kind.name.clone();
+            // The manager may have ended by now.
+            drop(self.manager.cast(PartitionManagerMsg::WorkerFailsToStart { actor, kind, why }));
+        }
+    }
+
+    fn announce_start(&self, state: &mut PartitionWorkerState) {
+        let Failures { in_a_row, slow_starts, .. } = state.failures;
+        state.failures = Failures { in_a_row, slow_starts, ..Failures::default() };
+        if !std::mem::replace(&mut state.has_ever_started, true) {
+            state.slot.iter().for_each(|slot| slot.handle_started(None));
+        }
+        let actor = state.actor;
+        drop(self.manager.cast(PartitionManagerMsg::WorkerStarted { actor, kind: self.kind.name.clone() }));
+    }
+
+    /// The instance can't continue. The next one of a replicated worker begins with the state at the end of the log.
+    pub(super) fn handle_failure(&self, state: &mut PartitionWorkerState, why: &Interrupted) {
+        if let Life::Running { since } = state.life {
+            if *why == Interrupted::Replaced {
+                // Its slot is closed, so only its stop hooks still run.
+                return;
+            }
+            if since.elapsed() >= Supervision::STABLE_AFTER {
+                state.failures.in_a_row = 0;
+            }
+        }
+        drop_instance(state);
+        if self.stop_signal.is_stopping() {
+            return;
+        }
+        let overseer = self.watched.overseer();
+        overseer.count(self.watched.actor(), Count::Restart);
+        match why {
+            Interrupted::Restarted => {
+                state.life = Life::Pausing { until: Instant::now() };
+                return;
+            }
+            Interrupted::Failed(why) => overseer.record_failure(self.watched.actor(), why),
+            _ => {}
+        }
+        let why = why.to_string();
+        if self.pause(state, &why) > BRIEF {
+            self.report(state, Trouble::KeepsFailing, &why);
+        }
+    }
+
+    fn pause(&self, state: &mut PartitionWorkerState, why: &str) -> Duration {
+        state.failures.in_a_row = state.failures.in_a_row.saturating_add(1);
+        state.failures.last = Some(why.to_owned());
+        // Without any pause a start that fails immediately would never leave its thread.
+        let pause = self.kind.supervision.pause(state.failures.in_a_row, random_u64()).max(Duration::from_millis(1));
+        tracing::debug!(worker = &*state.label, error = why, retry_in = ?pause, "worker failed, restarting it");
+        state.life = Life::Pausing { until: Instant::now() + pause };
+        pause
+    }
+
+    fn report(&self, state: &mut PartitionWorkerState, trouble: Trouble, why: &str) {
+        let reported = self.watched.overseer().report(self.watched.actor().clone(), trouble, why);
+        state.failures.reported.replace(reported);
+    }
+
+    /// Calls fail because a start takes long, which health has to show.
+    pub(super) fn report_delay(&self, state: &mut PartitionWorkerState) {
+        if let Life::Starting { since, .. } = state.life
+            && since.elapsed() >= BRIEF
+            && state.failures.reported.is_none()
+        {
+            self.report(state, Trouble::Stuck, "its start has not returned yet, and calls fail");
+        }
+    }
+
+    async fn await_restore(&self, state: &mut PartitionWorkerState) -> Result<(), String> {
+        self.end(state).await;
+        state.worker = create(state.info.clone(), state.log.as_ref())?;
+        state.life = Life::Restoring;
+        self.announce_start(state);
+        Ok(())
+    }
+
+    /// The partition is about to stop. A start that may be nearly done gets a brief time, and no further one begins.
+    pub(super) async fn finish_start(&self, state: &mut PartitionWorkerState) {
+        if let Life::Starting { start, since } = &mut state.life
+            && state.failures.last.is_none()
+            && let Ok(Ok(worker)) = timeout(BRIEF.saturating_sub(since.elapsed()), start).await
+        {
+            state.worker = worker;
+            state.life = Life::Running { since: Instant::now() };
+        }
+        if !matches!(state.life, Life::Running { .. }) {
+            drop_instance(state);
+        }
+        self.return_held(state);
+    }
+
+    /// Runs the `hand_over` hook, logs what it commits, and ends the instance. The partition moves even if this fails.
+    pub(super) async fn hand_over(&self, state: &mut PartitionWorkerState) {
+        let is_writable = state.log.is_some() && !self.lease_guard.restore_pause().blocks_calls();
+        if is_writable && matches!(state.life, Life::Running { .. }) && !self.watched.is_replaced() {
+            let worker = &mut state.worker;
+            // The overseer logs an interruption.
+            drop(self.watched.run(Activity::HandOver, pin!(async { worker.hand_over().await })).await);
+            if let Err(error) = log_changes(&mut **worker, state.log.as_ref()) {
+                tracing::warn!(worker = &*state.label, error, "changes of on_handover not logged, the partition moves without them");
+            }
+        }
+        self.end(state).await;
+    }
+
+    /// Runs the stop hooks if the instance has started, and drops it.
+    pub(super) async fn end(&self, state: &mut PartitionWorkerState) {
+        if matches!(state.life, Life::Running { .. }) {
+            let worker = &mut state.worker;
+            drop(self.watched.run(Activity::Stop, pin!(async { worker.stop().await })).await);
+        }
+        drop_instance(state);
+    }
+}
+
+/// Creates a replicated worker with the state at the end of the log, without running a hook.
+fn create(info: WorkerInfo, log: Option<&WorkerLog>) -> Result<Box<dyn RunningWorker>, String> {
+    let Some(log) = log else { return Ok(Box::new(AbsentWorker)) };
+    match log.state_machine() {
+        Ok(machine) => Ok(machine.into_worker(info, log.change_buffer())),
+        Err(CallError::WorkerFailed(why)) => Err(why),
+        Err(why) => Err(why.to_string()),
+    }
+}
+
+fn drop_instance(state: &mut PartitionWorkerState) {
+    let worker = std::mem::replace(&mut state.worker, Box::new(AbsentWorker));
+    let life = std::mem::replace(&mut state.life, Life::Ended);
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop((worker, life)))) {
+        tracing::warn!(worker = &*state.label, error = panic_text(&*panic), "worker panicked when it was dropped");
+    }
+}
