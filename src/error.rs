@@ -276,7 +276,7 @@ impl Error {
             | Self::KeysFull
             | Self::BacklogFull(_)
             | Self::NodeFull(_)
-| Self::NotRunning(_)
+            | Self::NotRunning(_)
             | Self::Restoring => true,
             Self::Refused(why) => matches!(
                 why,
@@ -337,7 +337,7 @@ impl Error {
             Self::Lost(_) => "lost",
             Self::BacklogFull(_) => "backlog_full",
             Self::NodeFull(_) => "node_full",
-Self::NotRunning(_) => "not_running",
+            Self::NotRunning(_) => "not_running",
             Self::Storage(_) => "storage",
             Self::Restoring => "restoring",
             Self::Refused(AskError::NotLost { .. }) => "not_lost",

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use serde::Serialize;
-use tumen_core::supervision::Supervision;
 use tumen_core::Kind;
 use tumen_core::cluster::restore::Clear;
 use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
@@ -19,6 +18,7 @@ use tumen_core::entities::requests::{
 };
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Supervision;
 use tumen_core::table::Part;
 
 use super::kind::EntityKinds;
@@ -49,7 +49,15 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
     };
     let name = Kind::new(WORKER_KIND).expect("the name is valid");
     let factory = WorkerFactory::Replicated(Arc::new(create));
-    WorkerKind { name, messages, queries, mode: None, can_merge: false, supervision: Supervision::new(), factory }
+    WorkerKind {
+        name,
+        messages,
+        queries,
+        mode: None,
+        can_merge: false,
+        supervision: Supervision::new(),
+        factory,
+    }
 }
 
 /// Returns the kinds of entity that one of these workers runs.

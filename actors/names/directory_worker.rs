@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use tumen_core::supervision::Supervision;
 use tumen_core::ids::{Kind, PartitionId};
 use tumen_core::names::conflict::Resolution;
 use tumen_core::names::directory::{Change, Refused, TransferCheck};
@@ -18,6 +17,7 @@ use tumen_core::names::request::{DirectoryReply, EntryState, Request, Transferre
 use tumen_core::names::{Directory, FencingToken, Name};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Supervision;
 
 use super::conflicts::Resolver;
 use super::table::{NameTable, Step};
@@ -64,7 +64,8 @@ pub(crate) fn worker_kind(
         messages: vec![(request_message(), REQUEST), (log_message(), LOG)],
         queries: Vec::new(),
         mode: None,
-        can_merge: false, supervision: Supervision::new(),
+        can_merge: false,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     }
 }

@@ -83,7 +83,8 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     let half = || sleep(time_until(deadlines.hooks) / 2);
     let workers_finish = || !table.handovers().is_empty();
     while_others_stay(parts, patience(parts, deadlines, workers_finish), hand_over_partitions(parts)).await;
-    while_others_stay(parts, patience(parts, deadlines, || is_leaving(parts)), hand_over_children(names)).await;
+    while_others_stay(parts, patience(parts, deadlines, || is_leaving(parts)), hand_over_children(names))
+        .await;
     while_others_stay(parts, half(), hand_over_vote(parts)).await;
     if while_others_stay(parts, half(), hand_over_leadership(parts)).await == Some(true) {
         // A new leader that runs version 0.1.0 does not know yet that this node is leaving.
@@ -95,6 +96,7 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
         tracing::warn!(within = ?for_children, "children did not stop in time, their node stops");
     }
     stop_hooks::stop_remaining(table, &parts.runtime.lease_guard, deadlines.hooks).await;
+    while_others_stay(parts, sleep(time_until(deadlines.all) / 2), names.flush_casts()).await;
 }
 
 /// Drops each handler that runs at this time or later. Never returns.

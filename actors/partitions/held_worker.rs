@@ -54,7 +54,8 @@ impl Actor for HeldWorker {
                     delivery.reply(Err(if may_retry { CallError::NotReady } else { self.refusal() }));
                 }
             }
-            PartitionWorkerMsg::Finish(_) | PartitionWorkerMsg::HandOver(_)
+            PartitionWorkerMsg::Finish(_)
+            | PartitionWorkerMsg::HandOver(_)
             | PartitionWorkerMsg::NodeStopping(_)
             | PartitionWorkerMsg::Alarm => {}
         }

@@ -12,7 +12,7 @@ mod progress;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -39,8 +39,8 @@ use super::worker::{KindsByGroup, WorkerInfo, WorkerKind};
 use super::worker_table::{Mailbox, WorkerSlot, WorkerTable};
 use super::{merging, stop_hooks};
 use crate::clock::random_u64;
-use crate::supervision::Watched;
 use crate::entities::EntityWorker;
+use crate::supervision::Watched;
 use crate::task;
 use crate::watch;
 
@@ -275,7 +275,13 @@ impl PartitionManager {
             let has_hooks = held(kind).is_none() && !kind.runs_entities();
             let needs_log = held(kind).is_none() && kind.is_replicated();
             let spawned = match held(kind) {
-                None => self.spawn_worker(myself, (kind, index), worker_info.clone(), Arc::clone(&waiting), &watched),
+                None => self.spawn_worker(
+                    myself,
+                    (kind, index),
+                    worker_info.clone(),
+                    Arc::clone(&waiting),
+                    &watched,
+                ),
                 Some(why) => {
                     let worker = HeldWorker {
                         kind: kind.name.clone(),
@@ -289,9 +295,19 @@ impl PartitionManager {
             match spawned {
                 Ok((actor, started)) => {
                     task::spawn(report_start_failure(myself.clone(), actor.get_id(), started));
-                    workers.insert(actor.get_id(), if has_hooks { Start::AwaitsHooks } else { Start::AwaitsActor });
+                    workers.insert(
+                        actor.get_id(),
+                        if has_hooks { Start::AwaitsHooks } else { Start::AwaitsActor },
+                    );
                     state.by_actor.insert(actor.get_id(), partition);
-                    mailboxes.push(Mailbox { kind: kind.name.clone(), actor, waiting, watched, needs_log });
+                    mailboxes.push(Mailbox {
+                        kind: kind.name.clone(),
+                        actor,
+                        waiting,
+                        watched,
+                        needs_log,
+                        is_running: Arc::new(AtomicBool::new(!has_hooks)),
+                    });
                 }
                 Err(error) => {
                     tracing::error!(%partition, kind = %kind.name, %error, "worker not spawned");
@@ -329,12 +345,10 @@ impl PartitionManager {
     }
 
     fn watch(&self, kind: &WorkerKind, partition: PartitionId, waiting: Arc<AtomicUsize>) -> Watched {
-        let worker = ActorName::worker(&kind.name, partition);
-        let name = match partition.group {
-            GroupId::Users if kind.runs_entities() => ActorName::entities(partition),
-            GroupId::Users => worker,
-            // The prefix marks the runtime's own code.
-            GroupId::Names => ActorName { kind: format!("tumen.{}", kind.name), ..worker },
+        let name = if kind.runs_entities() {
+            ActorName::entities(partition)
+        } else {
+            ActorName::worker(&kind.name, partition)
         };
         let watched = self.lease_guard.overseer().watch(name, kind.supervision);
         watched.set_mailbox(move || waiting.load(Ordering::Relaxed));
@@ -348,7 +362,7 @@ impl PartitionManager {
         (kind, kind_index): (&WorkerKind, KindIndex),
         info: WorkerInfo,
         waiting: Arc<AtomicUsize>,
- watched: &Watched,
+        watched: &Watched,
     ) -> Result<(ActorRef<PartitionWorkerMsg>, WorkerStart), SpawnErr> {
         let lease_guard = self.lease_guard.clone();
         let replication = self.replication.clone();
@@ -358,8 +372,18 @@ impl PartitionManager {
             return ractor::ActorRuntime::spawn_linked_instant(None, worker, info, myself.get_cell());
         }
         let merge_counters = self.worker_table.merge_counters().clone();
-        let worker =
-            PartitionWorker { kind: kind.clone(), waiting, lease_guard, replication, kind_index, merge_counters, merge_message: merging::message_id(), manager: myself.clone(), watched: watched.clone(), stop_signal: watched.stop_signal() };
+        let worker = PartitionWorker {
+            kind: kind.clone(),
+            waiting,
+            lease_guard,
+            replication,
+            kind_index,
+            merge_counters,
+            merge_message: merging::message_id(),
+            manager: myself.clone(),
+            watched: watched.clone(),
+            stop_signal: watched.stop_signal(),
+        };
         ractor::ActorRuntime::spawn_linked_instant(None, worker, info, myself.get_cell())
     }
 
@@ -378,7 +402,8 @@ impl PartitionManager {
         reason: StopReason,
     ) {
         let slot = self.worker_table.slot(partition).filter(|slot| slot.fence().epoch == epoch);
-        let handover = (reason == StopReason::ReleaseRequested).then(|| self.worker_table.handovers().token());
+        let handover =
+            (reason == StopReason::ReleaseRequested).then(|| self.worker_table.handovers().token());
         if handover.is_some() {
             state.handing_over.insert(partition, epoch);
         } else {
@@ -528,7 +553,13 @@ impl PartitionManager {
         self.publish_progress(state);
     }
 
-    fn handle_fails_to_start(&self, state: &mut PartitionManagerState, actor: ActorId, kind: Kind, why: String) {
+    fn handle_fails_to_start(
+        &self,
+        state: &mut PartitionManagerState,
+        actor: ActorId,
+        kind: Kind,
+        why: String,
+    ) {
         let Some(partition) = state.by_actor.get(&actor).copied() else { return };
         let Some(running) = state.running.get_mut(&partition) else { return };
         running.workers.insert(actor, Start::AwaitsHooks);
@@ -614,7 +645,7 @@ impl Actor for PartitionManager {
                 self.replication.handle_left();
                 let effects = state.reconciler.handle_cluster_left();
                 (state.snapshot, state.idle_waiter) = (None, Some(done));
- self.close_overtaken(state);
+                self.close_overtaken(state);
                 self.apply_effects(&myself, state, effects, StopReason::Reassigned);
                 state.notify_if_idle();
             }
@@ -633,7 +664,8 @@ impl Actor for PartitionManager {
             }
             PartitionManagerMsg::WorkerStarted { actor, kind } => {
                 if let Some(partition) = state.by_actor.get(&actor) {
-                    self.progress.send_if_modified(|progress| progress.forget_failed_starts(*partition, Some(&kind)));
+                    self.progress
+                        .send_if_modified(|progress| progress.forget_failed_starts(*partition, Some(&kind)));
                 }
                 self.handle_started(state, actor, Start::AwaitsHooks);
             }
@@ -663,7 +695,9 @@ impl Actor for PartitionManager {
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
         match event {
-            SupervisionEvent::ActorStarted(actor) => self.handle_started(state, actor.get_id(), Start::AwaitsActor),
+            SupervisionEvent::ActorStarted(actor) => {
+                self.handle_started(state, actor.get_id(), Start::AwaitsActor)
+            }
             SupervisionEvent::ActorFailed(actor, why) => {
                 self.handle_failure(&myself, state, actor.get_id(), why.to_string());
             }

@@ -99,7 +99,11 @@ pub struct PartitionWorkerState {
 }
 
 impl PartitionWorker {
-    async fn handle_message(&self, message: PartitionWorkerMsg, state: &mut PartitionWorkerState) -> Result<(), String> {
+    async fn handle_message(
+        &self,
+        message: PartitionWorkerMsg,
+        state: &mut PartitionWorkerState,
+    ) -> Result<(), String> {
         // A restore may have begun or ended.
         if self.must_advance(state) {
             Box::pin(self.advance(state)).await?;
@@ -177,10 +181,16 @@ impl Actor for PartitionWorker {
     type State = PartitionWorkerState;
     type Arguments = WorkerInfo;
 
-    async fn pre_start(&self, myself: ActorRef<Self::Msg>, info: WorkerInfo) -> Result<Self::State, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        myself: ActorRef<Self::Msg>,
+        info: WorkerInfo,
+    ) -> Result<Self::State, ActorProcessingErr> {
         let log = match &self.kind.factory {
             WorkerFactory::Unreplicated(_) => None,
-            WorkerFactory::Replicated(_) => Some(self.replication.open_worker_log(info.fence, self.kind_index).await?),
+            WorkerFactory::Replicated(_) => {
+                Some(self.replication.open_worker_log(info.fence, self.kind_index).await?)
+            }
         };
         let actor = myself.clone();
         self.watched.on_restart(move |_| drop(actor.cast(PartitionWorkerMsg::Alarm)));
@@ -203,15 +213,25 @@ impl Actor for PartitionWorker {
         })
     }
 
-    async fn handle(&self, _: ActorRef<Self::Msg>, message: Self::Msg, state: &mut Self::State) -> Result<(), ActorProcessingErr> {
+    async fn handle(
+        &self,
+        _: ActorRef<Self::Msg>,
+        message: Self::Msg,
+        state: &mut Self::State,
+    ) -> Result<(), ActorProcessingErr> {
         // The future is large. Pinned here, it isn't copied into each wrapper.
-        call_chain::scope(state.label.clone(), CallChain::EMPTY, pin!(self.handle_message(message, state))).await?;
+        call_chain::scope(state.label.clone(), CallChain::EMPTY, pin!(self.handle_message(message, state)))
+            .await?;
         let due = self.next_timer(state);
         state.alarm.set_for_timer(due, &self.lease_guard);
         Ok(())
     }
 
-    async fn post_stop(&self, _: ActorRef<Self::Msg>, state: &mut Self::State) -> Result<(), ActorProcessingErr> {
+    async fn post_stop(
+        &self,
+        _: ActorRef<Self::Msg>,
+        state: &mut Self::State,
+    ) -> Result<(), ActorProcessingErr> {
         self.return_held(state);
         self.end(state).await;
         Ok(())

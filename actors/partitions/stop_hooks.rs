@@ -130,7 +130,10 @@ async fn finish(worker: &Mailbox) {
 async fn run_hooks(slot: &WorkerSlot) {
     slot.stop_admitting();
     // A last handler, the handover and the stop have the limit each.
-    join_all(reachable(slot).map(|worker| take_step(worker, PartitionWorkerMsg::HandOver, 3 * stop_limit(worker)))).await;
+    join_all(
+        reachable(slot).map(|worker| take_step(worker, PartitionWorkerMsg::HandOver, 3 * stop_limit(worker))),
+    )
+    .await;
 }
 
 async fn take_step(worker: &Mailbox, step: fn(oneshot::Sender<()>) -> PartitionWorkerMsg, limit: Duration) {

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dashmap::DashMap;
-use ractor::ActorRef;
+use ractor::{ActorId, ActorRef};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tumen_core::Moment;
@@ -62,6 +62,8 @@ pub struct Mailbox {
     pub(super) waiting: Arc<AtomicUsize>,
     pub(super) watched: Watched,
     pub(super) needs_log: bool,
+    /// False while the worker starts, or waits for a restart.
+    pub(super) is_running: Arc<AtomicBool>,
 }
 
 impl Mailbox {
@@ -85,8 +87,8 @@ impl Mailbox {
         let room = MAILBOX_LEN_MAX.saturating_sub(self.waiting());
         let refused = if batch.len() > room { batch.split_off(room) } else { Vec::new() };
         if !refused.is_empty() {
- self.watched.record_overload();
-}
+            self.watched.record_overload();
+        }
         if !batch.is_empty() {
             self.waiting.fetch_add(batch.len(), Ordering::Relaxed);
             // A worker that just stopped drops the batch, and each dropped delivery answers its caller.
@@ -101,7 +103,9 @@ impl WorkerSlot {
     pub fn new(fence: Fence, workers: Vec<Mailbox>, counters: Arc<PartitionCounters>) -> Self {
         Self {
             fence,
-            open: AtomicBool::new(true), may_reply: AtomicBool::new(true), is_stopping: AtomicBool::new(false),
+            open: AtomicBool::new(true),
+            may_reply: AtomicBool::new(true),
+            is_stopping: AtomicBool::new(false),
             workers: workers.into(),
             counters,
             started: AtomicUsize::new(0),
@@ -130,6 +134,17 @@ impl WorkerSlot {
     /// The overseer's record of the worker that runs entities.
     pub fn entity_watched(&self) -> Option<&Watched> {
         self.workers.iter().find(|worker| worker.kind.as_str() == WORKER_KIND).map(Mailbox::watched)
+    }
+
+    /// Returns whether the worker of this kind has started, and is not restarting.
+    pub fn runs(&self, kind: &Kind) -> bool {
+        self.workers.iter().any(|worker| worker.kind == *kind && worker.is_running.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_running(&self, actor: ActorId, is_running: bool) {
+        if let Some(worker) = self.workers.iter().find(|worker| worker.actor.get_id() == actor) {
+            worker.is_running.store(is_running, Ordering::Relaxed);
+        }
     }
 
     /// Returns whether all workers have started.

@@ -169,6 +169,7 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::Storage(_)
         | Error::KeysFull
         | Error::BacklogFull(_)
+        | Error::NotRunning(_)
         | Error::Restoring
         | Error::NoLeader
         | Error::Stopped

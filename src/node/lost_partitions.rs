@@ -194,7 +194,9 @@ impl Node {
                 Err(Error::BacklogFull(why.clone()))
             }
             Err(CallError::Rejected(why)) if why.starts_with(NODE_FULL) => Err(Error::NodeFull(why.clone())),
-            Err(CallError::Rejected(why)) if why.starts_with(NOT_RUNNING) => Err(Error::NotRunning(why.clone())),
+            Err(CallError::Rejected(why)) if why.starts_with(NOT_RUNNING) => {
+                Err(Error::NotRunning(why.clone()))
+            }
             Err(failure) if !failure.maybe_changed() => self.check_served(partition),
             Ok(_) | Err(_) => Ok(()),
         }

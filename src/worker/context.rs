@@ -1,11 +1,12 @@
 //! The context of a worker. A worker uses it to read its partition, its node and its fencing token, and to commit changes.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, select};
 use tumen_actors::partitions::{ChangeBuffer, WorkerInfo};
 use tumen_actors::supervision::StopSignal;
 use tumen_core::encoding::Encoding;
@@ -34,12 +35,24 @@ pub struct Context<W> {
     pub(super) has_committed: bool,
     pub(super) unknown: UnknownData,
     pub(super) node: OwnNode,
+    /// Raised when the partition stops on this node.
     pub(super) stop_signal: StopSignal,
+    pub(super) end: InstanceEnd,
     pub(super) timers: Timers<RunHandler<W>>,
     /// True once the application's handler has received the present message.
     pub(super) has_handler_begun: bool,
     /// True while a message is handled. A full node refuses no changes of hooks, timers and merges.
     pub(super) is_handling_message: bool,
+}
+
+/// Raised when one instance of the worker stops or fails, so that its tasks don't continue beside those of the next.
+#[derive(Default)]
+pub(super) struct InstanceEnd(pub(super) StopSignal);
+
+impl Drop for InstanceEnd {
+    fn drop(&mut self) {
+        self.0.request();
+    }
 }
 
 impl<W> Context<W> {
@@ -52,7 +65,8 @@ impl<W> Context<W> {
             is_handling_message: false,
             unknown: UnknownData::NONE,
             node,
- stop_signal: StopSignal::default(),
+            stop_signal: StopSignal::default(),
+            end: InstanceEnd::default(),
             timers: Timers::new(),
         }
     }
@@ -104,12 +118,17 @@ impl<W> Context<W> {
     /// Returns whether the worker has to stop, because its partition moves or its node stops. A long handler should return
     /// then. It is dropped after the stop time of [`Worker::SUPERVISION`](super::Worker::SUPERVISION).
     pub fn is_stopping(&self) -> bool {
-        self.stop_signal.is_stopping()
+        self.stop_signal.is_stopping() || self.end.0.is_stopping()
     }
 
-    /// Waits until [`Self::is_stopping`] is true. The future can be used in `select!`, or moved into a task.
+    /// Waits until [`Self::is_stopping`] is true, or this instance has failed.
+    /// The future can be used in `select!`, or moved into a task.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<W> {
-        self.stop_signal.stopping()
+        let stops = self.stop_signal.stopping();
+        let ends = self.end.0.stopping();
+        async move {
+            select(pin!(stops), pin!(ends)).await;
+        }
     }
 
     timer_methods!(W: Handle, run_handler);

@@ -29,7 +29,7 @@ pub trait Worker: Sized + Send + 'static {
     /// here.
     ///
     /// # Errors
-    /// The worker cannot serve yet. The runtime starts a new one, with growing pauses. After a second of failures its
+    /// The worker cannot serve yet. The runtime starts a new one, with growing pauses. After 4 s of failures its
     /// calls return [`Error::NotRunning`](crate::Error::NotRunning). The partition's other kinds serve meanwhile.
     fn on_start(&mut self, cx: &mut Context<Self>) -> impl Future<Output = Result<()>> + Send {
         let _ = cx;

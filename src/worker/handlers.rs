@@ -169,7 +169,15 @@ where
         })
     };
     let begin = WorkerFactory::Unreplicated(Arc::new(start));
-    Ok(WorkerKind { name: kind, messages, queries, mode: None, can_merge: false, supervision: W::SUPERVISION, factory: begin })
+    Ok(WorkerKind {
+        name: kind,
+        messages,
+        queries,
+        mode: None,
+        can_merge: false,
+        supervision: W::SUPERVISION,
+        factory: begin,
+    })
 }
 
 /// Parts of the registration that all kinds share.
@@ -245,6 +253,7 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
     }
 
     fn stop(&mut self) -> BoxFuture<'_, ()> {
+        self.cx.end.0.request();
         Box::pin(self.worker.on_stop(&mut self.cx))
     }
 }

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
-use tumen_actors::partitions::worker::GuardedMachine;
 use tumen_actors::partitions::delivery::Delivery;
 use tumen_actors::partitions::state_machine::{
     ChangeBuffer, Completeness, StateFormat, StateMachine, StoredState as StoredBytes,
 };
+use tumen_actors::partitions::worker::GuardedMachine;
 use tumen_actors::partitions::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::supervision::StopSignal;
 use tumen_core::encoding::{Encoding, decode_positional, decode_reporting_skipped};
@@ -54,7 +54,8 @@ pub(crate) fn replicated_kind<W: Replicated>(
         queries,
         mode: W::MODE,
         can_merge: merge.is_some(),
-        supervision: W::SUPERVISION, factory: begin,
+        supervision: W::SUPERVISION,
+        factory: begin,
     })
 }
 
@@ -227,8 +228,8 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     }
 
     fn set_stop_signal(&mut self, signal: StopSignal) {
- self.running.set_stop_signal(signal);
-}
+        self.running.set_stop_signal(signal);
+    }
 
     fn promote(&mut self) -> BoxFuture<'_, Result<(), String>> {
         let TypedWorker { worker, cx, .. } = &mut self.running;
@@ -270,6 +271,7 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     fn stop(&mut self) -> BoxFuture<'_, ()> {
         let TypedWorker { worker, cx, .. } = &mut self.running;
         async {
+            cx.end.0.request();
             worker.on_demote(cx).await;
             worker.on_stop(cx).await;
         }

@@ -30,10 +30,10 @@ impl DurableLog for NoReplicas {
 pub(crate) async fn start_host(kind: WorkerKind) -> Result<Box<dyn RunningWorker>, String> {
     match kind.factory {
         WorkerFactory::Unreplicated(start) => {
-let mut worker = start(worker_info()).await?;
-worker.promote().await?;
-Ok(worker)
-}
+            let mut worker = start(worker_info()).await?;
+            worker.promote().await?;
+            Ok(worker)
+        }
         WorkerFactory::Replicated(make) => {
             let changes = ChangeBuffer::new(KindIndex(0), std::sync::Arc::new(NoReplicas));
             Ok(make().into_worker(worker_info(), changes))

@@ -40,4 +40,3 @@ impl Progress {
         has_changed
     }
 }
-

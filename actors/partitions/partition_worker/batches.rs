@@ -31,7 +31,11 @@ const REPLIES_TOGETHER_MAX: usize = 8;
 
 impl PartitionWorker {
     /// Handles messages that arrived together. An error ends the instance.
-    pub(super) async fn serve(&self, state: &mut PartitionWorkerState, mut batch: Vec<Delivery>) -> Result<(), Interrupted> {
+    pub(super) async fn serve(
+        &self,
+        state: &mut PartitionWorkerState,
+        mut batch: Vec<Delivery>,
+    ) -> Result<(), Interrupted> {
         // No instance starts without its slot.
         let Some(slot) = &state.slot else { return Ok(()) };
         let counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
@@ -179,7 +183,7 @@ impl PartitionWorker {
             }
             if delivery.message == self.merge_message {
                 let merged = Box::pin(self.merge(worker, (slot, log), delivery)).await;
- context.failure = merged.err().map(Interrupted::Failed);
+                context.failure = merged.err().map(Interrupted::Failed);
                 context.now = self.lease_guard.now();
                 continue;
             }
@@ -195,7 +199,8 @@ impl PartitionWorker {
                 let message = delivery.message;
                 let callers = &delivery.callers;
                 let content = fingerprint(&body);
-                let handler = pin!(async { call_chain::called_by(callers, worker.handle(message, body)).await });
+                let handler =
+                    pin!(async { call_chain::called_by(callers, worker.handle(message, body)).await });
                 let mut handler = self.watched.run(Activity::Message(message), handler).content(content);
                 match futures_util::poll!(&mut handler) {
                     Poll::Ready(handled) => handled,
@@ -265,7 +270,15 @@ struct BatchContext {
 impl BatchContext {
     fn start(lease_guard: &LeaseGuard, counters: BatchCounters, state: &PartitionWorkerState) -> Self {
         let now = lease_guard.now();
-        Self { counters, is_started: matches!(state.life, Life::Running { .. }), has_finished: state.has_finished, failure: None, start_instant: Instant::now(), start: now, now }
+        Self {
+            counters,
+            is_started: matches!(state.life, Life::Running { .. }),
+            has_finished: state.has_finished,
+            failure: None,
+            start_instant: Instant::now(),
+            start: now,
+            now,
+        }
     }
 
     /// Returns the caller's error. The instance ends, unless the handler never began.
@@ -286,4 +299,3 @@ impl BatchContext {
         self.start_instant + self.now.since(self.start)
     }
 }
-

@@ -15,6 +15,8 @@ use crate::partitions::request_counters::BatchCounters;
 /// Beginning of the rejection by a worker that doesn't run. It travels as text, which nodes of every version forward.
 pub const NOT_RUNNING: &str = "a worker does not run";
 
+/// No message waits for starts that have failed this long. In less time the partition moves to a node where they succeed.
+const REFUSE_AFTER: Duration = Duration::from_secs(4);
 /// Interval at which the deadlines of waiting messages are checked.
 const REVIEW_EVERY: Duration = Duration::from_millis(50);
 
@@ -31,7 +33,9 @@ impl PartitionWorker {
 
     /// Answers the messages that should wait no longer.
     pub(super) fn review_held(&self, state: &mut PartitionWorkerState) {
-        if state.failures.are_lasting || self.stop_signal.is_stopping() {
+        let is_lasting =
+            state.failures.starts_fail_since.is_some_and(|since| since.elapsed() >= REFUSE_AFTER);
+        if is_lasting || self.stop_signal.is_stopping() {
             return self.return_held(state);
         }
         if state.held.is_empty() {

@@ -26,7 +26,7 @@ use crate::partitions::replication::WorkerLog;
 use crate::partitions::{RunningWorker, WorkerFactory, WorkerInfo};
 use crate::supervision::{Count, Interrupted, Reported};
 
-/// A trouble that is over within this time only delays messages, and moves no partition.
+/// A trouble that is over within this time is not shown in health, and moves no partition.
 const BRIEF: Duration = Duration::from_secs(1);
 /// Number of times that the default limit of a start doubles.
 const DOUBLINGS_MAX: u32 = 8;
@@ -35,10 +35,17 @@ type Started = Result<Box<dyn RunningWorker>, Interrupted>;
 
 /// The stage of a worker's present instance.
 pub(super) enum Life {
-    Pausing { until: Instant },
+    Pausing {
+        until: Instant,
+    },
     /// The actor polls the start between its messages, so that it can answer them and stop meanwhile.
-    Starting { start: BoxFuture<'static, Started>, since: Instant },
-    Running { since: Instant },
+    Starting {
+        start: BoxFuture<'static, Started>,
+        since: Instant,
+    },
+    Running {
+        since: Instant,
+    },
     /// The instance has run no hook, and only applies restored records.
     Restoring,
     Ended,
@@ -51,11 +58,9 @@ pub(super) struct Failures {
     /// Number of starts that reached their limit.
     slow_starts: u32,
     /// Beginning of the first start that failed since the worker last ran.
-    starts_fail_since: Option<Instant>,
+    pub(super) starts_fail_since: Option<Instant>,
     /// The last failure since the worker last ran.
     pub(super) last: Option<String>,
-    /// True if starts have failed for more than a brief time.
-    pub(super) are_lasting: bool,
     /// Keeps the trouble in the cluster's health.
     reported: Option<Reported>,
 }
@@ -87,11 +92,11 @@ impl PartitionWorker {
             // A restore doesn't touch a worker without a log, and a stop would lose its state.
             let must_stop = is_restoring && state.log.is_some();
             match &mut state.life {
-                Life::Running { .. } | Life::Starting { .. } if must_stop => self.await_restore(state).await?,
+                Life::Running { .. } | Life::Starting { .. } if must_stop => {
+                    self.await_restore(state).await?
+                }
                 Life::Pausing { .. } if is_restoring => self.await_restore(state).await?,
-                Life::Pausing { until }
-                    if *until > Instant::now() =>
-                {
+                Life::Pausing { until } if *until > Instant::now() => {
                     state.alarm.set(Some(*until));
                     break;
                 }
@@ -156,6 +161,7 @@ impl PartitionWorker {
             Ok(worker) => {
                 state.worker = worker;
                 state.life = Life::Running { since: Instant::now() };
+                state.slot.iter().for_each(|slot| slot.set_running(state.actor, true));
                 return self.announce_start(state);
             }
             Err(why @ (Interrupted::Restarted | Interrupted::Replaced | Interrupted::Killed)) => {
@@ -170,10 +176,13 @@ impl PartitionWorker {
         self.watched.overseer().count(self.watched.actor(), Count::FailedStart);
         let pause = self.pause(state, &why);
         if state.failures.starts_fail_since.is_none() {
-            tracing::warn!(worker = &*state.label, error = why, "worker did not start, retrying with growing pauses");
+            tracing::warn!(
+                worker = &*state.label,
+                error = why,
+                "worker did not start, retrying with growing pauses"
+            );
         }
         if state.failures.starts_fail_since.get_or_insert(since).elapsed() + pause >= BRIEF {
-            state.failures.are_lasting = true;
             self.report(state, Trouble::FailsToStart, &why);
             let actor = state.actor;
             let kind = self.kind.name.clone();
@@ -227,7 +236,8 @@ impl PartitionWorker {
         state.failures.in_a_row = state.failures.in_a_row.saturating_add(1);
         state.failures.last = Some(why.to_owned());
         // Without any pause a start that fails immediately would never leave its thread.
-        let pause = self.kind.supervision.pause(state.failures.in_a_row, random_u64()).max(Duration::from_millis(1));
+        let pause =
+            self.kind.supervision.pause(state.failures.in_a_row, random_u64()).max(Duration::from_millis(1));
         tracing::debug!(worker = &*state.label, error = why, retry_in = ?pause, "worker failed, restarting it");
         state.life = Life::Pausing { until: Instant::now() + pause };
         pause
@@ -279,7 +289,11 @@ impl PartitionWorker {
             // The overseer logs an interruption.
             drop(self.watched.run(Activity::HandOver, pin!(async { worker.hand_over().await })).await);
             if let Err(error) = log_changes(&mut **worker, state.log.as_ref()) {
-                tracing::warn!(worker = &*state.label, error, "changes of on_handover not logged, the partition moves without them");
+                tracing::warn!(
+                    worker = &*state.label,
+                    error,
+                    "changes of on_handover not logged, the partition moves without them"
+                );
             }
         }
         self.end(state).await;
@@ -306,9 +320,14 @@ fn create(info: WorkerInfo, log: Option<&WorkerLog>) -> Result<Box<dyn RunningWo
 }
 
 fn drop_instance(state: &mut PartitionWorkerState) {
+    state.slot.iter().for_each(|slot| slot.set_running(state.actor, false));
     let worker = std::mem::replace(&mut state.worker, Box::new(AbsentWorker));
     let life = std::mem::replace(&mut state.life, Life::Ended);
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop((worker, life)))) {
-        tracing::warn!(worker = &*state.label, error = panic_text(&*panic), "worker panicked when it was dropped");
+        tracing::warn!(
+            worker = &*state.label,
+            error = panic_text(&*panic),
+            "worker panicked when it was dropped"
+        );
     }
 }

@@ -33,7 +33,10 @@ impl GuardedMachine {
         catch(|| read(&*self.machine))?
     }
 
-    fn change<T>(&mut self, change: impl FnOnce(&mut dyn StateMachine) -> Result<T, String>) -> Result<T, String> {
+    fn change<T>(
+        &mut self,
+        change: impl FnOnce(&mut dyn StateMachine) -> Result<T, String>,
+    ) -> Result<T, String> {
         self.broken_by.clone().map_or(Ok(()), Err)?;
         catch(|| change(&mut *self.machine)).inspect_err(|why| self.broken_by = Some(why.clone()))?
     }

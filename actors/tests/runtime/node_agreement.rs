@@ -14,7 +14,6 @@ use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::partitions::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::transport::Service;
-use tumen_core::supervision::Supervision;
 use tumen_core::cluster::coordinator::Departure;
 use tumen_core::cluster::member::Status;
 use tumen_core::cluster::requests::ClusterRequest;
@@ -24,6 +23,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::reconcile::local_assignments;
 use tumen_core::partitions::request::{Header, MessageId, Reply};
 use tumen_core::partitions::routing::RoutingTable;
+use tumen_core::supervision::Supervision;
 use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 
 /// Maximum time until every part of each survivor knows of a crash. A broken session shows it immediately.
@@ -103,7 +103,8 @@ fn failing_kinds(tries: &Arc<Mutex<Vec<Instant>>>) -> Kinds {
         messages: vec![(message(), "count")],
         queries: Vec::new(),
         mode: None,
-        can_merge: false, supervision: Supervision::new(),
+        can_merge: false,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Unreplicated(start),
     };
     Kinds::new(vec![hosted]).unwrap()
@@ -126,11 +127,13 @@ async fn a_worker_that_cannot_start_is_tried_later_and_later_and_others_serve() 
     tokio::time::sleep(Duration::from_secs(120)).await;
     let tries = tries.lock().unwrap().clone();
     let waits: Vec<Duration> = tries.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    // The wait doubles up to ten seconds. The tries never end, because an operator may remove the cause.
+    // The wait doubles up to five seconds, less a jitter of up to half.
+    // The tries never end, because an operator may remove the cause.
     assert!(waits.len() > 15 && waits[0] < Duration::from_millis(100), "{waits:?}");
-    assert!(waits.windows(2).all(|pair| pair[1] + Duration::from_millis(10) >= pair[0]), "{waits:?}");
-    let last = *waits.last().unwrap();
-    assert!((Duration::from_secs(5)..Duration::from_secs(12)).contains(&last), "{waits:?}");
+    for (failures, wait) in (0..).zip(&waits) {
+        let full = (Duration::from_millis(20) * (1 << u32::min(failures, 10))).min(Duration::from_secs(5));
+        assert!((full / 2..full + Duration::from_millis(10)).contains(wait), "{waits:?}");
+    }
     for n in 0..50 {
         let key = format!("user:{n}");
         if node.router().routing_table().locate(key.as_bytes()).unwrap().partition.index != 0 {

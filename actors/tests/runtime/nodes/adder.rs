@@ -9,10 +9,10 @@ use futures_util::future::BoxFuture;
 use tumen_actors::codec;
 use tumen_actors::partitions::state_machine::{ChangeBuffer, StateMachine};
 use tumen_actors::partitions::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
-use tumen_core::supervision::Supervision;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::Kind;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Supervision;
 
 /// Name that a primary adds in its `hand_over` hook.
 pub const HANDED_OVER: &str = "handed over";
@@ -50,7 +50,8 @@ pub fn kinds() -> Kinds {
         messages: vec![(add(), "add"), (count(), "count")],
         queries: vec![count()],
         mode: None,
-        can_merge: false, supervision: Supervision::new(),
+        can_merge: false,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
     let loose = WorkerKind {
@@ -58,7 +59,8 @@ pub fn kinds() -> Kinds {
         messages: vec![(add_loosely(), "add loosely")],
         queries: Vec::new(),
         mode: Some(Mode::Async),
-        can_merge: false, supervision: Supervision::new(),
+        can_merge: false,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
     Kinds::new(vec![hosted, loose]).expect("valid")

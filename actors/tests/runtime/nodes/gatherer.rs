@@ -8,9 +8,9 @@ use futures_util::future::BoxFuture;
 use tumen_actors::codec;
 use tumen_actors::partitions::state_machine::{ChangeBuffer, StateMachine};
 use tumen_actors::partitions::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
-use tumen_core::supervision::Supervision;
 use tumen_core::ids::Kind;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Supervision;
 
 /// State of a worker.
 pub type Set = BTreeSet<String>;
@@ -77,7 +77,8 @@ pub fn kinds() -> Kinds {
         messages: vec![(gather(), "gather"), (all(), "all"), (size(), "size")],
         queries: vec![all(), size()],
         mode: None,
-        can_merge: true, supervision: Supervision::new(),
+        can_merge: true,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
     let hermit = WorkerKind {
@@ -85,7 +86,8 @@ pub fn kinds() -> Kinds {
         messages: vec![(keep(), "keep")],
         queries: Vec::new(),
         mode: None,
-        can_merge: false, supervision: Supervision::new(),
+        can_merge: false,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
     Kinds::new(vec![gatherer, hermit]).expect("valid")

@@ -23,7 +23,6 @@ use tumen_actors::partitions::replication::Pace;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::partitions::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::transport::{self, Cookie};
-use tumen_core::supervision::Supervision;
 use tumen_core::cluster::coordinator;
 use tumen_core::cluster::health;
 use tumen_core::cluster::loopback::Loopback;
@@ -34,6 +33,7 @@ use tumen_core::ids::{ClusterName, GroupId, Kind, NodeName};
 use tumen_core::names::placement_registry::PlacementRegistry;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Supervision;
 use tumen_lab::network::SimulatedNetwork;
 
 /// A worker that counts its messages and answers with its node, epoch and count.
@@ -70,7 +70,8 @@ pub fn kinds() -> Kinds {
         messages: vec![(message(), "count")],
         queries: Vec::new(),
         mode: None,
-        can_merge: false, supervision: Supervision::new(),
+        can_merge: false,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Unreplicated(start),
     };
     Kinds::new(vec![hosted]).expect("valid")

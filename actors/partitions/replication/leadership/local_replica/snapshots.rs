@@ -93,7 +93,8 @@ impl LocalReplica {
         let written = write(&shared.lock());
         self.with(out, |inner, _, _| {
             if let Err(why @ StateError::Unwritable(_)) = &written {
-                inner.state_error = Some(why.clone());
+                // A change that panicked is the cause then, and stays in the reports.
+                inner.state_error.get_or_insert_with(|| why.clone());
             }
         });
         written
