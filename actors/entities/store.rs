@@ -45,12 +45,13 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
         .chain(&[CALL, RESTORE, SEND, ORDER, DROP_ALL, Clear::id(WORKER_KIND)])
         .map(|id| (*id, WORKER_KIND))
         .collect();
+    let supervision = kinds.supervision();
     let create = move || -> Box<dyn StateMachine> {
         Box::new(EntityStore { kinds: kinds.clone(), table: Table::default() })
     };
     let name = Kind::new(WORKER_KIND).expect("the name is valid");
     let factory = WorkerFactory::Replicated(Arc::new(create));
-    WorkerKind { name, messages, queries, mode: None, can_merge: false, factory }
+    WorkerKind { name, messages, queries, mode: None, can_merge: false, supervision, factory }
 }
 
 /// Returns the kinds of entity that one of these workers runs.
