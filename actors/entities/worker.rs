@@ -6,13 +6,12 @@ use std::sync::atomic::AtomicUsize;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tumen_core::partitions::entry::KindIndex;
-use tumen_core::supervision::{ActorName, Supervision};
 
 use super::host::{EntityHost, Services};
 use super::records::Records;
 use super::store::EntityStore;
 use crate::alarm::Alarm;
-use crate::partitions::partition_worker::{HAND_OVER_WITHIN, PartitionWorkerMsg};
+use crate::partitions::partition_worker::PartitionWorkerMsg;
 use crate::partitions::replication::WorkerLog;
 use crate::partitions::{LeaseGuard, Replication, Router, WorkerInfo};
 
@@ -59,9 +58,8 @@ impl Actor for EntityWorker {
         match (message, &mut state.host) {
             (PartitionWorkerMsg::AssignSlot(slot), host) => {
                 slot.handle_started(Some(&state.log));
-                let actor = ActorName::entities(slot.fence().partition);
                 let services = Services {
-                    watched: self.lease_guard.overseer().watch(actor, Supervision::new()),
+                    watched: slot.entity_watched().ok_or("the slot has no worker for entities")?.clone(),
                     log: Arc::new(state.log.clone()),
                     slot,
                     lease_guard: self.lease_guard.clone(),
@@ -74,15 +72,14 @@ impl Actor for EntityWorker {
             }
             (PartitionWorkerMsg::Deliver(batch), Some(host)) => host.handle_batch(batch),
             (PartitionWorkerMsg::Alarm, Some(host)) => host.handle_alarm(),
+            (PartitionWorkerMsg::Finish(done), Some(host)) => host.handle_finish(done),
             (PartitionWorkerMsg::NodeStopping(_), _) if self.lease_guard.restore_pause().blocks_timers() => {}
             (PartitionWorkerMsg::HandOver(_), host) if self.lease_guard.restore_pause().blocks_calls() => {
                 *host = None;
             }
             (PartitionWorkerMsg::NodeStopping(done), Some(host)) => host.handle_node_stopping(done),
             (PartitionWorkerMsg::HandOver(done), Some(host)) => {
-                if tokio::time::timeout(HAND_OVER_WITHIN, host.hand_over()).await.is_err() {
-                    tracing::warn!(within = ?HAND_OVER_WITHIN, "handlers of entities cancelled, their partition moves or their node stops");
-                }
+                host.hand_over().await;
                 state.host = None;
                 drop(done);
             }

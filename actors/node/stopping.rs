@@ -11,13 +11,15 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use tumen_core::cluster::coordinator::Departure;
 use tumen_core::cluster::member::Status;
 use tumen_core::cluster::requests::ClusterRequest;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::voters;
-use tumen_core::ids::{NodeBoot, NodeName};
+use tumen_core::ids::{GroupId, NodeBoot, NodeName};
+use tumen_core::partitions::reconcile::local_assignments;
 
 use super::parts::NodeParts;
 use super::raft_events::StoreIds;
@@ -40,6 +42,10 @@ const EMPTY_CHECKS_MAX: u32 = 4;
 
 /// Deadline for a successor to lead. The other voters elect a leader in less time.
 const LEADERSHIP_WITHIN: Duration = Duration::from_secs(1);
+
+/// Number of partitions of a stopping peer that are asked whether they still serve, and the time for their answers.
+const PROBES_MAX: usize = 256;
+const PROBE_WITHIN: Duration = Duration::from_millis(150);
 
 /// The times by which the stages of a stop end.
 #[derive(Clone, Copy)]
@@ -80,6 +86,7 @@ pub(super) async fn stop(parts: &NodeParts) {
 async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     let names = &parts.runtime.names;
     let table = &parts.runtime.worker_table;
+    names.stop_children_by(deadlines.handovers);
     let half = || sleep(time_until(deadlines.hooks) / 2);
     let workers_finish = || !table.handovers().is_empty();
     while_others_stay(parts, patience(parts, deadlines, workers_finish), hand_over_partitions(parts)).await;
@@ -97,6 +104,32 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     }
     stop_hooks::stop_remaining(table, &parts.runtime.lease_guard, deadlines.hooks).await;
     while_others_stay(parts, sleep(time_until(deadlines.all) / 2), names.flush_casts()).await;
+    if successors(parts).is_empty() {
+        let _ = tokio::time::timeout_at(deadlines.handlers, wait_for_stopping_peers(parts)).await;
+    }
+}
+
+/// If all nodes stop together, the handlers of a busy one need the others for their lease and as replicas. A partition
+/// answers until its handlers have finished.
+async fn wait_for_stopping_peers(parts: &NodeParts) {
+    let Some(snapshot) = parts.view.snapshots.newest() else { return };
+    let mut partitions = Vec::new();
+    for member in &snapshot.members {
+        if *member.id() != parts.id && parts.view.is_connected(member.id()) {
+            let led = local_assignments(member.id(), &snapshot).into_keys();
+            partitions.extend(led.filter(|partition| partition.group == GroupId::Users).take(PROBES_MAX));
+        }
+    }
+    loop {
+        let probes =
+            partitions.iter().map(|partition| parts.runtime.router.running_workers(*partition, PROBE_WITHIN));
+        let mut answers = join_all(probes).await.into_iter();
+        partitions.retain(|_| answers.next().is_some_and(|answer| answer.is_ok()));
+        if partitions.is_empty() {
+            return;
+        }
+        sleep(CHECK_EVERY).await;
+    }
 }
 
 /// Drops each handler that runs at this time or later. Never returns.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use tumen::prelude::*;
 use tumen::supervision::Supervision;
 use tumen::testing::TestCluster;
-use tumen::{CallOptions, Query};
+use tumen::CallOptions;
 
 use crate::SECOND;
 

@@ -9,8 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tempfile::TempDir;
 use tumen::prelude::*;
-use tumen_harness::http::Client;
-use tumen_harness::{check, own_process, ports, wait_until};
+use tumen::supervision::Supervision;
+use tumen_harness::{Http, check, own_process, ports, wait_until};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const ROLE: &str = "SUPERVISED_WORKERS";
@@ -56,7 +56,7 @@ struct Faulty;
 
 impl Worker for Faulty {
     const KIND: &'static str = "faulty";
-    const SUPERVISION: tumen::supervision::Supervision = tumen::supervision::Supervision::new().stop_within(Duration::from_millis(300));
+    const SUPERVISION: Supervision = Supervision::new().stop_within(Duration::from_millis(300));
 }
 
 impl Handle<Break> for Faulty {
@@ -100,9 +100,9 @@ fn a_sound_worker_outlives_the_panic_and_the_kill_of_its_neighbour_and_finishes_
     let mut nodes = [0, 1, 2].map(|number| launch(dir.path(), number, &listen, &http[number]));
     let log = |number: usize| std::fs::read_to_string(dir.path().join(number.to_string())).unwrap();
     let node_with = |text: &str| wait_until(text, PATIENCE, || (0..3).find(|number| log(*number).contains(text)).ok_or("in no log"));
-    let post = |number: usize, path: &str, body| Client::new().post(&http[number], path, &body).unwrap().text();
+    let post = |number: usize, path: &str, body| Http::new().post(&http[number], path, &body).unwrap().text();
     for (number, address) in http.iter().enumerate() {
-        wait_until("the node is ready", PATIENCE, || check(Client::new().get(address, "/ready")?.status == 200, || log(number)));
+        wait_until("the node is ready", PATIENCE, || check(Http::new().get(address, "/ready")?.status == 200, || log(number)));
     }
 
     assert_eq!(post(0, "/workers/sound/k/wait", json!(0)), "1");

@@ -60,7 +60,7 @@ async fn a_change_that_panics_on_one_replica_counts_once_on_all() {
         cluster.restart((0..3).find(is_broken).unwrap()).await;
         cluster.settle().await;
         for number in 0..3 {
-            assert_eq!(cluster.node(number).read_replica("k", Read(false), SECOND).await.unwrap().reply, 2);
+            assert_eq!(cluster.node(number).read_replica("k", Read(false), SECOND).await.unwrap().value, 2);
         }
     }
 }
