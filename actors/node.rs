@@ -22,6 +22,7 @@
 
 mod admission;
 mod assembly;
+mod callers;
 mod capacity;
 mod cluster_config;
 mod cluster_identity;
@@ -617,12 +618,12 @@ impl Runtime {
     /// restarted without its disk is not ready before that, so a rolling restart never removes a second vote before the
     /// first one is replaced.
     fn votes_if_required(&self, snapshot: &Snapshot) -> bool {
-        let members = snapshot.members.len();
-        if members == 1 {
+        let members = snapshot.servers().count();
+        if members == 1 || self.parts.identity.info.is_caller() {
             return true;
         }
         if voters::voter_count(members) < members {
-            let up = snapshot.members.iter().filter(|member| member.status == Status::Up).count();
+            let up = snapshot.servers().filter(|member| member.status == Status::Up).count();
             return self.parts.view.voters(&self.parts.raft.consensus()).len() >= voters::voter_count(up);
         }
         let consensus = self.parts.raft.consensus();

@@ -282,6 +282,12 @@ settings_table! {
         /// node runs. The default leaves out most logs of openraft and ractor, because the node logs the consequences
         /// itself.
         plain log_filter: String = "info,openraft=off,ractor=error,ractor_cluster=error,tumen::audit=info" [also "RUST_LOG"];
+    };
+    "Role" {
+        /// Joins the cluster only to call it, as a web server does. A caller has no data, no vote and no children, and no
+        /// partition moves when it comes or goes. It calls workers, entities and children without registering them. It
+        /// needs `join` or `known_nodes`, and tumen 0.1.4 or later on all nodes.
+        plain caller: bool = "false";
     }
 }
 
@@ -393,6 +399,16 @@ impl Config {
             Some(origin) => Problem(origin.line() + &problem.0),
             None => problem,
         }
+    }
+
+    /// Checks that a caller can find a cluster, since it never founds one.
+    pub(crate) fn check_seeds(&self, has_other_seeds: bool) -> Result<(), ConfigErrors> {
+        if !self.caller || has_other_seeds || !self.join.is_empty() || !self.known_nodes.is_empty() {
+            return Ok(());
+        }
+        let why =
+            "a caller never founds a cluster, so it needs the address of a node; set --join or --known-nodes";
+        Err(ConfigErrors(vec![Problem::new(why.to_owned())]))
     }
 
     /// Returns the three TLS files, if they are set. Only for the package `tumen-cli`; it may change in every version.

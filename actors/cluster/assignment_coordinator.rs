@@ -8,7 +8,7 @@
 //! This actor does all the waiting. Probes, proposals and timers run beside the mailbox, and their results arrive as
 //! messages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +23,7 @@ use tumen_core::cluster::control::{Command, ControlState, Outcome};
 use tumen_core::cluster::coordinator::{
     AskError, Coordinator, Effect, LaggingReplicas, LossOutcome, Now, UnreadableReplicas, certify_change,
 };
+use tumen_core::cluster::failed_starts;
 use tumen_core::cluster::format::SwitchStage;
 use tumen_core::cluster::health::PausedFailback;
 use tumen_core::cluster::kinds::KnownKinds;
@@ -127,11 +128,15 @@ pub enum AssignmentCoordinatorMsg {
     /// The complete list of replicas that their nodes' programs cannot read.
     Unreadable(UnreadableReplicas),
     /// The complete list of nodes that should lead nothing, because their disk is stalled.
-    StalledDisks(std::collections::BTreeSet<NodeName>),
+    StalledDisks(BTreeSet<NodeName>),
     /// The complete list of nodes that should lead nothing, because they are full.
-    FullNodes(std::collections::BTreeSet<NodeName>),
+    FullNodes(BTreeSet<NodeName>),
     /// The reports of all nodes about their replicas that lag.
     Lagging(LaggingReplicas),
+    /// The reports of all nodes about workers that don't start.
+    FailedStarts(failed_starts::Reports),
+    /// The complete list of leaving members whose children have moved.
+    ChildrenMoved(BTreeSet<NodeBoot>),
     /// Outcome of a proposed snapshot.
     Committed {
         /// Version of the snapshot.
@@ -190,6 +195,8 @@ impl fmt::Debug for AssignmentCoordinatorMsg {
             Self::StalledDisks(_) => "StalledDisks",
             Self::FullNodes(_) => "FullNodes",
             Self::Lagging(_) => "Lagging",
+            Self::FailedStarts(_) => "FailedStarts",
+            Self::ChildrenMoved(_) => "ChildrenMoved",
             Self::Committed { .. } => "Committed",
             Self::InSyncUpdated => "InSyncUpdated",
             Self::Configured { .. } => "Configured",
@@ -649,6 +656,10 @@ impl Actor for AssignmentCoordinator {
                 coordinator.handle_unreadable(now, unreadable)
             }
             AssignmentCoordinatorMsg::Lagging(reports) => coordinator.handle_lagging(now, reports),
+            AssignmentCoordinatorMsg::FailedStarts(reports) => coordinator.handle_failed_starts(now, reports),
+            AssignmentCoordinatorMsg::ChildrenMoved(members) => {
+                coordinator.handle_children_moved(now, members)
+            }
             AssignmentCoordinatorMsg::Committed { version, outcome } => {
                 log_outcome(version, &outcome);
                 match outcome {

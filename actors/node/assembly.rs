@@ -12,6 +12,7 @@ use tumen_core::cluster::founding::FoundingDecision;
 use tumen_core::cluster::loopback::Loopback;
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::NodeInfo;
+use tumen_core::cluster::programs::announce_entities;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::exchange;
 use tumen_core::ids::NodeBoot;
@@ -32,8 +33,8 @@ use super::settings::Settings;
 use super::sides::Sides;
 use super::store_rollback::{RollbackDetector, StoreMemory};
 use super::{
-    capacity, crashes, disk_stalls, environment, format_switch, founding, periodic_checks, raft_events,
-    restores, sessions, side_changes, snapshot_distribution, supervision, uncounted_replicas,
+    callers, capacity, crashes, disk_stalls, environment, format_switch, founding, periodic_checks,
+    raft_events, restores, sessions, side_changes, snapshot_distribution, supervision, uncounted_replicas,
 };
 use crate::capacity::Meter;
 use crate::cluster::consensus;
@@ -61,6 +62,7 @@ const TRUNCATE_AFTER_ENTRIES: u64 = 1024;
 
 /// Starts a node's parts. After an error, the parts that were started are stopped again.
 pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodeParts>, StartError> {
+    let settings = callers::restrict(settings)?;
     let clock = settings.clock;
     // A node that starts with others can recover damaged votes from them. A node that founds a cluster alone cannot.
     let expects_other_nodes = !settings.may_found || settings.bootstrap_expect > 1;
@@ -356,20 +358,26 @@ fn node_flags(settings: &Settings, kinds: &Kinds) -> Vec<String> {
     let flags = [
         (settings.storage().is_none(), Mark::InMemory),
         (settings.may_found, Mark::Founds),
+        (settings.is_caller, Mark::Caller),
         (settings.coordinator.initial_format < Format::Tables, Mark::FoundsOldFormat),
-        (kinds.iter().any(WorkerKind::is_replicated), Mark::Replicates),
-        (kinds.modes().iter().any(|(_, mode)| *mode == Some(Mode::Strong)), Mark::StrongKind),
+        (!settings.is_caller && kinds.iter().any(WorkerKind::is_replicated), Mark::Replicates),
+        (
+            !settings.is_caller && kinds.modes().iter().any(|(_, mode)| *mode == Some(Mode::Strong)),
+            Mark::StrongKind,
+        ),
     ];
     let shown = flags.into_iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag.service());
     shown.chain(settings.listens_on.map(Loopback::service)).collect()
 }
 
-/// Returns the services that the node announces: kinds of workers and children, features and marks, sorted.
+/// Returns the services that the node announces: kinds of workers, entities and children, features and marks, sorted.
 fn services(kinds: &Kinds, children: &ChildKinds, node_flags: Vec<String>) -> Vec<String> {
     let workers = kinds.iter().map(|hosted| hosted.name.to_string());
     let features = Feature::ALL.into_iter().map(Feature::service);
     let mut services: Vec<String> =
         workers.chain(children.iter().map(child_service)).chain(features).chain(node_flags).collect();
+    let entities = crate::entities::kinds_in(kinds);
+    announce_entities(&mut services, entities.0.iter().map(|kind| kind.name).collect());
     services.sort();
     services
 }

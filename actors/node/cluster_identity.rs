@@ -35,7 +35,8 @@ impl Greeter {
         let mut greeting = Greeting {
             protocol: PROTOCOL,
             cluster: self.identity.cluster_name.clone(),
-            member_of: self.identity.cluster_summary(),
+            // A caller that has outlived its cluster must not keep the nodes from founding the next one.
+            member_of: self.identity.cluster_summary().filter(|_| !self.identity.info.is_caller()),
             info: self.identity.info.clone(),
             groups: self.groups(),
             modes: self.modes.clone(),
@@ -201,7 +202,7 @@ impl ClusterIdentity {
             founded_at: founded.map_or(UnixMillis(0), |(_, at)| at),
             generation: snapshot.as_ref().map_or(Generation::ZERO, |snapshot| snapshot.generation),
             version: snapshot.as_ref().map_or(Version::ZERO, |snapshot| snapshot.version),
-            members: snapshot.as_ref().map_or(1, |snapshot| snapshot.members.len() as u32),
+            members: snapshot.as_ref().map_or(1, |snapshot| snapshot.servers().count() as u32),
             stranded: self.stranded.load(Ordering::SeqCst),
             // A node that did not found the cluster, or was not alone in it, does not know what other nodes or earlier boots
             // acknowledged.

@@ -270,7 +270,9 @@ pub(super) async fn dial_members(parts: Arc<NodeParts>, members: Vec<String>) {
     let mut snapshots = parts.view.snapshots.subscribe();
     let is_admitted = |snapshot: &Option<Arc<Snapshot>>| {
         let snapshot = snapshot.as_deref();
-        snapshot.is_some_and(|snapshot| snapshot.names(&parts.id) && snapshot.members.len() > 1)
+        snapshot.is_some_and(|snapshot| {
+            snapshot.names(&parts.id) && snapshot.servers().any(|member| *member.id() != parts.id)
+        })
     };
     if snapshots.wait_for(is_admitted).await.is_err() {
         return;

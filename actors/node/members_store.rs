@@ -159,8 +159,7 @@ fn others(snapshot: &Snapshot, view: &View, me: &NodeName, loopback: Option<Loop
     let left =
         |name: &NodeName| view.nodes.iter().any(|seen| seen.name() == name && seen.state == State::Left);
     let others = snapshot
-        .members
-        .iter()
+        .servers()
         .filter(|member| member.name() != me)
         .map(|member| KnownMember::of(member, loopback));
     others.filter(|member| member.durable || !left(&member.name)).collect()

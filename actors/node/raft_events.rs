@@ -367,7 +367,7 @@ pub(super) fn withdraw_announcements(parts: &NodeParts) {
 pub(super) struct StoreIds(BTreeMap<NodeBoot, Life>);
 
 impl StoreIds {
-    /// Returns each member's standing as a voter, as this node sees it.
+    /// Returns each member's standing as a voter, as this node sees it. Callers have none.
     pub(super) async fn member_states(
         &mut self,
         parts: &NodeParts,
@@ -378,7 +378,7 @@ impl StoreIds {
         let may_stay = !parts.identity.each_side_serves();
         self.0.retain(|id, _| may_stay && snapshot.members.iter().any(|member| member.id() == id));
         let mut member_states = Vec::with_capacity(snapshot.members.len());
-        for member in &snapshot.members {
+        for member in snapshot.servers() {
             let has_moved = parts.identity.is_of_other_side(member.id());
             let reachable = *member.id() == parts.id || (parts.view.is_connected(member.id()) && !has_moved);
             if reachable && !self.0.contains_key(member.id()) {

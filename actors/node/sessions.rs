@@ -9,7 +9,7 @@ use tumen_core::wire::{CoordinatorFrame, LeaseFrame};
 
 use super::events::Event;
 use super::parts::NodeParts;
-use super::{cluster_config, format_switch, founding, raft_events, recovering, side_changes};
+use super::{callers, cluster_config, format_switch, founding, raft_events, recovering, side_changes};
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::lease_keeper::{self, LeaseKeeperMsg};
 use crate::codec;
@@ -61,7 +61,13 @@ pub(super) fn register_handlers(parts: &Arc<NodeParts>) {
         Channel::Coordinator,
         Arc::new(move |session, body| {
             let Some(parts) = weak_parts.upgrade() else { return };
-            match codec::decode(&body, transport::CONTROL_LEN_MAX) {
+            let frame = codec::decode(&body, transport::CONTROL_LEN_MAX);
+            if let Ok(CoordinatorFrame::AnnounceLeader { cluster: Some(cluster), .. }) = &frame
+                && !callers::accept_leader(&parts, &session.peer, *cluster)
+            {
+                return;
+            }
+            match frame {
                 // The peer leads another cluster, whose epochs are unrelated to this cluster's.
                 Ok(CoordinatorFrame::RequestRelease(_))
                     if parts.identity.is_of_other_cluster(&session.peer) => {}
@@ -127,7 +133,7 @@ fn handle_session(parts: &Arc<NodeParts>, event: transport::Event) {
             if parts.identity.each_side_serves() {
                 side_changes::handle_peer_up(parts, &peer.info, peer.member_of.clone());
             } else {
-                if !recovering::handle_greeting(parts, &peer) {
+                if !recovering::handle_greeting(parts, &peer) && !parts.identity.info.is_caller() {
                     founding::handle_greeting(parts, &peer);
                 }
                 parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::PeerUp(peer.info.clone()));

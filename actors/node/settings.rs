@@ -52,6 +52,8 @@ pub struct Settings {
     pub zone: Option<Zone>,
     /// Weight of the node in the assignment of partitions.
     pub weight: u32,
+    /// True if the node only calls. It then ignores the settings for data, founding and children.
+    pub is_caller: bool,
     /// Parent of the node's own supervisor, if the node is part of a larger supervision tree. It is notified when the node
     /// ends.
     pub supervisor: Option<ActorCell>,

@@ -190,7 +190,7 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
             &parts.sides.neighbours(),
         );
         parts.identity.set_stranded(verdict != Verdict::Fine);
-        if verdict == Verdict::FoundCluster {
+        if verdict == Verdict::FoundCluster && !parts.identity.info.is_caller() {
             found_side(&parts).await;
             side_monitor.handle_left();
         }

@@ -99,8 +99,14 @@ impl Sides {
 
     /// Returns the nodes that this node can reach, each with the side that it belongs to.
     pub(super) fn neighbours(&self) -> Vec<Neighbour> {
+        // A caller founds no side, so no node waits for it.
+        let snapshot = self.snapshots.newest();
+        let is_caller = |peer: &NodeBoot| {
+            let member = snapshot.as_ref().and_then(|snapshot| snapshot.member(peer.node.as_str()));
+            member.is_some_and(|member| member.info.is_caller())
+        };
         let peer_clusters = self.identity.lock_peer_clusters();
-        let sessions = self.transport.sessions().into_iter();
+        let sessions = self.transport.sessions().into_iter().filter(|session| !is_caller(&session.peer));
         let neighbour = |peer: NodeBoot| {
             let side = peer_clusters.get(&peer).cloned();
             Neighbour { name: peer.node, side }

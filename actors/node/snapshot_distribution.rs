@@ -117,7 +117,7 @@ pub(super) async fn follow_snapshots(parts: Arc<NodeParts>, mut snapshots: Recei
             continue;
         }
         format_switch::handle_snapshot(&parts, previous.as_deref(), &snapshot);
-        if snapshot.members.len() > 1 {
+        if snapshot.servers().count() > 1 {
             parts.identity.record_other_members();
         }
         if snapshot.names(&parts.id) {

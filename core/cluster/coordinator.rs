@@ -17,6 +17,7 @@ mod departure_tracker;
 mod drafting;
 mod expected_returns;
 mod failback;
+mod fitness;
 mod follow_up;
 mod format_switch;
 mod kinds;
@@ -29,6 +30,7 @@ mod replica_placement;
 mod requests;
 mod setting_change;
 mod stalled_disks;
+mod steering;
 mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +57,7 @@ use crate::assignment::Strategy;
 use crate::cluster::configuration::Key;
 use crate::cluster::control::{Command, ControlState, InSyncUpdate, Outcome};
 use crate::cluster::draft::{Draft, Handover};
+use crate::cluster::failed_starts;
 use crate::cluster::kinds::{KnownKinds, UnknownNumbering};
 use crate::cluster::lease::{self, Grantor, ProposalId, Release, SnapshotId};
 use crate::cluster::member::{Member, NodeInfo, Status};
@@ -130,6 +133,8 @@ struct PendingDraft {
     draft: Draft,
     /// Handovers whose former primary has not released the partition yet.
     unreleased: Vec<Handover>,
+    /// Time at which the partitions that are released by then move without the others.
+    interim_at: Option<Moment>,
     requested_at: Moment,
     deadline: Moment,
 }
@@ -182,6 +187,11 @@ pub struct Coordinator {
     checked_for_unreadable: Option<(Version, u64)>,
     /// Replicas that count and lack data, by the reports of their nodes.
     lagging: Option<LaggingReplicas>,
+    failed_starts: failed_starts::Reports,
+    /// Until then, members with different programs count as a deploy in progress.
+    deploy_ends_at: Option<Moment>,
+    /// The leaving members whose children have moved. `None`: no member waits for its children.
+    without_children: Option<BTreeSet<NodeBoot>>,
     /// Planning for balance pauses until then, after a strategy failed or releases did not arrive.
     planning_paused_until: Moment,
     /// Nothing is proposed until then, after a proposal failed. Without this pause, a Raft node that rejects proposals
@@ -235,6 +245,9 @@ impl Coordinator {
             full_nodes: BTreeSet::new(),
             checked_for_unreadable: None,
             lagging: None,
+            failed_starts: failed_starts::Reports::new(),
+            deploy_ends_at: None,
+            without_children: None,
             planning_paused_until: Moment::ZERO,
             proposals_paused_until: Moment::ZERO,
             last_probes: BTreeMap::new(),
@@ -362,6 +375,9 @@ impl Coordinator {
         {
             self.follow_failbacks(now.moment);
             self.failbacks.handle_snapshot(now, &previous, next, self.config.failback_pause);
+        }
+        if let Some(next) = &control.snapshot {
+            self.notice_deploy(now.moment, next);
         }
         self.control = control.clone();
         if self.departures.handle_configuration(&control.configuration) {
@@ -508,6 +524,7 @@ impl Coordinator {
     fn decide(&mut self, now: Now) -> Vec<Effect> {
         let Some(leading) = self.leading.filter(|leading| leading.is_ready) else { return Vec::new() };
         self.follow_failbacks(now.moment);
+        self.follow_deploy(now.moment);
         self.retry_late_releases(now.moment);
         let mut effects = self.probe_silent_members(now.moment);
         if let Some(snapshot) =
@@ -582,10 +599,10 @@ impl Coordinator {
         self.propose(snapshot, None)
     }
 
-    /// The present nodes, as members of a first snapshot.
+    /// The present nodes, as members of a first snapshot. Callers join later, so that they don't count for `min_nodes`.
     fn present_members(&self) -> Vec<Member> {
         let member = |seen: &known_nodes::KnownNode| Member { info: seen.info.clone(), status: Status::Up };
-        self.known_nodes.present().map(member).collect()
+        self.known_nodes.present().filter(|seen| !seen.info.is_caller()).map(member).collect()
     }
 
     fn pause_planning(&mut self, now: Moment, error: &AskError) -> Vec<Effect> {
@@ -599,7 +616,11 @@ impl Coordinator {
         let statuses = self.statuses(now.moment, snapshot);
         if statuses.newly_gone {
             // The partitions of lost members do not wait for releases of others.
-            self.pending_draft = None;
+            let was_moving = self.pending_draft.take().is_some();
+            if was_moving && steering::have_same_servers(&snapshot.members, &statuses.members) {
+                // No later change would repeat the moves that a caller has interrupted.
+                self.follow_up.repeat(now.moment, false);
+            }
             return self.repair_primaries(now, leading, snapshot, statuses.members);
         }
         if self.pending_draft.is_some() {
@@ -665,11 +686,13 @@ impl Coordinator {
             .chain(expiries)
             .chain(probes)
             .chain(draft_deadline)
+            .chain(self.pending_draft.as_ref().and_then(|pending| pending.interim_at))
             .chain(self.losses.deadlines())
             .chain(self.departures.due_at())
             .chain(self.follow_up.due_at())
             .chain(self.failbacks.due_at())
             .chain(self.late_releases.due_at())
+            .chain(self.deploy_ends_at)
             .chain(pauses)
             .chain(self.window.closes_at(&self.config.window)))
         .filter(|at| *at > now)

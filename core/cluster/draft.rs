@@ -25,7 +25,7 @@ pub struct Handover {
 }
 
 /// Moves a name to the front, or inserts it there.
-fn put_first(row: &mut Row, name: NodeName) {
+pub(super) fn put_first(row: &mut Row, name: NodeName) {
     match row.iter().position(|there| *there == name) {
         Some(at) => row[..=at].rotate_right(1),
         None => row.insert(0, name),

@@ -84,6 +84,8 @@ impl FoundingDecision {
 
     /// Runs one check. `peers` holds the greetings of the nodes that this one has a session with.
     pub fn check(&mut self, peers: &[Greeting]) -> FoundingAction {
+        // A caller neither founds nor keeps a cluster.
+        let peers: Vec<&Greeting> = peers.iter().filter(|peer| !peer.info.is_caller()).collect();
         if peers.iter().any(|peer| peer.member_of.is_some()) {
             self.checks = 0;
             return FoundingAction::Join;

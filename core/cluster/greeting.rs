@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::feature::Feature;
 use crate::cluster::lease;
 use crate::cluster::member::NodeInfo;
 use crate::cluster::sides::SplitPolicy;
@@ -234,6 +235,12 @@ impl Greeting {
         {
             let setting = "the list of replicated workers, which only tumen 0.1.2 or later can change,";
             compare(setting, numbering.to_string(), theirs.replicated_kinds().to_string());
+        }
+        // An older leader would make a caller a voter.
+        if self.info.is_caller() && !theirs.info.has(Feature::Supervision) {
+            let setting =
+                "the version of tumen, which must be 0.1.4 or later on all nodes before a caller joins,";
+            compare(setting, "that of a caller".to_owned(), "older".to_owned());
         }
         found.extend(self.format_mismatch(theirs));
         found

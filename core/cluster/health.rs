@@ -306,7 +306,7 @@ fn node_problems(seen: &Seen<'_>) -> Vec<Reason> {
     if !seen.led {
         found.push(Reason::NoLeader);
     }
-    for member in snapshot.members.iter().filter(|member| *member.name() != seen.me.node) {
+    for member in snapshot.servers().filter(|member| *member.name() != seen.me.node) {
         let node = member.name().clone();
         match member.status {
             status if has_restarted(seen, member) && status != Membership::Away => {

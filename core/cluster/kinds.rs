@@ -403,6 +403,7 @@ impl Snapshot {
             member.status.may_serve()
                 && member.info.weight > 0
                 && member.info.hosted().all(|hosted| hosted != kind.as_str())
+                && !self.leaves_out(member)
         };
         (mode == Some(Mode::Strong) && spec.mode != Mode::Strong && self.members.iter().any(lacks_kind))
             .then_some("its mode `strong` needs all nodes to register it")

@@ -19,6 +19,8 @@ pub enum Mark {
     FoundsOldFormat,
     /// The program has a kind whose own mode is `strong`.
     StrongKind,
+    /// The node only calls: it has no data, no vote and no children.
+    Caller,
 }
 
 impl Mark {
@@ -30,6 +32,7 @@ impl Mark {
             Self::Replicates => "replicates",
             Self::FoundsOldFormat => "founds-old-format",
             Self::StrongKind => "strong-kind",
+            Self::Caller => "caller",
         }
     }
 
@@ -40,6 +43,11 @@ impl Mark {
 }
 
 impl NodeInfo {
+    /// Returns whether the node only calls. Its weight is 0.
+    pub fn is_caller(&self) -> bool {
+        self.weight == 0 && self.shows(Mark::Caller)
+    }
+
     /// Returns whether the node has this mark.
     pub fn shows(&self, mark: Mark) -> bool {
         self.services.iter().any(|service| service.strip_prefix(PREFIX) == Some(mark.name()))

@@ -35,7 +35,7 @@ impl Weights {
     /// Returns the weight that counts for a node, given the node's own description.
     pub fn effective_weight(&self, info: &NodeInfo) -> u32 {
         match self.0.get(info.name()) {
-            Some((started_with, weight)) if *started_with == info.weight => *weight,
+            Some((started_with, weight)) if *started_with == info.weight && !info.is_caller() => *weight,
             Some(_) | None => info.weight,
         }
     }

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::cluster::member::{Member, Status, Zone};
 use crate::cluster::snapshot::{Assignment, Snapshot};
-use crate::ids::{Epoch, Generation, NodeBoot, NodeName, PartitionId, Revision, Version};
+use crate::ids::{Epoch, Generation, GroupId, NodeBoot, NodeName, PartitionId, Revision, Version};
 use crate::partitions::fence::Fence;
 use crate::partitions::request_stats::Counts;
 use crate::time::Moment;
@@ -226,8 +226,10 @@ impl InvariantChecker {
     pub fn handle_assignments(&mut self, snapshot: &Snapshot, is_settled: bool) {
         let is_settled = is_settled && snapshot.members.iter().all(|member| member.status == Status::Up);
         let may_hold = |member: &&Member| member.info.weight > 0 && member.status.may_lead();
-        let eligible: Vec<_> = snapshot.members.iter().filter(may_hold).map(ReplicaLocation::of).collect();
         for group in &snapshot.groups {
+            let is_left_out = |member: &Member| group.id == GroupId::Users && snapshot.leaves_out(member);
+            let holders = snapshot.members.iter().filter(may_hold).filter(|member| !is_left_out(member));
+            let eligible: Vec<_> = holders.map(ReplicaLocation::of).collect();
             let wanted = group.spec.replication;
             let spread_over_zones = group.spec.strategy == "balanced";
             for (index, assignment) in (0..).zip(&group.assignments) {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use toml::de::{DeTable, DeValue};
 
 use super::setting::Setting;
-use super::{Partial, Problem, SETTINGS, Warning};
+use super::{Partial, Problem, SETTINGS, Values, Warning};
 use crate::text;
 
 /// Source of a value, ordered from the weakest to the strongest.
@@ -55,7 +55,7 @@ pub struct Layer {
     /// The source.
     pub(super) source: Source,
     /// Its values.
-    pub(super) values: Partial,
+    pub(super) values: Values,
     /// Origins of its values.
     pub(super) origins: Origins,
     /// Settings whose values could not be parsed. The rules skip them.
@@ -73,7 +73,7 @@ impl Layer {
     pub fn new(source: Source) -> Self {
         Self {
             source,
-            values: Partial::default(),
+            values: Values::default(),
             origins: Origins::new(),
             unparsed: Vec::new(),
             problems: Vec::new(),
@@ -84,7 +84,7 @@ impl Layer {
 
     /// Creates a source from typed values in code.
     pub fn builder(values: Partial) -> Self {
-        Self { values, ..Self::new(Source::Builder) }
+        Self { values: Values::of(values), ..Self::new(Source::Builder) }
     }
 
     /// Adds the name of a strategy in the user's code.

@@ -12,8 +12,8 @@ use super::layer::find_setting;
 use super::secret_file;
 use super::value::SECRET_LEN_GOOD;
 use super::{
-    Address, Config, ConfigErrors, Http, Layer, Listen, Origin, Origins, Partial, Problem, SETTINGS, Secret,
-    Seed, Setting, Source, Warning,
+    Address, Config, ConfigErrors, Http, Layer, Listen, Origin, Origins, Problem, SETTINGS, Secret, Seed,
+    Setting, Source, Values, Warning,
 };
 
 /// Difference between the cluster port and the HTTP port if only the HTTP port is configured.
@@ -33,6 +33,7 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     validator.choose_listen_address(&mut values);
     let config = values.complete(validator.origins.clone(), Vec::new());
     let mut config = validator.check_addresses(config);
+    validator.restrict_caller(&mut config);
     validator.check_intervals(&config);
     validator.check_cluster_settings(&config, &own_strategies);
     validator.check_consistency(&config);
@@ -60,8 +61,8 @@ struct Validator {
 }
 
 impl Validator {
-    fn merge_layers(&mut self, layers: Vec<Layer>) -> Partial {
-        let mut values = Partial::default();
+    fn merge_layers(&mut self, layers: Vec<Layer>) -> Values {
+        let mut values = Values::default();
         for layer in layers {
             let Layer { source, values: stronger, origins, unparsed, problems, warnings, .. } = layer;
             self.problems.extend(problems);
@@ -75,14 +76,14 @@ impl Validator {
         values
     }
 
-    fn check_bounds(&mut self, values: &mut Partial) {
+    fn check_bounds(&mut self, values: &mut Values) {
         for (name, low, high) in values.drop_out_of_bounds() {
             let subject = self.subject(name, None);
             self.add_problem(name, format!("{subject} must be from {low} to {high}"));
         }
     }
 
-    fn check_name(&mut self, values: &mut Partial) {
+    fn check_name(&mut self, values: &mut Values) {
         if values.name.is_none() {
             if !self.invalid.contains(&"name") {
                 let how = "set --name, NODE_ID, or name in the file, to a different value on each node";
@@ -92,8 +93,8 @@ impl Validator {
         }
     }
 
-    fn read_secrets(&mut self, values: &mut Partial) {
-        let Partial { cookie, cookie_file, http_token, http_token_file, .. } = values;
+    fn read_secrets(&mut self, values: &mut Values) {
+        let Values { cookie, cookie_file, http_token, http_token_file, .. } = values;
         self.read_secret("cookie", cookie, "cookie_file", cookie_file.as_deref());
         self.read_secret("http_token", http_token, "http_token_file", http_token_file.as_deref());
     }
@@ -136,7 +137,7 @@ impl Validator {
     }
 
     /// If only the HTTP port is configured, the cluster port has a fixed distance from it.
-    fn choose_listen_address(&mut self, values: &mut Partial) {
+    fn choose_listen_address(&mut self, values: &mut Values) {
         if values.listen.is_some() {
             return;
         }
@@ -225,6 +226,24 @@ impl Validator {
                 format!("{subject} accepts connections from other machines, which requires a secret; set {secret}, or use {local}"),
             );
         }
+    }
+
+    /// A caller may share its sources with the other nodes, so their settings cause only a warning.
+    fn restrict_caller(&mut self, config: &mut Config) {
+        if !config.caller {
+            return;
+        }
+        for name in
+            ["weight", "data_dir", "bootstrap_expect"].into_iter().filter(|name| config.is_given(name))
+        {
+            let subject = self.subject(name, None);
+            self.warnings.push(Warning::NoEffect {
+                subject,
+                other: "data and a vote, and a caller has neither".into(),
+            });
+        }
+        config.weight = 0;
+        config.bootstrap_expect = None;
     }
 
     fn check_intervals(&mut self, c: &Config) {

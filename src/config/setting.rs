@@ -2,7 +2,7 @@
 //! variable and its key in the file.
 //!
 //! ```text
-//!                        ┌─▶ Partial   the values of one source   (every field may be missing)
+//!                        ┌─▶ Values    the values of one source   (every field may be missing)
 //! settings_table! { the table } ──┼─▶ Config    the effective values       (documented, with defaults)
 //!                        └─▶ SETTINGS  for the command line, the environment and the file
 //! ```
@@ -52,6 +52,8 @@ impl Setting {
 /// Defines `Partial`, `Config` and `SETTINGS` from the table. The keyword of an entry defines its field in `Config`: `plain`
 /// has a default, `maybe` is an `Option`, and `needed` has no default. `Config::resolve` ensures that a `needed` field has a
 /// value.
+///
+/// `Partial` is exhaustive and can't gain a field. So new settings follow the `;` in the table, which leaves them out of it.
 macro_rules! settings_table {
     (@type maybe $type:ty) => { Option<$type> };
     (@type $kind:ident $type:ty) => { $type };
@@ -65,7 +67,31 @@ macro_rules! settings_table {
     (@or) => { None };
     (@or $some:expr) => { Some($some) };
 
-    ($(
+    ($($section:literal $entries:tt)* ; $($later:tt)*) => {
+        settings_table!(@partial $($entries)*);
+        settings_table!(@all $($section $entries)* $($later)*);
+    };
+
+    (@partial $({
+        $($(#[doc = $doc:literal])+ $kind:ident $name:ident: $type:ty $(= $default:literal)? $([$($note:tt)*])*;)*
+    })*) => {
+        /// Typed settings for [`Layer::builder`]. Each may be missing. [`Layer::say`] sets those that have no field here.
+        #[derive(Clone, Debug, Default)]
+        pub struct Partial {
+            $($(
+                #[doc = concat!("See [`Config::", stringify!($name), "`].")]
+                pub $name: Option<$type>,
+            )*)*
+        }
+
+        impl Values {
+            fn of(partial: Partial) -> Self {
+                Self { $($( $name: partial.$name, )*)* ..Self::default() }
+            }
+        }
+    };
+
+    (@all $(
         $section:literal {
             $(
                 $(#[doc = $doc:literal])+
@@ -91,11 +117,8 @@ macro_rules! settings_table {
 
         /// The settings of one source. Each may be missing.
         #[derive(Clone, Debug, Default)]
-        pub struct Partial {
-            $($(
-                #[doc = concat!("See [`Config::", stringify!($name), "`].")]
-                pub $name: Option<$type>,
-            )*)*
+        struct Values {
+            $($( $name: Option<$type>, )*)*
         }
 
         /// All settings, in the order of the documentation.
@@ -113,7 +136,7 @@ macro_rules! settings_table {
             },
         )*)*];
 
-        impl Partial {
+        impl Values {
             /// Parses the texts that a source contains for the setting `name`.
             ///
             /// # Panics

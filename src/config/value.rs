@@ -53,6 +53,26 @@ pub trait Value: Sized {
     }
 }
 
+impl Value for bool {
+    const SHAPE: &'static str = "true|false";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        match text {
+            "true" | "1" => Ok(true),
+            "false" | "0" => Ok(false),
+            _ => Err("is neither true nor false".into()),
+        }
+    }
+
+    fn show(&self) -> String {
+        self.to_string()
+    }
+
+    fn json(&self) -> Json {
+        Json::Bool(*self)
+    }
+}
+
 impl Value for Duration {
     const SHAPE: &'static str = "TIME";
 

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use tumen_core::cluster::coordinator::Preview;
 use tumen_core::cluster::local_view::LocalView;
+use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::NodeInfo;
 use tumen_core::cluster::requests::AcceptLossOutcome;
 use tumen_core::cluster::snapshot::{Assignment, Mode};
@@ -229,7 +230,7 @@ pub(super) fn node(info: &NodeInfo, state: &str, votes: bool) -> shapes::Node {
         http: info.http.clone(),
         zone: info.zone.as_ref().map(ToString::to_string),
         weight: info.weight,
-        services: info.hosted().cloned().collect(),
+        services: info.hosted().cloned().chain(info.is_caller().then(|| Mark::Caller.service())).collect(),
     }
 }
 
@@ -257,6 +258,7 @@ fn strings(names: &[NodeName]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use tumen_core::cluster::mark::Mark;
     use tumen_core::cluster::member::Status;
 
     use super::*;

@@ -179,6 +179,7 @@ impl Builder {
     }
 
     setters! {
+        caller(bool) |is_caller| is_caller.show();
         weight(u32) |n| n.show();
         partitions(u32) |n| n.show();
         replication(u32) |n| n.show();

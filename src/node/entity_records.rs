@@ -11,6 +11,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
 use tumen_actors::entities::EntityKinds;
 use tumen_core::PartitionId;
+use tumen_core::cluster::programs::PartitionKind;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{COUNT, GET, Page, RESTORE, SCAN, Scan};
 use tumen_core::entities::{EntityRecord, KEY_LEN_MAX, split_id};
@@ -34,10 +35,12 @@ impl Node {
         &self.inner.entity_kinds
     }
 
-    /// Checks a key, and that this node knows the kind. A node without entities would not number its calls to them, so
-    /// that a retry could take effect twice.
+    /// Checks a key, and that this node or its cluster has the kind. Before the first snapshot, the primary checks the kind.
     pub(crate) fn check_entity(&self, kind: &str, key: &str) -> Result<()> {
-        self.entity_kinds().get(kind)?;
+        let is_own = self.entity_kinds().0.iter().any(|own| own.name == kind);
+        if !is_own && self.snapshot().is_some_and(|snapshot| !snapshot.runs(PartitionKind::Entity(kind))) {
+            self.entity_kinds().get(kind)?;
+        }
         if (1..=KEY_LEN_MAX).contains(&key.len()) { Ok(()) } else { Err(Error::EntityKey { len: key.len() }) }
     }
 

@@ -134,6 +134,7 @@ pub(super) fn settings(
         http: addresses.http,
         zone: config.zone.clone(),
         weight: config.weight,
+        is_caller: config.caller,
         supervisor,
         groups: groups(config, founds, replicated),
         seeds: config.join.iter().map(Value::show).collect(),

@@ -61,6 +61,7 @@ async fn start_node(
     mut hooks: RuntimeHooks,
     mut application: Application,
 ) -> Result<Node> {
+    config.check_seeds(hooks.discover.is_some() || hooks.surroundings.is_some())?;
     application.check()?;
     application.own_routes.check().await?;
     let hosting = Arc::new(Hosting { runs_twice: application.runs_handlers_twice, ..Hosting::default() });
@@ -206,7 +207,7 @@ fn placements(registered: Placements) -> Result<PlacementRegistry, ChildError> {
 async fn warn_about_node_count(node: Node, mut snapshots: Subscription<AssignmentsUpdated>) {
     let mut warned = 0;
     while let Some(AssignmentsUpdated { snapshot, .. }) = snapshots.next().await {
-        let nodes = u32::try_from(snapshot.members.len()).unwrap_or(u32::MAX);
+        let nodes = u32::try_from(snapshot.servers().count()).unwrap_or(u32::MAX);
         if nodes != warned {
             warned = nodes;
             // A node may have been started with other numbers than the cluster's, or with none.

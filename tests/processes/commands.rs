@@ -493,7 +493,12 @@ fn the_help_of_a_node_lists_every_setting_with_its_variable_and_default() {
     assert_eq!(code, 0);
     let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
     for setting in tumen::config::SETTINGS.iter().filter(|setting| !setting.secret) {
-        assert!(help.contains(&format!("{} <{}>", setting.flag(), setting.shape)), "{}", setting.name);
+        let optional = if setting.shape == "true|false" { "[" } else { "" };
+        assert!(
+            help.contains(&format!("{} {optional}<{}>", setting.flag(), setting.shape)),
+            "{}",
+            setting.name
+        );
         assert!(help.contains(&format!("[env: {}", setting.variable())), "{}", setting.name);
     }
     assert!(help.contains("[default: 1.5s] [20ms to 60s]"));

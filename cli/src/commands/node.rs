@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
-use tumen::config::{Config, ConfigErrors, Layer, SETTINGS, Setting, Source};
+use tumen::config::{Config, ConfigErrors, Layer, SETTINGS, Setting, Source, Value};
 use tumen::logs;
 use tumen::node::{Node, Signals};
 
@@ -195,14 +195,16 @@ fn flag(setting: &Setting) -> Arg {
         brackets.push_str(&format!(" [{low} to {high}]"));
     }
     let first = doc.split_inclusive(". ").next().unwrap_or_default().trim_end().to_owned();
-    Arg::new(setting.name)
+    let is_switch = setting.shape == <bool as Value>::SHAPE;
+    let flag = Arg::new(setting.name)
         .long(setting.name.replace('_', "-"))
         .value_name(setting.shape)
         .action(if setting.list { ArgAction::Append } else { ArgAction::Set })
-        .allow_hyphen_values(true)
+        .allow_hyphen_values(!is_switch)
         .help_heading(setting.section)
         .help(first + &brackets)
-        .long_help(doc + &brackets)
+        .long_help(doc + &brackets);
+    if is_switch { flag.num_args(0..=1).default_missing_value("true") } else { flag }
 }
 
 impl FromArgMatches for NodeArgs {

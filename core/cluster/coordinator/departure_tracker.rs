@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::known_nodes::{Departure, KnownNodes};
-use super::{Config, Coordinator, Effect, LeaderTerm};
+use super::{Config, Coordinator, Effect, LeaderTerm, Now};
 use crate::cluster::configuration::{Configuration, ExpectedVersion, Key, Write};
 use crate::cluster::control::{Command, Outcome};
 use crate::cluster::departures::{self, Departures};
@@ -40,6 +40,12 @@ struct RequestedDeparture {
 }
 
 impl Coordinator {
+    /// Replaces the list of leaving members whose children have moved. From the first call on, only those are removed.
+    pub fn handle_children_moved(&mut self, now: Now, members: BTreeSet<NodeBoot>) -> Vec<Effect> {
+        self.without_children = Some(members);
+        self.decide(now)
+    }
+
     /// Returns whether this node has handed over what it can. It is primary of nothing, and if it stops, the others can hold
     /// writes without its replicas.
     pub fn has_departed(&self, node: &NodeName) -> bool {

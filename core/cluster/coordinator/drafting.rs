@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::format_switch::reads_format;
 use super::known_nodes::Departure;
+use super::steering::have_same_servers;
 use super::{
     AskError, Coordinator, Effect, LeaderTerm, Now, PLANNING_PAUSE, PROPOSE_RETRY_DELAY, PendingDraft,
     RebalancePolicy,
@@ -16,8 +17,10 @@ use crate::assignment::{self, Candidate, Layout, Problem, Strategy, certificate}
 use crate::cluster::accepted_losses::AcceptedLosses;
 use crate::cluster::control::{Command, Founding};
 use crate::cluster::draft::{Draft, Handover, Row};
+use crate::cluster::feature::Feature;
 use crate::cluster::lease::{ProposalId, Release};
 use crate::cluster::member::{Member, NodeInfo, Status};
+use crate::cluster::programs::Programs;
 use crate::cluster::proposed_snapshot::ProposedSnapshot;
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Revision, Term, Version};
@@ -49,14 +52,14 @@ pub struct Preview {
 
 /// The member list with gone members marked.
 pub(super) struct MemberStatuses {
-    /// The members. Only the status of gone members differs, and must be committed immediately.
+    /// The members. Only gone members differ, which must be committed immediately.
     pub(super) members: Vec<Member>,
     /// True if a member is newly marked.
     pub(super) newly_gone: bool,
 }
 
 impl Coordinator {
-    /// Returns the members, and marks those that are surely gone.
+    /// Returns the members, and marks those that are surely gone. Such a caller is left out, because nothing waits for it.
     pub(super) fn statuses(&self, now: Moment, snapshot: &Snapshot) -> MemberStatuses {
         let mut newly_gone = false;
         let mark = |member: &Member| {
@@ -68,9 +71,9 @@ impl Coordinator {
                 (true, false) => Status::Lost,
             };
             newly_gone |= status != member.status;
-            Member { info: member.info.clone(), status }
+            (!(gone && member.info.is_caller())).then(|| Member { info: member.info.clone(), status })
         };
-        let members = snapshot.members.iter().map(mark).collect();
+        let members = snapshot.members.iter().filter_map(mark).collect();
         MemberStatuses { members, newly_gone }
     }
 
@@ -138,6 +141,7 @@ impl Coordinator {
         let joining = self.known_nodes.present().filter(should_join).map(|seen| seen.info.clone());
         joining
             .filter(|info| reads_format(snapshot.switch_stage(), info) && self.reads_kinds(snapshot, info))
+            .filter(|info| !info.is_caller() || snapshot.all_have(Feature::Supervision))
             .collect()
     }
 
@@ -157,13 +161,15 @@ impl Coordinator {
             return Vec::new();
         }
         let admitted = if closes_at.is_some_and(|at| at <= now.moment) { joining } else { Vec::new() };
-        let node_returned = admitted.iter().any(|info| self.departures.has_gone(info.name()));
+        let node_returned =
+            admitted.iter().any(|info| !info.is_caller() && self.departures.has_gone(info.name()));
         let members = self.next_members(now.moment, snapshot, admitted);
-        if members.is_empty() {
+        if members.iter().all(|member| member.info.is_caller()) {
             // The members record the format. After a restart of all nodes they can expire before the new boots are admitted.
             return Vec::new();
         }
-        let changed = members != snapshot.members;
+        // Callers come and go without a move.
+        let changed = !have_same_servers(&snapshot.members, &members);
         let follow_up_due = self.follow_up.is_due(now.moment, snapshot);
         let places_replicas =
             self.rebalance_requested || follow_up_due || self.setting_change.places_replicas();
@@ -171,7 +177,7 @@ impl Coordinator {
             || self.setting_change.places_replicas()
             || (follow_up_due && self.follow_up.balances())
             || (changed && self.config.rebalance == RebalancePolicy::Auto);
-        if !changed && !places_replicas && !self.setting_change.is_due() {
+        if members == snapshot.members && !places_replicas && !self.setting_change.is_due() {
             return Vec::new();
         }
         // A snapshot that changes a mode moves neither replicas nor primaries, and does not affect the rebalance follow-up.
@@ -192,7 +198,7 @@ impl Coordinator {
             if changed || places_replicas {
                 self.replace_replicas(&mut draft, snapshot, node_returned);
             }
-            draft.promote(&self.promotable_snapshot(snapshot, &draft.members), |_| true);
+            self.promote(&mut draft, snapshot, |_| true);
             draft
         };
         if draft.matches(snapshot) {
@@ -201,7 +207,8 @@ impl Coordinator {
         }
         let unreleased = self.still_serving(now.moment, draft.handovers(snapshot));
         let deadline = now.moment + self.config.release_within;
-        self.pending_draft = Some(PendingDraft { draft, unreleased, requested_at: now.moment, deadline });
+        self.pending_draft =
+            Some(PendingDraft { draft, unreleased, interim_at: None, requested_at: now.moment, deadline });
         let mut effects = self.request_releases();
         effects.extend(self.advance_draft(now, leading, snapshot));
         effects
@@ -240,7 +247,10 @@ impl Coordinator {
 
     /// Returns whether a leaving member has handed everything over.
     fn has_handed_over(&self, snapshot: &Snapshot, member: &Member) -> bool {
-        member.status == Status::Leaving && self.is_leaving(member) && holds_nothing(snapshot, member)
+        member.status == Status::Leaving
+            && self.is_leaving(member)
+            && self.without_children.as_ref().is_none_or(|members| members.contains(member.id()))
+            && holds_nothing(snapshot, member)
     }
 
     /// Returns whether this node leads, and `boot` is a leaving member that has handed everything over. Such a member gets
@@ -287,14 +297,16 @@ impl Coordinator {
         snapshot: &Snapshot,
     ) -> Vec<Effect> {
         let Some(mut pending) = self.pending_draft.take() else { return Vec::new() };
+        let awaited = pending.unreleased.len();
         pending.unreleased = self.still_serving(now.moment, pending.unreleased);
         if !pending.unreleased.is_empty() && now.moment < pending.deadline {
+            let interim = self.interim_draft(now.moment, snapshot, &mut pending, awaited);
             self.pending_draft = Some(pending);
-            return Vec::new();
+            return interim.map_or_else(Vec::new, |draft| self.propose_draft(now, leading, snapshot, &draft));
         }
         // During the wait, in-sync replicas may have changed, so the chosen primary may no longer be in sync. The
         // former primary of a partition that was released meanwhile then continues, under another epoch.
-        pending.draft.promote(&self.promotable_snapshot(snapshot, &pending.draft.members), |_| true);
+        self.promote(&mut pending.draft, snapshot, |_| true);
         let late = std::mem::take(&mut pending.unreleased);
         self.late_releases.record(now.moment, &late, self.follow_up.balances());
         if !late.is_empty() {
@@ -336,7 +348,7 @@ impl Coordinator {
         let continuing = move |member: &Member| {
             !waits(member) && snapshot.member(member.name().as_str()).is_some_and(|m| m.id() == member.id())
         };
-        draft.promote(&self.promotable_snapshot(snapshot, &draft.members), continuing);
+        self.promote(&mut draft, snapshot, continuing);
         let blocked = self.still_serving(now.moment, draft.handovers(snapshot));
         blocked.iter().for_each(|handover| draft.keep_partition(snapshot, handover.partition));
         self.propose_draft(now, leading, snapshot, &draft)
@@ -399,12 +411,13 @@ impl Coordinator {
     /// Returns the layout that the group's strategy computes for these members, after checking it.
     fn compute_layout(
         &self,
+        group: GroupId,
         spec: &GroupSpec,
         members: &[Member],
         previous: Option<&Layout>,
         in_sync: Option<&Layout>,
     ) -> Result<Layout, AskError> {
-        let mut nodes = self.candidates(members);
+        let mut nodes = self.candidates(group, spec, members, previous);
         let waits = self.failbacks.waiting_filter(members);
         if spec.replication == 1 && !spec.replicated {
             // The only node of a partition is its primary.
@@ -440,12 +453,13 @@ impl Coordinator {
             let previous = layout_of(snapshot, group);
             let in_sync = group.spec.replicated.then(|| in_sync_of(snapshot, group));
             let spec = &draft.specs[at];
-            let layout = self.compute_layout(spec, &draft.members, Some(&previous), in_sync.as_ref())?;
+            let layout =
+                self.compute_layout(group.id, spec, &draft.members, Some(&previous), in_sync.as_ref())?;
             let layout =
                 self.with_drained_replicas(layout, (snapshot, &snapshot.groups[at]), spec, &draft.members);
             draft.rows[at] = rows_of(&layout);
         }
-        draft.promote(&promotable, |_| true);
+        self.promote(&mut draft, snapshot, |_| true);
         Ok(draft)
     }
 
@@ -460,11 +474,11 @@ impl Coordinator {
         self.record_first_kinds(&mut members);
         let mut groups = Vec::new();
         for (id, spec) in &founding.groups {
-            let layout = self.compute_layout(spec, &members, None, None)?;
-            let assignments = (0..spec.partitions).map(|p| first_assignment(&layout, p, &members)).collect();
+            let layout = self.compute_layout(*id, spec, &members, None, None)?;
+            let assignments = rows_of(&layout).iter().map(|row| first_assignment(row, &members)).collect();
             groups.push(GroupPlan { id: *id, spec: spec.clone(), assignments });
         }
-        let snapshot = Snapshot {
+        let mut snapshot = Snapshot {
             cluster: founding.id,
             name: founding.name.clone(),
             generation: founding.generation,
@@ -477,6 +491,12 @@ impl Coordinator {
             computed_at: unix,
             hash: 0,
         };
+        if let Some(at) = snapshot.groups.iter().position(|group| group.id == GroupId::Users) {
+            let mut rows = rows_of(&layout_of(&snapshot, &snapshot.groups[at]));
+            self.steer(&mut rows, &snapshot, &snapshot.members);
+            snapshot.groups[at].assignments =
+                rows.iter().map(|row| first_assignment(row, &snapshot.members)).collect();
+        }
         Ok(snapshot.sealed())
     }
 
@@ -492,9 +512,12 @@ impl Coordinator {
         members.sort_by(|a, b| a.name().cmp(b.name()));
         let users = snapshot.users();
         let previous = layout_of(snapshot, users);
-        let layout = self.compute_layout(&users.spec, &members, Some(&previous), None)?;
+        let layout = self.compute_layout(users.id, &users.spec, &members, Some(&previous), None)?;
         let layout = self.with_drained_replicas(layout, (snapshot, users), &users.spec, &members);
-        let nodes = self.candidates(&members);
+        let mut rows = rows_of(&layout);
+        self.steer(&mut rows, snapshot, &members);
+        let layout = Layout::from_names(&rows);
+        let nodes = self.candidates(users.id, &users.spec, &members, Some(&previous));
         let problem = Problem::new(&nodes, users.spec.partitions, users.spec.replication).after(&previous);
         let moves = (0..users.spec.partitions).filter_map(|index| {
             let from: Vec<NodeName> = previous.names(index).cloned().collect();
@@ -511,7 +534,12 @@ impl Coordinator {
         }
         let id = NodeBoot::new(name, crate::ids::Boot::ZERO);
         let weight = crate::cluster::member::WEIGHT_DEFAULT;
-        Some(Member { info: NodeInfo { id, weight, zone: None, ..self.me.clone() }, status: Status::Up })
+        let programs = Programs::of(&snapshot.members);
+        let fittest = snapshot.servers().map(|member| &member.info).min_by_key(|node| programs.deficit(node));
+        Some(Member {
+            info: NodeInfo { id, weight, zone: None, ..fittest.unwrap_or(&self.me).clone() },
+            status: Status::Up,
+        })
     }
 }
 
@@ -522,8 +550,9 @@ pub fn certify_change(
     group: GroupId,
 ) -> Option<certificate::Certificate> {
     let next_group = next.group(group)?;
+    let weight = |m: &Member| if group == GroupId::Users && next.leaves_out(m) { 0 } else { m.info.weight };
     let nodes: Vec<Candidate> = (next.members.iter())
-        .map(|m| Candidate { name: m.name().clone(), zone: m.info.zone.clone(), weight: m.info.weight })
+        .map(|m| Candidate { name: m.name().clone(), zone: m.info.zone.clone(), weight: weight(m) })
         .collect();
     let copies_only: Vec<NodeName> =
         next.members.iter().filter(|m| !m.status.may_lead()).map(|m| m.name().clone()).collect();
@@ -583,9 +612,9 @@ fn rows_of(layout: &Layout) -> Vec<Row> {
     layout.rows().map(|row| row.iter().map(|at| names[*at as usize].clone()).collect()).collect()
 }
 
-fn first_assignment(layout: &Layout, partition: u32, members: &[Member]) -> Assignment {
+fn first_assignment(row: &[NodeName], members: &[Member]) -> Assignment {
     let index = |name: &NodeName| members.binary_search_by(|m| m.name().cmp(name)).ok().map(|at| at as u32);
-    let copies: Vec<u32> = layout.names(partition).filter_map(index).collect();
+    let copies: Vec<u32> = row.iter().filter_map(index).collect();
     let epoch = if copies.is_empty() { Epoch::ZERO } else { Epoch::ZERO.next() };
     Assignment { epoch, revision: Revision::ZERO, copies, members: Vec::new(), high: 0 }
 }

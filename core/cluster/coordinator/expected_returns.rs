@@ -43,7 +43,8 @@ impl Coordinator {
             let how = self.departure(member);
             member.status == Status::Away || how.is_some_and(|how| how != Departure::Drain { leave: false })
         };
-        let gone = (0..).zip(&snapshot.members).filter(|(_, member)| is_going(member));
+        let gone =
+            (0..).zip(&snapshot.members).filter(|(_, member)| is_going(member) && !member.info.is_caller());
         let gone: BTreeSet<u32> = gone.map(|(at, _)| at).collect();
         let could_hold = |(_, member): &(u32, &Member)| member.status.may_lead() && member.info.weight > 0;
         let others: Vec<u32> = (0..)

@@ -8,12 +8,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Coordinator, PLANNING_PAUSE};
+use super::{Coordinator, PLANNING_PAUSE, PendingDraft};
 use crate::cluster::draft::{Draft, Handover};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::PartitionId;
 use crate::time::Moment;
 
+/// If no further release arrives for this long, the remaining partitions are busy.
+const RELEASES_GAP: Duration = Duration::from_millis(50);
 /// Longest pause between two attempts. Each attempt delays joins, so attempts become rarer.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -46,8 +48,43 @@ impl LateReleases {
 }
 
 impl Coordinator {
+    /// Returns the part of a waiting draft that is possible now, once its releases have stopped arriving. No node serves a
+    /// released partition, and the handler of a busy one may be calling it. `awaited` releases were missing at the last call.
+    pub(super) fn interim_draft(
+        &self,
+        now: Moment,
+        snapshot: &Snapshot,
+        pending: &mut PendingDraft,
+        awaited: usize,
+    ) -> Option<Draft> {
+        if pending.unreleased.len() < awaited {
+            pending.interim_at = Some(now + RELEASES_GAP);
+        }
+        pending.interim_at.take_if(|at| *at <= now)?;
+        // A new mode begins in all partitions or in none.
+        if !pending.draft.renewed_groups.is_empty() || self.released_partitions(snapshot).is_empty() {
+            return None;
+        }
+        pending.draft.promote(&self.promotable_snapshot(snapshot, &pending.draft.members), |_| true);
+        let mut draft = pending.draft.clone();
+        pending.unreleased.iter().for_each(|handover| draft.keep_partition(snapshot, handover.partition));
+        self.still_serving(now, draft.handovers(snapshot)).is_empty().then_some(draft)
+    }
+
     /// Plans again if an attempt is due.
     pub(super) fn retry_late_releases(&mut self, now: Moment) {
+        if self.late_releases.retry_at.is_some()
+            && let Some(snapshot) = &self.control.snapshot
+            && self
+                .late_releases
+                .moves
+                .values()
+                .all(|late| snapshot.epoch_of(late.partition) != Some(late.epoch))
+        {
+            // All have arrived, so the next join or departure need not wait.
+            self.late_releases.retry_at = Some(now);
+            self.planning_paused_until = now;
+        }
         if self.late_releases.retry_at.take_if(|at| *at <= now).is_some() {
             self.follow_up.repeat(now, self.late_releases.balances);
         }

@@ -226,7 +226,7 @@ impl Coordinator {
             ..after_loss
         };
         // Without disks no replica can be set aside.
-        if !snapshot.members.iter().all(|member| member.info.shows(Mark::InMemory)) {
+        if !snapshot.servers().all(|member| member.info.shows(Mark::InMemory)) {
             let remaining = self.losses.pending.get(&partition)?.remaining.as_ref()?;
             let mut losses = AcceptedLosses::recorded_in(snapshot);
             losses.add(partition, remaining.newest_entry(), next.epoch_of(partition)?);

@@ -8,23 +8,63 @@
 
 use std::collections::BTreeMap;
 
-use super::{Coordinator, Departure};
+use super::{Coordinator, Departure, layout_of};
 use crate::assignment::{Candidate, Layout};
 use crate::cluster::draft::{Draft, Row};
 use crate::cluster::member::{Member, Status};
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
-use crate::ids::NodeName;
+use crate::ids::{GroupId, NodeName};
 
 impl Coordinator {
-    /// Returns the members as candidates for a strategy. Members that hand their replicas over have weight 0.
-    pub(super) fn candidates(&self, members: &[Member]) -> Vec<Candidate> {
+    /// Returns the members as candidates for a strategy. Members that hand their replicas over, or that are left out,
+    /// have weight 0.
+    pub(super) fn candidates(
+        &self,
+        group: GroupId,
+        spec: &GroupSpec,
+        members: &[Member],
+        previous: Option<&Layout>,
+    ) -> Vec<Candidate> {
+        let left_out = self.left_out(group, spec, members, previous);
         let hands_over = self.handover_filter(members);
         let candidate = |member: &Member| Candidate {
             name: member.name().clone(),
             zone: member.info.zone.clone(),
-            weight: if hands_over(member) { 0 } else { member.info.weight },
+            weight: if hands_over(member) || left_out.contains(&member.name()) {
+                0
+            } else {
+                member.info.weight
+            },
         };
         members.iter().map(candidate).collect()
+    }
+
+    /// Returns the members that get no replica of a group, because they could run nothing in it. As many of them stay in
+    /// as the partitions need to keep their number of replicas, so that a program without kinds never costs a copy.
+    fn left_out<'a>(
+        &self,
+        group: GroupId,
+        spec: &GroupSpec,
+        members: &'a [Member],
+        previous: Option<&Layout>,
+    ) -> Vec<&'a NodeName> {
+        let hands_over = self.handover_filter(members);
+        let holders = members.iter().filter(|member| member.info.weight > 0 && !hands_over(member));
+        let (mut idle, able): (Vec<&Member>, Vec<&Member>) =
+            holders.partition(|member| member.info.runs_nothing());
+        if group != GroupId::Users || idle.is_empty() || able.is_empty() {
+            return Vec::new();
+        }
+        let mut needed = 0;
+        // Without replicated state there is no copy to keep.
+        if let Some(previous) = previous.filter(|_| spec.replicated) {
+            needed = previous.rows().map(<[u32]>::len).min().unwrap_or(0).min(spec.replication as usize);
+            let holds = |at: u32| previous.rows().any(|row| row.contains(&at));
+            idle.sort_by_cached_key(|member| {
+                (!previous.index_of(member.name()).is_some_and(holds), !member.status.may_lead())
+            });
+        }
+        idle.into_iter().skip(needed.saturating_sub(able.len())).map(Member::name).collect()
     }
 
     /// Selects the members that hand their replicas over. If only drained nodes are left, they take over from those that
@@ -76,8 +116,13 @@ impl Coordinator {
         let can_receive = |member: &&Member| {
             member.status == Status::Up && member.info.weight > 0 && self.departure(member).is_none()
         };
-        let receivers: Vec<&Member> = members.iter().filter(can_receive).collect();
         for ((group, rows), spec) in snapshot.groups.iter().zip(rows).zip(specs) {
+            let left_out = self.left_out(group.id, spec, members, Some(&layout_of(snapshot, group)));
+            let receivers: Vec<&Member> = members
+                .iter()
+                .filter(can_receive)
+                .filter(|member| !left_out.contains(&member.name()))
+                .collect();
             let mut load: BTreeMap<&NodeName, u64> =
                 receivers.iter().map(|receiver| (receiver.name(), 0)).collect();
             for name in rows.iter().flatten() {

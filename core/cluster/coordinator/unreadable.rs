@@ -48,14 +48,15 @@ impl Coordinator {
             return Vec::new();
         }
         let mut draft = Draft::new(snapshot, snapshot.members.clone());
-        draft.promote(&self.promotable_snapshot(snapshot, &draft.members), |_| true);
+        self.promote(&mut draft, snapshot, |_| true);
         if draft.matches(snapshot) {
             self.checked_for_unreadable = Some(snapshot.order());
             return Vec::new();
         }
         let unreleased = self.still_serving(now.moment, draft.handovers(snapshot));
         let deadline = now.moment + self.config.release_within;
-        self.pending_draft = Some(PendingDraft { draft, unreleased, requested_at: now.moment, deadline });
+        self.pending_draft =
+            Some(PendingDraft { draft, unreleased, interim_at: None, requested_at: now.moment, deadline });
         let mut effects = self.request_releases();
         effects.extend(self.advance_draft(now, leading, snapshot));
         effects

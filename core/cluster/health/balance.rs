@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::assignment::{Candidate, Problem, certify};
 use crate::cluster::coordinator::layout_of;
 use crate::cluster::member::Status;
+use crate::cluster::programs::Programs;
 use crate::cluster::snapshot::{GroupPlan, Snapshot};
 use crate::ids::{GroupId, NodeName};
 
@@ -60,7 +61,9 @@ impl Balance {
             imbalance_primaries: certificate.imbalance_primaries,
             imbalance_copies: certificate.imbalance_copies,
             zone_violations: certificate.zone_violations,
-            judged: group.spec.strategy == BALANCED_STRATEGY,
+            // Partitions avoid the members that lack kinds on purpose.
+            judged: group.spec.strategy == BALANCED_STRATEGY
+                && !(group.id == GroupId::Users && Programs::differ(&snapshot.members)),
         }
     }
 }

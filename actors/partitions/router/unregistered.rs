@@ -1,0 +1,130 @@
+//! Calls with a message type that this node's program doesn't register.
+//!
+//! The sender has to know whether a repetition is recognised, and which kind owns an idempotency key. So it asks a primary
+//! once for each type, and again after the nodes have changed.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use tumen_core::cluster::restore;
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::ids::Kind;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::wire::StableHasher;
+
+use super::{Call, CallOptions, LIST_WORKERS, Router, Target};
+use crate::codec;
+use crate::entities::{self, EntityKinds};
+use crate::partitions::worker::{DuplicateHandling, Kinds};
+
+/// Asks a primary for the [`Description`] of the message type in the body.
+pub(super) const DESCRIBE: MessageId = MessageId(0x7475_6d65_6e2e_646d);
+
+/// How a primary handles a message type.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Description {
+    pub(super) kind: Kind,
+    is_replicated: bool,
+    is_query: bool,
+}
+
+impl Description {
+    pub(super) const fn handling(&self) -> DuplicateHandling {
+        match self {
+            Self { is_query: true, .. } => DuplicateHandling::ReadOnly,
+            Self { is_replicated: true, .. } => DuplicateHandling::AppliedOnce,
+            Self { .. } => DuplicateHandling::AppliedTwice,
+        }
+    }
+}
+
+/// The message types that this node knows without a registration.
+pub(super) struct Unregistered {
+    /// The requests to entities and about sessions, which are the same in all programs.
+    built_in: Kinds,
+    learned: ArcSwap<BTreeMap<MessageId, Description>>,
+    /// Hash of the boots that gave the descriptions.
+    boots: AtomicU64,
+}
+
+impl Unregistered {
+    pub(super) fn new() -> Self {
+        let built_in = Kinds::new(vec![entities::worker_kind(EntityKinds::default())]).expect("one built-in kind");
+        Self { built_in, learned: ArcSwap::default(), boots: AtomicU64::new(0) }
+    }
+
+    /// Forgets the descriptions if a node has started or ended, because a deploy can change a kind.
+    pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
+        let mut boots = StableHasher::new();
+        snapshot.servers().for_each(|member| boots.write_u64(member.info.boot().0));
+        let boots = boots.finish();
+        if self.boots.swap(boots, Ordering::Relaxed) != boots {
+            self.learned.store(std::sync::Arc::default());
+        }
+    }
+
+    /// Effect of handling a message twice. `None`: a primary has to describe its type.
+    pub(super) fn handling(&self, message: MessageId) -> Option<DuplicateHandling> {
+        match message {
+            DESCRIBE => Some(DuplicateHandling::ReadOnly),
+            LIST_WORKERS | restore::CONFIRM | restore::UNREGISTERED => Some(DuplicateHandling::AppliedTwice),
+            _ => (self.learned.load().get(&message).map(Description::handling))
+                .or_else(|| self.built_in.known_handling(message)),
+        }
+    }
+}
+
+impl Router {
+    /// Returns the description of a message type. `None`: the primary lacks the type, or runs a version before 0.1.4.
+    pub(super) fn describe<'a>(
+        &'a self,
+        target: Target<'a>,
+        message: MessageId,
+        options: CallOptions,
+    ) -> BoxFuture<'a, Result<Option<Description>, CallError>> {
+        Box::pin(async move {
+            let learned = &self.shared.unregistered.learned;
+            let known = learned.load().get(&message).cloned();
+            if known.is_some() {
+                return Ok(known);
+            }
+            let call = Call {
+                target,
+                message: DESCRIBE,
+                body: codec::encode(&message.0),
+                options: CallOptions { idempotency_key: None, ..options },
+                position: None,
+                key_details: None,
+                began_without_old_nodes: false,
+            };
+            let description: Description = match self.execute(call).await {
+                Ok(reply) => codec::decode(&reply, codec::FRAME_LEN_MAX).map_err(|why| CallError::Rejected(why.to_string()))?,
+                Err(CallError::Rejected(_)) => return Ok(None),
+                Err(failure) => return Err(failure),
+            };
+            learned.rcu(|before| {
+                let mut all = BTreeMap::clone(before);
+                all.insert(message, description.clone());
+                all
+            });
+            Ok(Some(description))
+        })
+    }
+
+    /// Answers [`DESCRIBE`].
+    pub(super) fn answer_describe(&self, body: &Bytes) -> Reply {
+        let kinds = &self.shared.kinds.users;
+        let message = codec::decode(body, codec::FRAME_LEN_MAX).ok().map(MessageId);
+        let kind = message.and_then(|message| kinds.iter().nth(kinds.index_for(message)?));
+        let kind = kind.ok_or_else(|| CallError::Rejected("no worker handles this message type".into()))?;
+        Ok(codec::encode(&Description {
+            kind: kind.name.clone(),
+            is_replicated: kind.is_replicated(),
+            is_query: message.and_then(|message| kinds.known_handling(message)) == Some(DuplicateHandling::ReadOnly),
+        }))
+    }
+}
