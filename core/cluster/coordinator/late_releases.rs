@@ -65,7 +65,7 @@ impl Coordinator {
         if !pending.draft.renewed_groups.is_empty() || self.released_partitions(snapshot).is_empty() {
             return None;
         }
-        pending.draft.promote(&self.promotable_snapshot(snapshot, &pending.draft.members), |_| true);
+        self.promote(&mut pending.draft, snapshot, |_| true);
         let mut draft = pending.draft.clone();
         pending.unreleased.iter().for_each(|handover| draft.keep_partition(snapshot, handover.partition));
         self.still_serving(now, draft.handovers(snapshot)).is_empty().then_some(draft)
