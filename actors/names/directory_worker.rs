@@ -17,6 +17,7 @@ use tumen_core::names::request::{DirectoryReply, EntryState, Request, Transferre
 use tumen_core::names::{Directory, FencingToken, Name};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Supervision;
 
 use super::conflicts::Resolver;
 use super::table::{NameTable, Step};
@@ -64,6 +65,7 @@ pub(crate) fn worker_kind(
         queries: Vec::new(),
         mode: None,
         can_merge: false,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     }
 }
