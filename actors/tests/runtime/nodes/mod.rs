@@ -33,6 +33,7 @@ use tumen_core::ids::{ClusterName, GroupId, Kind, NodeName};
 use tumen_core::names::placement_registry::PlacementRegistry;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Supervision;
 use tumen_lab::network::SimulatedNetwork;
 
 /// A worker that counts its messages and answers with its node, epoch and count.
@@ -70,6 +71,7 @@ pub fn kinds() -> Kinds {
         queries: Vec::new(),
         mode: None,
         can_merge: false,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Unreplicated(start),
     };
     Kinds::new(vec![hosted]).expect("valid")
@@ -95,6 +97,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         http: None,
         zone: None,
         weight: 100,
+        is_caller: false,
         supervisor: None,
         groups: vec![(GroupId::Users, spec)],
         seeds: seeds.iter().map(|n| format!("127.0.0.1:{}", 7000 + n)).collect(),
