@@ -11,7 +11,9 @@ use tumen_actors::partitions::delivery::Delivery;
 use tumen_actors::partitions::state_machine::{
     ChangeBuffer, Completeness, StateFormat, StateMachine, StoredState as StoredBytes,
 };
+use tumen_actors::partitions::worker::GuardedMachine;
 use tumen_actors::partitions::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use tumen_actors::supervision::StopSignal;
 use tumen_core::encoding::{Encoding, decode_positional, decode_reporting_skipped};
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -45,13 +47,14 @@ pub(crate) fn replicated_kind<W: Replicated>(
             node: node.clone(),
         })
     };
-    let begin = WorkerFactory::Replicated(Arc::new(create));
+    let begin = WorkerFactory::Replicated(Arc::new(move || GuardedMachine::around(create())));
     Ok(WorkerKind {
         name: kind,
         messages,
         queries,
         mode: W::MODE,
         can_merge: merge.is_some(),
+        supervision: W::SUPERVISION,
         factory: begin,
     })
 }
@@ -232,6 +235,10 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         self.running.cx.changes.as_mut()
     }
 
+    fn set_stop_signal(&mut self, signal: StopSignal) {
+        self.running.set_stop_signal(signal);
+    }
+
     fn promote(&mut self) -> BoxFuture<'_, Result<(), String>> {
         let TypedWorker { worker, cx, .. } = &mut self.running;
         let started = async {
@@ -272,6 +279,7 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     fn stop(&mut self) -> BoxFuture<'_, ()> {
         let TypedWorker { worker, cx, .. } = &mut self.running;
         async {
+            cx.end.0.request();
             worker.on_demote(cx).await;
             worker.on_stop(cx).await;
         }

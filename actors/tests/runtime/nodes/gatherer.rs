@@ -10,6 +10,7 @@ use tumen_actors::partitions::state_machine::{ChangeBuffer, StateMachine};
 use tumen_actors::partitions::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_core::ids::Kind;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Supervision;
 
 /// State of a worker.
 pub type Set = BTreeSet<String>;
@@ -77,6 +78,7 @@ pub fn kinds() -> Kinds {
         queries: vec![all(), size()],
         mode: None,
         can_merge: true,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
     let hermit = WorkerKind {
@@ -85,6 +87,7 @@ pub fn kinds() -> Kinds {
         queries: Vec::new(),
         mode: None,
         can_merge: false,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
     Kinds::new(vec![gatherer, hermit]).expect("valid")
