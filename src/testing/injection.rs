@@ -119,7 +119,7 @@ impl Injection {
         self
     }
 
-    /// Only in this method of a [`#[tumen::entity]`](macro@crate::entity). A renamed method has the name in its `was`.
+    /// Only in this method of a [`#[tumen::entity]`](macro@crate::entity), given as `kind.method`. A renamed one keeps its first name.
     pub const fn method(mut self, name: &'static str) -> Self {
         self.message = Some(name);
         self

@@ -2,6 +2,7 @@
 
 mod advance;
 mod disks;
+mod injection;
 mod replay;
 
 use tumen::prelude::*;

@@ -38,6 +38,7 @@ mod failing_disk;
 mod health;
 mod hosts;
 mod journal_end;
+mod mailboxes;
 mod names;
 mod names_join;
 mod open_files;
