@@ -38,6 +38,7 @@ use super::subscription::{AssignmentsUpdated, Subscription};
 use crate::config::{Address, Config};
 use crate::error::{ChildError, Error, Result};
 use crate::http;
+use crate::supervision::CallbackGuard;
 
 /// Starts a node. After an error, all ports are closed again.
 ///
@@ -61,6 +62,7 @@ async fn start_node(
     mut hooks: RuntimeHooks,
     mut application: Application,
 ) -> Result<Node> {
+    config.check_seeds(hooks.discover.is_some() || hooks.surroundings.is_some())?;
     application.check()?;
     application.own_routes.check().await?;
     let hosting = Arc::new(Hosting { runs_twice: application.runs_handlers_twice, ..Hosting::default() });
@@ -92,7 +94,9 @@ async fn start_node(
     let child_kinds = ChildKinds::new(child_types.into_iter().map(|one| (one.kind, one.start)).collect())
         .map_err(ChildError::from)?
         .with_policies(policies);
-    let placements = placements(children.placements)?;
+    let callback_guard = CallbackGuard::default();
+    let strategies = strategies.into_iter().map(|it| callback_guard.strategy(it)).collect();
+    let placements = placements(children.placements, &callback_guard)?;
     let secrets = Secrets::new(&config)?;
     let resources = application.providers.create(&config.name);
     let Surroundings { ports, adapt } = match hooks.surroundings.take() {
@@ -118,6 +122,9 @@ async fn start_node(
     let settings = adapt(settings(&config, addresses, hooks, connect, strategies, hosted_code));
     let replicated_kinds = backup::replicated_kinds(&kinds);
     let runtime = Runtime::start(settings, kinds).await?;
+    let overseer = runtime.lease_guard().overseer();
+    overseer.name_messages(application.message_names.iter().flatten().copied());
+    callback_guard.report_to(overseer);
     let stopping = CancellationToken::new();
     let inner = Inner {
         config,
@@ -194,8 +201,9 @@ async fn open_ports(config: &Config, secrets: &Secrets) -> Result<Ports> {
 }
 
 /// Checks the names of the user's placements.
-fn placements(registered: Placements) -> Result<PlacementRegistry, ChildError> {
+fn placements(registered: Placements, guard: &CallbackGuard) -> Result<PlacementRegistry, ChildError> {
     let named = registered.0.into_iter().map(|(name, placement)| {
+        let placement = guard.placement(&name, placement);
         let named = PlacementName::new(&name);
         named.map(|name| (name, placement)).map_err(|why| ChildError::PlacementName { name, why })
     });
@@ -206,7 +214,7 @@ fn placements(registered: Placements) -> Result<PlacementRegistry, ChildError> {
 async fn warn_about_node_count(node: Node, mut snapshots: Subscription<AssignmentsUpdated>) {
     let mut warned = 0;
     while let Some(AssignmentsUpdated { snapshot, .. }) = snapshots.next().await {
-        let nodes = u32::try_from(snapshot.members.len()).unwrap_or(u32::MAX);
+        let nodes = u32::try_from(snapshot.servers().count()).unwrap_or(u32::MAX);
         if nodes != warned {
             warned = nodes;
             // A node may have been started with other numbers than the cluster's, or with none.

@@ -12,6 +12,7 @@ use tumen_actors::partitions::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, 
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::Kind;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Supervision;
 
 /// Name that a primary adds in its `hand_over` hook.
 pub const HANDED_OVER: &str = "handed over";
@@ -50,6 +51,7 @@ pub fn kinds() -> Kinds {
         queries: vec![count()],
         mode: None,
         can_merge: false,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
     let loose = WorkerKind {
@@ -58,6 +60,7 @@ pub fn kinds() -> Kinds {
         queries: Vec::new(),
         mode: Some(Mode::Async),
         can_merge: false,
+        supervision: Supervision::new(),
         factory: WorkerFactory::Replicated(Arc::new(make)),
     };
     Kinds::new(vec![hosted, loose]).expect("valid")
