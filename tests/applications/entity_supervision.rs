@@ -29,7 +29,8 @@ fn record<E: Entity>(what: &'static str, cx: &EntityContext<E>) {
 
 /// The node of each such event.
 fn nodes_of(what: &str) -> Vec<String> {
-    EVENTS.with_borrow(|events| events.iter().filter(|it| it.what == what).map(|it| it.node.clone()).collect())
+    EVENTS
+        .with_borrow(|events| events.iter().filter(|it| it.what == what).map(|it| it.node.clone()).collect())
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -116,7 +117,10 @@ impl Hasty {
 
 async fn start(nodes: usize) -> TestCluster {
     EVENTS.take();
-    TestCluster::new(nodes).seed(1).start(|node| node.partitions(1).register::<Job>().register::<Hasty>()).await
+    TestCluster::new(nodes)
+        .seed(1)
+        .start(|node| node.partitions(1).register::<Job>().register::<Hasty>())
+        .await
 }
 
 /// A node of three that isn't the primary.
@@ -144,7 +148,8 @@ async fn begin<T: Send + 'static>(call: impl Future<Output = T> + Send + 'static
 }
 
 async fn begin_job(node: Node, steps: u32) -> JoinHandle<Result<u32>> {
-    begin(async move { node.entity::<Job>("a").call_with(Job::MESSAGES.run(steps), patiently(&node)).await }).await
+    begin(async move { node.entity::<Job>("a").call_with(Job::MESSAGES.run(steps), patiently(&node)).await })
+        .await
 }
 
 async fn wait_for_trouble(node: &Node, trouble: Trouble, key: &str, detail: &str) {
@@ -176,7 +181,10 @@ async fn a_kind_sets_the_limit_of_its_handlers_and_the_pauses_of_its_messages() 
     let cluster = start(1).await;
     let node = cluster.node(0);
     let hasty = node.entity::<Hasty>("a");
-    assert_fails(hasty.call_with(Hasty::MESSAGES.run(60), patiently(&node)).await, "5s (Supervision::restart_after)");
+    assert_fails(
+        hasty.call_with(Hasty::MESSAGES.run(60), patiently(&node)).await,
+        "5s (Supervision::restart_after)",
+    );
     assert_eq!(hasty.run(0).await.unwrap(), 1);
     let sent = Instant::now();
     hasty.sender().stumble().await.unwrap();
@@ -246,7 +254,10 @@ async fn a_handler_sees_the_stop_and_can_still_call_its_neighbour() {
 async fn the_next_primary_repeats_a_handler_that_exceeds_the_stop_time_of_its_kind() {
     let cluster = start(3).await;
     let node = caller(&cluster);
-    let call = begin(async move { node.entity::<Hasty>("a").call_with(Hasty::MESSAGES.run(40), patiently(&node)).await }).await;
+    let call = begin(async move {
+        node.entity::<Hasty>("a").call_with(Hasty::MESSAGES.run(40), patiently(&node)).await
+    })
+    .await;
     cluster.stop(cluster.primary_of("a")).await;
     assert_eq!(call.await.unwrap().unwrap(), 1);
     assert_eq!(nodes_of("begun").len(), 2);

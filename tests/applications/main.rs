@@ -24,6 +24,7 @@ mod cycles;
 mod deploys;
 mod disks;
 mod entities;
+mod entity_supervision;
 mod evolution;
 mod examples;
 mod failure_storm;

@@ -24,6 +24,7 @@ mod cluster_start;
 mod commands;
 mod common_mistakes;
 mod crash_proof;
+mod crashing_code;
 mod damage_storm;
 mod damaged_start;
 mod doctor;

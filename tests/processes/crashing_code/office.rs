@@ -62,7 +62,8 @@ impl Office {
         office.wait_until_done("nobody", &[]);
         office.wait("all nodes vote", |office| {
             let cluster = office.get("/cluster")?;
-            check(cluster["voters"].as_array().is_some_and(|it| it.len() == count), || cluster.to_string())
+            let voters = cluster["nodes"].as_array().into_iter().flatten().filter(|it| it["voter"] == true);
+            check(voters.count() == count, || cluster.to_string())
         });
         office
     }
@@ -109,7 +110,7 @@ impl Office {
     /// Waits until health blames code for crashes, and has all these words.
     pub(super) fn wait_until_blamed(&mut self, words: &[&str]) {
         self.wait("health names the culprit", |office| {
-            let health = office.get("/cluster/health")?.to_string();
+            let health = office.get("/health/cluster")?.to_string();
             check(words.iter().chain(&["crashed the process"]).all(|word| health.contains(word)), || health)
         });
         eprintln!("{words:?} blamed after {} crashes", self.crashes);
@@ -117,7 +118,7 @@ impl Office {
 
     pub(super) fn wait_until_untroubled(&mut self) {
         self.wait("no actor is troubled", |office| {
-            let health = office.get("/cluster/health")?.to_string();
+            let health = office.get("/health/cluster")?.to_string();
             check(!health.contains("crashed the process"), || health)
         });
     }
