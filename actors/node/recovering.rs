@@ -145,6 +145,11 @@ async fn survey_remains(
     if parts.lifecycle.is_stopping() || parts.runtime.lease_guard.is_leaving() {
         return Err(NotRecovered::Unable("it is stopping, or is joining another cluster".into()));
     }
+    if parts.identity.info.is_caller() {
+        return Err(NotRecovered::Unable(
+            "it is a caller, which has no data; recover from another node".into(),
+        ));
+    }
     if parts.identity.each_side_serves() {
         return not_needed("with `consistency available` each side continues by itself");
     }
@@ -200,7 +205,7 @@ async fn survey_remains(
     }
     let better = recovery::best_survivor(&parts.id.node, &held, &others, &damaged);
     let is_missing = |name: &NodeName| *name != parts.id.node && !reachable.contains(name);
-    let missing = snapshot.members.iter().map(|member| member.name().clone()).filter(is_missing).collect();
+    let missing = snapshot.servers().map(|member| member.name().clone()).filter(is_missing).collect();
     let lineage = Lineage::from(&*snapshot);
     let knows_configuration =
         stored.state.founding.is_some() || parts.configuration.of(snapshot.cluster).is_some();

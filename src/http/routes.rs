@@ -92,6 +92,7 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
         .route("/cluster/seeds", get(seeds::list))
         .route("/cluster/set-aside", get(set_aside::list))
         .route("/cluster/set-aside/{node}/{name}", get(set_aside::streams::files).delete(set_aside::remove))
+        .route("/cluster/set-aside/{node}/{name}/restored", post(set_aside::mark_restored))
         .route("/cluster/storage", get(storage::list))
         .route("/cluster/views", get(health::views))
         .route("/cluster/settings", get(settings::list))

@@ -5,14 +5,32 @@ pub(super) mod streams;
 use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
+use tumen_actors::partitions::replication::offline::RestoreMark;
 
-use super::app::{AppState, node_name};
+use super::app::{AppState, no_snapshot, node_name};
+use super::backup::flag;
 use super::error_response::ErrorResponse;
+use super::messages::segment;
 use super::shapes::{SetAsideList, SetAsideRemoval};
 
 pub(super) async fn list(State(app): State<AppState>) -> Json<SetAsideList> {
     Json(app.node.set_aside().await)
+}
+
+pub(super) async fn mark_restored(
+    State(app): State<AppState>,
+    uri: Uri,
+) -> Result<StatusCode, ErrorResponse> {
+    let node = node_name(&segment(&uri, 2)?)?;
+    let name = segment(&uri, 3)?;
+    let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
+    let mark = RestoreMark::new(&snapshot, flag(&uri, "older_rows")?);
+    app.node.mark_set_aside(&node, name.clone(), mark).await.map_err(|why| {
+        let message = format!("{node} may not have marked {name:?} as restored: {why}");
+        ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_marked", message).after_partial_change()
+    })?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 pub(super) async fn remove(

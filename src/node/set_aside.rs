@@ -1,6 +1,6 @@
 //! Lists, reads and removes the data that the nodes have set aside.
 
-mod reading;
+mod restoring;
 
 use std::path::Path;
 use std::time::Duration;
@@ -68,8 +68,8 @@ impl Node {
 
     /// Answers any of the requests.
     pub(super) async fn answer_set_aside(self, request: Vec<u8>) -> Vec<u8> {
-        if let Some(request) = request.strip_prefix(reading::ASK_PIECE) {
-            return self.answer_piece(request).await;
+        if let Some(request) = request.strip_prefix(restoring::ASK_FOR_RESTORE) {
+            return self.answer_for_restore(request).await;
         }
         let removed =
             request.strip_prefix(ASK_REMOVAL).map(|name| String::from_utf8_lossy(name).into_owned());

@@ -107,7 +107,16 @@ impl Comparison<'_> {
         if present.cleared().is_some() || collection.is_some_and(|id| is_tray(id) || is_resident(id)) {
             return Ok(());
         }
-        let verdict = layers.judge(&present, &versions);
+        // No earlier restore has written the items of an entity that it left out.
+        let has_restored_owner = collection.is_some_and(|id| self.restored.contains(&id));
+        let verdict = match layers.judge(&present, &versions) {
+            Verdict::Restore(_) | Verdict::MaybeOutdated(_)
+                if !has_restored_owner && layers.was_restored(&present, &versions) =>
+            {
+                Verdict::Changed
+            }
+            verdict => verdict,
+        };
         let restored = self.follow(verdict, &present.key)?;
         let is_restored = restored.is_some();
         let result = restored.unwrap_or(present);

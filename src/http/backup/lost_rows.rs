@@ -41,6 +41,14 @@ pub(crate) struct FilePiece {
     pub(crate) is_last: bool,
 }
 
+/// A place in the files of an entry.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct FilePlace {
+    /// Number of a file in the order of their paths.
+    pub(crate) file: usize,
+    pub(crate) offset: u64,
+}
+
 /// A result of [`compare`].
 #[derive(Debug)]
 pub enum Finding {

@@ -14,7 +14,7 @@ use tumen_core::table::KeyRange;
 
 use crate::http::app::{AppState, no_snapshot, node_name};
 use crate::http::error_response::ErrorResponse;
-use crate::http::lost_rows::Frame;
+use crate::http::lost_rows::{FilePlace, Frame};
 use crate::http::messages::segment;
 use crate::node::Node;
 use crate::state::user_partition;
@@ -30,14 +30,16 @@ pub(in crate::http) async fn files(State(app): State<AppState>, uri: Uri) -> Res
     if !app.node.live_nodes().contains(&holder) {
         return Err(ErrorResponse::not_found(format!("no live node is named {holder}")));
     }
-    Ok(frames(&app, (0, 0), move |node, (file, offset): (usize, u64)| {
+    Ok(frames(&app, FilePlace::default(), move |node, place: FilePlace| {
         let holder = holder.clone();
         let name = name.clone();
         async move {
-            let piece = node.read_set_aside(&holder, &name, file, offset).await?;
+            let piece = node.read_set_aside(&holder, name, place).await?;
             Ok(piece.map(|piece| {
-                let next =
-                    if piece.is_last { (file + 1, 0) } else { (file, offset + piece.bytes.len() as u64) };
+                let next = match piece.is_last {
+                    true => FilePlace { file: place.file + 1, offset: 0 },
+                    false => FilePlace { offset: place.offset + piece.bytes.len() as u64, ..place },
+                };
                 (Frame::File(piece), next)
             }))
         }

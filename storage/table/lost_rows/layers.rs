@@ -30,6 +30,8 @@ pub struct Layers {
     pub(super) spans: Vec<Span>,
     /// The ranges that a source's replica has given up, by source.
     pub(super) given_up: BTreeMap<usize, KeyRanges>,
+    /// The sources that an earlier restore has used since the last loss of entries, and the rows that it wrote.
+    pub(super) used: BTreeMap<usize, OlderRows>,
     cursors: Vec<Cursor>,
     logged: BTreeMap<Slice, Vec<Version>>,
     /// The collection that is being read, and the places at which it was cleared.
@@ -123,6 +125,11 @@ impl Layers {
     /// The replica of this source has given up the rows that it could not read in these ranges.
     pub fn add_given_up(&mut self, source: usize, ranges: Vec<KeyRange>) {
         self.given_up.insert(source, set_of(ranges));
+    }
+
+    /// An earlier restore has used this source.
+    pub fn add_use(&mut self, source: usize, older_rows: OlderRows) {
+        self.used.insert(source, older_rows);
     }
 
     /// Returns whether any source may have rows that the cluster lacks.

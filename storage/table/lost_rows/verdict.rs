@@ -3,6 +3,7 @@
 use tumen_core::entities::EntityRecord;
 
 use super::layers::{Layers, Origin, Version};
+use crate::table::OlderRows;
 use crate::table::cell::{self, Cell};
 
 /// Length of the version with which a value of the key-value store begins.
@@ -38,10 +39,39 @@ impl Version {
     }
 }
 
+/// Some of the sources.
+struct Sources<'a> {
+    layers: &'a Layers,
+    has: &'a dyn Fn(usize) -> bool,
+}
+
 impl Layers {
     /// `versions` begins with the latest.
     pub(super) fn judge(&self, present: &Cell, versions: &[Version]) -> Verdict {
-        let (given_up, kept) = versions.split_at(versions.partition_point(|it| it.origin.branch.is_some()));
+        Sources { layers: self, has: &|_| true }.judge(present, versions)
+    }
+
+    /// Returns whether an earlier restore would write this key. It has done so then, and a client has changed the key back.
+    pub(super) fn was_restored(&self, present: &Cell, versions: &[Version]) -> bool {
+        let unused = Sources { layers: self, has: &|source| !self.used.contains_key(&source) };
+        let used = Sources { layers: self, has: &|source| self.used.contains_key(&source) };
+        let wholly_used =
+            Sources { layers: self, has: &|source| self.used.get(&source) == Some(&OlderRows::Include) };
+        match used.judge(present, versions) {
+            _ if unused.was_given_up(&present.key, versions) => false,
+            Verdict::Restore(_) => true,
+            Verdict::MaybeOutdated(_) => {
+                matches!(wholly_used.judge(present, versions), Verdict::MaybeOutdated(_))
+            }
+            Verdict::Keep | Verdict::Changed => false,
+        }
+    }
+}
+
+impl Sources<'_> {
+    fn judge(&self, present: &Cell, versions: &[Version]) -> Verdict {
+        let own = versions.iter().filter(|version| (self.has)(version.origin.source));
+        let (given_up, kept): (Vec<&Version>, Vec<&Version>) = own.partition(|it| it.origin.branch.is_some());
         // The two kinds of loss are undone one after the other: first the rows, then the entries.
         let mut best =
             kept.first().filter(|_| present.value.is_none() && self.was_given_up(&present.key, versions));
@@ -68,17 +98,29 @@ impl Layers {
 
     /// A replica keeps the rows of a given-up range that are newer than its gap. If one is absent, a client has deleted it.
     fn was_given_up(&self, key: &[u8], versions: &[Version]) -> bool {
-        self.given_up.iter().filter(|(_, ranges)| ranges.contains(key)).any(|(source, _)| {
-            let gaps =
-                self.spans.iter().filter(|span| span.until.source == *source && span.gaps.contains(key));
-            let newest = versions.iter().find(|version| version.origin.source == *source);
-            gaps.map(|span| span.until).max().is_none_or(|gap| newest.is_none_or(|it| it.origin <= gap))
-        })
+        self.layers
+            .given_up
+            .iter()
+            .filter(|(source, ranges)| (self.has)(**source) && ranges.contains(key))
+            .any(|(source, _)| {
+                let gaps = self
+                    .layers
+                    .spans
+                    .iter()
+                    .filter(|span| span.until.source == *source && span.gaps.contains(key));
+                let newest = versions.iter().find(|version| version.origin.source == *source);
+                gaps.map(|span| span.until).max().is_none_or(|gap| newest.is_none_or(|it| it.origin <= gap))
+            })
     }
 
     /// Returns whether there are later entries of which no layer shows that they left the key alone.
     fn may_be_replaced(&self, key: &[u8], origin: Origin) -> bool {
-        let spans = || self.spans.iter().filter(move |span| span.until.branch == origin.branch);
+        let spans = || {
+            self.layers
+                .spans
+                .iter()
+                .filter(move |span| span.until.branch == origin.branch && (self.has)(span.until.source))
+        };
         let mut unchanged_until = origin.sequence;
         while let Some(next) = spans().find(|span| {
             (span.after..span.until.sequence).contains(&unchanged_until) && !span.gaps.contains(key)

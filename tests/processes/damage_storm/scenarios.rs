@@ -91,7 +91,10 @@ fn writes_behind_a_damaged_record_come_back_and_later_changes_stay() {
     assert!(run(&cluster, 0, "set-aside restore other").unwrap_err().contains("No row was changed"));
     assert_eq!(restore(&cluster, ""), expected);
     assert_eq!(texts(&cluster, keys), ["lost", "later", "-", "-", "lost", "-"]);
-    assert_eq!(restore(&cluster, "")["records"], json!({}));
+    delete(&cluster, "new");
+    cluster.put(0, "updated", "old");
+    assert_eq!(restore(&cluster, "--older-rows")["records"], json!({}));
+    assert_eq!(restore(&cluster, "--again --dry-run")["records"], json!({ "kv": 2 }));
     let outside = cluster.http.get(&cluster.node(0).http, "/cluster/set-aside/node-1/..%2F").unwrap();
     assert!(String::from_utf8_lossy(&outside.body).contains("no such directory"));
 }
@@ -117,7 +120,9 @@ fn the_rows_of_a_stuck_replica_are_set_aside_and_come_back() {
     assert!(read(&cluster, "3").is_none());
     restore(&cluster, "--older-rows");
     (0..10).for_each(|key| assert!(read(&cluster, &key.to_string()) == Some(value(key, LEN)), "{key}"));
-    assert_eq!(texts(&cluster, ["readable"]), ["-"]);
+    delete(&cluster, "3");
+    restore(&cluster, "--older-rows");
+    assert_eq!(texts(&cluster, ["readable", "3"]), ["-", "-"]);
 }
 
 #[test]

@@ -11,6 +11,7 @@
 mod logs;
 mod lost_rows;
 mod rebuilding;
+mod restore_mark;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -34,6 +35,7 @@ use tumen_core::table::Write;
 use self::logs::{Log, Logs};
 pub use self::lost_rows::LostRows;
 use self::rebuilding::{Rebuilt, Sources};
+pub use self::restore_mark::RestoreMark;
 use super::records::SNAPSHOT_KEY;
 use super::snapshot;
 use crate::cluster::consensus::read_stored_state;

@@ -12,7 +12,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::table::KeyRange;
 
 use super::Disk;
-use super::journal::{legacy, segments};
+use super::journal::{end_mark, legacy, segments};
 use super::records::{self, RecordBuffer, StateRecord};
 use super::snapshot;
 use super::states::STATE_CHUNK_LEN;
@@ -71,7 +71,8 @@ pub(super) fn keep_all_files(path: &Path, why: &str) -> io::Result<PathBuf> {
     let last = numbers.pop().map(segments::file_name);
     set_aside::create(path, "damaged", why, |to| {
         private_files::create(&to.join(STARTING_FILE))?;
-        for name in last.into_iter().chain([REPLICAS_FILE_NAME.to_owned()]) {
+        let mark = path.join(end_mark::FILE_NAME).try_exists()?.then(|| end_mark::FILE_NAME.to_owned());
+        for name in last.into_iter().chain(mark).chain([REPLICAS_FILE_NAME.to_owned()]) {
             set_aside::copy(&path.join(&name), &to.join(&name))?;
         }
         for name in numbers.into_iter().map(segments::file_name).chain(legacy::files(&dir).into_values()) {

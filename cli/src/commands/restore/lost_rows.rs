@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use tumen::http::lost_rows;
 use tumen::http::shapes::{BeginRestore, SetAside, SetAsideList, UnfinishedRestore};
-use tumen_actors::partitions::replication::offline::LostRows;
+use tumen_actors::partitions::replication::offline::{LostRows, RestoreMark};
 use tumen_actors::private_files;
 use tumen_actors::table::OlderRows;
 
@@ -27,7 +27,7 @@ use crate::commands::client::{CliError, Client, CommonArgs, encoded};
 use crate::commands::doctor::lost_partitions;
 use crate::commands::health;
 use crate::commands::interrupt::on_interrupt;
-use crate::commands::output::print_line;
+use crate::commands::output::{print_error, print_line};
 
 /// Name of the restore until it has its backup. It has written nothing then.
 const COMPARING: &str = "the data that was set aside";
@@ -43,6 +43,9 @@ pub(in crate::commands) struct LostRowsArgs {
     /// Also restore the rows that an unreadable later write may have replaced or deleted. They are listed.
     #[arg(long)]
     older_rows: bool,
+    /// Forget earlier runs, for example an abandoned one. Restored rows that clients have deleted since come back.
+    #[arg(long)]
+    again: bool,
     /// Show the result, without pausing or writing anything.
     #[arg(long)]
     dry_run: bool,
@@ -70,7 +73,7 @@ pub(in crate::commands) fn run(
         format!("interrupted, and the application may pause; repeat the command, and then remove {shown}")
     });
     let mut pause = None;
-    let compared = download(client, &entries, &dir).and_then(|lost| {
+    let compared = download(client, args, &entries, &dir).and_then(|lost| {
         if !args.dry_run && (is_paused || !lost.is_empty()) {
             pause = Some(begin(client, COMPARING, None)?);
         }
@@ -87,7 +90,7 @@ pub(in crate::commands) fn run(
         refused(&why.to_string(), advice)
     })?;
     if let Some(pause) = pause {
-        write(client, &pause, &dir.join(BACKUP_DIR))?;
+        write(client, &pause, &dir.join(BACKUP_DIR), || mark_restored(client, args, &entries))?;
     }
     fs::remove_dir_all(&dir).map_err(file_error(&dir))?;
     Ok(match args.common.json {
@@ -137,7 +140,12 @@ fn check_cluster(client: &Client) -> Result<bool, CliError> {
     }
 }
 
-fn download(client: &Client, entries: &[SetAside], dir: &Path) -> Result<Vec<LostRows>, CliError> {
+fn download(
+    client: &Client,
+    args: &LostRowsArgs,
+    entries: &[SetAside],
+    dir: &Path,
+) -> Result<Vec<LostRows>, CliError> {
     let snapshot = client.stream("/backup/rows").map_err(|why| match why {
         CliError::Rejected(why) if why.code == "not_found" => {
             CliError::Backup("this needs 0.1.4 or later on all nodes".into())
@@ -154,6 +162,9 @@ fn download(client: &Client, entries: &[SetAside], dir: &Path) -> Result<Vec<Los
         lost_rows::download(files, &copy, |len| copying.inc(len)).map_err(|why| {
             CliError::Backup(format!("{name} of {node} cannot be copied to {}: {why}", dir.display()))
         })?;
+        if args.again {
+            RestoreMark::remove_all(&copy).map_err(file_error(&copy))?;
+        }
         copies.push(copy);
     }
     copying.finish_and_clear();
@@ -192,7 +203,13 @@ fn compare(
     Ok(report)
 }
 
-fn write(client: &Client, pause: &UnfinishedRestore, dir: &Path) -> Result<(), CliError> {
+/// `on_begun` runs once the application pauses until this backup is written, by whichever command.
+fn write(
+    client: &Client,
+    pause: &UnfinishedRestore,
+    dir: &Path,
+    on_begun: impl Fn(),
+) -> Result<(), CliError> {
     let archive = Archive::open(dir)?;
     let source = dir.display().to_string();
     let writing = || {
@@ -202,6 +219,7 @@ fn write(client: &Client, pause: &UnfinishedRestore, dir: &Path) -> Result<(), C
             ));
         }
         let restore = begin(client, &archive.manifest.name(), Some(source.clone()))?;
+        on_begun();
         let files = Vec::from_iter(&archive.manifest.files);
         write_files(client, &archive, &files, &Scope::default(), restore, &FileResults::default())
     };
@@ -210,6 +228,23 @@ fn write(client: &Client, pause: &UnfinishedRestore, dir: &Path) -> Result<(), C
             "{why}; the application may pause. Keep {source}, and repeat the command for the next step"
         ))
     })
+}
+
+fn mark_restored(client: &Client, args: &LostRowsArgs, entries: &[SetAside]) {
+    for SetAside { node, name, .. } in entries {
+        let path = format!(
+            "/cluster/set-aside/{}/{}/restored?older_rows={}",
+            encoded(node),
+            encoded(name),
+            args.older_rows
+        );
+        // A full disk must not keep the rows away.
+        if let Err(why) = client.order("POST", &path) {
+            print_error(&format!(
+                "{why}; remove {name} of {node} before another run, which could bring back deleted rows"
+            ));
+        }
+    }
 }
 
 /// A restore with a `source` takes the place of the comparison.

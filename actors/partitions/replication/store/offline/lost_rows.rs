@@ -20,7 +20,7 @@ use super::super::records;
 use super::super::setting_aside::GivenUpRows;
 use super::logs::{Log, Logs};
 use super::rebuilding::Sources;
-use super::{BUDGET, LoadValues};
+use super::{BUDGET, LoadValues, RestoreMark};
 use crate::entities;
 use crate::partitions::replication::leadership::state::detached::row_changes;
 use crate::store::{DataDir, REPLICAS_FILE_NAME, StoreCopy};
@@ -38,6 +38,7 @@ struct Directory<'a> {
     sources: Sources<'a>,
     logs: Logs,
     given_up: Option<GivenUpRows>,
+    marks: Vec<RestoreMark>,
 }
 
 /// Collects the layers of one partition.
@@ -76,7 +77,12 @@ impl LostRows {
                 routing: RoutingTable::new(snapshot),
                 load_values,
             };
-            directories.push(Directory { sources, logs, given_up: GivenUpRows::read(path)? });
+            directories.push(Directory {
+                sources,
+                logs,
+                given_up: GivenUpRows::read(path)?,
+                marks: RestoreMark::read_all(path)?,
+            });
         }
         let losses = AcceptedLosses::recorded_in(snapshot);
         let mut all = Vec::new();
@@ -127,9 +133,12 @@ impl Collector<'_> {
     fn add(
         &mut self,
         source: usize,
-        Directory { sources, logs, given_up }: &mut Directory<'_>,
+        Directory { sources, logs, given_up, marks }: &mut Directory<'_>,
     ) -> io::Result<()> {
         let partition = self.partition;
+        if let Some(written) = marks.iter().rev().find_map(|mark| mark.written(partition, &self.losses)) {
+            self.layers.add_use(source, written);
+        }
         if let Some(rows) = given_up.take_if(|rows| rows.partition == partition) {
             self.layers.add_given_up(source, rows.ranges);
         }

@@ -85,16 +85,11 @@ impl Report {
                 "only --older-rows restores these, because an unreadable write may have replaced or deleted them"
             }
         };
-        let changed = "these lack a lost write, and stay because they have changed since; `tumen data salvage` reads their lost values";
+        let changed = "these stay, because they have changed since the loss or an earlier run (see --again); \
+                       `tumen data salvage` reads their lost values";
         for (what, names) in [(outdated, &self.maybe_outdated), (changed, &self.changed_since)] {
             lines.extend((!names.is_empty()).then(|| format!("{what}:")));
             lines.extend(names.iter().map(|name| format!("  {name}")));
-        }
-        if !args.dry_run && !self.records.is_empty() {
-            lines.push(
-                "once you have all that you need, run `tumen set-aside remove --all`: a later run would bring back restored rows \
-                 that clients have deleted".to_owned(),
-            );
         }
         lines.join("\n")
     }
