@@ -197,8 +197,10 @@ async fn wait_until_alone(parts: &NodeParts) {
 /// Returns the connected members that are not about to stop.
 fn successors(parts: &NodeParts) -> Vec<NodeName> {
     let Some(snapshot) = parts.view.snapshots.newest() else { return Vec::new() };
-    let others =
-        snapshot.members.iter().filter(|member| *member.id() != parts.id && member.status == Status::Up);
+    let others = snapshot
+        .members
+        .iter()
+        .filter(|member| *member.id() != parts.id && member.status == Status::Up && !member.info.is_caller());
     others.filter(|member| parts.view.is_connected(member.id())).map(|member| member.name().clone()).collect()
 }
 

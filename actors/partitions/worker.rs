@@ -275,6 +275,11 @@ impl Kinds {
         self.find(message).map_or(DuplicateHandling::AppliedTwice, |(_, handling)| *handling)
     }
 
+    /// Effect of handling the message twice, if a kind of this node handles it.
+    pub fn known_handling(&self, message: MessageId) -> Option<DuplicateHandling> {
+        self.find(message).map(|(_, handling)| *handling)
+    }
+
     fn find(&self, message: MessageId) -> Option<&(usize, DuplicateHandling)> {
         let moved = || message.find_moved(self.kinds.iter().flat_map(|kind| &kind.messages).copied());
         self.by_message.get(&message).or_else(|| self.by_message.get(&moved()?))

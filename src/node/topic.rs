@@ -135,7 +135,12 @@ impl Node {
     }
 
     pub(super) fn exchange(&self) -> Result<&Exchange> {
-        if self.inner.stopping.is_cancelled() { Err(Error::Stopped) } else { Ok(self.runtime().exchange()) }
+        // Handlers and hooks still run while their node stops.
+        if self.inner.stopping.is_cancelled() && tumen_actors::call_chain::current().actors().is_empty() {
+            Err(Error::Stopped)
+        } else {
+            Ok(self.runtime().exchange())
+        }
     }
 }
 

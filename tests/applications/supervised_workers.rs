@@ -8,10 +8,10 @@ use std::future::pending;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use tumen::CallOptions;
 use tumen::prelude::*;
 use tumen::supervision::Supervision;
 use tumen::testing::TestCluster;
-use tumen::CallOptions;
 
 use crate::SECOND;
 
@@ -113,6 +113,7 @@ impl Handle<Later> for Plain {
 impl Handle<Relay> for Plain {
     async fn handle(&mut self, Relay(what, key): Relay, cx: &mut Context<Self>) -> Result<u32> {
         act(what, cx).await?;
+        cx.node_handle().topic::<String>("relayed")?.publish_local(&key)?;
         cx.node_handle().call(key, Add(1, Act::Nothing)).await
     }
 }

@@ -56,6 +56,7 @@ mod scaling;
 mod security;
 mod signals;
 mod state;
+mod supervised_workers;
 mod table_files;
 mod telemetry;
 mod views;

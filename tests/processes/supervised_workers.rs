@@ -76,7 +76,8 @@ fn run_node(name: &str) {
     });
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         // On a loaded machine a healthy node may be silent for longer than a short lease.
-        let node = Node::builder("supervised", name).partitions(6).bootstrap_expect(3).set("lease", "5s").env();
+        let node =
+            Node::builder("supervised", name).partitions(6).bootstrap_expect(3).set("lease", "5s").env();
         let node = node.worker::<Sound>(|w| w.handles_http::<Wait>("wait"));
         let node = node.worker::<Faulty>(|w| w.handles_http::<Break>("break"));
         node.start().await.unwrap().run_until_signal().await.unwrap();
@@ -86,7 +87,10 @@ fn run_node(name: &str) {
 fn launch(dir: &Path, number: usize, listen: &[String], http: &str) -> Child {
     let mut command = own_process::command();
     command.env(ROLE, format!("node-{number}")).env("TUMEN_JOIN", listen.join(","));
-    command.env("TUMEN_LISTEN", &listen[number]).env("HTTP_ADDR", http).env("TUMEN_STATE_DIR", dir.join("state"));
+    command
+        .env("TUMEN_LISTEN", &listen[number])
+        .env("HTTP_ADDR", http)
+        .env("TUMEN_STATE_DIR", dir.join("state"));
     let log = File::create(dir.join(number.to_string())).unwrap();
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn().unwrap()
 }
@@ -99,10 +103,14 @@ fn a_sound_worker_outlives_the_panic_and_the_kill_of_its_neighbour_and_finishes_
     let http = [(); 3].map(|()| ports::take());
     let mut nodes = [0, 1, 2].map(|number| launch(dir.path(), number, &listen, &http[number]));
     let log = |number: usize| std::fs::read_to_string(dir.path().join(number.to_string())).unwrap();
-    let node_with = |text: &str| wait_until(text, PATIENCE, || (0..3).find(|number| log(*number).contains(text)).ok_or("in no log"));
+    let node_with = |text: &str| {
+        wait_until(text, PATIENCE, || (0..3).find(|number| log(*number).contains(text)).ok_or("in no log"))
+    };
     let post = |number: usize, path: &str, body| Http::new().post(&http[number], path, &body).unwrap().text();
     for (number, address) in http.iter().enumerate() {
-        wait_until("the node is ready", PATIENCE, || check(Http::new().get(address, "/ready")?.status == 200, || log(number)));
+        wait_until("the node is ready", PATIENCE, || {
+            check(Http::new().get(address, "/ready")?.status == 200, || log(number))
+        });
     }
 
     assert_eq!(post(0, "/workers/sound/k/wait", json!(0)), "1");
@@ -117,7 +125,8 @@ fn a_sound_worker_outlives_the_panic_and_the_kill_of_its_neighbour_and_finishes_
         kill_process(Pid::from_child(&nodes[primary]), Signal::TERM).unwrap();
         assert_eq!(call.join().unwrap(), "2", "{}", log(primary));
     });
-    let status = wait_until("the node ends", PATIENCE, || nodes[primary].try_wait().unwrap().ok_or("it runs"));
+    let status =
+        wait_until("the node ends", PATIENCE, || nodes[primary].try_wait().unwrap().ok_or("it runs"));
     let written = log(primary);
     assert!(status.success() && written.contains("stopped at 2"), "{written}");
     assert!(written.lines().any(|line| line.contains("killed") && line.contains("faulty")), "{written}");

@@ -91,7 +91,7 @@ impl PartitionWorker {
             let body = group[at].take_body();
             let message = group[at].message;
             let callers = std::mem::take(&mut group[at].callers);
-            let content = fingerprint(&body);
+            let content = self.content_of(&body);
             let handler = pin!(async { call_chain::called_by(&callers, worker.handle(message, body)).await });
             let mut handler = self.watched.run(Activity::Message(message), handler).content(content);
             let handled = match futures_util::poll!(&mut handler) {
@@ -106,6 +106,12 @@ impl PartitionWorker {
             };
             ready.push((at, handled.unwrap_or_else(|why| Err(context.handle_interrupted(why)))));
         }
+    }
+
+    /// Tells a message that crashes the process from others of its type. That is needed only after a crash.
+    #[inline]
+    fn content_of(&self, body: &[u8]) -> u64 {
+        if self.watched.overseer().crashes().is_alert() { fingerprint(body) } else { 0 }
     }
 
     /// Returns an error if the message must not be handled.
@@ -198,7 +204,7 @@ impl PartitionWorker {
                 let body = delivery.take_body();
                 let message = delivery.message;
                 let callers = &delivery.callers;
-                let content = fingerprint(&body);
+                let content = self.content_of(&body);
                 let handler =
                     pin!(async { call_chain::called_by(callers, worker.handle(message, body)).await });
                 let mut handler = self.watched.run(Activity::Message(message), handler).content(content);

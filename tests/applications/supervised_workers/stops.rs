@@ -14,7 +14,9 @@ async fn stop_when_busy(cluster: &TestCluster, number: usize) -> Duration {
 
 #[tokio::test]
 async fn a_stop_waits_for_a_handler_that_calls_its_own_partition() {
-    for (nodes, what, ticks) in [(3, Act::Work(13), 13), (3, Act::Work(70), 70), (3, Act::AwaitStop, 0), (1, Act::Work(70), 70)] {
+    for (nodes, what, ticks) in
+        [(3, Act::Work(13), 13), (3, Act::Work(70), 70), (3, Act::AwaitStop, 0), (1, Act::Work(70), 70)]
+    {
         let cluster = start(nodes).await;
         let primary = cluster.primary_of("k");
         let node = cluster.node((primary + 1) % nodes);
@@ -47,7 +49,8 @@ async fn a_drain_moves_idle_partitions_at_once_and_gives_a_kind_its_stop_time() 
         }
         assert_eq!(HOOKS.map(noted), [1; 3]);
     };
-    let (reply, (), ()) = tokio::join!(node.call_with("k", Add(1, Act::Work(120)), patiently(&node)), drain, others);
+    let (reply, (), ()) =
+        tokio::join!(node.call_with("k", Add(1, Act::Work(120)), patiently(&node)), drain, others);
     assert_eq!(reply.unwrap(), 1);
     assert_eq!(noted("tick"), 120, "the handler ran once");
     assert_eq!(HOOKS.map(noted), [2; 3]);
