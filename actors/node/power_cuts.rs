@@ -44,7 +44,8 @@ pub(super) async fn record(
     let mut renewing: BTreeSet<PartitionId> = updates.iter().map(|update| update.partition).collect();
     renewing.retain(|partition| parts.runtime.replication.is_renewing(*partition));
     let key = power_cuts::key(&parts.id.node);
-    let entry = parts.configuration.store.get(key.as_str());
+    // The store's own `get` hides reserved keys.
+    let entry = parts.configuration.store.view().configuration().get(key.as_str()).cloned();
     let recorded = entry.as_ref().map(|entry| power_cuts::parse(&entry.value)).unwrap_or_default();
     if renewing.is_subset(&recorded) {
         return updates;

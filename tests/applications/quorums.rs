@@ -224,6 +224,18 @@ async fn a_better_replica_that_returns_after_an_accepted_loss_starts_again() {
 }
 
 #[tokio::test]
+async fn partitions_open_after_a_power_cut_that_follows_an_unacknowledged_one() {
+    let cluster = TestCluster::new(3).disks().start(|node| setup(node).partitions(6).mode(Mode::Sync)).await;
+    for _ in 0..2 {
+        cluster.crash_all().await;
+        cluster.restart_all().await;
+        write(&cluster, 1).await.unwrap();
+    }
+    let text = reason(&cluster, "writes_maybe_lost").await;
+    assert!(text.contains("partition-0 to partition-5, "), "{text}");
+}
+
+#[tokio::test]
 async fn health_names_the_partitions_after_a_power_cut_until_an_operator_acknowledges_it() {
     let cluster = TestCluster::new(3).disks().start(|node| setup(node).partitions(6).mode(Mode::Sync)).await;
     write(&cluster, 1).await.unwrap();
