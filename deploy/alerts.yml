@@ -37,6 +37,11 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations: { summary: "The node does not answer scrapes." }
+      - alert: TumenActorsTroubled
+        expr: tumen_actors_troubled > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "Actors of kind {{ $labels.kind }} are in trouble ({{ $labels.trouble }}). Run tumen actors." }
       - alert: TumenDegraded
         expr: tumen_health > 0
         for: 10m

@@ -225,7 +225,8 @@ impl Health {
     /// Returns the snapshot that a lone development node is measured against. Its user has asked for no replicas, so none is
     /// missing. That ends for good with a second member, or with a recovery, which follows the loss of members.
     fn with_one_replica(&self, snapshot: &Snapshot) -> Option<Snapshot> {
-        let is_alone = snapshot.members.len() == 1 && snapshot.generation == Generation::ZERO;
+        let is_alone = snapshot.members.iter().filter(|it| !it.info.is_caller()).count() == 1
+            && snapshot.generation == Generation::ZERO;
         let was_alone = self.shared.is_meant_to_be_alone.fetch_and(is_alone, Ordering::Relaxed);
         (was_alone && is_alone).then(|| {
             let mut lone = snapshot.clone();

@@ -1,24 +1,43 @@
 //! The signal by which a running handler learns that its actor should stop.
 
-use tokio_util::sync::CancellationToken;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::Notify;
 
 /// Raised once, when an instance of an actor should stop. All clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct StopSignal(CancellationToken);
+pub struct StopSignal(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// Workers read this for each message, so it has no lock.
+    is_raised: AtomicBool,
+    raised: Notify,
+}
 
 impl StopSignal {
     /// Raises the signal.
     pub fn request(&self) {
-        self.0.cancel();
+        self.0.is_raised.store(true, Ordering::SeqCst);
+        self.0.raised.notify_waiters();
     }
 
     /// Returns whether it is raised.
+    #[inline]
     pub fn is_stopping(&self) -> bool {
-        self.0.is_cancelled()
+        self.0.is_raised.load(Ordering::SeqCst)
     }
 
     /// Waits until it is raised.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
-        self.0.clone().cancelled_owned()
+        let signal = self.clone();
+        async move {
+            // This future exists before the flag is read, so it misses no request.
+            let raised = signal.0.raised.notified();
+            if !signal.is_stopping() {
+                raised.await;
+            }
+        }
     }
 }

@@ -60,6 +60,7 @@ mod supervised_workers;
 mod test_kit;
 mod timer_rollback;
 mod timers;
+mod troubled_actors;
 mod unknown_changes;
 mod unreadable;
 mod watching;

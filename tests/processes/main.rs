@@ -59,5 +59,6 @@ mod state;
 mod supervised_workers;
 mod table_files;
 mod telemetry;
+mod troubled_actors;
 mod views;
 mod watched;
