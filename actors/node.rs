@@ -44,6 +44,7 @@ mod members_store;
 mod partition_reports;
 mod parts;
 mod periodic_checks;
+mod placement_reports;
 mod power_cuts;
 mod raft_events;
 mod raft_node;

@@ -31,9 +31,11 @@ pub fn obstacle(snapshot: &Snapshot) -> Option<String> {
         return Some("this cluster was founded without replicated state, so entities need tumen 0.1.2 or later on all nodes; nothing changed; retry after the deploy".into());
     }
     // It could not take the partition over, and before 0.1.2 its replica would become unreadable.
-    let mut holders =
-        snapshot.members.iter().filter(|member| member.status.may_serve() && member.info.weight > 0);
-    let node = holders.find(|member| member.info.hosted().all(|kind| kind != WORKER_KIND))?.name();
+    let node = snapshot
+        .members
+        .iter()
+        .find(|member| member.status.may_serve() && member.info.blocks_entities())?
+        .name();
     Some(format!(
         "{node} runs a program without entities; nothing changed; retry when all nodes register them"
     ))

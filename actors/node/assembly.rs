@@ -34,8 +34,8 @@ use super::sides::Sides;
 use super::store_rollback::{RollbackDetector, StoreMemory};
 use super::{
     actor_troubles, callers, capacity, crashes, disk_stalls, environment, format_switch, founding,
-    periodic_checks, raft_events, restores, sessions, side_changes, snapshot_distribution, supervision,
-    uncounted_replicas,
+    periodic_checks, placement_reports, raft_events, restores, sessions, side_changes, snapshot_distribution,
+    supervision, uncounted_replicas,
 };
 use crate::capacity::Meter;
 use crate::cluster::consensus;
@@ -408,6 +408,7 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
     lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watchdog);
     lifecycle.spawn_until_stopping(uncounted_replicas::delete_replaced(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(uncounted_replicas::set_given_up_aside(runtime.replication.clone()));
+    lifecycle.spawn_until_stopping(placement_reports::follow(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(restores::follow(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(periodic_checks::follow_connectivity(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_unreadable(runtime.ports.coordinator.clone()));

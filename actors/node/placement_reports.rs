@@ -55,7 +55,11 @@ fn report_moved_children(parts: &NodeParts, snapshot: &Snapshot, is_new: bool) {
     if is_new || leaving().next().is_some() {
         let table = parts.runtime.names.table();
         let moved = leaving().map(Member::id).filter(|id| !has_children_for_others(table, snapshot, id));
-        parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::ChildrenMoved(moved.cloned().collect()));
+        parts
+            .runtime
+            .ports
+            .coordinator
+            .cast(AssignmentCoordinatorMsg::ChildrenMoved(moved.cloned().collect()));
     }
 }
 
@@ -100,7 +104,8 @@ impl StartReports {
         let mut failing = BTreeSet::new();
         for (kind, errors) in &parts.runtime.progress.borrow().failed_starts {
             let users = errors.keys().filter(|partition| partition.group == GroupId::Users);
-            failing.extend(users.map(|partition| WorkerId { kind: kind.clone(), partition: partition.index }));
+            failing
+                .extend(users.map(|partition| WorkerId { kind: kind.clone(), partition: partition.index }));
             self.errors.extend(errors.values().next().map(|error| (kind.clone(), error.clone())));
         }
         let whereabouts = |worker: &WorkerId| {
@@ -138,7 +143,9 @@ impl StartReports {
     fn report_troubles(&mut self, parts: &NodeParts) {
         let moved = self.own.moved_kinds();
         // A trial that fails is no cure, although its partition is back for a moment.
-        self.troubles.retain(|kind, _| moved.contains(kind) || self.published.workers.keys().any(|it| it.kind == *kind));
+        self.troubles.retain(|kind, _| {
+            moved.contains(kind) || self.published.workers.keys().any(|it| it.kind == *kind)
+        });
         for kind in moved {
             self.troubles.entry(kind.clone()).or_insert_with(|| {
                 let error = self.errors.get(kind).map_or("", String::as_str);
@@ -191,7 +198,9 @@ impl LackReports {
             }
         }
         let overseer = parts.runtime.lease_guard.overseer();
-        let report = |(actor, details): (ActorName, Vec<String>)| overseer.report(actor, Trouble::LacksKind, details.join("; "));
+        let report = |(actor, details): (ActorName, Vec<String>)| {
+            overseer.report(actor, Trouble::LacksKind, details.join("; "))
+        };
         self.troubles = details.into_iter().map(report).collect();
     }
 

@@ -18,6 +18,7 @@ mod keyed_call;
 mod restores;
 mod retry;
 mod state_transfer;
+mod unregistered;
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -55,6 +56,7 @@ pub use self::keyed_call::KeyedMessage;
 use self::retry::RetryPolicy;
 pub use self::state_transfer::StateTransferReport;
 use self::state_transfer::StateTransfers;
+use self::unregistered::{DESCRIBE, Unregistered};
 use super::call_durations::{CallDurations, Outcome};
 use super::delivery::{self, AttemptOutcome, Delivery};
 use super::lease_guard::LeaseGuard;
@@ -145,6 +147,7 @@ struct Shared {
     client_sessions: ClientSessions,
     state_transfers: StateTransfers,
     durations: CallDurations,
+    unregistered: Unregistered,
 }
 
 impl Router {
@@ -167,6 +170,7 @@ impl Router {
             client_sessions: ClientSessions::default(),
             state_transfers: StateTransfers::default(),
             durations: CallDurations::default(),
+            unregistered: Unregistered::new(),
         };
         let router = Self { shared: Arc::new(shared) };
         router.shared.transport.serve(Service::Partition, Arc::new(router.clone()));
@@ -194,6 +198,7 @@ impl Router {
         if snapshot.version <= self.shared.routing_table.load().version() {
             return;
         }
+        self.shared.unregistered.handle_snapshot(snapshot);
         self.shared.routing_table.store(Arc::new(RoutingTable::new(snapshot)));
         self.shared.version.send_replace(snapshot.version);
     }
@@ -343,7 +348,10 @@ impl Router {
                 "a message has at most {BODY_LEN_MAX} bytes, this one has {len}"
             )));
         }
-        let numbered = match self.duplicate_handling(call) {
+        let Some(duplicates) = self.shared.kinds.of(call.group()).known_handling(call.message) else {
+            return CallProgress::Other(self.execute_unregistered(call, deadline));
+        };
+        let numbered = match duplicates {
             DuplicateHandling::AppliedOnce => match self.try_acquire_slot(call) {
                 None => return CallProgress::Other(self.execute_exactly_once(call, deadline, None)),
                 numbered => numbered,
@@ -402,7 +410,11 @@ impl Router {
             None => Box::pin(async move {
                 match call.finish(outcome) {
                     Ok(reply) => Ok(reply),
-                    Err(failure) => self.retry(call, deadline.instant(), version, failure).await,
+                    Err(failure) => {
+                        let known = self.shared.kinds.of(call.group()).known_handling(call.message);
+                        let duplicates = known.unwrap_or(DuplicateHandling::AppliedTwice);
+                        self.retry(call, duplicates, deadline.instant(), version, failure).await
+                    }
                 }
             }),
         })
@@ -412,11 +424,11 @@ impl Router {
     async fn retry(
         &self,
         call: &Call<'_>,
+        duplicates: DuplicateHandling,
         deadline: Instant,
         mut version: Version,
         mut failure: CallError,
     ) -> Reply {
-        let duplicates = self.duplicate_handling(call);
         let mut retry_policy = RetryPolicy::new(duplicates, call.options.idempotent, deadline);
         loop {
             failure = retry_policy.check(&self.shared.lease_guard, version, failure)?;
@@ -538,6 +550,11 @@ impl Router {
             });
             return None;
         }
+        if delivery.message == DESCRIBE {
+            let reply = self.answer_describe(&delivery.body);
+            delivery.reply(reply);
+            return None;
+        }
         if delivery.message == restore::UNREGISTERED {
             delivery.reply(restores::list_unregistered(&slot));
             return None;
@@ -591,15 +608,6 @@ impl Router {
             buffer.extend_from_slice(body);
         };
         PendingReply::Remote(self.shared.transport.send_request(node, Service::Partition, deadline, encode))
-    }
-
-    /// Returns what would happen if the call were handled twice.
-    fn duplicate_handling(&self, call: &Call<'_>) -> DuplicateHandling {
-        let group = match call.target {
-            Target::Key(_) => GroupId::Users,
-            Target::Partition(partition) => partition.group,
-        };
-        self.shared.kinds.of(group).duplicate_handling(call.message)
     }
 
     /// Index of the kind on this node that handles messages of this type.
@@ -659,12 +667,20 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
+    const fn group(&self) -> GroupId {
+        match self.target {
+            Target::Key(_) => GroupId::Users,
+            Target::Partition(partition) => partition.group,
+        }
+    }
+
     fn is_from_application(&self) -> bool {
         match self.target {
-            Target::Key(_) => true,
+            Target::Key(_) => self.message != DESCRIBE,
             Target::Partition(partition) => {
                 partition.group == GroupId::Users
-                    && ![SessionControl::message(), restore::CONFIRM, DELIVER, WATCH].contains(&self.message)
+                    && ![SessionControl::message(), restore::CONFIRM, DELIVER, WATCH, DESCRIBE]
+                        .contains(&self.message)
             }
         }
     }
@@ -745,7 +761,7 @@ fn no_deduplication_error() -> CallError {
 }
 
 fn is_for_slot(delivery: &Delivery) -> bool {
-    matches!(delivery.message, LIST_WORKERS | restore::CONFIRM | restore::UNREGISTERED)
+    matches!(delivery.message, LIST_WORKERS | DESCRIBE | restore::CONFIRM | restore::UNREGISTERED)
         || delivery.is_session_request()
 }
 

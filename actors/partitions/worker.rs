@@ -270,11 +270,6 @@ impl Kinds {
         self.find(message).map(|(kind, _)| *kind)
     }
 
-    /// Effect of handling the message twice.
-    pub fn duplicate_handling(&self, message: MessageId) -> DuplicateHandling {
-        self.find(message).map_or(DuplicateHandling::AppliedTwice, |(_, handling)| *handling)
-    }
-
     /// Effect of handling the message twice, if a kind of this node handles it.
     pub fn known_handling(&self, message: MessageId) -> Option<DuplicateHandling> {
         self.find(message).map(|(_, handling)| *handling)

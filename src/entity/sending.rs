@@ -114,7 +114,7 @@ impl Outgoing {
         node.check_entity(kind, key)?;
         let name = M::name();
         let id = node.message_address(M::name(), Encoding::Named).id;
-        if !node.entity_kinds().get(kind)?.code.handles(id) {
+        if node.entity_kinds().get(kind).is_ok_and(|own| !own.code.handles(id)) {
             return Err(Error::rejected(format!(
                 "{kind} has no registered handler for {name}; nothing changed; register it with `.handles()`"
             )));

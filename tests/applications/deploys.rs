@@ -155,16 +155,13 @@ async fn an_application_with_replicated_workers_gets_its_first_entity() {
 }
 
 #[tokio::test]
-async fn the_first_entity_waits_for_the_end_of_its_deploy() {
+async fn the_first_entity_runs_on_the_first_node_of_its_deploy_and_outlives_it() {
     let cluster = TestCluster::new(3).seed(6).start(Builder::kv).await;
     cluster.deploy(|node| first(node.kv()));
     cluster.restart(0).await;
     cluster.settle().await;
     let key = (0..100).map(|n| n.to_string()).find(|key| cluster.primary_of(key) == 0).unwrap();
-    assert_fails(
-        cluster.node(0).entity::<First>(&key).call(Visit).await,
-        "node-1 runs a program without entities",
-    );
-    cluster.rolling_restart().await;
     assert_eq!(cluster.node(0).entity::<First>(&key).call(Visit).await.unwrap(), 1);
+    cluster.rolling_restart().await;
+    assert_eq!(cluster.node(0).entity::<First>(&key).call(Visit).await.unwrap(), 2);
 }

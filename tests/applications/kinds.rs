@@ -58,10 +58,13 @@ counters! {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Wallet(u64);
+pub(crate) struct Wallet(u64);
 
-messages! {
-    Pay(u64) -> u64;
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Pay(pub(crate) u64);
+
+impl Message for Pay {
+    type Reply = u64;
 }
 
 impl Entity for Wallet {

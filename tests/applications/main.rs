@@ -16,6 +16,7 @@ macro_rules! messages {
 
 mod admin;
 mod busy_keys;
+mod callers;
 mod clients;
 mod cluster_size;
 mod collections;
@@ -46,6 +47,7 @@ mod mailboxes;
 mod message_names;
 mod methods;
 mod own_routes;
+mod placement;
 mod quorums;
 mod registry;
 mod releases;

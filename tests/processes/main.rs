@@ -45,6 +45,7 @@ mod names_join;
 mod open_files;
 mod outage;
 mod partition_loss;
+mod placement;
 mod random_restarts;
 mod replicated_copies;
 mod replicated_failover;

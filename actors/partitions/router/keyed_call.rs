@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use tumen_core::entities::mail::requests::{Posted, SEND};
 use tumen_core::entities::requests::{CALL, Envelope};
 use tumen_core::entities::split_id;
@@ -42,11 +43,12 @@ impl Router {
         &self,
         target: Target<'_>,
         KeyedMessage { id, body, digest, fingerprint }: KeyedMessage,
-        options: CallOptions,
+        mut options: CallOptions,
         position: Option<&Mutex<LogPosition>>,
     ) -> Reply {
         let kinds = &self.shared.kinds.users;
         let sent_to;
+        let described;
         let kind = match id {
             // A call and a sent message have different replies, so they don't share keys.
             SEND => {
@@ -56,7 +58,15 @@ impl Router {
                 sent_to.as_deref()
             }
             CALL => Envelope::decode(&body).map(|envelope| envelope.kind),
-            _ => kinds.index_for(id).and_then(|at| kinds.iter().nth(at)).map(|kind| kind.name.as_str()),
+            _ => match kinds.index_for(id) {
+                Some(at) => kinds.iter().nth(at).map(|kind| kind.name.as_str()),
+                None => {
+                    let begun = Instant::now();
+                    described = self.describe(target, id, options).await?;
+                    options.within = options.within.saturating_sub(begun.elapsed());
+                    described.as_ref().map(|description| description.kind.as_str())
+                }
+            },
         };
         let key = match target {
             Target::Key(key) => key,

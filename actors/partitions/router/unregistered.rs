@@ -4,6 +4,7 @@
 //! once for each type, and again after the nodes have changed.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
@@ -12,14 +13,15 @@ use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tumen_core::cluster::restore;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::Kind;
+use tumen_core::ids::{GroupId, Kind};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::wire::StableHasher;
 
-use super::{Call, CallOptions, LIST_WORKERS, Router, Target};
+use super::{Call, CallOptions, LIST_WORKERS, Router, Target, no_deduplication_error};
 use crate::codec;
 use crate::entities::{self, EntityKinds};
 use crate::partitions::worker::{DuplicateHandling, Kinds};
+use crate::transport::Deadline;
 
 /// Asks a primary for the [`Description`] of the message type in the body.
 pub(super) const DESCRIBE: MessageId = MessageId(0x7475_6d65_6e2e_646d);
@@ -33,7 +35,7 @@ pub(super) struct Description {
 }
 
 impl Description {
-    pub(super) const fn handling(&self) -> DuplicateHandling {
+    const fn handling(&self) -> DuplicateHandling {
         match self {
             Self { is_query: true, .. } => DuplicateHandling::ReadOnly,
             Self { is_replicated: true, .. } => DuplicateHandling::AppliedOnce,
@@ -53,7 +55,8 @@ pub(super) struct Unregistered {
 
 impl Unregistered {
     pub(super) fn new() -> Self {
-        let built_in = Kinds::new(vec![entities::worker_kind(EntityKinds::default())]).expect("one built-in kind");
+        let built_in =
+            Kinds::new(vec![entities::worker_kind(EntityKinds::default())]).expect("one built-in kind");
         Self { built_in, learned: ArcSwap::default(), boots: AtomicU64::new(0) }
     }
 
@@ -63,12 +66,12 @@ impl Unregistered {
         snapshot.servers().for_each(|member| boots.write_u64(member.info.boot().0));
         let boots = boots.finish();
         if self.boots.swap(boots, Ordering::Relaxed) != boots {
-            self.learned.store(std::sync::Arc::default());
+            self.learned.store(Arc::default());
         }
     }
 
     /// Effect of handling a message twice. `None`: a primary has to describe its type.
-    pub(super) fn handling(&self, message: MessageId) -> Option<DuplicateHandling> {
+    fn handling(&self, message: MessageId) -> Option<DuplicateHandling> {
         match message {
             DESCRIBE => Some(DuplicateHandling::ReadOnly),
             LIST_WORKERS | restore::CONFIRM | restore::UNREGISTERED => Some(DuplicateHandling::AppliedTwice),
@@ -79,6 +82,39 @@ impl Unregistered {
 }
 
 impl Router {
+    /// Runs a call whose message type this program doesn't register.
+    pub(super) fn execute_unregistered<'a>(
+        &'a self,
+        call: &'a Call<'a>,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Reply> {
+        Box::pin(async move {
+            let mut duplicates = self.shared.unregistered.handling(call.message);
+            if duplicates.is_none() && call.group() == GroupId::Users {
+                duplicates =
+                    self.describe(call.target, call.message, call.options).await?.map(|it| it.handling());
+            }
+            let deadline = Deadline::at(deadline.instant());
+            match duplicates.unwrap_or(DuplicateHandling::AppliedTwice) {
+                DuplicateHandling::AppliedOnce => self.execute_exactly_once(call, deadline, None).await,
+                _ if call.options.idempotency_key.is_some() => Err(no_deduplication_error()),
+                duplicates => {
+                    let (version, pending) = self.send_attempt(call, None, deadline);
+                    let reply = match pending {
+                        Ok(pending) => call.finish(pending.wait(deadline).await),
+                        Err(failure) => Err(failure),
+                    };
+                    match reply {
+                        Ok(reply) => Ok(reply),
+                        Err(failure) => {
+                            self.retry(call, duplicates, deadline.instant(), version, failure).await
+                        }
+                    }
+                }
+            }
+        })
+    }
+
     /// Returns the description of a message type. `None`: the primary lacks the type, or runs a version before 0.1.4.
     pub(super) fn describe<'a>(
         &'a self,
@@ -102,7 +138,8 @@ impl Router {
                 began_without_old_nodes: false,
             };
             let description: Description = match self.execute(call).await {
-                Ok(reply) => codec::decode(&reply, codec::FRAME_LEN_MAX).map_err(|why| CallError::Rejected(why.to_string()))?,
+                Ok(reply) => codec::decode(&reply, codec::FRAME_LEN_MAX)
+                    .map_err(|why| CallError::Rejected(why.to_string()))?,
                 Err(CallError::Rejected(_)) => return Ok(None),
                 Err(failure) => return Err(failure),
             };
@@ -124,7 +161,8 @@ impl Router {
         Ok(codec::encode(&Description {
             kind: kind.name.clone(),
             is_replicated: kind.is_replicated(),
-            is_query: message.and_then(|message| kinds.known_handling(message)) == Some(DuplicateHandling::ReadOnly),
+            is_query: message.and_then(|message| kinds.known_handling(message))
+                == Some(DuplicateHandling::ReadOnly),
         }))
     }
 }

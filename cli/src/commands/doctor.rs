@@ -239,7 +239,9 @@ fn findings(
     let up =
         cluster.nodes.iter().filter(|node| matches!(node.state.as_str(), "up" | "joining" | "unreachable"));
     let weights: Vec<u32> = up.clone().map(|node| node.weight).filter(|weight| *weight > 0).collect();
-    let nodes = u32::try_from(up.count()).unwrap_or(u32::MAX);
+    let programs: Vec<_> = up.clone().filter(|node| node.weight > 0).map(|node| &node.services).collect();
+    let servers = up.filter(|node| !node.services.iter().any(|service| service == "+caller"));
+    let nodes = u32::try_from(servers.count()).unwrap_or(u32::MAX);
     if cluster.leader.is_none() && cluster.id.is_none() && !seeds.is_empty() {
         let advice =
             "The node joins by itself as soon as another node answers at one of the addresses above.";
@@ -308,7 +310,9 @@ fn findings(
             "Choose at least four partitions per node when you found the next cluster.",
         );
     }
-    let equals = leaving.is_empty() && weights.windows(2).all(|pair| pair[0] == pair[1]);
+    let equals = leaving.is_empty()
+        && weights.windows(2).all(|pair| pair[0] == pair[1])
+        && programs.windows(2).all(|pair| pair[0] == pair[1]);
     let counts = || stats.partitions_per_node.values().filter(|_| equals && served == stats.total_partitions);
     if let (Some(least), Some(most)) = (counts().min(), counts().max())
         && most - least > 1
