@@ -57,6 +57,7 @@ mod scaling;
 mod security;
 mod signals;
 mod state;
+mod supervised_children;
 mod supervised_workers;
 mod table_files;
 mod telemetry;
