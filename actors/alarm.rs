@@ -10,7 +10,7 @@ use ractor::ActorRef;
 use tokio::time::{Instant, Sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::partitions::lease_guard::LeaseGuard;
+use crate::cluster::lease_guard::LeaseGuard;
 use crate::{task, upkeep};
 
 /// Interval at which an actor with a due timer checks whether its node has a lease again.

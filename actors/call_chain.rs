@@ -11,7 +11,7 @@ use tumen_core::call_chain::{ActorLabel, CallChain};
 use tumen_core::partitions::request::Reply;
 use tumen_core::trace_context::TraceContext;
 
-use crate::partitions::call_durations::Outcome;
+use crate::calls::call_durations::Outcome;
 use crate::trace::{self, Step};
 
 tokio::task_local! {

@@ -15,7 +15,12 @@ pub mod assignment_coordinator;
 pub mod config_store;
 pub mod consensus;
 pub mod health_monitor;
+pub mod lease_guard;
 pub mod lease_keeper;
 pub mod membership;
 pub mod pubsub;
+pub mod serving_log;
 pub mod snapshots;
+
+pub use lease_guard::LeaseGuard;
+pub use serving_log::ServingLog;

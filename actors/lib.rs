@@ -26,6 +26,7 @@
 pub mod actor_port;
 mod alarm;
 pub mod call_chain;
+pub mod calls;
 pub mod capacity;
 pub mod cluster;
 pub mod crashes;
@@ -36,6 +37,7 @@ pub mod names;
 pub mod node;
 pub mod node_supervisor;
 pub mod partitions;
+pub mod replication;
 pub mod restore_pause;
 pub mod subscription;
 pub mod supervision;
@@ -44,5 +46,5 @@ pub mod transport;
 pub mod upkeep;
 
 use tumen_base::task;
-pub use tumen_base::{clock, codec, platform, private_files, watch};
+pub use tumen_base::{clock, codec, histogram, platform, private_files, watch};
 pub use tumen_storage::{store, table};

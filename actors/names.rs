@@ -81,11 +81,12 @@ use self::registry::{Registry, RegistryActor, RegistryMsg};
 use self::supervision_link::{DistributedSupervisorMsg, SupervisionLink};
 pub use self::table::{NameEntry, NameHolder, NameTable};
 use crate::actor_port::ActorPort;
+use crate::calls::delivery::Delivery;
 use crate::clock::Clock;
+use crate::cluster::LeaseGuard;
 use crate::cluster::snapshots::Snapshots;
-use crate::partitions::delivery::Delivery;
 use crate::partitions::router::CallOptions;
-use crate::partitions::{LeaseGuard, Router, WorkerTable};
+use crate::partitions::{Router, WorkerTable};
 use crate::transport::{Deadline, Service, Transport};
 
 /// The cluster's names, as one node serves them. Cheap to clone.

@@ -13,8 +13,8 @@ use tracing::{Level, Span};
 use tumen_core::ids::NodeName;
 use tumen_core::trace_context::TraceContext;
 
+use crate::calls::call_durations::Outcome;
 use crate::clock::random_u64;
-use crate::partitions::call_durations::Outcome;
 
 /// Gives a new span its parent in another process, if it has one, and returns the ids under which it is exported.
 pub type Exporter = fn(&Span, Option<&TraceContext>) -> Option<TraceContext>;

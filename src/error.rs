@@ -5,10 +5,10 @@ mod typed;
 use std::fmt::{self, Display};
 use std::io;
 
+use tumen_actors::calls::worker::KindsError;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::child::ChildTwice;
 use tumen_actors::node::{ConfigFailure, LeaderRequestError, NotRecovered, StartError};
-use tumen_actors::partitions::worker::KindsError;
 use tumen_core::cluster::capacity::NODE_FULL;
 use tumen_core::cluster::configuration::{Invalid, Refused as NotWritten};
 use tumen_core::cluster::coordinator::AskError;

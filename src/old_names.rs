@@ -3,9 +3,9 @@
 //! A struct has a deprecated alias, and the compiler then reports the new name. Enums and the tuple struct `ClaimNumber` are
 //! re-exported instead: variants cannot be imported from an alias, and an alias is no constructor.
 
+use tumen_actors::calls::WorkerInfo;
 use tumen_actors::exchange::{GroupInfo, PublishAcks};
 use tumen_actors::names::conflicts::NameLost;
-use tumen_actors::partitions::WorkerInfo;
 use tumen_core::cluster::requests::AcceptLossOutcome;
 use tumen_core::exchange::{PublishReport, TopicInfo};
 use tumen_core::names::ActorAddress;

@@ -30,7 +30,7 @@ pub(crate) use message::{check_key, decode, decode_message, encode, encode_named
 pub use replicated::{Query, Replicated};
 pub(crate) use state_machine::replicated_kind;
 pub use stored::StoredState;
-pub use tumen_actors::partitions::WorkerInfo;
+pub use tumen_actors::calls::WorkerInfo;
 
 #[doc(inline)]
 pub use crate::error::WorkerError;

@@ -17,8 +17,8 @@ use tumen_core::ids::{NodeBoot, NodeName, Version};
 use tumen_core::wire::LeaseFrame;
 
 use crate::clock::Clock;
+use crate::cluster::LeaseGuard;
 use crate::codec;
-use crate::partitions::LeaseGuard;
 use crate::task;
 use crate::transport::{Channel, Transport};
 use crate::upkeep;

@@ -18,7 +18,7 @@ use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::entities::{KEY_LEN_MAX, split_id};
 
 use super::kind::{EntityKind, EntityKinds};
-use crate::partitions::delivery::Delivery;
+use crate::calls::delivery::Delivery;
 
 const COUNTERS: usize = 64;
 const WINDOW: Duration = Duration::from_secs(5);

@@ -26,8 +26,8 @@ use super::object::Object;
 use super::oversight::{Ending, Failure, Oversight};
 use super::post::Produced;
 use crate::call_chain;
-use crate::partitions::call_durations::Outcome;
-use crate::partitions::worker::panic_text;
+use crate::calls::call_durations::Outcome;
+use crate::calls::worker::panic_text;
 use crate::table::Table;
 use crate::trace::{self, Step};
 

@@ -20,9 +20,9 @@ use super::backlogs::Backlogs;
 use super::busy_keys::BusyKeys;
 use super::post::Post;
 use super::timers::EntityTimers;
+use crate::calls::state_machine::DurableLog;
 use crate::clock::Clock;
 use crate::crashes::Crashes;
-use crate::partitions::state_machine::DurableLog;
 use crate::supervision::StopSignal;
 use crate::table::Table;
 

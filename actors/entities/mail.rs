@@ -15,8 +15,8 @@ use tumen_core::table::{CollectionId, Row};
 use super::kind::Hosting;
 use super::post::SharedOutbox;
 use super::quorum::QuorumWaits;
-use crate::partitions::delivery::Delivery;
-use crate::partitions::replication::LockedLog;
+use crate::calls::delivery::Delivery;
+use crate::replication::LockedLog;
 use crate::table::{Table, TableError};
 
 pub(super) struct Mail {

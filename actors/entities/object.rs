@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::kind::LiveEntity;
-use crate::partitions::worker::panic_text;
+use crate::calls::worker::panic_text;
 
 /// It is `None` only while it is dropped.
 pub(super) struct Object(Option<Box<dyn LiveEntity>>);

@@ -10,9 +10,9 @@ use futures_util::FutureExt;
 use tokio::sync::oneshot;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use crate::partitions::LeaseGuard;
-use crate::partitions::delivery::Delivery;
-use crate::partitions::replication::WorkerLog;
+use crate::calls::delivery::Delivery;
+use crate::cluster::LeaseGuard;
+use crate::replication::WorkerLog;
 
 /// Number of replies that can wait. Further ones are `Overloaded`.
 const HELD_MAX: usize = 16_384;

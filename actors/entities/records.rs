@@ -17,12 +17,12 @@ use super::exports::Exports;
 use super::kind::EntityKinds;
 use super::store::{EntityStore, malformed};
 use super::unreadable::UnreadableEntities;
+use crate::calls::StateMachine;
+use crate::calls::delivery::Delivery;
+use crate::calls::state_machine::DurableLog;
 use crate::clock;
 use crate::codec::STATE_LEN_MAX;
-use crate::partitions::StateMachine;
-use crate::partitions::delivery::Delivery;
-use crate::partitions::replication::WorkerLog;
-use crate::partitions::state_machine::DurableLog;
+use crate::replication::WorkerLog;
 use crate::table::{Lookup, Reader, Table, from_caches};
 
 /// Maximum length of a partition's entities and collections that have to fit into a state snapshot beside the other workers, in

@@ -23,11 +23,9 @@ use tumen_core::supervision::Activity;
 use tumen_core::table::Part;
 
 use super::kind::EntityKinds;
+use crate::calls::worker::panic_text;
+use crate::calls::{ChangeBuffer, Kinds, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind};
 use crate::codec;
-use crate::partitions::worker::panic_text;
-use crate::partitions::{
-    ChangeBuffer, Kinds, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind,
-};
 use crate::table::{self, Table, TableError};
 
 /// Maximum length of a page without its last entity, in bytes.

@@ -11,9 +11,12 @@ use super::host::{EntityHost, Services};
 use super::records::Records;
 use super::store::EntityStore;
 use crate::alarm::Alarm;
+use crate::calls::WorkerInfo;
+use crate::cluster::LeaseGuard;
+use crate::partitions::Router;
 use crate::partitions::partition_worker::PartitionWorkerMsg;
-use crate::partitions::replication::WorkerLog;
-use crate::partitions::{LeaseGuard, Replication, Router, WorkerInfo};
+use crate::replication::Replication;
+use crate::replication::WorkerLog;
 
 pub(crate) struct EntityWorker {
     /// Number of messages in its mailbox.

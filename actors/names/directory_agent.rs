@@ -31,9 +31,10 @@ use super::directory_worker::{encode_body, log_message};
 use super::supervision_link::{DirectoryAgentMsg, SupervisionLink, SupervisionMessage};
 use super::table::{NameTable, Step};
 use crate::alarm::Alarm;
+use crate::calls::delivery::Delivery;
 use crate::clock::Clock;
-use crate::partitions::delivery::Delivery;
-use crate::partitions::{LeaseGuard, Router, WorkerTable};
+use crate::cluster::LeaseGuard;
+use crate::partitions::{Router, WorkerTable};
 use crate::task;
 
 /// Number of steps that can wait for the agent. If it falls behind by more, it restarts with the directory's present

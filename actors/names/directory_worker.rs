@@ -21,10 +21,11 @@ use tumen_core::supervision::Supervision;
 
 use super::conflicts::Resolver;
 use super::table::{NameTable, Step};
+use crate::calls::state_machine::{ChangeBuffer, StateMachine};
+use crate::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use crate::clock::Clock;
+use crate::cluster::LeaseGuard;
 use crate::codec;
-use crate::partitions::state_machine::{ChangeBuffer, StateMachine};
-use crate::partitions::{LeaseGuard, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 
 /// Minimum interval in milliseconds between two clock entries in the log. They are written together with other changes.
 const CLOCK_EVERY_MS: u64 = 100;

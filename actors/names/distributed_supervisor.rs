@@ -38,7 +38,7 @@ use super::local_actors::{LocalActor, LocalActors};
 use super::pending_reclaims::PendingReclaims;
 use super::supervision_link::{DirectoryAgentMsg, DistributedSupervisorMsg, SupervisionLink};
 use crate::actor_port::ActorPort;
-use crate::partitions::delivery::Delivery;
+use crate::calls::delivery::Delivery;
 use crate::supervision::StopSignal;
 use crate::task;
 use crate::upkeep;

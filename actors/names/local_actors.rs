@@ -22,8 +22,8 @@ use tumen_core::supervision::ActorName;
 
 use super::conflicts::NameLost;
 use super::mailbox::{Mailbox, Place};
-use crate::partitions::LeaseGuard;
-use crate::partitions::delivery::Delivery;
+use crate::calls::delivery::Delivery;
+use crate::cluster::LeaseGuard;
 use crate::supervision::Watched;
 use crate::watch;
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 pub use tumen_core::names::queue::outbox::MAILBOX_LEN_MAX;
 use tumen_core::supervision::ActorName;
 
-use crate::partitions::LeaseGuard;
+use crate::cluster::LeaseGuard;
 use crate::supervision::{Overseer, Watched};
 
 /// Interval at which a cast checks whether its node has a lease again.

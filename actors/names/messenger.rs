@@ -40,9 +40,9 @@ use super::queue::{
     CloseReason, EnqueueResult, InFlight, NameMessage, NameQueue, QueueUsage, Retry, Sender, not_registered,
 };
 use super::table::{NameTable, SendTarget};
+use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::clock::Clock;
-use crate::partitions::LeaseGuard;
-use crate::partitions::delivery::{self, AttemptOutcome, Delivery};
+use crate::cluster::LeaseGuard;
 use crate::partitions::router::{CallOptions, call_error_of};
 use crate::task;
 use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, ServeError, Service, Transport};

@@ -28,9 +28,9 @@ use super::log_follower::{LogFollower, LogFollowers};
 use super::mailbox::Mailbox;
 use super::mailbox::hosted::{Converted, HostedMailbox};
 use crate::actor_port::ActorPort;
+use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::clock::Clock;
-use crate::partitions::LeaseGuard;
-use crate::partitions::delivery::{AttemptOutcome, Delivery};
+use crate::cluster::LeaseGuard;
 use crate::task;
 
 /// Maximum time for releasing a name of an actor that has ended. After it the directory releases the name when it next

@@ -37,6 +37,7 @@ use super::{
     periodic_checks, placement_reports, raft_events, restores, sessions, side_changes, snapshot_distribution,
     supervision, uncounted_replicas,
 };
+use crate::calls::{ClusterKinds, InvariantMonitor, Kinds, KindsByGroup, WorkerKind};
 use crate::capacity::Meter;
 use crate::cluster::consensus;
 use crate::cluster::health_monitor::Health;
@@ -44,14 +45,13 @@ use crate::cluster::lease_keeper::Lease;
 use crate::cluster::membership::{Members, SeedDiscovery, Seeds};
 use crate::cluster::pubsub::Hub;
 use crate::cluster::snapshots::Snapshots;
+use crate::cluster::{LeaseGuard, ServingLog};
 use crate::exchange::Exchange;
 use crate::names::child::ChildKinds;
 use crate::names::{AppliedCallback, Dependencies, NameTable, Names, child_service, directory_worker};
-use crate::partitions::replication::LoadedReplicas;
-use crate::partitions::{
-    ClusterKinds, InvariantMonitor, Kinds, KindsByGroup, LeaseGuard, ReplicaReads, Replication, Router,
-    ServingLog, WorkerKind, WorkerTable,
-};
+use crate::partitions::{ReplicaReads, Router, WorkerTable};
+use crate::replication::LoadedReplicas;
+use crate::replication::Replication;
 use crate::store::Store;
 use crate::task;
 use crate::transport::GreetingFactory;

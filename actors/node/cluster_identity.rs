@@ -16,9 +16,10 @@ use tumen_core::ids::{ClusterId, ClusterName, Generation, GroupId, Kind, NodeBoo
 use tumen_core::wire::PROTOCOL;
 
 use super::format_switch::KnownStage;
+use crate::calls::ClusterKinds;
+use crate::cluster::LeaseGuard;
 use crate::cluster::config_store::ConfigStore;
 use crate::cluster::snapshots::Snapshots;
-use crate::partitions::{ClusterKinds, LeaseGuard};
 
 /// Creates the node's greeting from its current state.
 pub(super) struct Greeter {

@@ -14,12 +14,12 @@ use tumen_core::ids::NodeName;
 
 use super::cluster_view::SnapshotConsumer;
 use super::parts::NodeParts;
+use crate::calls::ClusterKinds;
 use crate::cluster::assignment_coordinator::{CoordinatorEnvironment, ProposalOutcome};
 use crate::cluster::consensus::CommitError;
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
-use crate::partitions::ClusterKinds;
 use crate::partitions::partition_manager::{ManagerListener, PartitionManagerMsg};
-use crate::partitions::replication::{EpochReleaser, InSyncUpdateSender};
+use crate::replication::{EpochReleaser, InSyncUpdateSender};
 
 /// The surroundings of the coordinator and of the partition manager.
 pub(super) struct NodeEnvironment {

@@ -37,8 +37,8 @@ use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::consensus;
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::partitions::partition_manager::PartitionManagerMsg;
-use crate::partitions::replication::LoadedReplicas;
 use crate::partitions::router::RouterMsg;
+use crate::replication::LoadedReplicas;
 use crate::store::Store;
 
 /// Interval between a founder's checks.

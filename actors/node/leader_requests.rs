@@ -12,10 +12,11 @@ use tumen_core::partitions::replication::LossNotAccepted;
 
 use super::cluster_view::ClusterView;
 use crate::actor_port::ActorPort;
+use crate::cluster::LeaseGuard;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
-use crate::partitions::{LeaseGuard, Replication};
+use crate::replication::Replication;
 use crate::task;
 use crate::transport::{DATA_LEN_MAX, IncomingRequest, LaneError, Serve, ServeError, Service, Transport};
 

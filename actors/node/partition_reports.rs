@@ -41,7 +41,7 @@ use crate::cluster::health_monitor::HealthInputs;
 use crate::cluster::pubsub::Hub;
 use crate::codec;
 use crate::entities::EntityKinds;
-use crate::partitions::Replication;
+use crate::replication::Replication;
 use crate::restore_pause::RestorePause;
 use crate::transport;
 use crate::upkeep;

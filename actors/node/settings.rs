@@ -22,7 +22,7 @@ use crate::clock::Clock;
 use crate::cluster::consensus;
 use crate::names::child::ChildKinds;
 use crate::names::conflicts::Resolver;
-use crate::partitions::replication::Pace;
+use crate::replication::Pace;
 use crate::store::{DataDir, SimulatedDisk};
 use crate::transport::{GreetingFactory, Transport};
 

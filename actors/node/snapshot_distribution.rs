@@ -22,9 +22,9 @@ use crate::cluster::health_monitor::Health;
 use crate::cluster::pubsub::TopicEvent;
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
-use crate::partitions::Replication;
 use crate::partitions::partition_manager::PartitionManagerMsg;
 use crate::partitions::router::RouterMsg;
+use crate::replication::Replication;
 use crate::transport;
 
 /// Deadline for pulling a snapshot from another node.

@@ -32,7 +32,7 @@ use super::raft_node::CurrentRaftNode;
 use crate::cluster::pubsub::{Hub, TopicEvent};
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
-use crate::partitions::Replication;
+use crate::replication::Replication;
 use crate::store::{self, Batch, Space, Store};
 use crate::task;
 use crate::transport;

@@ -8,7 +8,7 @@ use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::ids::PartitionId;
 
 use super::parts::NodeParts;
-use crate::partitions::Replication;
+use crate::replication::Replication;
 use crate::upkeep;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);

@@ -7,10 +7,10 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tumen_core::ids::Kind;
 use tumen_core::partitions::request::CallError;
 
-use super::merging;
 use super::partition_worker::PartitionWorkerMsg;
-use super::request_counters::BatchCounters;
 use super::worker_table::WorkerSlot;
+use crate::calls::merging;
+use crate::calls::request_counters::BatchCounters;
 
 /// The actor in the place of one partition's worker.
 pub(super) struct HeldWorker {

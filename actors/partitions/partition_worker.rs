@@ -20,17 +20,17 @@ use tumen_core::supervision::Activity;
 
 pub use self::holding::NOT_RUNNING;
 use self::life::{AbsentWorker, Failures, Life};
-use super::delivery::Delivery;
-use super::lease_guard::LeaseGuard;
-use super::merging::MergeCounters;
 use super::partition_manager::PartitionManagerMsg;
-use super::replication::{Replication, WorkerLog};
-use super::state_machine::ChangeBuffer;
-pub(crate) use super::worker::panic_text;
-use super::worker::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use super::worker_table::WorkerSlot;
 use crate::alarm::{Alarm, is_timer_due};
 use crate::call_chain;
+use crate::calls::delivery::Delivery;
+use crate::calls::merging::MergeCounters;
+use crate::calls::state_machine::ChangeBuffer;
+pub(crate) use crate::calls::worker::panic_text;
+use crate::calls::worker::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use crate::cluster::lease_guard::LeaseGuard;
+use crate::replication::{Replication, WorkerLog};
 use crate::supervision::{Interrupted, StopSignal, Watched};
 
 /// Interval at which a due timer that must not run is checked again.

@@ -15,7 +15,7 @@ use tumen_core::cluster::member::{Member, Status};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, NodeBoot};
 
-use super::histogram::{BUCKETS, Histogram, HistogramCounts};
+use crate::histogram::{BUCKETS, Histogram, HistogramCounts};
 
 /// Upper bounds of the histogram's buckets, in microseconds. One more bucket counts longer promotions.
 pub static BUCKET_BOUNDS_US: [u64; BUCKETS] = [

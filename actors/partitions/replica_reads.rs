@@ -15,9 +15,9 @@ use tumen_core::ids::{Epoch, GroupId, NodeName, PartitionId};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId};
 
-use super::replication::Replication;
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
+use crate::replication::Replication;
 use crate::transport::{IncomingRequest, Serve, Service, Transport};
 
 /// A replica's reply, with its position and age.

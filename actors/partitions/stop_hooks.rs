@@ -16,11 +16,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::entry::Changes;
 
-use super::lease_guard::LeaseGuard;
 use super::partition_worker::PartitionWorkerMsg;
-use super::state_machine::DurableLog;
 use super::worker_table::{Mailbox, WorkerSlot, WorkerTable};
 use crate::alarm::LEASE_CHECK_EVERY;
+use crate::calls::state_machine::DurableLog;
+use crate::cluster::lease_guard::LeaseGuard;
 
 /// Maximum wait until other replicas have the changes of the hooks. Their nodes may be stopping too.
 const REPLICATE_WITHIN: Duration = Duration::from_millis(250);

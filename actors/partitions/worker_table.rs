@@ -18,15 +18,15 @@ use tumen_core::ids::{Epoch, GroupId, Kind, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::CallError;
 
-use super::delivery::Delivery;
-use super::invariant_monitor::InvariantMonitor;
-use super::lease_guard::LeaseGuard;
-use super::merging::{self, MergeCounters};
 use super::partition_worker::PartitionWorkerMsg;
 use super::promotions::Promotions;
-use super::replication::WorkerLog;
-use super::request_counters::{PartitionCounters, RequestCounters};
-use super::serving_log::ServingLog;
+use crate::calls::delivery::Delivery;
+use crate::calls::invariant_monitor::InvariantMonitor;
+use crate::calls::merging::{self, MergeCounters};
+use crate::calls::request_counters::{PartitionCounters, RequestCounters};
+use crate::cluster::lease_guard::LeaseGuard;
+use crate::cluster::serving_log::ServingLog;
+use crate::replication::WorkerLog;
 use crate::supervision::Watched;
 
 /// Number of messages that can wait for one worker. Further ones return `Overloaded`.

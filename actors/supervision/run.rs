@@ -23,7 +23,7 @@ use tumen_core::supervision::{Activity, Supervision, shortened};
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
 use super::watched::{Waiter, Watched};
-use crate::partitions::worker::panic_text;
+use crate::calls::worker::panic_text;
 
 /// Why a handler or hook did not return.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_actors::partitions::replication::Pace;
+use tumen_actors::replication::Pace;
 use tumen_core::cluster::coordinator::{self, WindowConfig};
 use tumen_core::cluster::format::Format;
 use tumen_core::cluster::settings::StartedWith;

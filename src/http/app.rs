@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tumen_actors::partitions::call_durations::CallDurations;
+use tumen_actors::calls::call_durations::CallDurations;
 use tumen_core::NodeName;
 use tumen_core::partitions::routing::RouteError;
 

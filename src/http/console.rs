@@ -20,7 +20,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use tumen_actors::partitions::call_durations::BUCKET_BOUNDS_US;
+use tumen_actors::calls::call_durations::BUCKET_BOUNDS_US;
 use tumen_core::PartitionId;
 use tumen_core::cluster::local_view::LocalView;
 use tumen_core::cluster::snapshot::Snapshot;

@@ -8,7 +8,7 @@ use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use tumen_actors::call_chain;
-use tumen_actors::partitions::call_durations::{CallDurations, Outcome};
+use tumen_actors::calls::call_durations::{CallDurations, Outcome};
 use tumen_actors::trace::{self, Step};
 use tumen_core::trace_context::TraceContext;
 

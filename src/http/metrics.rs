@@ -14,11 +14,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
+use tumen_actors::calls::call_durations::BUCKET_BOUNDS_US;
 use tumen_actors::entities::EntityCounters;
-use tumen_actors::partitions::call_durations::BUCKET_BOUNDS_US;
 use tumen_actors::partitions::promotions;
-use tumen_actors::partitions::replication::phases::{self, MODES, ReplicationStats};
 use tumen_actors::platform;
+use tumen_actors::replication::phases::{self, MODES, ReplicationStats};
 use tumen_actors::store::COMMIT_DURATIONS;
 use tumen_core::GroupId;
 use tumen_core::cluster::format::Format;
@@ -512,7 +512,7 @@ fn to_u64(count: usize) -> u64 {
 mod tests {
     use std::time::Duration;
 
-    use tumen_actors::partitions::histogram::{BUCKETS, Histogram};
+    use tumen_actors::histogram::{BUCKETS, Histogram};
 
     use super::*;
 

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
-use tumen_actors::partitions::replication::offline::RestoreMark;
+use tumen_actors::replication::offline::RestoreMark;
 
 use super::app::{AppState, no_snapshot, node_name};
 use super::backup::flag;

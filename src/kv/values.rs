@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, join_all};
 use parking_lot::{Mutex, MutexGuard};
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use tumen_actors::partitions::delivery::Delivery;
+use tumen_actors::calls::delivery::Delivery;
 use tumen_actors::table::{Reader, TABLE_LEN_MAX, Table, TableError, from_caches};
 use tumen_core::encoding::decode_positional;
 use tumen_core::partitions::request::{CallError, MessageId};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::ActorCell;
+use tumen_actors::calls::WorkerInfo;
 use tumen_actors::names::conflicts::Resolver;
-use tumen_actors::partitions::WorkerInfo;
 use tumen_core::NodeName;
 use tumen_core::assignment::Strategy;
 use tumen_core::cluster::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};

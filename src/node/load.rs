@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use tumen_actors::partitions::call_durations::Outcome;
-use tumen_actors::partitions::histogram::BUCKETS;
+use tumen_actors::calls::call_durations::Outcome;
+use tumen_actors::histogram::BUCKETS;
 use tumen_actors::platform;
 use tumen_actors::transport::{IncomingRequest, Service};
 

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use tumen_actors::partitions::call_durations::BUCKET_BOUNDS_US;
+use tumen_actors::calls::call_durations::BUCKET_BOUNDS_US;
 
 use crate::error::{Error, Result};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select};
-use tumen_actors::partitions::{ChangeBuffer, WorkerInfo};
+use tumen_actors::calls::{ChangeBuffer, WorkerInfo};
 use tumen_actors::supervision::StopSignal;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::fence::Fence;

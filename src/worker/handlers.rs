@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
-use tumen_actors::partitions::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use tumen_actors::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::supervision::StopSignal;
 use tumen_core::Kind;
 use tumen_core::cluster::restore::Clear;

@@ -11,7 +11,7 @@ use std::future::Future;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tumen_actors::partitions::ChangeBuffer;
+use tumen_actors::calls::ChangeBuffer;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::encoding::Encoding;
 use tumen_core::table::Row;

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
-use tumen_actors::partitions::delivery::Delivery;
-use tumen_actors::partitions::state_machine::{
+use tumen_actors::calls::delivery::Delivery;
+use tumen_actors::calls::state_machine::{
     ChangeBuffer, Completeness, StateFormat, StateMachine, StoredState as StoredBytes,
 };
-use tumen_actors::partitions::worker::GuardedMachine;
-use tumen_actors::partitions::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use tumen_actors::calls::worker::GuardedMachine;
+use tumen_actors::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::supervision::StopSignal;
 use tumen_core::encoding::{Encoding, decode_positional, decode_reporting_skipped};
 use tumen_core::partitions::entry::Change;

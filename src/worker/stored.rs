@@ -153,8 +153,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use serde::Deserialize;
-    use tumen_actors::partitions::WorkerFactory;
-    use tumen_actors::partitions::state_machine::{Completeness, StateMachine, StoredState as StoredBytes};
+    use tumen_actors::calls::WorkerFactory;
+    use tumen_actors::calls::state_machine::{Completeness, StateMachine, StoredState as StoredBytes};
 
     use super::*;
     use crate::node::Application;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tumen_actors::partitions::state_machine::DurableLog;
-use tumen_actors::partitions::{ChangeBuffer, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use tumen_actors::calls::state_machine::DurableLog;
+use tumen_actors::calls::{ChangeBuffer, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::entry::{Changes, KindIndex};
 use tumen_core::partitions::fence::Fence;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tumen_actors::partitions::worker::KindsError;
+use tumen_actors::calls::worker::KindsError;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId};
 
@@ -284,7 +284,7 @@ async fn a_worker_that_does_not_merge_says_so() {
     host.handle(message, body).await.unwrap();
     assert_eq!(host.changes_to_merge(&encoded_state([2])).unwrap_err(), "seen does not merge");
 
-    let kinds = |hosted: Vec<_>| tumen_actors::partitions::Kinds::new(hosted).unwrap();
+    let kinds = |hosted: Vec<_>| tumen_actors::calls::Kinds::new(hosted).unwrap();
     let stateless = || {
         worker_kind(&mut Application::without_node(), |_| async { Ok(Counter::default()) }, |w| w).unwrap()
     };
@@ -314,7 +314,7 @@ fn only_what_keeps_copies_can_merge_and_its_message_is_nobody_elses() {
     impl Message for Forged {
         type Reply = ();
         fn name() -> &'static str {
-            tumen_actors::partitions::merging::NAME
+            tumen_actors::calls::merging::NAME
         }
     }
     impl Handle<Forged> for Counter {
@@ -328,6 +328,6 @@ fn only_what_keeps_copies_can_merge_and_its_message_is_nobody_elses() {
         |w| w.handles::<Forged>(),
     )
     .unwrap();
-    let refused = tumen_actors::partitions::Kinds::new(vec![forged]).unwrap_err();
+    let refused = tumen_actors::calls::Kinds::new(vec![forged]).unwrap_err();
     assert!(matches!(refused, KindsError::Reserved { .. }), "{refused}");
 }

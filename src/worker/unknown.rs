@@ -12,7 +12,7 @@ mod own_format;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use tumen_actors::partitions::state_machine::{StateFormat, StoredState};
+use tumen_actors::calls::state_machine::{StateFormat, StoredState};
 use tumen_core::encoding::{self, Encoding, KeptData, Rewrites, UnknownParts, rewrite};
 use tumen_core::partitions::entry::Change;
 

@@ -11,7 +11,7 @@ use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen::{Builder, MessageBacklog, Returned};
 use tumen_actors::call_chain::{current, traced};
-use tumen_actors::partitions::call_durations::Outcome;
+use tumen_actors::calls::call_durations::Outcome;
 use tumen_actors::trace::Step;
 use tumen_core::trace_context::TraceContext;
 

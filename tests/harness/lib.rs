@@ -50,7 +50,7 @@ pub const PATIENCE: Duration = Duration::from_secs(90);
 /// Polling interval.
 const CHECK_EVERY: Duration = Duration::from_millis(25);
 
-const LOG_FILTER: &str = "warn,tumen=debug,tumen_actors=debug,tumen_core=debug,tumen_actors::partitions::replication=trace,tumen::belief=trace,openraft=error";
+const LOG_FILTER: &str = "warn,tumen=debug,tumen_actors=debug,tumen_core=debug,tumen_actors::replication=trace,tumen::belief=trace,openraft=error";
 /// Tests on hosts measure times, which a detailed log would change.
 const LOG_FILTER_ON_HOSTS: &str = "warn,tumen=info,tumen_actors=info,tumen::belief=trace,openraft=error";
 

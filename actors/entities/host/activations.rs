@@ -13,10 +13,10 @@ use tokio::time::Instant;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Number;
 
+use crate::calls::delivery::Delivery;
 use crate::entities::kind::{EntityKind, Hosting};
 use crate::entities::object::Object;
 use crate::entities::timers::TimerCheckpoint;
-use crate::partitions::delivery::Delivery;
 
 /// Memory of an active entity besides its state, in bytes.
 const ACTIVATION_LEN: u64 = 400;

@@ -12,11 +12,11 @@ use tumen_core::partitions::request::{CallError, Reply};
 
 use super::EntityHost;
 use super::exchange::{MOVED_AT_ONCE, MOVED_LEN};
+use crate::calls::delivery::Delivery;
+use crate::calls::state_machine::DurableLog;
 use crate::codec;
 use crate::entities::post::{backlog_full, seal};
 use crate::entities::store::{encode_reply, malformed};
-use crate::partitions::delivery::Delivery;
-use crate::partitions::state_machine::DurableLog;
 
 impl EntityHost {
     /// Keeps a batch until the end of the event.

@@ -23,6 +23,7 @@ use super::activations::{Activation, Cause, Place};
 use super::letters::Verdict;
 use super::{EntityHost, RUNNING_MAX};
 use crate::alarm::LEASE_CHECK_EVERY;
+use crate::calls::delivery::Delivery;
 use crate::crashes::Noting;
 use crate::entities::busy_keys;
 use crate::entities::handler::{HandlerResult, HandlerRun, Instance, Update};
@@ -31,7 +32,6 @@ use crate::entities::object::Object;
 use crate::entities::oversight::{Ending, Oversight};
 use crate::entities::post::Post;
 use crate::entities::store::malformed;
-use crate::partitions::delivery::Delivery;
 
 /// A handler that has ended and is not logged yet.
 pub(super) struct Ended {

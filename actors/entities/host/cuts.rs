@@ -12,11 +12,11 @@ use tumen_core::entities::mail::requests::{CUT_LOST, CutPage, CutStep, Held};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::EntityHost;
+use crate::calls::delivery::Delivery;
 use crate::clock::random_u64;
 use crate::codec;
 use crate::entities::exports::{KEPT_FOR, PART_LEN, Pages, all_parts};
 use crate::entities::store::{encode_reply, malformed};
-use crate::partitions::delivery::Delivery;
 
 /// Number of cuts that a partition keeps. One more replaces the one that would expire first.
 const CUTS_MAX: usize = 4;

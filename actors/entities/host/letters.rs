@@ -22,10 +22,10 @@ use tumen_core::supervision::Supervision;
 use super::activations::{Cause, Place};
 use super::suspects::HELD_CHECK_EVERY;
 use super::{BATCH_LEN, EntityHost};
+use crate::calls::delivery::Delivery;
 use crate::clock;
 use crate::entities::kind::Trigger;
 use crate::entities::oversight::Ending;
-use crate::partitions::delivery::Delivery;
 
 /// Number of letters that begin before the worker handles messages again, besides those that it has just accepted.
 pub(super) const LETTERS_AT_ONCE: usize = 256;

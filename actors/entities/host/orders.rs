@@ -10,10 +10,10 @@ use tumen_core::partitions::request::{CallError, Reply};
 
 use super::EntityHost;
 use super::activations::Cause;
+use crate::calls::delivery::Delivery;
 use crate::codec;
 use crate::entities::mail::letters;
 use crate::entities::store::{PAGE_LEN_MAX, encode_reply, malformed};
-use crate::partitions::delivery::Delivery;
 use crate::table::Table;
 
 impl EntityHost {

@@ -9,9 +9,9 @@ use tumen_core::supervision::ActorName;
 
 use super::EntityHost;
 use super::activations::Place;
+use crate::calls::delivery::Delivery;
 use crate::entities::deadlock;
 use crate::entities::store::encode_reply;
-use crate::partitions::delivery::Delivery;
 
 /// Number of messages that can wait for one entity. Further ones return `Overloaded`.
 const QUEUE_LEN_MAX: usize = 4096;

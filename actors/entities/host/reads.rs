@@ -13,8 +13,8 @@ use tumen_core::partitions::request::{CallError, Reply};
 
 use super::EntityHost;
 use super::activations::Place;
+use crate::calls::delivery::Delivery;
 use crate::entities::unreadable::UnreadableEntities;
-use crate::partitions::delivery::Delivery;
 use crate::table::{Table, TableError, from_caches};
 
 /// Number of records that one job reads.

@@ -14,10 +14,10 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::table::collections;
 
 use super::EntityHost;
+use crate::calls::delivery::Delivery;
+use crate::calls::state_machine::DurableLog;
 use crate::codec;
 use crate::entities::store::malformed;
-use crate::partitions::delivery::Delivery;
-use crate::partitions::state_machine::DurableLog;
 use crate::table::Table;
 
 const ONLY_IN_RESTORE: &str = "messages are replaced only by a restore that has paused the application and dropped the \

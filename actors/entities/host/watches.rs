@@ -10,10 +10,10 @@ use tumen_core::entities::requests::{Envelope, QUERY};
 use tumen_core::partitions::request::CallError;
 
 use super::EntityHost;
+use crate::calls::delivery::Delivery;
 use crate::codec;
 use crate::entities::events;
 use crate::entities::store::{encode_reply, malformed};
-use crate::partitions::delivery::Delivery;
 use crate::table::Table;
 
 /// Number of requests that can wait in a partition. Further ones are `Overloaded`, and their readers ask again after a pause.

@@ -25,9 +25,9 @@ use tumen_core::supervision::Activity;
 
 use super::{ChildControl, ChildFactory, ChildHost, ChildStartInfo, FactoryError};
 use crate::alarm::{Alarm, is_timer_due};
+use crate::calls::delivery::Delivery;
+use crate::cluster::LeaseGuard;
 use crate::names::mailbox;
-use crate::partitions::LeaseGuard;
-use crate::partitions::delivery::Delivery;
 use crate::supervision::{Count, Interrupted};
 use crate::{call_chain, task};
 

@@ -25,8 +25,8 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
 
 use super::{Mailbox, Place};
+use crate::calls::delivery::Delivery;
 use crate::names::messenger::dropped::DropReason;
-use crate::partitions::delivery::Delivery;
 use crate::supervision::{Interrupted, Overseer, Watched};
 use crate::task;
 

@@ -13,10 +13,10 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::dropped::DropReason;
 use super::frames::{Ended, HOLD_MAX, LinkRequest, Offered, REPEAT_FOR, Step};
+use crate::calls::delivery::{AttemptOutcome, Delivery};
+use crate::cluster::LeaseGuard;
 use crate::names::local_actors::{Admission, LocalActors};
 use crate::names::table::NameTable;
-use crate::partitions::LeaseGuard;
-use crate::partitions::delivery::{AttemptOutcome, Delivery};
 use crate::transport::{DATA_LEN_MAX, Deadline, IncomingRequest, Responder, ServeError};
 use crate::{codec, task};
 

@@ -8,7 +8,7 @@ use tumen_core::ids::PartitionId;
 
 use super::{PartitionReports, REPORTED_MAX, decode_report, topic};
 use crate::codec;
-use crate::partitions::replication::Replication;
+use crate::replication::Replication;
 use crate::upkeep;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::damage::Stage;
 
 use super::{CHECK_EVERY, PartitionReports, REPORTED_MAX, decode_report, topic};
-use crate::partitions::replication::{ClusterDamage, DamageReport};
+use crate::replication::{ClusterDamage, DamageReport};
 use crate::{codec, upkeep};
 
 const TOPIC: &str = "damage";

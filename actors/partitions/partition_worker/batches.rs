@@ -19,11 +19,12 @@ use tumen_core::supervision::Activity;
 use super::life::Life;
 use super::{PartitionWorker, PartitionWorkerState};
 use crate::call_chain;
-use crate::partitions::delivery::Delivery;
-use crate::partitions::replication::{RunningRequest, WorkerLog};
-use crate::partitions::request_counters::BatchCounters;
+use crate::calls::delivery::Delivery;
+use crate::calls::request_counters::BatchCounters;
+use crate::calls::{ChangeBuffer, RunningWorker};
+use crate::cluster::LeaseGuard;
 use crate::partitions::worker_table::WorkerSlot;
-use crate::partitions::{ChangeBuffer, LeaseGuard, RunningWorker};
+use crate::replication::{RunningRequest, WorkerLog};
 use crate::supervision::Interrupted;
 
 /// Number of replies that may leave together if their handlers don't wait. The first reply waits for the last.

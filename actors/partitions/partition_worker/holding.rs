@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use tumen_core::partitions::request::CallError;
 
 use super::{PartitionWorker, PartitionWorkerState};
-use crate::partitions::delivery::Delivery;
-use crate::partitions::request_counters::BatchCounters;
+use crate::calls::delivery::Delivery;
+use crate::calls::request_counters::BatchCounters;
 
 /// Beginning of the rejection by a worker that doesn't run. It travels as text, which nodes of every version forward.
 pub const NOT_RUNNING: &str = "a worker does not run";

@@ -20,10 +20,10 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Activity, Supervision, Trouble};
 
 use super::{PartitionWorker, PartitionWorkerState, log_changes, panic_text};
+use crate::calls::{RunningWorker, WorkerFactory, WorkerInfo};
 use crate::clock::random_u64;
 use crate::partitions::partition_manager::PartitionManagerMsg;
-use crate::partitions::replication::WorkerLog;
-use crate::partitions::{RunningWorker, WorkerFactory, WorkerInfo};
+use crate::replication::WorkerLog;
 use crate::supervision::{Count, Interrupted, Reported};
 
 /// A trouble that is over within this time is not shown in health, and moves no partition.

@@ -21,12 +21,12 @@ use tumen_core::partitions::request::{CallError, Reply};
 
 use super::life::AbsentWorker;
 use super::{PartitionWorker, panic_text};
+use crate::calls::delivery::{AttemptOutcome, Delivery};
+use crate::calls::state_machine::{ChangeBuffer, DurableLog};
+use crate::calls::worker::RunningWorker;
 use crate::codec;
-use crate::partitions::delivery::{AttemptOutcome, Delivery};
-use crate::partitions::replication::{RunningRequest, WorkerLog};
-use crate::partitions::state_machine::{ChangeBuffer, DurableLog};
-use crate::partitions::worker::RunningWorker;
 use crate::partitions::worker_table::WorkerSlot;
+use crate::replication::{RunningRequest, WorkerLog};
 use crate::task;
 
 /// Limits of one log entry: its number of changes, and their bytes unless a single change has more. They are below what

@@ -37,8 +37,8 @@ use tumen_core::partitions::session::control::SessionControl;
 
 use super::retry::{RetryBackoff, RetryPolicy, final_error};
 use super::{Call, CallOptions, EndedAttempt, Router, Target};
-use crate::partitions::delivery::AttemptOutcome;
-use crate::partitions::worker::DuplicateHandling;
+use crate::calls::delivery::AttemptOutcome;
+use crate::calls::worker::DuplicateHandling;
 use crate::task;
 use crate::transport::Deadline;
 use crate::{clock, codec};

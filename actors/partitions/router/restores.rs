@@ -6,9 +6,9 @@ use tumen_core::cluster::restore;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::Router;
+use crate::calls::{StateMachine, WorkerFactory};
 use crate::codec;
 use crate::partitions::worker_table::WorkerSlot;
-use crate::partitions::{StateMachine, WorkerFactory};
 
 /// Answers [`restore::UNREGISTERED`].
 pub(super) fn list_unregistered(slot: &WorkerSlot) -> Reply {

@@ -6,8 +6,8 @@ use tokio::time::Instant;
 use tumen_core::ids::{PartitionId, Version};
 use tumen_core::partitions::request::CallError;
 
-use crate::partitions::lease_guard::LeaseGuard;
-use crate::partitions::worker::DuplicateHandling;
+use crate::calls::worker::DuplicateHandling;
+use crate::cluster::lease_guard::LeaseGuard;
 use crate::transport::Deadline;
 use crate::watch;
 
@@ -160,7 +160,7 @@ mod tests {
 
     use super::*;
     use crate::clock::Clock;
-    use crate::partitions::serving_log::ServingLog;
+    use crate::cluster::serving_log::ServingLog;
 
     #[tokio::test(start_paused = true)]
     async fn waits_double_and_are_short_again_after_a_newer_snapshot() {

@@ -21,10 +21,10 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::CallError;
 
 use super::{Router, call_error_of, deliver};
+use crate::calls::delivery::{AttemptOutcome, Delivery};
+use crate::calls::merging;
 use crate::codec::{self, STATE_LEN_MAX};
-use crate::partitions::delivery::{AttemptOutcome, Delivery};
-use crate::partitions::merging;
-use crate::partitions::replication::transfer::compress::{self, CompressionCounters};
+use crate::replication::transfer::compress::{self, CompressionCounters};
 use crate::task;
 use crate::transport::{BulkStream, CHUNK_LEN_MAX, ServeBulk, Service};
 
@@ -88,7 +88,7 @@ struct OutgoingState {
 
 impl Router {
     /// Sends these states to the primaries of their partitions in the present cluster and waits until they are merged.
-    /// [`Replication::export_states`](crate::partitions::Replication::export_states) wrote them in a cluster that
+    /// [`Replication::export_states`](crate::replication::Replication::export_states) wrote them in a cluster that
     /// this node left. A state counts as merged once its changes are as durable as the replication mode promises.
     ///
     /// Each state is sent until it is merged, so this may never return; drop it when the node stops. A state that a

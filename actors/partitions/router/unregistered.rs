@@ -18,9 +18,9 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::wire::StableHasher;
 
 use super::{Call, CallOptions, LIST_WORKERS, Router, Target, no_deduplication_error};
+use crate::calls::worker::{DuplicateHandling, Kinds};
 use crate::codec;
 use crate::entities::{self, EntityKinds};
-use crate::partitions::worker::{DuplicateHandling, Kinds};
 use crate::transport::Deadline;
 
 /// Asks a primary for the [`Description`] of the message type in the body.

@@ -8,8 +8,8 @@ use crate::nodes::{all_ready, replicate, replicated, settings, three_of_them_vot
 use bytes::Bytes;
 use tokio::sync::broadcast;
 use tumen_actors::node::Runtime;
-use tumen_actors::partitions::replication::{Pace, TransferEvent};
 use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::replication::{Pace, TransferEvent};
 use tumen_core::cluster::coordinator::Departure;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::Mode;

@@ -8,8 +8,8 @@ use crate::nodes::gatherer::{
 };
 use crate::nodes::{all_ready, name, replicate, settings, three_of_them_vote, until};
 use bytes::Bytes;
+use tumen_actors::calls::merging::{self, MergeCounts};
 use tumen_actors::node::Runtime;
-use tumen_actors::partitions::merging::{self, MergeCounts};
 use tumen_actors::partitions::router::{CallOptions, StateTransferReport};
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::{Kind, NodeName, PartitionId};

@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tumen_actors::partitions::replication::offline::LostRows;
+use tumen_actors::replication::offline::LostRows;
 use tumen_actors::table::OlderRows;
 use tumen_actors::table::lost_rows::Difference;
 use tumen_actors::{codec, private_files};

@@ -6,7 +6,7 @@ use std::ops::Bound::Unbounded;
 use std::path::Path;
 use std::sync::Arc;
 
-use tumen_actors::partitions::replication::offline::{StoredNode, StoredPartition};
+use tumen_actors::replication::offline::{StoredNode, StoredPartition};
 use tumen_actors::table::{OlderRows, Table};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::entities::WORKER_KIND;

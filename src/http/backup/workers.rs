@@ -3,8 +3,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use tumen_actors::partitions::StateMachine;
-use tumen_actors::partitions::replication::offline::load_worker;
+use tumen_actors::calls::StateMachine;
+use tumen_actors::replication::offline::load_worker;
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::WORKER_KIND;

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write};
 
-use tumen_actors::partitions::histogram::{BUCKETS, HistogramCounts};
+use tumen_actors::histogram::{BUCKETS, HistogramCounts};
 
 /// Microseconds that are formatted as seconds.
 pub(super) struct Seconds(pub(super) u64);

@@ -2,7 +2,7 @@
 
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
-use tumen_actors::partitions::replication::TransferEvent;
+use tumen_actors::replication::TransferEvent;
 use tumen_core::PartitionId;
 use tumen_core::partitions::transfers::Handover;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tumen_actors::codec::{self, FRAME_LEN_MAX};
-use tumen_actors::partitions::replication::offline::RestoreMark;
+use tumen_actors::replication::offline::RestoreMark;
 use tumen_actors::store::set_aside;
 use tumen_actors::transport::Service;
 use tumen_core::NodeName;

@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use tumen_actors::calls::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::clock::Clock;
 use tumen_actors::cluster::consensus;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::child::ChildKinds;
 use tumen_actors::names::conflicts::Resolver;
 use tumen_actors::node::{Runtime, Settings};
-use tumen_actors::partitions::replication::Pace;
 use tumen_actors::partitions::router::CallOptions;
-use tumen_actors::partitions::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
+use tumen_actors::replication::Pace;
 use tumen_actors::transport::{self, Cookie};
 use tumen_core::cluster::coordinator;
 use tumen_core::cluster::health;

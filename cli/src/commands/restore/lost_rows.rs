@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use tumen::http::lost_rows;
 use tumen::http::shapes::{BeginRestore, SetAside, SetAsideList, UnfinishedRestore};
-use tumen_actors::partitions::replication::offline::{LostRows, RestoreMark};
 use tumen_actors::private_files;
+use tumen_actors::replication::offline::{LostRows, RestoreMark};
 use tumen_actors::table::OlderRows;
 
 use self::differences::{Differences, Report};

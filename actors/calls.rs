@@ -1,0 +1,17 @@
+//! Calls, and the kinds of workers that handle them. Replication, partitions, entities and names share these types.
+
+pub mod call_durations;
+pub mod cluster_kinds;
+pub mod delivery;
+pub mod invariant_monitor;
+pub mod merging;
+pub mod request_counters;
+pub mod state_machine;
+pub mod worker;
+
+pub use cluster_kinds::ClusterKinds;
+pub use invariant_monitor::InvariantMonitor;
+pub use merging::MergeCounters;
+pub use request_counters::RequestCounters;
+pub use state_machine::{ChangeBuffer, StateMachine};
+pub use worker::{Kinds, KindsByGroup, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};

@@ -1,0 +1,124 @@
+//! Durations of calls by their outcome.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::partitions::request::CallError;
+
+pub use crate::histogram::BUCKET_BOUNDS_US;
+use crate::histogram::{Histogram, HistogramCounts};
+use crate::transport::Deadline;
+
+/// Calls whose deadlines are this close to that of a measured one belong to its burst.
+const BURST: Duration = Duration::from_micros(500);
+/// In a burst, one of this many successful calls is measured and stands for all of them.
+const SAMPLE_EVERY: u64 = 16;
+
+thread_local! {
+    /// First and last deadline of the present burst.
+    static BURST_DEADLINES: Cell<Option<(Instant, Instant)>> = const { Cell::new(None) };
+    /// Number of calls in bursts that no sample stands for yet.
+    static UNCOUNTED: Cell<u64> = const { Cell::new(0) };
+}
+
+/// The end of a call or of an HTTP request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It succeeded.
+    Ok,
+    /// The application or a check refused it.
+    Rejected,
+    /// No node could serve it, or a queue was full.
+    Unavailable,
+    /// No reply arrived.
+    Timeout,
+    /// The handler failed.
+    Failed,
+}
+
+impl Outcome {
+    const ALL: [Self; 5] = [Self::Ok, Self::Rejected, Self::Unavailable, Self::Timeout, Self::Failed];
+
+    /// The outcome of a call with this error, or without one.
+    pub const fn of(error: Option<&CallError>) -> Self {
+        match error {
+            None => Self::Ok,
+            Some(CallError::Rejected(_)) => Self::Rejected,
+            Some(CallError::Timeout { .. }) => Self::Timeout,
+            Some(CallError::WorkerFailed(_)) => Self::Failed,
+            Some(_) => Self::Unavailable,
+        }
+    }
+
+    /// Its label in metrics and spans.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Rejected => "rejected",
+            Self::Unavailable => "unavailable",
+            Self::Timeout => "timeout",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+/// One histogram for each outcome.
+#[derive(Debug)]
+pub struct CallDurations([Histogram; Outcome::ALL.len()]);
+
+impl Default for CallDurations {
+    fn default() -> Self {
+        Self(Outcome::ALL.map(|_| Histogram::new(&BUCKET_BOUNDS_US)))
+    }
+}
+
+impl CallDurations {
+    /// Counts one call.
+    pub fn record(&self, outcome: Outcome, duration: Duration) {
+        self.0[outcome as usize].record(duration);
+    }
+
+    /// Counts a call that ends now. A burst is sampled, because the clock is a large part of a call's cost. A call that is
+    /// much slower than those that end around it began earlier, so it is always measured.
+    pub(crate) fn record_ended(&self, outcome: Outcome, deadline: Deadline) {
+        let at = deadline.instant();
+        let mut times = 1;
+        if outcome == Outcome::Ok
+            && BURST_DEADLINES.get().is_some_and(|(first, last)| first <= at && at <= last)
+        {
+            UNCOUNTED.set((UNCOUNTED.get() + 1) % SAMPLE_EVERY);
+            if UNCOUNTED.get() > 0 {
+                return;
+            }
+            times = SAMPLE_EVERY;
+        }
+        BURST_DEADLINES.set(Some((at - BURST, at + BURST)));
+        self.0[outcome as usize].record_times(deadline.elapsed(), times);
+    }
+
+    /// Contents so far.
+    pub fn read(&self) -> impl Iterator<Item = (Outcome, HistogramCounts)> {
+        Outcome::ALL.into_iter().zip(self.0.iter().map(Histogram::read))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::histogram::BUCKETS;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_is_sampled_and_hides_no_slow_call_and_no_failure() {
+        let durations = CallDurations::default();
+        let begin = || Deadline::after(Duration::from_secs(60));
+        let slow = begin();
+        tokio::time::advance(Duration::from_secs(20)).await;
+        (0..1000).for_each(|_| durations.record_ended(Outcome::Ok, begin()));
+        durations.record_ended(Outcome::Rejected, begin());
+        durations.record_ended(Outcome::Ok, slow);
+        let counts: Vec<_> = durations.read().map(|(_, histogram)| histogram.counts).collect();
+        assert!(counts[0][0].abs_diff(1000) < SAMPLE_EVERY);
+        assert_eq!((counts[0][BUCKETS], counts[1][0]), (1, 1));
+    }
+}

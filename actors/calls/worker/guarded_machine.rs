@@ -1,0 +1,105 @@
+//! Turns panics of the application's state into errors. Replicas run that code on tasks that all partitions share.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use tumen_core::encoding::Encoding;
+use tumen_core::ids::PartitionId;
+use tumen_core::partitions::entry::Change;
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::table::Part;
+
+use super::{RunningWorker, WorkerInfo, panic_text};
+use crate::calls::state_machine::{ChangeBuffer, Completeness, StateMachine, StoredState};
+use crate::table::Table;
+
+/// A state machine whose methods return an error where those of another one panic.
+#[allow(missing_debug_implementations, reason = "the state is the user's")]
+pub struct GuardedMachine {
+    machine: Box<dyn StateMachine>,
+    /// The panic of a change. The state may have half of it, so it must not be read, stored or sent.
+    broken_by: Option<String>,
+}
+
+impl GuardedMachine {
+    /// Guards a machine and its forks.
+    pub fn around(machine: Box<dyn StateMachine>) -> Box<dyn StateMachine> {
+        Box::new(Self { machine, broken_by: None })
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&dyn StateMachine) -> Result<T, String>) -> Result<T, String> {
+        self.broken_by.clone().map_or(Ok(()), Err)?;
+        catch(|| read(&*self.machine))?
+    }
+
+    fn change<T>(
+        &mut self,
+        change: impl FnOnce(&mut dyn StateMachine) -> Result<T, String>,
+    ) -> Result<T, String> {
+        self.broken_by.clone().map_or(Ok(()), Err)?;
+        catch(|| change(&mut *self.machine)).inspect_err(|why| self.broken_by = Some(why.clone()))?
+    }
+}
+
+fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| format!("it panicked: {}", panic_text(&*panic)))
+}
+
+impl StateMachine for GuardedMachine {
+    fn apply(&mut self, change: &[u8]) -> Result<(), String> {
+        self.change(|machine| machine.apply(change))
+    }
+
+    fn apply_all(&mut self, changes: &[Change]) -> Result<Completeness, String> {
+        self.change(|machine| machine.apply_all(changes))
+    }
+
+    fn fork(&self) -> Result<Box<dyn StateMachine>, String> {
+        self.read(|machine| machine.fork()).map(Self::around)
+    }
+
+    fn snapshot(&self) -> Result<Bytes, String> {
+        self.read(|machine| machine.snapshot())
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+        self.change(|machine| machine.restore(snapshot))
+    }
+
+    fn write_state(&self, encoding: Encoding) -> Result<StoredState, String> {
+        self.read(|machine| machine.write_state(encoding))
+    }
+
+    fn write_known_state(&self, encoding: Encoding) -> Result<StoredState, String> {
+        self.read(|machine| machine.write_known_state(encoding))
+    }
+
+    fn read_state(&mut self, state: &StoredState) -> Result<Completeness, String> {
+        self.change(|machine| machine.read_state(state))
+    }
+
+    fn replay(&self) -> Option<(&StoredState, &[Change])> {
+        self.machine.replay().filter(|_| self.broken_by.is_none())
+    }
+
+    fn attach_to_table(&mut self, table: &Table) -> Option<Part> {
+        self.machine.attach_to_table(table)
+    }
+
+    fn attach_to_replica(&mut self, partition: PartitionId) {
+        self.machine.attach_to_replica(partition);
+    }
+
+    fn handle_committed(&mut self, position: LogPosition) {
+        self.machine.handle_committed(position);
+    }
+
+    fn query(&self, message: MessageId, body: Bytes) -> Reply {
+        self.read(|machine| Ok(machine.query(message, body))).map_err(CallError::WorkerFailed)?
+    }
+
+    fn into_worker(self: Box<Self>, info: WorkerInfo, changes: ChangeBuffer) -> Box<dyn RunningWorker> {
+        self.machine.into_worker(info, changes)
+    }
+}

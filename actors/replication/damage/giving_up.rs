@@ -1,0 +1,228 @@
+//! An operator gives up the rows that no replica can read.
+//!
+//! ```text
+//!  the most advanced damaged replica ─▶ fetches all that others have ─▶ all replicas are set aside ─▶ takes its gaps for empty
+//! ```
+//!
+//! The other replicas then fill their gaps from that one, so no log entry is needed, and the partition need not be open. Every
+//! node that may have a replica must answer. Otherwise one could return with rows that the others lack.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::ids::{NodeName, PartitionId};
+use tumen_core::partitions::damage::{LostRows, RowsNotGivenUp};
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
+use tumen_core::table::KeyRange;
+
+use super::fetching::{Fetched, Laggards};
+use super::{Attempts, lock, on_thread};
+use crate::replication::leadership::local_replica::LocalReplica;
+use crate::replication::shared::Replication;
+use crate::replication::store::Disk;
+use crate::table::{Table, TableError};
+use crate::task;
+
+/// Maximum wait for a node's answer. The node continues after it.
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+/// Maximum wait for the end of another repair.
+const TURN_WITHIN: Duration = Duration::from_secs(10);
+
+/// The replica that decides, with its lost ranges.
+struct Decider {
+    node: NodeName,
+    ranges: Vec<String>,
+}
+
+impl Replication {
+    /// The ranges of a partition that no replica can read, for people. It gives up nothing.
+    ///
+    /// # Errors
+    /// Rows are damaged, but may still be readable somewhere.
+    pub async fn lost_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotGivenUp> {
+        Ok(self.find_decider(partition).await?.map(|decider| decider.ranges).unwrap_or_default())
+    }
+
+    /// Gives up the unreadable rows in the ranges of [`Self::lost_rows`], and returns these ranges.
+    ///
+    /// # Errors
+    /// See [`RowsNotGivenUp`].
+    pub async fn give_up_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotGivenUp> {
+        let Some(Decider { node, .. }) = self.find_decider(partition).await? else { return Ok(Vec::new()) };
+        let answer =
+            self.ask_for_lost_rows(&node, partition, true).await.map_err(RowsNotGivenUp::Unfinished)?;
+        answer.map_or(Ok(Vec::new()), |lost| lost.ranges)
+    }
+
+    /// The partitions in which any node reports rows that no replica can read, sorted.
+    pub fn partitions_with_lost_rows(&self) -> Vec<PartitionId> {
+        lock(&self.shared.repairs.in_cluster).lost.iter().copied().collect()
+    }
+
+    /// `None`: no rows are lost.
+    async fn find_decider(&self, partition: PartitionId) -> Result<Option<Decider>, RowsNotGivenUp> {
+        let Some(snapshot) = self.shared.newest_snapshot.load_full() else { return Ok(None) };
+        let mut members = self.possible_holders(&snapshot, partition);
+        members.retain(|it| {
+            it.info.has(Feature::Repairs) && (*it.name() == self.shared.me || self.is_connected(it.name()))
+        });
+        let asking: Vec<_> =
+            members.iter().map(|it| self.ask_for_lost_rows(it.name(), partition, false)).collect();
+        let answers = join_all(asking).await;
+        let mut damaged = Vec::new();
+        for (member, answer) in members.into_iter().zip(answers) {
+            damaged.extend(answer.map_err(RowsNotGivenUp::Refused)?.map(|lost| (member.name(), lost)));
+        }
+        let Some((node, lost)) = damaged.into_iter().max_by_key(|(_, lost)| lost.position) else {
+            return Ok(None);
+        };
+        Ok(Some(Decider { node: node.clone(), ranges: lost.ranges? })
+            .filter(|decider| !decider.ranges.is_empty()))
+    }
+
+    async fn ask_for_lost_rows(
+        &self,
+        node: &NodeName,
+        partition: PartitionId,
+        gives_up: bool,
+    ) -> Result<Option<LostRows>, String> {
+        let silent = || format!("{node} does not answer");
+        if *node == self.shared.me {
+            // A caller that leaves must not cancel a checkpoint.
+            let this = self.clone();
+            let handling = async move { this.handle_lost_rows(partition, gives_up).await };
+            let running = task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(handling));
+            return running.await.ok().flatten().ok_or_else(silent);
+        }
+        match self
+            .request_replica(node, ReplicaRequest::LostRows { partition, gives_up }, ANSWER_WITHIN)
+            .await
+        {
+            Ok(ReplicaRequestReply::LostRows(lost)) => Ok(lost),
+            Ok(_) | Err(_) => Err(silent()),
+        }
+    }
+
+    /// Answers [`ReplicaRequest::LostRows`]. `None`: this node has no damaged replica.
+    pub(in super::super) async fn handle_lost_rows(
+        &self,
+        partition: PartitionId,
+        gives_up: bool,
+    ) -> Option<LostRows> {
+        let disk = self.shared.disk.as_ref()?;
+        let replica = self.replica(partition).filter(|replica| replica.table().damage().is_some())?;
+        let ranges = Box::pin(self.settle(disk, &replica, gives_up)).await;
+        let (_, position) = replica.table_with_position();
+        Some(LostRows { position, ranges })
+    }
+
+    async fn settle(
+        &self,
+        disk: &Disk,
+        replica: &Arc<LocalReplica>,
+        gives_up: bool,
+    ) -> Result<Vec<String>, RowsNotGivenUp> {
+        let me = &self.shared.me;
+        let refused = |error: TableError| RowsNotGivenUp::Refused(format!("on {me}, {error}; retry later"));
+        let turn = tokio::time::timeout(TURN_WITHIN, self.shared.repairs.attempts.lock()).await;
+        let mut all =
+            turn.map_err(|_| RowsNotGivenUp::Refused(format!("{me} is busy with a repair; retry later")))?;
+        let attempts = all.entry(replica.partition).or_insert_with(|| Attempts::new(self.now()));
+        let table = replica.table();
+        // Damage that nobody has noticed must not be given up without being fetched and named.
+        on_thread(&table, Table::check_files).await.map_err(refused)?;
+        let Fetched { gaps, mut obstacles } =
+            self.fetch_gaps(disk, replica, &mut attempts.laggards).await.map_err(refused)?;
+        if gaps.missing.is_empty() {
+            return Ok(Vec::new());
+        }
+        let snapshot = self.shared.newest_snapshot.load_full();
+        let snapshot = snapshot.ok_or_else(|| RowsNotGivenUp::Refused(format!("{me} has no snapshot")))?;
+        attempts.may_follow_loss = !snapshot.all_have(Feature::Supervision);
+        obstacles.extend(gaps.has_read_errors.then(|| format!("{me} gets errors from its disk")));
+        if !obstacles.is_empty() {
+            let why = format!(
+                "they may be intact, but {}; `tumen doctor` says what to do",
+                obstacles.join(", and ")
+            );
+            return Err(RowsNotGivenUp::Refused(why));
+        }
+        let ranges: Vec<_> = gaps.missing.iter().map(ToString::to_string).collect();
+        if gives_up {
+            self.set_others_aside(&snapshot, replica.partition, &attempts.laggards).await?;
+            // The files have older versions of the rows, and damaged bytes that somebody may still decipher.
+            let kept = self.set_aside_with_gaps(replica, gaps.missing.clone()).await;
+            let set_aside = kept
+                .map_err(|error| RowsNotGivenUp::Refused(format!("{me} cannot set them aside: {error}")))?;
+            tracing::warn!(partition = %replica.partition, ?ranges, ?set_aside, "loss of damaged rows accepted");
+            let given_up = self.give_up(disk, replica, &table, gaps.missing).await;
+            given_up.map_err(|error| RowsNotGivenUp::Unfinished(format!("on {me}, {error}")))?;
+        }
+        Ok(ranges)
+    }
+
+    /// Another replica may have intact rows that no repair can use, because they are too old or lie under a gap. A copy of
+    /// this one is going to replace them.
+    async fn set_others_aside(
+        &self,
+        snapshot: &Snapshot,
+        partition: PartitionId,
+        laggards: &Laggards,
+    ) -> Result<(), RowsNotGivenUp> {
+        let mut others = self.possible_holders(snapshot, partition);
+        others.retain(|member| *member.name() != self.shared.me);
+        // A node of 0.1.3 sets only a damaged replica aside, and does that by itself.
+        if let Some(older) =
+            others.iter().find(|it| !it.info.has(Feature::Supervision) && laggards.contains(it.name()))
+        {
+            let why = format!(
+                "{} has older rows, which its version would overwrite; upgrade it first",
+                older.name()
+            );
+            return Err(RowsNotGivenUp::Refused(why));
+        }
+        others.retain(|member| member.info.has(Feature::Supervision));
+        for member in others {
+            let node = member.name();
+            let why = match self
+                .request_replica(node, ReplicaRequest::SetAside(partition), ANSWER_WITHIN)
+                .await
+            {
+                Ok(ReplicaRequestReply::SetAside(Ok(()))) => continue,
+                Ok(ReplicaRequestReply::SetAside(Err(why))) => format!("on {node}, {why}; make room there"),
+                Ok(_) | Err(_) => format!("{node} does not answer; retry later"),
+            };
+            return Err(RowsNotGivenUp::Refused(why));
+        }
+        Ok(())
+    }
+
+    /// Answers [`ReplicaRequest::SetAside`].
+    pub(in super::super) async fn handle_set_aside(&self, partition: PartitionId) -> Result<(), String> {
+        let replica = self.replica(partition).filter(|replica| replica.contents().last > LogPosition::ZERO);
+        let Some(replica) = replica else { return Ok(()) };
+        let kept = self.set_aside(&replica, "it may have rows that another replica gave up").await;
+        kept.map(drop).map_err(|error| error.to_string())
+    }
+
+    async fn give_up(
+        &self,
+        disk: &Disk,
+        replica: &Arc<LocalReplica>,
+        table: &Table,
+        ranges: Vec<KeyRange>,
+    ) -> Result<(), TableError> {
+        for mut left in ranges {
+            while left.start < left.end {
+                let range = left.clone();
+                left.start = on_thread(table, move |table| table.give_up(&range)).await?;
+                self.save_if_large(disk, replica).await?;
+            }
+        }
+        self.rewrite(disk, replica).await
+    }
+}

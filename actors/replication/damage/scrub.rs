@@ -1,0 +1,74 @@
+//! Reads a node's files at a low rate, so that damage is found while other replicas are intact.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tumen_core::time::Moment;
+
+use super::lock;
+use crate::replication::shared::Replication;
+use crate::replication::store::Disk;
+use crate::{task, upkeep};
+
+/// Average rate of a pass. It reads one file at a time, and then pauses.
+const BYTES_PER_SECOND: f64 = (8 << 20) as f64;
+/// Time from the node's start to the first pass.
+const FIRST_AFTER: Duration = Duration::from_secs(5);
+/// The pause after a pass is this many times as long as the pass, within these bounds.
+const PAUSE_FACTOR: u32 = 20;
+const PAUSE_MIN: Duration = Duration::from_secs(60);
+const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct ScrubProgress {
+    /// Number of complete passes.
+    pub(super) passes: u64,
+    /// The beginning of the last of them, or else the node's start.
+    pub(super) checked_since: Option<Moment>,
+}
+
+impl Replication {
+    /// Runs for as long as the node does.
+    pub(super) async fn run_scrub(&self, disk: &Disk) {
+        lock(&self.shared.repairs.scrub).checked_since = Some(self.now());
+        upkeep::sleep(FIRST_AFTER).await;
+        loop {
+            let begun = self.now();
+            let has_read_tables = self.scrub_tables(disk).await;
+            if let Err(error) = disk.scrub(&self.replicas()).await {
+                tracing::warn!(%error, "journal and states not scrubbed, retrying in the next pass");
+            } else if has_read_tables {
+                let mut progress = lock(&self.shared.repairs.scrub);
+                progress.passes += 1;
+                progress.checked_since = Some(begun);
+            }
+            upkeep::sleep((PAUSE_FACTOR * self.now().since(begun)).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        }
+    }
+
+    /// Returns whether it could check all files.
+    async fn scrub_tables(&self, disk: &Disk) -> bool {
+        let mut ids = disk.files.ids();
+        // A node that restarts often would otherwise never reach the last files.
+        let first = self.shared.clock.unix().0 as usize % ids.len().max(1);
+        ids.rotate_left(first);
+        let mut is_complete = true;
+        for id in ids {
+            let files = Arc::clone(&disk.files);
+            match task::spawn_blocking(move || files.scrub(id)).await {
+                Ok(Ok(len)) => pause_after(len).await,
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "table file not scrubbed, retrying in the next pass");
+                    is_complete = false;
+                }
+                Err(_) => is_complete = false,
+            }
+        }
+        is_complete
+    }
+}
+
+/// Keeps the rate after this many bytes were read.
+async fn pause_after(len: u64) {
+    upkeep::sleep(Duration::from_secs_f64(len as f64 / BYTES_PER_SECOND)).await;
+}

@@ -1,0 +1,207 @@
+//! The replicated kinds of this node's program, and the encoding and the numbering in which their data is written.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tumen_core::cluster::kinds::Numbering;
+use tumen_core::cluster::snapshot::Mode;
+use tumen_core::encoding::Encoding;
+use tumen_core::ids::{GroupId, Kind};
+use tumen_core::partitions::entry::{KindId, KindIndex};
+use tumen_core::partitions::request::MessageId;
+
+use crate::calls::ClusterKinds;
+use crate::calls::state_machine::StateMachineFactory;
+use crate::calls::worker::{Kinds, KindsByGroup, WorkerFactory};
+
+/// The replicated kinds of one group in this program.
+#[derive(Clone)]
+pub(crate) struct ReplicatedKinds {
+    kinds: Arc<[ReplicatedKind]>,
+    common_encoding: CommonEncoding,
+    /// `None`: every program has the same kinds in this group.
+    cluster_kinds: Option<ClusterKinds>,
+}
+
+/// The replicated kinds of each group.
+#[derive(Clone)]
+pub(crate) struct ReplicatedKindsByGroup {
+    users: ReplicatedKinds,
+    names: ReplicatedKinds,
+    common_encoding: CommonEncoding,
+    cluster_kinds: ClusterKinds,
+}
+
+/// The encoding that every member of the newest snapshot can read. All clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CommonEncoding {
+    /// True if a member runs version 0.1.0. It is false until the first snapshot arrives.
+    is_positional: Arc<AtomicBool>,
+    /// True after the cluster's switch of formats.
+    has_tables: Arc<AtomicBool>,
+    /// True after the switch while every member reads tables as streams of rows.
+    has_streams: Arc<AtomicBool>,
+    /// True while every member reads the count that follows a batch of letters.
+    counts_letters: Arc<AtomicBool>,
+}
+
+impl CommonEncoding {
+    pub(crate) fn get(&self) -> Encoding {
+        if self.is_positional.load(Ordering::Relaxed) { Encoding::Positional } else { Encoding::Named }
+    }
+
+    pub(crate) fn has_tables(&self) -> bool {
+        self.has_tables.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_has_tables(&self, has_tables: bool) {
+        self.has_tables.store(has_tables, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_streams(&self) -> bool {
+        self.has_streams.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_has_streams(&self, has_streams: bool) {
+        self.has_streams.store(has_streams, Ordering::Relaxed);
+    }
+
+    pub(crate) fn counts_letters(&self) -> bool {
+        self.counts_letters.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_counts_letters(&self, counts_letters: bool) {
+        self.counts_letters.store(counts_letters, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set(&self, encoding: Encoding) {
+        self.is_positional.store(encoding == Encoding::Positional, Ordering::Relaxed);
+    }
+}
+
+impl ReplicatedKindsByGroup {
+    pub(crate) fn of(&self, group: GroupId) -> &ReplicatedKinds {
+        match group {
+            GroupId::Users => &self.users,
+            GroupId::Names => &self.names,
+        }
+    }
+
+    pub(crate) fn new(kinds: &KindsByGroup, cluster_kinds: ClusterKinds) -> Self {
+        let common_encoding = CommonEncoding::default();
+        let users = ReplicatedKinds::new(&kinds.users, common_encoding.clone(), Some(cluster_kinds.clone()));
+        let names = ReplicatedKinds::new(&kinds.names, common_encoding.clone(), None);
+        Self { users, names, common_encoding, cluster_kinds }
+    }
+
+    pub(crate) const fn cluster_kinds(&self) -> &ClusterKinds {
+        &self.cluster_kinds
+    }
+
+    /// The present encoding of states, changes and messages.
+    pub(crate) const fn common_encoding(&self) -> &CommonEncoding {
+        &self.common_encoding
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.users.is_empty() && self.names.is_empty()
+    }
+}
+
+/// One replicated kind of this program.
+pub(crate) struct ReplicatedKind {
+    pub(crate) name: Kind,
+    pub(super) can_merge: bool,
+    pub(super) factory: StateMachineFactory,
+    messages: Box<[(MessageId, &'static str)]>,
+    pub(crate) mode: Option<Mode>,
+}
+
+impl ReplicatedKinds {
+    fn new(kinds: &Kinds, common_encoding: CommonEncoding, cluster_kinds: Option<ClusterKinds>) -> Self {
+        let replicated = kinds.iter().filter_map(|kind| match &kind.factory {
+            WorkerFactory::Replicated(factory) => {
+                let messages = kind.messages.as_slice().into();
+                let name = kind.name.clone();
+                let can_merge = kind.can_merge;
+                let mode = kind.mode;
+                Some(ReplicatedKind { name, can_merge, factory: Arc::clone(factory), messages, mode })
+            }
+            WorkerFactory::Unreplicated(_) => None,
+        });
+        Self { kinds: replicated.collect(), common_encoding, cluster_kinds }
+    }
+
+    /// The kinds in the order of their [`KindIndex`] in this program.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &ReplicatedKind> {
+        self.kinds.iter()
+    }
+
+    /// The encoding that every member can read.
+    pub(super) fn encoding(&self) -> Encoding {
+        self.common_encoding.get()
+    }
+
+    /// True after the cluster's switch of formats.
+    pub(super) fn has_tables(&self) -> bool {
+        self.common_encoding.has_tables()
+    }
+
+    /// True while every member reads tables as streams of rows.
+    pub(super) fn has_streams(&self) -> bool {
+        self.common_encoding.has_streams()
+    }
+
+    /// The numbering of the group's data, if this node knows it.
+    pub(crate) fn numbering(&self) -> Option<Numbering> {
+        match &self.cluster_kinds {
+            Some(cluster_kinds) => cluster_kinds.numbering(),
+            None => Some(Numbering::new(self.iter().map(|kind| kind.name.clone()))),
+        }
+    }
+
+    /// Returns how log entries name a kind of this program, if this node knows the numbering.
+    pub(super) fn id_of(&self, index: KindIndex) -> Option<KindId> {
+        Some(self.numbering()?.id_of(&self.kinds.get(usize::from(index.0))?.name))
+    }
+
+    /// A replica keeps data of a kind that this program lacks.
+    pub(super) fn record_unregistered(&self, kind: &Kind) {
+        if let Some(cluster_kinds) = &self.cluster_kinds {
+            cluster_kinds.record_unregistered(kind);
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.kinds.is_empty()
+    }
+
+    /// Returns whether one of the kinds merges.
+    pub(crate) fn any_can_merge(&self) -> bool {
+        self.kinds.iter().any(|kind| kind.can_merge)
+    }
+
+    /// Index of the kind with this name.
+    #[inline]
+    pub(super) fn index_of(&self, name: &Kind) -> Option<usize> {
+        self.kinds.iter().position(|kind| kind.name == *name)
+    }
+
+    /// Index of the kind that handles a message.
+    pub(super) fn kind_of(&self, message: MessageId) -> Option<usize> {
+        let find =
+            |id| self.kinds.iter().position(|kind| kind.messages.iter().any(|(known, _)| *known == id));
+        find(message)
+            .or_else(|| find(message.find_moved(self.kinds.iter().flat_map(|it| &it.messages).copied())?))
+    }
+
+    /// Replication mode of this kind in a group with this mode.
+    pub(crate) fn mode_of(&self, index: KindIndex, group: Mode) -> Mode {
+        self.kinds.get(usize::from(index.0)).and_then(|kind| kind.mode).unwrap_or(group)
+    }
+
+    /// Mode of the log that all kinds share: the strictest of their modes.
+    pub(crate) fn mode_of_log(&self, group: Mode) -> Mode {
+        self.kinds.iter().map(|kind| kind.mode.unwrap_or(group)).max().unwrap_or(group)
+    }
+}

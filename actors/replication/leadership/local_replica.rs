@@ -1,0 +1,905 @@
+//! One partition's replica on this node: its log, its state, and, on the primary, what waits for the other replicas.
+//!
+//! ```text
+//!  from the primary ─▶ ReplicaLog ─▶ commit index ─▶ State                 a secondary replica
+//!  worker ─▶ Primary ─ append ─▶ ReplicaLog ─▶ commit index ─▶ State       the primary
+//!               ▲ acks                            └──▶ replies that waited for it
+//! ```
+//!
+//! One lock protects all of it, and no task waits for anything while it holds that lock. The effects are collected in
+//! [`ReplicaActions`] and carried out afterwards.
+
+mod catching_up;
+mod comparing;
+mod entry_buffer;
+mod logged_rows;
+mod persistence;
+mod primary;
+mod quorums;
+mod sizes;
+mod snapshots;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::oneshot;
+use tumen_core::cluster::control::InSyncUpdate;
+use tumen_core::cluster::recovery::HeldReplica;
+use tumen_core::cluster::snapshot::{Mode, Snapshot};
+use tumen_core::ids::{Epoch, Generation, GroupId, Life, NodeBoot, NodeName, PartitionId};
+use tumen_core::partitions::fence::Fence;
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::replica_set::Record;
+use tumen_core::partitions::replication::wire::{Reply as CopyReply, Request, StateSnapshotHeader};
+use tumen_core::partitions::replication::{
+    AckPolicy, Awaited, Body, Config, DeferredReply, Effect, Phase, Primary, ReplicaId, ReplicaLog, Report,
+};
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::time::Moment;
+
+use self::catching_up::Lag;
+pub(crate) use self::catching_up::NextBatch;
+use self::entry_buffer::EntryBuffer;
+pub(crate) use self::persistence::DiskState;
+pub(crate) use self::primary::LockedPrimary;
+use self::primary::{HeldReply, PrimaryState};
+pub(crate) use self::sizes::TableUsage;
+pub(crate) use self::snapshots::StateCopy;
+use super::in_sync_updates::RequestedUpdate;
+use super::kinds::ReplicatedKinds;
+use super::state::{State, StateError};
+use crate::replication::phases::{MODES, Phases, ReplicationStats};
+use crate::replication::state_parts::StateImage;
+use crate::replication::store::records::{StateRecord, StoredContents};
+use crate::replication::transfer::frames::ReplySlot;
+use crate::restore_pause::RestorePause;
+use crate::table::Table;
+use crate::watch;
+
+/// Effects to carry out after the lock is released.
+#[derive(Default)]
+pub(crate) struct ReplicaActions {
+    pub(crate) requests: Vec<(NodeName, Request<Bytes>)>,
+    pub(crate) state_snapshots: Vec<(NodeName, StateSnapshotHeader)>,
+    pub(crate) in_sync_updates: Vec<RequestedUpdate>,
+    /// Nodes for which log entries wait.
+    pub(crate) ready_nodes: Vec<NodeName>,
+    /// Replies that may leave if the lease is still valid.
+    pub(crate) replies: Vec<HeldReply>,
+    /// True if the journal has taken everything on which these replies depend.
+    pub(crate) are_replies_written: bool,
+    /// Waiters whose entries are committed.
+    pub(crate) committed_waiters: Vec<oneshot::Sender<()>>,
+    /// `Some`: the replica has changes for the disk. `true`: an answer waits for them.
+    pub(crate) disk_write: Option<bool>,
+    /// The state has to be written to disk.
+    pub(crate) needs_state_write: bool,
+    /// Answers whose changes are on disk now.
+    pub(crate) written_replies: Vec<(ReplySlot, CopyReply<Bytes>)>,
+    /// Set if a message came from another primary than the last one.
+    pub(crate) new_primary: Option<(Fence, NodeBoot)>,
+    /// Duration of the first phase of one entry.
+    pub(crate) prepare_duration: Option<(Mode, Duration)>,
+    /// Phase counts from before a change of the mode.
+    pub(crate) past_phases: Option<(Mode, Phases)>,
+    /// An accepted loss gave up entries that this replica has. It starts empty, and the epoch of this fence is
+    /// released.
+    pub(crate) discarded: Option<Fence>,
+}
+
+/// Time at which this replica certainly had the newest committed state.
+pub(crate) enum Freshness {
+    /// Now, if the lease is valid: this is the primary.
+    Primary,
+    /// At this time the primary confirmed it.
+    ConfirmedAt(Moment),
+    /// Never.
+    Unknown,
+}
+
+/// Fence and phase of this node as primary of a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PrimaryStatus {
+    pub(crate) fence: Option<Fence>,
+    pub(crate) phase: Option<Phase>,
+}
+
+/// Progress of a primary's replicas.
+#[derive(Clone, Debug)]
+pub(crate) struct ReplicationProgress {
+    /// Fence of the primary.
+    pub(crate) fence: Fence,
+    /// Last sequence of its log.
+    pub(crate) log_end: u64,
+    /// The other nodes that should have a replica, each with the last sequence that it acknowledged.
+    pub(crate) acknowledged: Vec<(NodeName, u64)>,
+}
+
+/// One partition's replica on this node.
+pub(crate) struct LocalReplica {
+    pub(crate) partition: PartitionId,
+    inner: Mutex<Inner>,
+    primary_status: watch::Sender<PrimaryStatus>,
+}
+
+struct Inner {
+    role: Role,
+    /// Shared with the task that serialises it. The log continues meanwhile, and the state catches up afterwards.
+    state: Arc<Mutex<State>>,
+    /// Last position that was applied to the state.
+    applied: LogPosition,
+    /// State of this replica on disk. `None` without a disk.
+    disk_state: Option<DiskState>,
+    config: Config,
+    kinds: ReplicatedKinds,
+    /// Store id of this node's replica that counts, as a primary reported last.
+    in_sync_store_id: Option<Life>,
+    /// Distance of a secondary replica to its primary.
+    lag: Lag,
+    /// The last primary that sent a message, with its fence.
+    last_primary: Option<(Fence, NodeBoot)>,
+    /// Reason why the state is unusable, if it is.
+    state_error: Option<StateError>,
+    /// True if fields were skipped since the state was last written to disk.
+    is_partial: bool,
+    /// [`State::has_replay`], for readers that must not wait for the state's lock.
+    has_replay: bool,
+    /// Position at which the state pauses for a comparison.
+    hold: Option<Hold>,
+    /// Number of entries that went through each phase here.
+    phases: Phases,
+    /// Time of the last event for which entries may have waited.
+    now: Moment,
+    /// Last value sent to [`LocalReplica::primary_status`].
+    published_status: PrimaryStatus,
+    /// Memory for received entries.
+    entry_buffer: EntryBuffer,
+    /// The state's table, which needs no lock of the state.
+    table: Table,
+}
+
+/// Position at which a state pauses.
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    /// Last sequence that may be applied.
+    last_sequence: u64,
+    /// Time since which the state may lag behind.
+    since: Moment,
+    /// Time at which the hold ends by itself.
+    expires_at: Moment,
+}
+
+enum Role {
+    Secondary(Box<ReplicaLog<Bytes>>),
+    Primary(Box<PrimaryState>),
+    /// Placeholder during a change of role. It is never visible outside the lock.
+    Changing,
+}
+
+impl LocalReplica {
+    /// Creates an empty replica under a new store id.
+    pub(crate) fn new(
+        partition: PartitionId,
+        id: ReplicaId,
+        acks: AckPolicy,
+        config: Config,
+        kinds: ReplicatedKinds,
+    ) -> Self {
+        let disk_state = (acks != AckPolicy::WithoutDisk).then(DiskState::default);
+        let state = State::new(kinds.clone(), partition);
+        Self::build(partition, ReplicaLog::new(partition, id, acks), state, disk_state, config, kinds)
+    }
+
+    /// Creates a replica from what was read from disk. `broken` is the reason why its state is unusable, if it is.
+    pub(crate) fn restored(
+        partition: PartitionId,
+        replica_log: ReplicaLog<Bytes>,
+        state: State,
+        contents: StoredContents,
+        config: Config,
+        kinds: ReplicatedKinds,
+        state_error: Option<StateError>,
+    ) -> Self {
+        let disk_state = DiskState::of(contents, &replica_log);
+        let replica = Self::build(partition, replica_log, state, Some(disk_state), config, kinds);
+        let mut inner = replica.lock();
+        inner.state_error = state_error.or(inner.state_error.take());
+        inner.begin_state();
+        inner.apply_committed();
+        drop(inner);
+        replica
+    }
+
+    fn build(
+        partition: PartitionId,
+        replica_log: ReplicaLog<Bytes>,
+        state: State,
+        disk_state: Option<DiskState>,
+        config: Config,
+        kinds: ReplicatedKinds,
+    ) -> Self {
+        let applied = state.applied();
+        let role = Role::Secondary(Box::new(replica_log));
+        let state_error = (!state.is_numbered()).then_some(StateError::Unnumbered);
+        let table = state.table().clone();
+        let state = Arc::new(Mutex::new(state));
+        let inner = Inner {
+            role,
+            state,
+            applied,
+            disk_state,
+            config,
+            kinds,
+            in_sync_store_id: None,
+            lag: Lag::Unknown,
+            last_primary: None,
+            state_error,
+            is_partial: false,
+            has_replay: false,
+            hold: None,
+            phases: Phases::default(),
+            now: Moment::ZERO,
+            published_status: PrimaryStatus::default(),
+            entry_buffer: EntryBuffer::default(),
+            table,
+        };
+        Self { partition, inner: Mutex::new(inner), primary_status: watch::Sender::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock()
+    }
+
+    /// Subscribes to the phase of this node as primary.
+    pub(crate) fn primary_status(&self) -> watch::Receiver<PrimaryStatus> {
+        self.primary_status.subscribe()
+    }
+
+    fn publish_status(&self, inner: &mut Inner) {
+        let status = match &inner.role {
+            Role::Primary(primary) => {
+                PrimaryStatus { fence: Some(*primary.logic.fence()), phase: Some(primary.logic.phase()) }
+            }
+            Role::Secondary(_) | Role::Changing => PrimaryStatus::default(),
+        };
+        if std::mem::replace(&mut inner.published_status, status) != status {
+            self.primary_status.send_replace(status);
+        }
+    }
+
+    /// Runs `act` under the lock and collects all its effects.
+    fn with<T>(
+        &self,
+        out: &mut ReplicaActions,
+        act: impl FnOnce(&mut Inner, &mut Vec<Effect<Bytes>>, &mut ReplicaActions) -> T,
+    ) -> T {
+        let mut inner = self.lock();
+        let mut effects = Vec::new();
+        let result = act(&mut inner, &mut effects, out);
+        inner.apply_effects(self.partition, effects, out);
+        inner.finish_event(self.partition, out);
+        inner.count_phases(self.partition, out);
+        self.publish_status(&mut inner);
+        result
+    }
+
+    /// Handles a request from another node's primary. `None`: there is no answer.
+    pub(crate) fn handle_request(
+        &self,
+        now: Moment,
+        from: &NodeBoot,
+        mut request: Request<Bytes>,
+        out: &mut ReplicaActions,
+    ) -> DeferredReply<Bytes> {
+        self.with(out, |inner, effects, out| {
+            // The entries stay in memory for long. As slices they would keep the whole frame there.
+            if let Request::Append { entries, .. } = &mut request {
+                for entry in entries {
+                    if let Body::Data(data) = &mut entry.body {
+                        *data = inner.entry_buffer.write(data.len(), |into| into.extend_from_slice(data));
+                    }
+                }
+            }
+            let is_known = |(fence, boot): &(Fence, NodeBoot)| fence == request.fence() && boot == from;
+            if !inner.last_primary.as_ref().is_some_and(is_known) {
+                let sender = (*request.fence(), from.clone());
+                inner.last_primary = Some(sender.clone());
+                out.new_primary = Some(sender);
+            }
+            let announced = match &request {
+                Request::Seal { in_sync_store_id: counts, .. }
+                | Request::Append { in_sync_store_id: counts, .. } => Some(*counts),
+                Request::Fetch { .. } => None,
+            };
+            let commit_index = match &request {
+                Request::Append { commit_index, .. } => Some(*commit_index),
+                Request::Seal { .. } | Request::Fetch { .. } => None,
+            };
+            let mut answer = match &mut inner.role {
+                Role::Secondary(replica_log) => replica_log.handle_request(now, &inner.config, request),
+                Role::Primary(primary) => {
+                    let (answer, more) = primary.logic.handle_request(now, request);
+                    effects.extend(more);
+                    answer
+                }
+                Role::Changing => unreachable!("seen from outside the lock"),
+            };
+            if let Some(commit_index) = commit_index {
+                inner.lag.handle_append(now, commit_index, &answer.reply);
+            }
+            if let Some(in_sync_store_id) =
+                announced.filter(|_| !matches!(answer.reply, CopyReply::Refused { .. }))
+            {
+                inner.in_sync_store_id = in_sync_store_id;
+            }
+            if let CopyReply::StateSnapshot { header, .. } = &mut answer.reply {
+                // The present state is newer than the last saved one, and it is committed too.
+                inner.apply_committed();
+                header.position = inner.applied;
+                out.state_snapshots.push((from.node.clone(), *header));
+            }
+            if answer.after.is_some() {
+                out.disk_write = Some(true);
+            }
+            answer
+        })
+    }
+
+    /// Handles a replica's reply to this primary.
+    pub(crate) fn handle_reply(&self, now: Moment, reply: CopyReply<Bytes>, out: &mut ReplicaActions) {
+        self.with(out, |inner, effects, _| {
+            inner.now = now;
+            if let Role::Primary(primary) = &mut inner.role {
+                effects.extend(primary.logic.handle_reply(now, reply));
+                if inner.config.sends_commit_index_at_once {
+                    effects.extend(primary.take_commit_updates(now));
+                }
+            }
+        });
+    }
+
+    /// Installs a state snapshot that was received completely. Returns the answer for its sender, unless this node had
+    /// asked for it.
+    pub(crate) fn handle_state_snapshot(
+        &self,
+        now: Moment,
+        header: StateSnapshotHeader,
+        image: StateImage,
+        record: Option<StateRecord>,
+        out: &mut ReplicaActions,
+    ) -> Result<Option<DeferredReply<Bytes>>, StateError> {
+        let kinds = self.lock().kinds.clone();
+        let (state, state_error) = match State::restore(kinds.clone(), self.partition, image.clone()) {
+            Ok(state) if state.applied() != header.position => {
+                let why = format!("it is at position {}, expected {}", state.applied(), header.position);
+                return Err(StateError::Snapshot(why));
+            }
+            Ok(state) => (state, None),
+            // Another version of the application wrote it. This replica keeps the bytes as safely as any other.
+            Err(why) => (State::unreadable(kinds, self.partition, header.position, image.clone()), Some(why)),
+        };
+        if image.rows.is_some_and(|rows| rows.stored().is_none()) && !state.has_kinds_of_all_rows() {
+            let why =
+                "this node has no data directory, and so cannot keep rows that its program does not read";
+            return Err(StateError::Snapshot(why.into()));
+        }
+        self.with(out, |inner, effects, out| {
+            let (installed, answer) = match &mut inner.role {
+                Role::Secondary(replica_log) => {
+                    let (installed, answer) = replica_log.handle_state_snapshot(header);
+                    (installed, Some(answer))
+                }
+                Role::Primary(primary) => {
+                    let (installed, more) = primary.logic.handle_state_snapshot(now, header);
+                    effects.extend(more);
+                    (installed, None)
+                }
+                Role::Changing => (false, None),
+            };
+            if installed {
+                inner.applied = state.applied();
+                inner.state = Arc::new(Mutex::new(state));
+                inner.state_error = state_error;
+                inner.begin_state();
+            }
+            if let (Some(disk_state), Some(record)) = (&mut inner.disk_state, record) {
+                if installed {
+                    disk_state.begin_state_write();
+                }
+                disk_state.handle_state_written(header.position, record, installed);
+            }
+            if answer.as_ref().is_some_and(|answer| answer.after.is_some()) {
+                out.disk_write = Some(true);
+            }
+            Ok(answer)
+        })
+    }
+
+    /// Sending a state snapshot to this node under this fence failed.
+    pub(crate) fn handle_state_snapshot_failed(
+        &self,
+        now: Moment,
+        fence: &Fence,
+        node: &NodeName,
+        out: &mut ReplicaActions,
+    ) {
+        self.with(out, |inner, effects, _| {
+            if let Role::Primary(primary) = &mut inner.role
+                && primary.logic.fence() == fence
+            {
+                effects.extend(primary.logic.handle_state_snapshot_failed(now, node));
+            }
+        });
+    }
+
+    /// The replicas that count, if this one is the primary.
+    pub(crate) fn record_as_primary(&self) -> Option<Record> {
+        match &self.lock().role {
+            Role::Primary(primary) => Some(primary.logic.record().clone()),
+            Role::Secondary(_) | Role::Changing => None,
+        }
+    }
+
+    /// A snapshot, or the reply to a step, says which replicas count.
+    pub(crate) fn handle_record(&self, now: Moment, record: Record, out: &mut ReplicaActions) {
+        self.with(out, |inner, effects, _| {
+            if let Role::Primary(primary) = &mut inner.role {
+                effects.extend(primary.logic.handle_record(now, record));
+            }
+        });
+    }
+
+    /// A snapshot says which nodes should have a replica and which nodes are gone.
+    pub(crate) fn handle_assignment(
+        &self,
+        now: Moment,
+        wanted: Vec<NodeName>,
+        gone: Vec<NodeName>,
+        out: &mut ReplicaActions,
+    ) {
+        self.with(out, |inner, effects, _| {
+            if let Role::Primary(primary) = &mut inner.role {
+                effects.extend(primary.logic.handle_assignment(now, wanted, gone));
+            }
+        });
+    }
+
+    /// These nodes stop or leave on purpose, or have done so.
+    pub(crate) fn handle_leaving(&self, now: Moment, leaving: &[NodeName], out: &mut ReplicaActions) {
+        self.with(out, |inner, effects, _| {
+            if let Role::Primary(primary) = &mut inner.role {
+                effects.extend(primary.logic.handle_leaving(now, leaving.to_vec()));
+            }
+        });
+    }
+
+    /// A snapshot says how many replicas the operator wants.
+    pub(crate) fn handle_replication(&self, now: Moment, snapshot: &Snapshot, out: &mut ReplicaActions) {
+        let group = snapshot.group(self.partition.group).filter(|_| snapshot.has_tables());
+        self.with(out, |inner, effects, _| {
+            if let Role::Primary(primary) = &mut inner.role {
+                effects
+                    .extend(primary.logic.handle_replication(now, group.map(|group| group.spec.replication)));
+            }
+        });
+    }
+
+    /// Sets the mode of the snapshot in which the partition has this epoch.
+    pub(crate) fn set_mode(
+        &self,
+        (generation, epoch): (Generation, Epoch),
+        mode: Mode,
+        out: &mut ReplicaActions,
+    ) {
+        // A primary keeps the mode with which it started its epoch. A node that has just started may receive snapshots
+        // that are older than the epoch which its replica sealed, and the mode may have changed since then.
+        self.with(out, |inner, _, out| {
+            let is_old = |replica_log: &ReplicaLog<Bytes>| {
+                replica_log.sealed_fence().generation == generation
+                    && replica_log.sealed_fence().epoch > epoch
+            };
+            if matches!(&inner.role, Role::Secondary(replica_log) if !is_old(replica_log)) {
+                inner.set_mode(inner.kinds.mode_of_log(mode), out);
+            }
+        });
+    }
+
+    /// Runs the timers. `disk_lags`: acknowledgements have to wait for the disk. For `can_arrive` see
+    /// [`Primary::handle_timer_with`].
+    pub(crate) fn handle_timer(
+        &self,
+        now: Moment,
+        disk_lags: bool,
+        can_arrive: impl Fn(&NodeName, Awaited) -> bool,
+        out: &mut ReplicaActions,
+    ) {
+        self.with(out, |inner, effects, _| {
+            inner.set_disk_lags(disk_lags);
+            inner.hold.take_if(|hold| hold.expires_at <= now);
+            if let Role::Primary(primary) = &mut inner.role {
+                effects.extend(primary.logic.handle_timer_with(now, can_arrive));
+                effects.extend(primary.take_commit_updates(now));
+            }
+        });
+    }
+
+    /// A snapshot names this boot as primary under `fence`.
+    pub(crate) fn become_primary(
+        &self,
+        now: Moment,
+        (fence, mode): (Fence, Mode),
+        record: Record,
+        wanted: Vec<NodeName>,
+        gone: Vec<NodeName>,
+        out: &mut ReplicaActions,
+    ) {
+        self.with(out, |inner, effects, out| {
+            // A fence starts only once, because a second start would write different entries at the same positions.
+            if matches!(&inner.role, Role::Primary(primary) if *primary.logic.fence() == fence) {
+                return;
+            }
+            inner.step_down();
+            inner.set_mode(inner.kinds.mode_of_log(mode), out);
+            let Role::Secondary(replica_log) = std::mem::replace(&mut inner.role, Role::Changing) else {
+                return;
+            };
+            let (logic, more) =
+                Primary::new(now, inner.config.clone(), fence, *replica_log, record, wanted, gone);
+            let is_closed = inner.disk_state.as_ref().is_some_and(DiskState::is_closed);
+            let primary = PrimaryState::new(logic, (mode, is_closed), &inner.config, inner.kinds.clone());
+            inner.role = Role::Primary(Box::new(primary));
+            effects.extend(more);
+        });
+    }
+
+    /// The epoch must be released: accepts no further entries and waits until the present ones are committed.
+    pub(crate) fn begin_release(&self, now: Moment, fence: &Fence, out: &mut ReplicaActions) {
+        self.with(out, |inner, effects, _| {
+            if let Role::Primary(primary) = &mut inner.role
+                && primary.logic.fence() == fence
+            {
+                effects.extend(primary.logic.handle_release_requested(now));
+            }
+        });
+    }
+
+    /// Ends the epoch on this node, even if replies still wait. The replica continues as a secondary one.
+    pub(crate) fn step_down(&self, fence: &Fence, out: &mut ReplicaActions) {
+        self.with(out, |inner, _, _| {
+            if matches!(&inner.role, Role::Primary(primary) if primary.logic.fence() == fence) {
+                inner.step_down();
+            }
+        });
+    }
+
+    /// Reports the partition's state if this node is its primary. Only the `alive` nodes are expected to answer.
+    pub(crate) fn report(&self, alive: impl Fn(&NodeName) -> bool) -> Option<Report> {
+        match &self.lock().role {
+            Role::Primary(primary) => Some(primary.logic.report(alive)),
+            Role::Secondary(_) | Role::Changing => None,
+        }
+    }
+
+    /// Answers a message that only reads from the committed state, and says when that was certainly the newest.
+    pub(crate) fn query(
+        &self,
+        now: Moment,
+        message: MessageId,
+        body: Bytes,
+        pause: &RestorePause,
+    ) -> (Reply, LogPosition, Freshness) {
+        let inner = self.lock();
+        let freshness = match &inner.role {
+            Role::Primary(primary) if primary.logic.may_serve(primary.logic.fence()) => Freshness::Primary,
+            // A primary that can't open, because too few replicas are left, still has the state from before.
+            Role::Primary(_) | Role::Secondary(_) => inner
+                .replica_log()
+                .last_contact()
+                .map_or(Freshness::Unknown, |at| Freshness::ConfirmedAt(at.min(now))),
+            Role::Changing => Freshness::Unknown,
+        };
+        // While a comparison holds the state, it may lag behind.
+        let freshness = match (inner.hold, freshness) {
+            (Some(hold), Freshness::Primary) => Freshness::ConfirmedAt(hold.since),
+            (Some(hold), Freshness::ConfirmedAt(at)) => Freshness::ConfirmedAt(at.min(hold.since)),
+            (_, freshness) => freshness,
+        };
+        match &inner.state_error {
+            None => {}
+            Some(StateError::Unnumbered) => return (Err(CallError::NotReady), inner.applied, freshness),
+            Some(why) => return (Err(CallError::WorkerFailed(why.to_string())), inner.applied, freshness),
+        }
+        let state = Arc::clone(&inner.state);
+        // A recovery may have lost the configuration that an earlier mark waits for.
+        let generation = inner.replica_log().sealed_fence().generation;
+        drop(inner);
+        let state = state.lock();
+        if self.partition.group == GroupId::Users
+            && (!pause.has_version(state.sessions().restore_mark(Some(generation))) || pause.blocks_calls())
+        {
+            return (Err(CallError::NotReady), state.applied(), freshness);
+        }
+        (state.query(message, body), state.applied(), freshness)
+    }
+
+    /// Adds this replica to the node's figures.
+    pub(crate) fn add_to_stats(&self, stats: &mut [ReplicationStats; MODES.len()]) {
+        let inner = self.lock();
+        let stats = &mut stats[inner.config.mode as usize];
+        stats.phases.add(&inner.phases);
+        stats.unusable +=
+            u64::from(inner.state_error.as_ref().is_some_and(|why| *why != StateError::Unnumbered));
+        match &inner.role {
+            Role::Primary(primary) if primary.logic.phase() < Phase::Serving => stats.opening += 1,
+            Role::Primary(primary) => {
+                let lag =
+                    primary.logic.own_replica().last().sequence.saturating_sub(primary.logic.quorum_index());
+                stats.primaries += 1;
+                stats.lag += lag;
+                stats.lag_max = stats.lag_max.max(lag);
+            }
+            Role::Secondary(_) | Role::Changing => stats.replicas += 1,
+        }
+    }
+
+    /// Takes the phase counts of a replica that is being deleted.
+    pub(crate) fn take_phases(&self) -> (Mode, Phases) {
+        let mut inner = self.lock();
+        (inner.config.mode, std::mem::take(&mut inner.phases))
+    }
+
+    /// Contents of this replica.
+    pub(crate) fn contents(&self) -> HeldReplica {
+        let inner = self.lock();
+        let (replica_log, is_primary) = match &inner.role {
+            Role::Secondary(replica_log) => (&**replica_log, false),
+            // A primary that serves has every acknowledged entry. One that is still opening may lack some.
+            Role::Primary(primary) => (
+                primary.logic.own_replica(),
+                matches!(primary.logic.phase(), Phase::Serving | Phase::Releasing),
+            ),
+            Role::Changing => unreachable!("seen from outside the lock"),
+        };
+        let is_in_sync = is_primary || inner.in_sync_store_id == Some(replica_log.id().life);
+        let id = replica_log.id().clone();
+        let former = replica_log.former_store_ids().to_vec();
+        let last = replica_log.last();
+        HeldReplica {
+            partition: self.partition,
+            replica: id,
+            former_store_ids: former,
+            last,
+            is_in_sync,
+            was_primary: is_primary,
+        }
+    }
+
+    /// The newest generation under which a primary has contacted this replica.
+    pub(crate) fn generation(&self) -> Generation {
+        match &self.lock().role {
+            Role::Secondary(replica_log) => replica_log.sealed_fence().generation,
+            Role::Primary(primary) => primary.logic.own_replica().sealed_fence().generation,
+            Role::Changing => unreachable!("seen from outside the lock"),
+        }
+    }
+
+    /// Returns the progress of the replicas if this node is the primary and serves.
+    pub(crate) fn replication_progress(&self) -> Option<ReplicationProgress> {
+        let inner = self.lock();
+        let Role::Primary(primary) = &inner.role else { return None };
+        let acknowledged = primary.logic.progress().map(|(node, acked)| (node.clone(), acked)).collect();
+        let log_end = primary.logic.own_replica().last().sequence;
+        (primary.logic.phase() == Phase::Serving).then(|| ReplicationProgress {
+            fence: *primary.logic.fence(),
+            log_end,
+            acknowledged,
+        })
+    }
+
+    /// Returns whether this node, as primary under this fence, still has to send a state snapshot to that node.
+    pub(crate) fn must_send_snapshot(&self, fence: &Fence, to: &NodeName) -> bool {
+        match &self.lock().role {
+            Role::Primary(primary) => {
+                primary.logic.fence() == fence && primary.logic.must_send_snapshot_to(to)
+            }
+            Role::Secondary(_) | Role::Changing => false,
+        }
+    }
+
+    /// Returns whether this replica would accept the announced state snapshot.
+    pub(crate) fn would_accept_snapshot(&self, header: &StateSnapshotHeader) -> bool {
+        let inner = self.lock();
+        inner.replica_log().would_accept_snapshot(header)
+    }
+}
+
+impl Inner {
+    /// Ends the role of primary.
+    fn step_down(&mut self) {
+        match std::mem::replace(&mut self.role, Role::Changing) {
+            Role::Primary(primary) => {
+                if primary.has_opened() {
+                    self.lag = Lag::None;
+                }
+                self.role = Role::Secondary(Box::new(primary.into_replica_log()));
+            }
+            role => self.role = role,
+        }
+    }
+
+    fn replica_log(&self) -> &ReplicaLog<Bytes> {
+        match &self.role {
+            Role::Secondary(replica_log) => replica_log,
+            Role::Primary(primary) => primary.logic.own_replica(),
+            Role::Changing => unreachable!("seen from outside the lock"),
+        }
+    }
+
+    fn apply_effects(
+        &mut self,
+        partition: PartitionId,
+        effects: Vec<Effect<Bytes>>,
+        out: &mut ReplicaActions,
+    ) {
+        let mut effects = VecDeque::from(effects);
+        while let Some(effect) = effects.pop_front() {
+            match effect {
+                Effect::Send { to, request } => out.requests.push((to, request)),
+                Effect::SendStateSnapshot { to, header } => out.state_snapshots.push((to, header)),
+                Effect::SaveStateSnapshot => match &mut self.disk_state {
+                    // It counts as saved once its bytes are on disk.
+                    Some(disk_state) => {
+                        out.needs_state_write |= disk_state.request_state_write();
+                    }
+                    None => effects.extend(self.save_snapshot()),
+                },
+                Effect::RequestInSyncUpdate { epoch, revision, change } => {
+                    let is_urgent =
+                        matches!(&self.role, Role::Primary(primary) if primary.logic.is_urgent(&change));
+                    let update = InSyncUpdate { partition, epoch, revision, change };
+                    out.in_sync_updates.push(RequestedUpdate { update, is_urgent });
+                }
+                Effect::Opened { opening } => {
+                    tracing::debug!(%partition, %opening, "partition opened");
+                    self.handle_opened();
+                }
+                Effect::Renewing { lost } => {
+                    tracing::warn!(
+                        %partition, ?lost,
+                        "partition opens from the data on disk, entries that no disk has are lost"
+                    );
+                }
+                Effect::DiscardReplica => {
+                    if let Role::Primary(primary) = &self.role {
+                        out.discarded = Some(*primary.logic.fence());
+                    }
+                }
+                Effect::Released { last } => tracing::debug!(%partition, %last, "partition released"),
+                Effect::Deposed => {
+                    tracing::debug!(%partition, "newer primary found, stepping down");
+                    self.step_down();
+                }
+            }
+        }
+    }
+
+    fn save_snapshot(&mut self) -> Vec<Effect<Bytes>> {
+        self.apply_committed();
+        let now = Moment::ZERO;
+        let applied = self.applied;
+        match &mut self.role {
+            Role::Primary(primary) => {
+                primary.logic.handle_state_snapshot_saved(now, applied).unwrap_or_default()
+            }
+            Role::Secondary(_) | Role::Changing => Vec::new(),
+        }
+    }
+
+    /// The state was replaced: informs its machines of their position.
+    fn begin_state(&mut self) {
+        let mut state = self.state.lock();
+        self.is_partial = state.take_partial();
+        self.has_replay = state.has_replay();
+        self.table = state.table().clone();
+        if self.state_error.is_none() {
+            state.notify_state_machines();
+        }
+    }
+
+    /// Reads a state that waited for the cluster's numbering, if that is known by now. Returns whether it is usable.
+    #[cold]
+    fn read_unnumbered_state(&mut self) -> bool {
+        if self.state_error != Some(StateError::Unnumbered) || self.kinds.numbering().is_none() {
+            return false;
+        }
+        self.state_error = self.state.lock().read_again().err();
+        self.begin_state();
+        if matches!(&self.role, Role::Primary(primary) if primary.has_opened()) {
+            self.handle_opened();
+        }
+        self.state_error.is_none()
+    }
+
+    /// Applies all committed entries.
+    fn apply_committed(&mut self) {
+        if self.state_error.is_some() && !self.read_unnumbered_state() {
+            return;
+        }
+        let replica_log = match &self.role {
+            Role::Secondary(replica_log) => replica_log,
+            Role::Primary(primary) => primary.logic.own_replica(),
+            Role::Changing => return,
+        };
+        let hold_end = self.hold.map_or(u64::MAX, |hold| hold.last_sequence);
+        let commit_index = replica_log.commit_position().sequence.min(hold_end);
+        if self.applied.sequence >= commit_index {
+            return;
+        }
+        // If another task serialises or reads the state, the next event applies the entries.
+        let Some(mut state) = self.state.try_lock() else { return };
+        let before = state.applied().sequence;
+        for sequence in before + 1..=commit_index {
+            let Some(entry) = replica_log.entry(sequence) else { break };
+            let data = match &entry.body {
+                Body::Data(data) => Some(data),
+                Body::Opening => None,
+            };
+            if let Err(why) = state.apply(LogPosition::new(entry.epoch, sequence), data) {
+                let fence = match &self.role {
+                    Role::Primary(primary) => Some(primary.logic.fence()),
+                    Role::Secondary(_) | Role::Changing => self.last_primary.as_ref().map(|(fence, _)| fence),
+                };
+                let partition = fence.map(|fence| tracing::field::display(fence.partition));
+                tracing::error!(partition, error = %why, "replica cannot apply its log, it is no longer usable");
+                self.state_error = Some(why);
+                break;
+            }
+        }
+        self.applied = state.applied();
+        self.is_partial |= state.take_partial();
+        self.has_replay = state.has_replay();
+        if matches!(self.role, Role::Secondary(_)) {
+            self.phases.applied += self.applied.sequence - before;
+        }
+    }
+
+    /// Runs after every event: applies the log, releases replies, and cuts the log.
+    fn finish_event(&mut self, partition: PartitionId, out: &mut ReplicaActions) {
+        self.apply_committed();
+        self.request_writes(out);
+        if self.disk_state.is_none() && self.replica_log().needs_snapshot(&self.config) {
+            match &mut self.role {
+                Role::Secondary(replica_log) => {
+                    replica_log.handle_state_snapshot_saved(self.applied, self.config.keep_entries);
+                }
+                Role::Primary(_) => {
+                    let effects = self.save_snapshot();
+                    // A replica may need a state snapshot after this cut.
+                    self.apply_effects(partition, effects, out);
+                }
+                Role::Changing => {}
+            }
+        }
+        if let Role::Primary(primary) = &mut self.role {
+            primary.release_committed(out);
+        }
+    }
+}
+
+/// Says whether a replica with a disk acknowledges entries before or after the disk has them.
+pub(crate) const fn acks_of(mode: Mode) -> AckPolicy {
+    match mode {
+        Mode::Strong => AckPolicy::AfterDisk,
+        Mode::Async | Mode::Sync => AckPolicy::BeforeDisk,
+    }
+}
+
+/// Position of the entry with this sequence.
+fn position_of(replica_log: &ReplicaLog<Bytes>, sequence: u64) -> LogPosition {
+    replica_log
+        .entry(sequence)
+        .map_or_else(|| replica_log.start(), |entry| LogPosition::new(entry.epoch, sequence))
+}

@@ -1,0 +1,81 @@
+//! Holds a state at one log position, to compare it with other replicas.
+//!
+//! ```text
+//!  applying ─ hold ─▶ stops where it is ─ hash_at ─▶ applies up to there ─▶ hash taken ─▶ applying
+//!                          └──────────── nobody came back in time ──────────────────────────▲
+//! ```
+//!
+//! Only the state pauses. The log, its acknowledgements and the primary's workers continue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::replica_check::Found;
+use tumen_core::time::Moment;
+use tumen_core::wire::{StableHasher, stable_hash};
+
+use super::{Hold, LocalReplica, ReplicaActions};
+use crate::replication::leadership::state::WithRows;
+
+impl LocalReplica {
+    /// Applies all committed entries and then holds the state for `within`. Returns its position. `None`: the state is
+    /// unusable, or has a damaged file.
+    pub(crate) fn hold_state(
+        &self,
+        now: Moment,
+        within: Duration,
+        out: &mut ReplicaActions,
+    ) -> Option<LogPosition> {
+        self.with(out, |inner, _, _| {
+            inner.hold = None;
+            inner.apply_committed();
+            if inner.table.damage().is_some() {
+                return None;
+            }
+            let last_sequence = inner.applied.sequence;
+            let expires_at = now + within;
+            inner.hold = Some(Hold { last_sequence, since: now, expires_at });
+            inner.state_error.is_none().then_some(inner.applied)
+        })
+    }
+
+    /// Applies the log up to `at` and returns the state's hash there. The state must be held at `at` or before it.
+    /// [`Found::Behind`]: the entries up to `at` are not committed here yet.
+    pub(crate) fn hash_at(&self, now: Moment, at: LogPosition, out: &mut ReplicaActions) -> Found {
+        let mut inner = self.lock();
+        if inner.state_error.is_some() || inner.table.damage().is_some() {
+            return Found::Missing;
+        }
+        let active = inner.hold.filter(|hold| now < hold.expires_at && inner.applied.sequence <= at.sequence);
+        let Some(hold) = active else { return Found::Passed(inner.applied) };
+        inner.hold = Some(Hold { last_sequence: at.sequence, ..hold });
+        inner.apply_committed();
+        if inner.applied != at {
+            let here = inner.applied;
+            // The same sequence under another epoch belongs to a different log.
+            return if here.sequence < at.sequence { Found::Behind(here) } else { Found::Passed(here) };
+        }
+        let shared = Arc::clone(&inner.state);
+        // Older versions hash the whole state snapshot.
+        let with_rows = if inner.kinds.has_streams() { WithRows::Resident } else { WithRows::All };
+        drop(inner);
+        let state = shared.lock();
+        let applied = state.applied();
+        let bytes = state.snapshot_for_comparison(with_rows);
+        let rows = (with_rows == WithRows::Resident).then(|| state.table().committed().without_resident());
+        drop(state);
+        self.with(out, |inner, _, _| inner.hold = None);
+        match (bytes, rows) {
+            (Err(_), _) => Found::Missing,
+            (Ok(_), _) if applied != at => Found::Passed(applied),
+            (Ok(bytes), None) => Found::Hash(stable_hash(&bytes.join())),
+            (Ok(bytes), Some(rows)) => {
+                let mut hasher = StableHasher::new();
+                hasher.write_bytes(&bytes.join());
+                let is_intact = rows.hash(&mut hasher).is_ok() && self.table().damage().is_none();
+                if is_intact { Found::Hash(hasher.finish()) } else { Found::Missing }
+            }
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Serialises a replica's state: for its disk, for another replica, or for a cluster that its node joins. The log continues
+//! meanwhile. All of it may take long, and must run on a blocking thread.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use tumen_core::partitions::identity::LogPosition;
+
+use super::{LocalReplica, ReplicaActions};
+use crate::replication::leadership::state::{SerialisedState, State, StateError, WithRows};
+use crate::replication::state_parts::StateParts;
+use crate::table::{Hold, Rows, Stored, TableFiles};
+
+/// A state for another replica.
+pub(crate) struct StateCopy {
+    pub(crate) position: LogPosition,
+    pub(crate) parts: StateParts,
+    /// The rows that the parts lack, with a hold that lets the next copy consist of the changes since this one.
+    pub(crate) rows: Option<(Rows, Hold)>,
+    /// False if the table lacks changes that the parts have.
+    pub(crate) is_table_complete: bool,
+}
+
+impl LocalReplica {
+    /// Writes the table's buffer into files, and returns them with the rest of the state and its position. A table without
+    /// files gets some only if its size is within `first_lens`.
+    pub(crate) fn checkpoint(
+        &self,
+        files: &Arc<TableFiles>,
+        first_lens: Option<&RangeInclusive<u64>>,
+        out: &mut ReplicaActions,
+    ) -> Result<(LogPosition, StateParts, Option<Arc<Stored>>), StateError> {
+        let table = self.lock().table.clone();
+        table.write_frozen()?;
+        let (position, parts, table) = self.serialise(out, |state| {
+            let table = state.table().clone();
+            let sizes = state.table().sizes();
+            if sizes.runs.is_none() && !first_lens.is_some_and(|lens| lens.contains(&sizes.buffered)) {
+                return Ok((state.applied(), state.snapshot(WithRows::All)?, None));
+            }
+            let parts = state.snapshot(WithRows::Resident)?;
+            if !state.is_table_complete() {
+                table.restart_history(state.applied());
+            }
+            table.freeze(files, state.applied())?;
+            Ok((state.applied(), parts, Some(table)))
+        })?;
+        Ok((position, parts, table.map(|table| table.write_frozen()).transpose()?.flatten()))
+    }
+
+    /// Takes the state for another replica. `has_streams`: that one can receive a stream of rows.
+    pub(crate) fn copy_state(
+        &self,
+        has_streams: bool,
+        out: &mut ReplicaActions,
+    ) -> Result<StateCopy, StateError> {
+        self.serialise(out, |state| {
+            let position = state.applied();
+            let table = state.table();
+            let sizes = table.sizes();
+            let is_stream = sizes.runs.is_some() || has_streams && sizes.is_large();
+            let parts = state.snapshot(if is_stream { WithRows::Resident } else { WithRows::All })?;
+            let rows =
+                is_stream.then(|| (table.committed().without_resident(), table.hold(position.sequence)));
+            Ok(StateCopy { position, parts, rows, is_table_complete: state.is_table_complete() })
+        })
+    }
+
+    /// The table's rows with their position, if the changes since then can be added to them.
+    pub(crate) fn rows_for_changes(&self) -> Option<(LogPosition, Rows)> {
+        let inner = self.lock();
+        let shared = inner.state_error.is_none().then(|| Arc::clone(&inner.state))?;
+        drop(inner);
+        let state = shared.lock();
+        state.is_table_complete().then(|| (state.applied(), state.table().committed().without_resident()))
+    }
+
+    /// Runs `write` with the state after all committed entries.
+    fn serialise<T>(
+        &self,
+        out: &mut ReplicaActions,
+        write: impl FnOnce(&State) -> Result<T, StateError>,
+    ) -> Result<T, StateError> {
+        let mut inner = self.lock();
+        inner.apply_committed();
+        // If this program can't read a state or an entry, it still passes the last bytes on, because the receiver may
+        // be able to.
+        if let Some(why @ StateError::Unwritable(_)) = &inner.state_error {
+            return Err(why.clone());
+        }
+        let shared = Arc::clone(&inner.state);
+        drop(inner);
+        let written = write(&shared.lock());
+        self.with(out, |inner, _, _| {
+            if let Err(why @ StateError::Unwritable(_)) = &written {
+                // A change that panicked is the cause then, and stays in the reports.
+                inner.state_error.get_or_insert_with(|| why.clone());
+            }
+        });
+        written
+    }
+
+    /// Serialises the state of each kind that merges, with all committed entries applied. If that fails for a kind, its
+    /// entry has the reason.
+    pub(crate) fn export_states(&self) -> Result<Vec<SerialisedState>, StateError> {
+        loop {
+            let mut inner = self.lock();
+            // A running comparison notices that the state has moved on, and starts again.
+            inner.hold = None;
+            inner.apply_committed();
+            if let Some(why) = &inner.state_error {
+                return Err(why.clone());
+            }
+            let is_behind = inner.applied.sequence < inner.replica_log().commit_position().sequence;
+            let shared = Arc::clone(&inner.state);
+            drop(inner);
+            let state = shared.lock();
+            if !is_behind {
+                return Ok(state.export());
+            }
+            // Another task was reading the state, and has released it by now.
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! The state that results from a replica's log: the [table](crate::table), the workers' states and the executed requests.
+//!
+//! ```text
+//!  log   1 2 3 4 5 6 7 8            every replica applies entries up to the commit index; the primary's workers run ahead,
+//!        ───── state ▲ ▲ end        on their own forks of this state or on the table's overlay
+//!         commit index └ workers
+//! ```
+//!
+//! The data of a kind that this program lacks stays as bytes: its last state, and the changes since. State snapshots carry
+//! both, and a program that has the kind applies them.
+
+pub(crate) mod detached;
+mod format;
+mod snapshots;
+mod table_kinds;
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use tumen_core::cluster::kinds::Numbering;
+use tumen_core::ids::{Kind, PartitionId};
+use tumen_core::partitions::entry::{Change, Entry, KindIndex};
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::session::Sessions;
+use tumen_core::table::Part;
+
+use self::format::KindData;
+pub(crate) use self::snapshots::WithRows;
+pub(crate) use self::table_kinds::TableKinds;
+use super::kinds::ReplicatedKinds;
+use crate::calls::state_machine::{Completeness, StateMachine};
+use crate::calls::worker::panic_text;
+use crate::codec;
+use crate::replication::state_parts::StateImage;
+use crate::table::{Rows, Table, TableError};
+
+/// Maximum length of the changes that a replica keeps for one kind that this program lacks, in bytes. It is half of what a
+/// state snapshot may have.
+const UNAPPLIED_LEN_MAX: usize = codec::STATE_LEN_MAX / 2;
+
+/// Reason why a replica's state is unusable. It stays unusable until another replica sends a state snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum StateError {
+    /// An entry or one of its changes is unreadable.
+    #[error("the entry at {position} cannot be applied: {why}")]
+    Entry {
+        /// Position of the entry.
+        position: LogPosition,
+        /// Reason for the failure.
+        why: String,
+    },
+    /// A state snapshot is unreadable.
+    #[error("a state snapshot cannot be read: {0}")]
+    Snapshot(String),
+    /// The state can't be serialised.
+    #[error("the state cannot be serialised: {0}")]
+    Unwritable(String),
+    /// The state waits until this node knows which kind each number stands for.
+    #[error("this node does not know the kinds in its cluster's data yet")]
+    Unnumbered,
+    /// The table's files failed. The state stays usable.
+    #[error(transparent)]
+    Files(#[from] TableError),
+}
+
+/// Serialised state of one worker, or the reason why there is none.
+pub(crate) type SerialisedState = (Kind, Result<Bytes, String>);
+
+/// The state at one position of the log.
+pub(crate) struct State {
+    kinds: ReplicatedKinds,
+    partition: PartitionId,
+    /// `None`: this node didn't know it when it created the state, which therefore reads nothing.
+    numbering: Option<Numbering>,
+    /// One for each kind of this program.
+    state_machines: Vec<Box<dyn StateMachine>>,
+    table: Table,
+    table_kinds: TableKinds,
+    /// For each machine, the part of the table that is its state.
+    table_parts: Vec<Option<Part>>,
+    /// For each machine, whether it has read a state or a change.
+    has_data: Vec<bool>,
+    /// Data of the kinds that this program lacks.
+    unregistered: BTreeMap<Kind, KindData>,
+    sessions: Sessions,
+    applied: LogPosition,
+    /// True if fields of another program version were skipped since the last [`Self::take_partial`].
+    is_partial: bool,
+    /// The received snapshot, if this program can't read it. Other nodes may be able to.
+    unread: Option<StateImage>,
+}
+
+impl State {
+    /// Creates the state of a partition before its first entry.
+    pub(crate) fn new(kinds: ReplicatedKinds, partition: PartitionId) -> Self {
+        Self::with_rows(kinds, partition, Rows::default())
+    }
+
+    fn with_rows(kinds: ReplicatedKinds, partition: PartitionId, rows: Rows) -> Self {
+        let table = Table::of(rows);
+        let numbering = kinds.numbering();
+        let mut state_machines = Vec::new();
+        let mut table_parts = Vec::new();
+        for kind in kinds.iter() {
+            let mut machine = (kind.factory)();
+            machine.attach_to_replica(partition);
+            table_parts.push(machine.attach_to_table(&table));
+            state_machines.push(machine);
+        }
+        let parts = kinds.iter().zip(&table_parts).filter_map(|(kind, part)| Some((&kind.name, (*part)?)));
+        let table_kinds = numbering.as_ref().map(|numbering| TableKinds::new(numbering, parts));
+        Self {
+            numbering,
+            table,
+            table_kinds: table_kinds.unwrap_or_default(),
+            table_parts,
+            kinds,
+            partition,
+            has_data: vec![false; state_machines.len()],
+            state_machines,
+            unregistered: BTreeMap::new(),
+            sessions: Sessions::default(),
+            applied: LogPosition::ZERO,
+            is_partial: false,
+            unread: None,
+        }
+    }
+
+    /// Creates a state that this program can't read. It keeps the bytes and sends them to others, and applies no
+    /// entries.
+    pub(crate) fn unreadable(
+        kinds: ReplicatedKinds,
+        partition: PartitionId,
+        applied: LogPosition,
+        image: StateImage,
+    ) -> Self {
+        let rows = image.rows.clone().unwrap_or_default();
+        Self { applied, unread: Some(image), ..Self::with_rows(kinds, partition, rows) }
+    }
+
+    /// Returns whether the state was created with the cluster's numbering.
+    pub(crate) const fn is_numbered(&self) -> bool {
+        self.numbering.is_some()
+    }
+
+    /// Reads the bytes that waited for the cluster's numbering.
+    pub(crate) fn read_again(&mut self) -> Result<(), StateError> {
+        let kinds = self.kinds.clone();
+        let partition = self.partition;
+        *self = match self.unread.clone() {
+            Some(image) => Self::restore(kinds, partition, image)?,
+            None => Self::new(kinds, partition),
+        };
+        if self.is_numbered() { Ok(()) } else { Err(StateError::Unnumbered) }
+    }
+
+    /// Returns whether fields were skipped since the last call.
+    pub(crate) const fn take_partial(&mut self) -> bool {
+        std::mem::replace(&mut self.is_partial, false)
+    }
+
+    /// Position of the last applied entry.
+    pub(crate) const fn applied(&self) -> LogPosition {
+        self.applied
+    }
+
+    /// The executed requests.
+    pub(crate) const fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    /// The committed rows.
+    pub(crate) const fn table(&self) -> &Table {
+        &self.table
+    }
+
+    /// Returns whether the table has all changes up to [`Self::applied`]. Those of a kind that this program lacks are kept
+    /// beside it.
+    pub(crate) fn is_table_complete(&self) -> bool {
+        self.unread.is_none() && self.unregistered.is_empty()
+    }
+
+    /// Returns whether [`Self::snapshot`] would have all rows of the table.
+    pub(crate) fn has_kinds_of_all_rows(&self) -> bool {
+        let is_written =
+            |part| self.table_parts.contains(&Some(part)) || self.table.read().stored_len(part) == 0;
+        self.unread.is_none() && [Part::Entities, Part::Values].into_iter().all(is_written)
+    }
+
+    pub(crate) const fn table_kinds(&self) -> &TableKinds {
+        &self.table_kinds
+    }
+
+    /// Applies the next entry. `None`: the entry has no data.
+    pub(crate) fn apply(&mut self, position: LogPosition, data: Option<&Bytes>) -> Result<(), StateError> {
+        if let Some(data) = data {
+            let state_error = |why: String| StateError::Entry { position, why };
+            let entry = Entry::decode(data.clone()).map_err(|why| state_error(why.to_string()))?;
+            for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
+                self.apply_changes(changes).map_err(state_error)?;
+            }
+            let mut rows = self.table_kinds.changes_in(&entry).peekable();
+            if rows.peek().is_some() {
+                self.table.apply(Some(position), rows).map_err(state_error)?;
+            }
+            self.sessions.apply(position, &entry);
+        }
+        if position.epoch != self.applied.epoch {
+            self.table.handle_epoch(position);
+        }
+        self.applied = position;
+        self.notify_state_machines();
+        Ok(())
+    }
+
+    /// Applies changes of one kind, or keeps them if this program lacks it. Changes of the table are left to the caller.
+    #[inline]
+    fn apply_changes(&mut self, changes: &[Change]) -> Result<(), String> {
+        let numbering = self.numbering.as_ref().ok_or_else(|| StateError::Unnumbered.to_string())?;
+        let kind = numbering.kind_of(&changes[0].kind).ok_or_else(|| {
+            format!("its writer had more replicated workers than {numbering}, with which the cluster began")
+        })?;
+        if let Some(index) = self.kinds.index_of(kind) {
+            if self.table_kinds.part_of(&changes[0].kind).is_none() {
+                let completeness = self.state_machines[index].apply_all(changes);
+                let completeness = completeness.map_err(|why| format!("a change of {kind}: {why}"))?;
+                self.is_partial |= completeness == Completeness::Partial;
+            }
+            self.has_data[index] = true;
+            return Ok(());
+        }
+        let data = self.unregistered.entry(kind.clone()).or_insert_with(|| {
+            self.kinds.record_unregistered(kind);
+            KindData::default()
+        });
+        if data.changes_len() >= UNAPPLIED_LEN_MAX {
+            return Err(format!(
+                "this program lacks {kind}, whose changes have reached {UNAPPLIED_LEN_MAX} bytes"
+            ));
+        }
+        changes.iter().for_each(|change| data.push(change));
+        Ok(())
+    }
+
+    /// Returns whether a worker keeps a [replay](StateMachine::replay).
+    pub(crate) fn has_replay(&self) -> bool {
+        self.state_machines.iter().any(|machine| machine.replay().is_some())
+    }
+
+    /// Returns whether a change belongs to this kind of the program.
+    pub(crate) fn is_of_kind(&self, change: &Change, index: KindIndex) -> bool {
+        let kind = self.numbering.as_ref().and_then(|numbering| numbering.kind_of(&change.kind));
+        kind.and_then(|kind| self.kinds.index_of(kind)) == Some(usize::from(index.0))
+    }
+
+    /// Informs the workers that their state belongs to a replica, and of its position.
+    pub(crate) fn notify_state_machines(&mut self) {
+        let applied = self.applied;
+        self.state_machines.iter_mut().for_each(|machine| machine.handle_committed(applied));
+    }
+
+    /// Creates a worker with the same state that can run ahead of this one.
+    pub(crate) fn fork(&self, kind: KindIndex) -> Result<Box<dyn StateMachine>, StateError> {
+        self.state_machines[usize::from(kind.0)].fork().map_err(StateError::Unwritable)
+    }
+
+    /// Answers a message that only reads.
+    pub(crate) fn query(&self, message: MessageId, body: Bytes) -> Reply {
+        match self.kinds.kind_of(message) {
+            Some(index) => self.state_machines[index].query(message, body),
+            None => {
+                Err(CallError::Rejected(format!("no replicated worker handles messages of type {message}")))
+            }
+        }
+    }
+
+    /// Serialises the state of each worker that merges, unless it equals that of a new worker. If that fails, the entry
+    /// has the reason.
+    pub(crate) fn export(&self) -> Vec<SerialisedState> {
+        let mergeable = self.kinds.iter().zip(&self.state_machines).filter(|(kind, _)| kind.can_merge);
+        let serialised = mergeable.filter_map(|(kind, machine)| {
+            let serialise = || {
+                let bytes = machine.snapshot()?;
+                let empty = (kind.factory)().snapshot()?;
+                Ok((bytes != empty).then_some(bytes))
+            };
+            let panicked =
+                |panic: Box<dyn std::any::Any + Send>| Err(format!("it panicked: {}", panic_text(&*panic)));
+            let serialised = catch_unwind(AssertUnwindSafe(serialise)).unwrap_or_else(panicked);
+            Some((kind.name.clone(), serialised.transpose()?))
+        });
+        let lacking = |kind: &Kind| (kind.clone(), Err("this program lacks the kind".to_owned()));
+        serialised.chain(self.unregistered.keys().map(lacking)).collect()
+    }
+}

@@ -1,0 +1,151 @@
+//! Writes and reads a replica's state snapshots.
+
+use bytes::Bytes;
+use tumen_core::cluster::kinds::Numbering;
+use tumen_core::entities;
+use tumen_core::ids::{Kind, PartitionId};
+use tumen_core::partitions::entry::KindId;
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::table::{Part, RUNTIME_KIND};
+
+use super::format::{self, KindData};
+use super::{State, StateError};
+use crate::calls::state_machine::{Completeness, StoredState};
+use crate::codec;
+use crate::replication::leadership::kinds::ReplicatedKinds;
+use crate::replication::state_parts::{StateImage, StateParts};
+
+/// The data of the workers that a snapshot has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WithData {
+    All,
+    /// None that they only keep for another version.
+    Known,
+}
+
+/// The rows of the table that a snapshot has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WithRows {
+    /// All. The table must have no files.
+    All,
+    /// Only those that never reach a file.
+    Resident,
+}
+
+impl State {
+    /// Serialises everything: position, sessions, and each worker's state.
+    pub(crate) fn snapshot(&self, rows: WithRows) -> Result<StateParts, StateError> {
+        self.serialise(WithData::All, rows)
+    }
+
+    /// As [`Self::snapshot`], without the data that the workers only keep for another version.
+    pub(crate) fn snapshot_for_comparison(&self, rows: WithRows) -> Result<StateParts, StateError> {
+        self.serialise(WithData::Known, rows)
+    }
+
+    fn serialise(&self, with_data: WithData, with_rows: WithRows) -> Result<StateParts, StateError> {
+        let rows = self.table.committed();
+        let unwritable = |why: String| StateError::Unwritable(why);
+        if with_rows == WithRows::All && rows.stored().is_some() {
+            return Err(unwritable("its rows are in files".into()));
+        }
+        if let Some(image) = &self.unread {
+            return Ok(image.bytes.clone().into());
+        }
+        let sessions = codec::encode_state(&(self.applied, &self.sessions));
+        let sessions = sessions.map_err(|why| unwritable(why.to_string()))?;
+        // A state without a numbering is empty, and so equals that of a cluster whose kinds all came later.
+        let numbering = self.numbering.clone().unwrap_or_else(|| Numbering::new([]));
+        let mut kinds = self.unregistered.clone();
+        for (index, (kind, machine)) in self.kinds.iter().zip(&self.state_machines).enumerate() {
+            if let Some(part) = self.table_parts[index].filter(|_| with_rows == WithRows::Resident) {
+                // The entry is written even without bytes. A program that lacks the kind then knows of it.
+                let bytes = Bytes::from(rows.encode_resident(part));
+                let data = (!bytes.is_empty()).then(|| KindData::of(StoredState { format: None, bytes }));
+                kinds.insert(kind.name.clone(), data.unwrap_or_default());
+                continue;
+            }
+            // Until they have data, older versions can read a snapshot of a program with further kinds.
+            if !self.has_data[index] && !numbering.workers().contains(&kind.name) {
+                continue;
+            }
+            // 0.1.1 refuses a snapshot with changes, but leaving them out would lose their effect for all versions.
+            if let Some((state, changes)) = machine.replay()
+                && with_data == WithData::All
+            {
+                let mut data = KindData::of(state.clone());
+                changes.iter().for_each(|change| data.push(change));
+                kinds.insert(kind.name.clone(), data);
+                continue;
+            }
+            let state = match with_data {
+                WithData::All => machine.write_state(self.kinds.encoding()),
+                WithData::Known => machine.write_known_state(self.kinds.encoding()),
+            };
+            let state = state.map_err(|why| unwritable(format!("{}: {why}", kind.name)))?;
+            if !(state.bytes.is_empty() && kind.name.as_str() == entities::WORKER_KIND) {
+                kinds.insert(kind.name.clone(), KindData::of(state));
+            }
+        }
+        let bytes = Bytes::from(rows.encode_resident(Part::Runtime));
+        if !bytes.is_empty() {
+            let name = Kind::new(RUNTIME_KIND).expect("the name is valid");
+            kinds.insert(name, KindData::of(StoredState { format: None, bytes }));
+        }
+        let mut parts = vec![Bytes::copy_from_slice(&(sessions.len() as u64).to_le_bytes()), sessions];
+        format::write(&numbering, kinds, &mut parts);
+        Ok(StateParts(parts))
+    }
+
+    /// Reads the state that [`Self::snapshot`] wrote.
+    pub(crate) fn restore(
+        kinds: ReplicatedKinds,
+        partition: PartitionId,
+        StateImage { mut bytes, rows }: StateImage,
+    ) -> Result<Self, StateError> {
+        let truncated = || StateError::Snapshot("it is truncated".into());
+        let unreadable = |why: String| StateError::Snapshot(why);
+        let has_rows = rows.is_some();
+        let mut state = Self::with_rows(kinds, partition, rows.unwrap_or_default());
+        for (has_data, part) in state.has_data.iter_mut().zip(&state.table_parts) {
+            *has_data = has_rows && part.is_some();
+        }
+        let numbering = state.numbering.clone().ok_or(StateError::Unnumbered)?;
+        let sessions = format::take_part(&mut bytes).ok_or_else(truncated)?;
+        (state.applied, state.sessions) =
+            codec::read_state(&sessions).map_err(|why| unreadable(why.to_string()))?;
+        if state.applied == LogPosition::ZERO {
+            return Ok(state);
+        }
+        for (kind, data) in format::read(&numbering, bytes).map_err(unreadable)? {
+            state.restore_kind(&kind, data).map_err(|why| unreadable(format!("{kind}: {why}")))?;
+        }
+        Ok(state)
+    }
+
+    /// Reads the data of one kind, or keeps it if this program lacks the kind.
+    fn restore_kind(&mut self, kind: &Kind, data: KindData) -> Result<(), String> {
+        if kind.as_str() == RUNTIME_KIND {
+            let (stored, _) = data.into_parts(KindId::Name(kind.clone()));
+            return stored.map_or(Ok(()), |stored| self.table.load(Part::Runtime, &stored.bytes));
+        }
+        let Some(index) = self.kinds.index_of(kind) else {
+            self.kinds.record_unregistered(kind);
+            self.unregistered.insert(kind.clone(), data.detached());
+            return Ok(());
+        };
+        let (stored, changes) = data.into_parts(KindId::Name(kind.clone()));
+        if let Some(stored) = stored {
+            self.is_partial |= self.state_machines[index].read_state(&stored)? == Completeness::Partial;
+            self.has_data[index] = true;
+        }
+        for change in changes {
+            let change = change.ok_or("its changes are truncated")?;
+            if let Some(part) = self.table_kinds.part_of(&change.kind) {
+                self.table.apply(None, std::iter::once((part, &*change.bytes)))?;
+            }
+            self.apply_changes(&[change])?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,413 @@
+//! A worker's access to its partition's log: it begins requests, logs their changes with their replies, and waits for the replicas.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::EntityRecord;
+use tumen_core::ids::ConfigVersion;
+use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
+use tumen_core::partitions::fence::Fence;
+use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::session::control::SessionControl;
+use tumen_core::time::Moment;
+
+use super::local_replica::{LocalReplica, LockedPrimary, ReplicaActions};
+use crate::calls::delivery::{AttemptOutcome, Delivery};
+use crate::calls::state_machine::{ChangeBuffer, DurableLog, StateMachine};
+use crate::codec;
+use crate::replication::shared::Replication;
+
+/// Access of a worker to its partition's log, under one fence.
+#[derive(Clone)]
+pub struct WorkerLog {
+    replication: Replication,
+    replica: Arc<LocalReplica>,
+    fence: Fence,
+    /// Index of the worker's kind in this program.
+    kind: KindIndex,
+    /// Id of that kind in log entries.
+    id: KindId,
+    current_request: Arc<Mutex<CurrentRequest>>,
+    /// True if the worker has written more than a node with little room allows.
+    must_wait: Arc<AtomicBool>,
+}
+
+/// The request that is being handled.
+#[derive(Clone, Copy, Default)]
+struct CurrentRequest {
+    identity: Option<RequestIdentity>,
+    /// True if the log has some of its changes.
+    has_logged_steps: bool,
+}
+
+/// A request whose handler is running. If it is dropped, the handler will never return.
+#[derive(Debug)]
+pub struct RunningRequest<'a> {
+    log: &'a WorkerLog,
+    /// Identity that the session state machine regards as running.
+    identity: Option<RequestIdentity>,
+}
+
+impl WorkerLog {
+    pub(super) fn new(
+        replication: Replication,
+        replica: Arc<LocalReplica>,
+        fence: Fence,
+        (kind, id): (KindIndex, KindId),
+    ) -> Self {
+        Self {
+            replication,
+            replica,
+            fence,
+            kind,
+            id,
+            current_request: Arc::default(),
+            must_wait: Arc::default(),
+        }
+    }
+
+    /// Returns the worker's state at the end of the log.
+    pub fn state_machine(&self) -> Result<Box<dyn StateMachine>, CallError> {
+        self.replica.fork_state_machine(&self.fence, self.kind)
+    }
+
+    /// Returns the reason if this program can't read the replica.
+    pub(crate) fn check_readable(&self) -> Result<(), String> {
+        self.replica.unreadable().map_or(Ok(()), Err)
+    }
+
+    /// This node's knowledge of the cluster's kinds.
+    pub(crate) fn cluster_kinds(&self) -> &crate::calls::ClusterKinds {
+        self.replication.cluster_kinds()
+    }
+
+    /// Journal for the worker's changes.
+    pub fn change_buffer(&self) -> ChangeBuffer {
+        ChangeBuffer::new(self.kind(), Arc::new(self.clone()))
+    }
+
+    /// Decides whether to run the handler of a request. `now` may be slightly old.
+    ///
+    /// # Errors
+    /// The answer to send without running the handler.
+    pub fn begin_request(
+        &self,
+        now: Moment,
+        mut delivery: Option<&mut Delivery>,
+    ) -> Result<RunningRequest<'_>, AttemptOutcome> {
+        self.replica.lock_primary().begin_request(now, &self.fence, delivery.as_deref_mut())?;
+        let identity = delivery.and_then(|delivery| delivery.identity);
+        self.set_current_request(CurrentRequest { identity, has_logged_steps: false });
+        Ok(RunningRequest { log: self, identity })
+    }
+
+    /// Returns whether the worker has to call [`Self::wait_for_credit`] before it continues.
+    #[inline]
+    pub(crate) fn must_wait(&self) -> bool {
+        self.must_wait.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether every member reads the count that follows a batch of letters.
+    pub(crate) fn counts_letters(&self) -> bool {
+        self.replication.shared.replicas.kinds().common_encoding().counts_letters()
+    }
+
+    /// Sends what was logged, and waits until nodes with little room allow further writes.
+    pub(crate) async fn wait_for_credit(&self) {
+        self.must_wait.store(false, Ordering::Relaxed);
+        self.flush();
+        self.replication.write_gate().wait_for_credit().await;
+    }
+
+    #[inline]
+    fn charge(&self, changes: &Changes) {
+        if self.replication.write_gate().charge(self.fence.partition, changes.bytes_len()) {
+            self.must_wait.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Id of the worker's kind in log entries.
+    pub(crate) fn kind(&self) -> KindId {
+        self.id.clone()
+    }
+
+    /// Locks the log for a worker that runs several handlers at a time.
+    pub(crate) fn lock(&self, now: Moment) -> LockedLog<'_> {
+        LockedLog { log: self, primary: self.replica.lock_primary(), now }
+    }
+
+    /// Answers requests that only read, once the entries that they saw are committed. The caller must call [`Self::flush`]
+    /// afterwards.
+    pub(crate) fn finish_reads(&self, reads: Vec<(Delivery, Reply)>) {
+        if !reads.is_empty() {
+            self.replica.finish_reads((&self.fence, self.kind), reads);
+        }
+    }
+
+    /// Returns the position of values that were just read, if they may leave now: they are committed and in the journal, and
+    /// the lease is still valid. Otherwise they need [`Self::finish_reads`].
+    pub(crate) fn confirm_reads(&self) -> Option<LogPosition> {
+        let end = self.replica.committed_end(&self.fence, self.kind)?;
+        (self.replication.write_journal([&self.replica]) && self.replication.may_reply(&self.replica))
+            .then_some(end)
+    }
+
+    /// Returns the end of the log, and a channel that receives when a write quorum has it, in every mode. `None`: the end is
+    /// still `awaited`.
+    pub(crate) fn wait_for_quorum(
+        &self,
+        awaited: Option<u64>,
+    ) -> Result<Option<(u64, oneshot::Receiver<()>)>, CallError> {
+        let mut out = ReplicaActions::default();
+        let wait = self.replica.wait_for_quorum(&self.fence, awaited, &mut out);
+        self.replication.perform(&self.replica, out);
+        wait
+    }
+
+    fn set_current_request(&self, request: CurrentRequest) -> CurrentRequest {
+        let mut current = self.current_request.lock();
+        std::mem::replace(&mut *current, request)
+    }
+
+    /// Sends the entries that requests logged since the last call, and the replies that don't wait for other replicas.
+    /// Callers do this after a batch of requests, so that their entries travel together.
+    pub fn flush(&self) {
+        let mut out = ReplicaActions::default();
+        self.replica.flush(self.replication.now(), &self.fence, &mut out);
+        self.replication.perform(&self.replica, out);
+    }
+
+    /// Logs changes that were made outside any request.
+    ///
+    /// # Errors
+    /// Nothing was logged. The worker's state is ahead of the log, so the worker must restart.
+    pub fn append_changes(&self, changes: Changes) -> Result<LogPosition, CallError> {
+        self.append(&Entry::Changes(changes))
+    }
+
+    fn append(&self, entry: &Entry) -> Result<LogPosition, CallError> {
+        let mut out = ReplicaActions::default();
+        let logged = self.replica.append_entry(self.replication.now(), &self.fence, entry, &mut out);
+        self.replication.perform(&self.replica, out);
+        logged
+    }
+
+    /// Logs the mark of the restore with this id, unless the log has it. Returns whether a write quorum has the mark and the
+    /// entries up to `sequence`.
+    pub(crate) fn confirm_restore(
+        &self,
+        id: Option<ConfigVersion>,
+        sequence: u64,
+    ) -> Result<bool, CallError> {
+        let mut out = ReplicaActions::default();
+        let confirmed =
+            self.replica.confirm_restore(self.replication.now(), &self.fence, id, sequence, &mut out);
+        self.replication.perform(&self.replica, out);
+        confirmed
+    }
+
+    /// Handles a client's message about its session.
+    pub fn handle_session_request(&self, mut delivery: Delivery) {
+        let Ok(request) = codec::decode_body::<SessionControl>(&delivery.take_body()) else {
+            let why = "the session request is malformed";
+            return delivery.reply(Err(CallError::Rejected(why.into())));
+        };
+        let now = self.replication.now();
+        let mut out = ReplicaActions::default();
+        match request {
+            SessionControl::Open { nonce } => {
+                let encode = |position| {
+                    let mut bytes = BytesMut::new();
+                    let id = SessionId(position);
+                    codec::encode_body_into(&id, &mut bytes).expect("a number is small and encodable");
+                    Ok(bytes.freeze())
+                };
+                self.replica.open_session(now, &self.fence, nonce, delivery, encode, &mut out);
+            }
+            SessionControl::Acknowledge { session, lowest } => {
+                self.replica.acknowledge(now, &self.fence, session, lowest);
+                delivery.reply(Ok(Bytes::new()));
+            }
+            SessionControl::End { session } => {
+                self.replica.end_session(now, &self.fence, session, &mut out);
+                delivery.reply(Ok(Bytes::new()));
+            }
+        }
+        self.replication.perform(&self.replica, out);
+    }
+}
+
+/// A log that is locked for the requests of one batch. They log no steps. No handler may run meanwhile, and the caller must call
+/// [`WorkerLog::flush`] afterwards.
+pub(crate) struct LockedLog<'a> {
+    log: &'a WorkerLog,
+    primary: LockedPrimary<'a>,
+    now: Moment,
+}
+
+impl LockedLog<'_> {
+    /// See [`WorkerLog::begin_request`]. The request ends with [`Self::finish`] or [`Self::abandon`].
+    pub(crate) fn begin(&mut self, delivery: &mut Delivery) -> Result<(), AttemptOutcome> {
+        self.primary.begin_request(self.now, &self.log.fence, Some(delivery))
+    }
+
+    /// Logs changes, together with the reply to the request that caused them. The table shares the bytes of `record`.
+    ///
+    /// # Errors
+    /// Nothing was logged, and the request was answered with this error.
+    pub(crate) fn finish(
+        &mut self,
+        request: Option<(Delivery, Reply)>,
+        changes: Changes,
+        record: Option<&EntityRecord>,
+    ) -> Result<(), CallError> {
+        let fence = &self.log.fence;
+        let kind = self.log.kind;
+        self.log.charge(&changes);
+        let Some((delivery, reply)) = request else {
+            return if changes.is_empty() {
+                Ok(())
+            } else {
+                self.primary.append_changes(self.now, fence, (changes, record))
+            };
+        };
+        let finished =
+            self.primary.finish_request(self.now, (fence, kind), delivery, (false, changes, record), reply);
+        finished.map_err(|rejected| {
+            let (delivery, why) = *rejected;
+            self.abandon(&delivery);
+            delivery.reply(Err(why.clone()));
+            why
+        })
+    }
+
+    /// Position of the next entry. Meaningless if the log refuses entries.
+    pub(crate) fn next_position(&self) -> LogPosition {
+        let (end, _) = self.primary.end_and_lag(&self.log.fence).unwrap_or_default();
+        LogPosition::new(self.log.fence.epoch, end + 1)
+    }
+
+    /// Number of entries that no write quorum has.
+    pub(crate) fn lag(&self) -> u64 {
+        self.primary.end_and_lag(&self.log.fence).map_or(0, |(_, lag)| lag)
+    }
+
+    /// Id of the worker's kind in log entries.
+    pub(crate) fn kind(&self) -> KindId {
+        self.log.kind()
+    }
+
+    /// The handler of this request will never return.
+    pub(crate) fn abandon(&mut self, delivery: &Delivery) {
+        delivery.identity.iter().for_each(|identity| self.primary.abandon_request(&self.log.fence, identity));
+    }
+}
+
+impl RunningRequest<'_> {
+    /// The handler has returned. Its reply leaves once the entries on which it depends are committed. The caller must
+    /// call [`WorkerLog::flush`] afterwards.
+    ///
+    /// # Errors
+    /// Nothing was logged, and the delivery was answered. If there were changes, the worker's state is ahead of the
+    /// log, so the worker must restart.
+    pub fn finish(self, delivery: Delivery, changes: Changes, reply: Reply) -> Result<(), CallError> {
+        let now = self.log.replication.now();
+        self.finish_at(now, delivery, changes, reply)
+    }
+
+    /// As [`Self::finish`], for a caller that has read the clock.
+    #[inline]
+    pub(crate) fn finish_at(
+        mut self,
+        now: Moment,
+        delivery: Delivery,
+        changes: Changes,
+        reply: Reply,
+    ) -> Result<(), CallError> {
+        let log = self.log;
+        log.charge(&changes);
+        let has_logged_steps = log.current_request.lock().has_logged_steps;
+        let reply = if has_logged_steps || !changes.is_empty() { mark_changed(reply) } else { reply };
+        let result = log.replica.lock_primary().finish_request(
+            now,
+            (&log.fence, log.kind),
+            delivery,
+            (has_logged_steps, changes, None),
+            reply,
+        );
+        if result.is_ok() {
+            self.identity = None;
+        }
+        result.map_err(|rejected| {
+            let (delivery, why) = *rejected;
+            let error =
+                if has_logged_steps { CallError::Timeout { maybe_applied: true } } else { why.clone() };
+            delivery.reply(Err(error));
+            why
+        })
+    }
+}
+
+impl Drop for RunningRequest<'_> {
+    fn drop(&mut self) {
+        self.log.set_current_request(CurrentRequest::default());
+        if let Some(identity) = &self.identity {
+            self.log.replica.lock_primary().abandon_request(&self.log.fence, identity);
+        }
+    }
+}
+
+/// Makes the error of a handler that changed something say so.
+fn mark_changed(reply: Reply) -> Reply {
+    reply.map_err(|failure| match failure {
+        failure if failure.maybe_changed() => failure,
+        failure => CallError::WorkerFailed(format!("it failed after it had changed something: {failure}")),
+    })
+}
+
+impl DurableLog for WorkerLog {
+    fn make_durable(&self, changes: Changes) -> BoxFuture<'_, Result<(), CallError>> {
+        Box::pin(async move {
+            if !changes.is_empty() {
+                self.charge(&changes);
+                let identity = self.current_request.lock().identity;
+                self.append(&match identity {
+                    Some(identity) => Entry::Step { identity, changes },
+                    None => Entry::Changes(changes),
+                })?;
+                self.current_request.lock().has_logged_steps = true;
+            }
+            let (done, committed) = oneshot::channel();
+            let mut out = ReplicaActions::default();
+            self.replica.notify_when_durable((&self.fence, self.kind), done, &mut out);
+            self.replication.perform(&self.replica, out);
+            let unknown = CallError::Fenced { changed: true };
+            committed.await.map_err(|_| unknown.clone())?;
+            if self.replication.shared.lease_guard.is_open() { Ok(()) } else { Err(unknown) }
+        })
+    }
+
+    fn encoding(&self) -> Encoding {
+        self.replication.encoding()
+    }
+
+    fn check_room(&self) -> Result<(), CallError> {
+        self.replication.write_gate().check_room(self.fence.partition)
+    }
+
+    fn has_tables(&self) -> bool {
+        self.replication.shared.replicas.kinds().common_encoding().has_tables()
+    }
+}
+
+impl std::fmt::Debug for WorkerLog {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Led").field("fence", &self.fence).field("kind", &self.kind).finish_non_exhaustive()
+    }
+}

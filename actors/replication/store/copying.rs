@@ -1,0 +1,82 @@
+//! Before the switch of formats: copies the changes of all replicas into `copies.redb`, where 0.1.1 finds them.
+
+use std::sync::Arc;
+
+use super::backlog::Unsynced;
+use super::journal::legacy::JournalRotation;
+use super::{Disk, SyncedWrites, records};
+use crate::replication::shared::Replication;
+use crate::store::{Batch, StoreError};
+use crate::task;
+
+/// A batch on its way into the store.
+pub(super) struct PendingCopy {
+    /// The replicas in the batch, each with its last write.
+    writes: SyncedWrites,
+    /// `None`: the batch is empty.
+    rotation: Option<JournalRotation>,
+    _since: Option<Unsynced>,
+}
+
+impl Disk {
+    /// Takes all queued changes as one batch.
+    pub(super) fn take_batch(&self) -> Result<(Batch, PendingCopy), StoreError> {
+        let queue = self.with_queue(std::mem::take);
+        // The journal comes first, because the store must never contain a change that the journal lacks.
+        let (ahead_of_store, rotation) =
+            self.journal.rotate(&queue.dirty).map_err(|error| self.journal.error(&error))?;
+        let mut batch = queue.put_cluster(Batch::new());
+        for (partition, states) in queue.deleted {
+            batch = records::delete_states(partition, states, records::delete_log(partition, batch));
+        }
+        let mut writes = Vec::with_capacity(queue.dirty.len());
+        for replica in ahead_of_store.into_iter().chain(queue.dirty) {
+            let (ticket, must_queue);
+            (batch, ticket, must_queue) = replica.take_write(true, batch);
+            if must_queue {
+                self.queue_write(&replica, false);
+            }
+            writes.extend(ticket.map(|ticket| (replica, ticket)));
+        }
+        self.journal.wait_for_writer();
+        let rotation = (!batch.is_empty()).then_some(rotation);
+        if let Some(rotation) = rotation {
+            batch = self.store.put_journal_position(Some(rotation.followed), batch);
+        }
+        Ok((batch, PendingCopy { writes, rotation, _since: queue.since }))
+    }
+
+    /// The store has the batch, and with it everything that the journal recorded before.
+    pub(super) fn finish_copy(&self, copy: PendingCopy) -> SyncedWrites {
+        if let Some(rotation) = copy.rotation {
+            self.journal.remove_before(rotation);
+        }
+        copy.writes
+    }
+}
+
+impl Replication {
+    /// Submits the queued changes to the store, and returns before the disk has them.
+    pub(super) async fn begin_copy(&self, disk: &Arc<Disk>) -> Result<(), StoreError> {
+        let permit = Arc::clone(&disk.batches).acquire_owned().await;
+        let (batch, copy) = disk.take_batch()?;
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let written = disk.store.submit(batch).await;
+        let this = self.clone();
+        let disk = Arc::clone(disk);
+        task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
+            let result = written.done().await;
+            drop(permit);
+            match result {
+                Ok(()) => this.handle_written(disk.finish_copy(copy)),
+                Err(error) => this.handle_disk_failed(&disk, &error),
+            }
+        }));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

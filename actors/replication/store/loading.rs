@@ -1,0 +1,634 @@
+//! Reads this node's replicas from disk when it starts.
+//!
+//! ```text
+//!  copies.redb ─ opens ─▶ for each replica: record, log, state, checksums ─ valid ─▶ it continues, with its store id or a
+//!      │                  (with the journal)                         │             new one, even if its state is unreadable
+//!      │                                                             └ damaged ─▶ its remnant continues, and doesn't count
+//!      └─ is damaged ─▶ rebuilt from its intact records
+//! ```
+//!
+//! If anything may be lost, all files are set aside before the first one is removed. An error of the operating system is no damage:
+//! it ends the start.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tumen_core::cluster::capacity::MemoryBudget;
+use tumen_core::ids::{ClusterId, GroupId, NodeName, PartitionId};
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::replication::{AckPolicy, Config, ReplicaLog};
+use tumen_core::time::Moment;
+
+use super::journal::legacy::{self, MissingWrites};
+use super::journal::replay::{self, Found, Replayed};
+use super::journal::segments::{self, Manifest};
+use super::records::{self, DISTRUSTED_KEY, Damage, ReadError, StoredContents, StoredReplica};
+use super::snapshot;
+use super::states::NamedFiles;
+use super::trimming::Trimming;
+use super::{Disk, rebuilding, remnants, setting_aside};
+use super::{Journal, SyncedWrites};
+use crate::calls::ClusterKinds;
+use crate::calls::worker::KindsByGroup;
+use crate::clock::{self, Clock};
+use crate::replication::leadership::kinds::{ReplicatedKinds, ReplicatedKindsByGroup};
+use crate::replication::leadership::local_replica::{LocalReplica, ReplicaActions};
+use crate::replication::leadership::state::{State, StateError};
+use crate::replication::state_parts::StateImage;
+use crate::store::{
+    Batch, DataDir, JournalPosition, PreviousExit, REPLICAS_FILE_NAME, Space, Store, StoreError,
+};
+use crate::table::{Rows, Stored, TableFiles};
+use crate::task;
+
+/// Input of [`Replication::new`](crate::replication::Replication::new).
+pub struct LoadedReplicas {
+    pub(crate) disk: Option<Disk>,
+    pub(crate) replicas: BTreeMap<PartitionId, Arc<LocalReplica>>,
+    /// Cluster to which these replicas belong.
+    pub(crate) cluster: Option<ClusterId>,
+    /// The node's replicated kinds.
+    pub(crate) replicated_kinds: ReplicatedKindsByGroup,
+    pub(crate) budget: MemoryBudget,
+}
+
+impl std::fmt::Debug for LoadedReplicas {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Copies").field("cells", &self.replicas.len()).finish_non_exhaustive()
+    }
+}
+
+/// Reason why the replicas could not be read.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct LoadError(String);
+
+impl LoadedReplicas {
+    /// Reads the replicas in `data_dir`, if this node has replicated workers. Damaged ones are set aside, with a warning
+    /// in the log. An intact replica that this program can't read is an error.
+    ///
+    /// # Errors
+    /// The reason why the node must not start in this state. Nothing was deleted.
+    pub async fn load(
+        data_dir: Option<DataDir>,
+        node: &NodeName,
+        (kinds, cluster_kinds): (&KindsByGroup, ClusterKinds),
+        (config, budget): (&Config, MemoryBudget),
+        clock: Clock,
+    ) -> Result<Self, LoadError> {
+        let replicated_kinds = ReplicatedKindsByGroup::new(kinds, cluster_kinds);
+        let Some(data_dir) = data_dir.filter(|_| !replicated_kinds.is_empty()) else {
+            return Ok(Self {
+                disk: None,
+                replicas: BTreeMap::new(),
+                cluster: None,
+                replicated_kinds,
+                budget,
+            });
+        };
+        let why = match open(&data_dir, node, &replicated_kinds, (config, budget), clock, None).await {
+            Ok(loaded) => return Ok(loaded),
+            Err(LoadFailure::Fatal(why)) => return Err(LoadError(why)),
+            Err(LoadFailure::Damaged(why)) => why,
+        };
+        let dir = data_dir.clone();
+        let owner = node.clone();
+        let rebuilding = task::spawn_blocking(move || rebuild(&dir, &why, &owner, clock));
+        let aside = rebuilding.await.map_err(|ended| LoadError(ended.to_string()))??;
+        let mut loaded = open(&data_dir, node, &replicated_kinds, (config, budget), clock, aside).await?;
+        if let Some(disk) = &mut loaded.disk {
+            let rebuilt = disk.rebuilt.get_mut();
+            *rebuilt = 1.max(*rebuilt);
+        }
+        Ok(loaded)
+    }
+}
+
+impl LoadedReplicas {
+    /// Cluster to which these replicas belong, if there are any.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.cluster.filter(|_| !self.replicas.is_empty())
+    }
+}
+
+/// Replaces a damaged store. Returns the place of the former files.
+fn rebuild(dir: &DataDir, why: &str, node: &NodeName, clock: Clock) -> Result<Option<PathBuf>, LoadFailure> {
+    let DataDir::Real(path) = dir else { return Err(LoadFailure::Fatal(why.to_owned())) };
+    let why = format!("{REPLICAS_FILE_NAME} is damaged ({why})");
+    let aside = set_aside(dir, &why)?;
+    rebuilding::replace(path, node, clock).map_err(|error| {
+        LoadFailure::Fatal(format!("{why}, and cannot be rebuilt: {error}; nothing was deleted"))
+    })?;
+    tracing::warn!(error = why, "replica store is damaged: it was rebuilt from its intact records");
+    Ok(aside)
+}
+
+/// Keeps all files as they are now, and returns their place. A simulated disk keeps none.
+fn set_aside(dir: &DataDir, why: &str) -> Result<Option<PathBuf>, LoadFailure> {
+    let DataDir::Real(path) = dir else { return Ok(None) };
+    let aside = setting_aside::keep_all_files(path, why).map_err(|error| {
+        LoadFailure::Fatal(format!(
+            "{why}, and the files in {} cannot be set aside: {error}; nothing was deleted; make room or check the disk, and \
+             start again",
+            path.display()
+        ))
+    })?;
+    tracing::warn!(
+        error = why,
+        "data directory is damaged: all its files were set aside; `tumen doctor` shows whether a partition is lost, and \
+         `tumen data check {}` what can be saved",
+        aside.display()
+    );
+    Ok(Some(aside))
+}
+
+#[derive(Debug)]
+pub(super) enum LoadFailure {
+    Fatal(String),
+    Damaged(String),
+}
+
+impl From<LoadFailure> for LoadError {
+    fn from(failure: LoadFailure) -> Self {
+        let (LoadFailure::Fatal(why) | LoadFailure::Damaged(why)) = failure;
+        Self(why)
+    }
+}
+
+impl From<ReadError> for LoadFailure {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Damaged(why) => Self::Damaged(why.to_string()),
+            ReadError::Foreign(partition, why) => Self::Fatal(unreadable_message(partition, &why)),
+            ReadError::Store(error) => error.into(),
+        }
+    }
+}
+
+impl From<StoreError> for LoadFailure {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::Damaged { reason, .. } => Self::Damaged(reason),
+            other => Self::Fatal(other.to_string()),
+        }
+    }
+}
+
+impl From<io::Error> for LoadFailure {
+    fn from(error: io::Error) -> Self {
+        Self::Fatal(format!(
+            "the journal in the data directory cannot be used ({error}); no data was lost by this; check the disk, and \
+             start again"
+        ))
+    }
+}
+
+/// Reads the replicas, and brings their present store ids to the disk. `aside`: the place to which this start has set the
+/// files aside already.
+pub(super) async fn open(
+    dir: &DataDir,
+    node: &NodeName,
+    kinds: &ReplicatedKindsByGroup,
+    (config, budget): (&Config, MemoryBudget),
+    clock: Clock,
+    aside: Option<PathBuf>,
+) -> Result<LoadedReplicas, LoadFailure> {
+    let is_simulated = matches!(dir, DataDir::Simulated(_));
+    let dir = dir.clone();
+    let node = node.clone();
+    let replicated_kinds = kinds.clone();
+    let config = config.clone();
+    let read =
+        move || Reader::open(dir, &node, budget, clock, aside)?.read(&replicated_kinds, &config, clock);
+    let Contents { disk, replicas, cluster, cleanup } = if is_simulated {
+        read()?
+    } else {
+        // A panic of the application's code is no damage.
+        task::spawn_blocking(read).await.map_err(|panicked| LoadFailure::Fatal(panicked.to_string()))??
+    };
+    if disk.has_segments() {
+        replicas.values().for_each(|replica| disk.queue_write(replica, false));
+        confirm_writes(disk.save().await?);
+        if !cleanup.is_empty() {
+            disk.store.write(cleanup).await?;
+        }
+        // The disk has the records that name the open files.
+        disk.files.remove_unopened()?;
+        disk.trim(|| replicas.values().cloned().collect()).await?;
+    }
+    setting_aside::handle_started(&disk.journal.dir)?;
+    Ok(LoadedReplicas { disk: Some(disk), replicas, cluster, replicated_kinds: kinds.clone(), budget })
+}
+
+/// The replicas of a data directory.
+struct Contents {
+    disk: Disk,
+    replicas: BTreeMap<PartitionId, Arc<LocalReplica>>,
+    cluster: Option<ClusterId>,
+    /// Deletions in the store that have to wait until the segments have the replicas' present store ids.
+    cleanup: Batch,
+}
+
+/// A store, and what its journal adds to it.
+struct Reader {
+    dir: DataDir,
+    store: Store,
+    files: Arc<TableFiles>,
+    named_files: NamedFiles,
+    /// `None` before the switch of formats.
+    manifest: Option<Manifest>,
+    segments: Replayed,
+    /// True if no acknowledged entry can be missing.
+    is_whole: bool,
+    /// True if even entries that were acknowledged after an fsync may be missing, unless the journal is whole.
+    is_rolled_back: bool,
+    /// The place to which this start has set the files aside.
+    aside: Option<PathBuf>,
+}
+
+impl Reader {
+    fn open(
+        dir: DataDir,
+        node: &NodeName,
+        budget: MemoryBudget,
+        clock: Clock,
+        aside: Option<PathBuf>,
+    ) -> Result<Self, LoadFailure> {
+        let store = Store::open_replicas_in(&dir, node, &clock)?;
+        let manifest = Manifest::read(&store)?;
+        let has_crashed = matches!(store.previous(), PreviousExit::Crashed | PreviousExit::RolledBack);
+        if has_crashed {
+            // The operating system may have records that the disk lacks. Only two segments can have such, and an empty one may follow.
+            let mut numbers = segments::numbers(&dir)?;
+            numbers.sort_unstable();
+            numbers.iter().rev().take(3).try_for_each(|number| dir.rewrite(&segments::file_name(*number)))?;
+        }
+        let segments = manifest.as_ref().map(|manifest| replay::replay(&dir, manifest)).transpose()?;
+        let files = Arc::new(TableFiles::new(dir.clone(), budget));
+        let mut reader = Self {
+            dir,
+            files,
+            named_files: NamedFiles::default(),
+            store,
+            manifest,
+            segments: segments.unwrap_or_default(),
+            is_whole: true,
+            is_rolled_back: false,
+            aside,
+        };
+        if reader.store.read(Space::Node, DISTRUSTED_KEY)?.is_some() {
+            reader.is_rolled_back = true;
+            reader.distrust("the data directory is older than other nodes remember");
+        }
+        reader.check_segments(has_crashed)?;
+        if has_crashed && reader.has_logs_in_store() {
+            reader.apply_run_files()?;
+        }
+        Ok(reader)
+    }
+
+    /// Returns whether replicas may have the format before the switch.
+    fn has_logs_in_store(&self) -> bool {
+        self.manifest.as_ref().is_none_or(|manifest| manifest.is_migrating && !self.segments.has_gap)
+    }
+
+    fn distrust(&mut self, why: &str) {
+        if std::mem::take(&mut self.is_whole) {
+            tracing::warn!(
+                data_dir = %self.dir.path_of("").display(), error = why,
+                "replica journal is not usable: replicas that may lack acknowledged entries get new store ids"
+            );
+        }
+    }
+
+    fn set_aside(&mut self, why: &str) -> Result<(), LoadFailure> {
+        if self.aside.is_none() {
+            self.aside = set_aside(&self.dir, why)?;
+        }
+        Ok(())
+    }
+
+    /// Sets the segments and tables aside that lie beside a store without a manifest.
+    fn set_unknown_files_aside(&mut self, numbers: Vec<u64>) -> Result<(), LoadFailure> {
+        let mut has_data = self.files.has_unopened()?;
+        for number in &numbers {
+            // An empty one is left by a crash at the start of the migration.
+            has_data = has_data || !self.dir.read(&segments::file_name(*number))?.is_empty();
+        }
+        if has_data {
+            let why = format!(
+                "{REPLICAS_FILE_NAME} was missing, or does not know the segments and tables beside it"
+            );
+            self.set_aside(&why)?;
+            self.is_rolled_back = true;
+            self.distrust(&why);
+            self.files.remove_unopened()?;
+        }
+        // A segment that stayed would later be emptied, together with its link.
+        Ok(numbers.into_iter().try_for_each(|number| self.dir.remove(&segments::file_name(number)))?)
+    }
+
+    fn damaged_segments(&self) -> String {
+        Vec::from_iter(self.segments.damaged.iter().map(|number| segments::file_name(*number))).join(", ")
+    }
+
+    fn check_segments(&mut self, has_crashed: bool) -> Result<(), LoadFailure> {
+        let numbers = segments::numbers(&self.dir)?;
+        let Some(manifest) = self.manifest.clone() else { return self.set_unknown_files_aside(numbers) };
+        if !self.segments.damaged.is_empty() {
+            let files = self.damaged_segments();
+            let lacks_records = self.segments.has_gap
+                || self.segments.replicas.values().any(|it| matches!(it, Found::Damaged));
+            tracing::warn!(
+                data_dir = %self.dir.path_of("").display(), files, lacks_records,
+                "replica journal is damaged: its intact records are written again"
+            );
+            if lacks_records {
+                self.set_aside(&format!("records of {files} are changed or missing"))?;
+            }
+        }
+        for number in numbers.into_iter().filter(|number| *number < manifest.first) {
+            segments::free(&self.dir, number);
+        }
+        if segments::failed_sync(&self.dir).is_set()? {
+            self.distrust("an fsync of the last run failed");
+        }
+        if has_crashed && self.dir.machine_boot().as_ref() != Some(&manifest.machine_boot) {
+            self.distrust("the machine has restarted since");
+        } else if has_crashed && self.segments.is_torn {
+            self.distrust("its end is torn");
+        }
+        Ok(())
+    }
+
+    /// Writes the changes to the store that the run files have and the segments don't replace.
+    fn apply_run_files(&mut self) -> Result<(), LoadFailure> {
+        if self.store.previous() == PreviousExit::RolledBack {
+            self.is_rolled_back = true;
+            tracing::warn!(
+                data_dir = %self.dir.path_of("").display(),
+                "last write of the replica store was incomplete: its replicas continue from the write before, with new \
+                 store ids"
+            );
+        }
+        // An error of the disk must end the start, because files that can't be used are removed.
+        legacy::files(&self.dir).values().try_for_each(|file| self.dir.read(file).map(drop))?;
+        match legacy::recover(&self.dir, &self.store) {
+            Ok(mut missing) if self.is_whole => {
+                missing.retain(|partition, _| !self.segments.replicas.contains_key(partition));
+                self.store.write_blocking(&missing_changes(&self.store, missing)?)?;
+            }
+            Ok(_) => {}
+            Err(why) => self.distrust(&why),
+        }
+        if !self.is_whole && !legacy::files(&self.dir).is_empty() {
+            self.set_aside("the journal of the last run cannot be used, and may have further changes")?;
+        }
+        Ok(())
+    }
+
+    /// Reads one replica. `None`: there is none.
+    fn read_replica(&mut self, partition: PartitionId) -> Result<Option<StoredReplica>, ReadError> {
+        match self.segments.replicas.remove(&partition) {
+            Some(Found::Written(mut found)) => {
+                if !self.segments.damaged.is_empty() {
+                    // The log is written again, so that it needs none of these segments.
+                    found.2 = records::Spans::default();
+                }
+                records::complete_replica(&self.store, partition, *found).map(Some)
+            }
+            Some(Found::Damaged) => Err(Damage::Missing("journal").into()),
+            None if self.has_logs_in_store() => records::read_replica(&self.store, partition),
+            None if self.segments.has_gap => Err(Damage::Missing("journal").into()),
+            Some(Found::Deleted) | None => Ok(None),
+        }
+    }
+
+    /// Sets the files aside, and reads what is left of a damaged replica.
+    fn read_remnant(
+        &mut self,
+        partition: PartitionId,
+        why: &Damage,
+        clock: Clock,
+    ) -> Result<Option<StoredReplica>, LoadFailure> {
+        self.set_aside(&format!("the replica of {partition} is damaged: {why}"))?;
+        // Only a record in a segment can replace all earlier data of a replica.
+        let mut remnant = match self.manifest {
+            Some(_) => remnants::read(&self.store, partition, &mut self.segments)?,
+            None => None,
+        };
+        if let Some(StoredReplica { saved, .. }) = &mut remnant {
+            saved.id.life = clock::new_store_id(&clock);
+            saved.former_store_ids.clear();
+        }
+        tracing::warn!(
+            %partition, error = %why, kept_entries = remnant.as_ref().map_or(0, |it| it.saved.commit_index),
+            "replica is damaged: it keeps its intact beginning under a new store id, and receives the rest from other nodes"
+        );
+        Ok(remnant)
+    }
+
+    /// Takes the state out of a replica, and opens the files that it names.
+    fn open_state(
+        &self,
+        partition: PartitionId,
+        found: &mut StoredReplica,
+    ) -> Result<Option<StateImage>, ReadError> {
+        let Some(mut bytes) = found.state.take() else { return Ok(None) };
+        let stored = Stored::open(&self.files, &mut bytes)
+            .map_err(|error| StoreError::Failed { path: self.dir.path_of(""), reason: error.to_string() })?;
+        if let Some((stored, number)) = stored.clone().zip(found.contents.state_number()) {
+            self.named_files.insert(partition, number, stored);
+        }
+        Ok(Some(StateImage { bytes, rows: stored.map(Rows::of) }))
+    }
+
+    fn read(
+        mut self,
+        kinds: &ReplicatedKindsByGroup,
+        config: &Config,
+        clock: Clock,
+    ) -> Result<Contents, LoadFailure> {
+        let cluster = records::read_cluster(&self.store)?;
+        if let Some(snapshot) = cluster.and_then(|cluster| snapshot::read(&self.store, cluster)) {
+            kinds.cluster_kinds().handle_stored(snapshot);
+        }
+        let in_store: BTreeSet<PartitionId> = records::partitions(&self.store)?.into_iter().collect();
+        let all: BTreeSet<PartitionId> = self.segments.replicas.keys().chain(&in_store).copied().collect();
+        let mut replicas = BTreeMap::new();
+        let mut newest = 0;
+        let mut damaged = Vec::new();
+        let mut cleanup = Batch::new();
+        for partition in all {
+            let found = match self.read_replica(partition) {
+                Err(ReadError::Damaged(why)) => {
+                    damaged.push(partition);
+                    self.read_remnant(partition, &why, clock)?
+                }
+                found => found?,
+            };
+            if let Some(mut found) = found {
+                let state = self.open_state(partition, &mut found)?;
+                newest = newest.max(found.contents.newest_state_number());
+                let trust = (self.is_rolled_back, self.is_whole);
+                let replica = restore_replica(
+                    partition,
+                    (found, state),
+                    trust,
+                    clock::new_store_id(&clock),
+                    kinds,
+                    config,
+                );
+                // The state of a remnant may lack its end.
+                if damaged.last() != Some(&partition) || replica.unreadable().is_none() {
+                    replicas.insert(partition, Arc::new(replica));
+                    continue;
+                }
+                tracing::warn!(%partition, "rest of a damaged replica is unreadable, it is only set aside");
+                self.named_files.release(partition, 0..=u64::MAX);
+            }
+            if in_store.contains(&partition) {
+                cleanup = records::delete(partition, cleanup);
+            }
+        }
+        if self.files.has_damage() && self.files.has_unopened()? {
+            self.set_aside(
+                "a table file is damaged or missing, and files that no state names may have its rows",
+            )?;
+        }
+        if !self.is_whole {
+            cleanup = cleanup.remove(Space::Node, DISTRUSTED_KEY.to_vec()..[DISTRUSTED_KEY, &[0]].concat());
+        }
+        let (journal, trimming) = match self.manifest.take() {
+            Some(manifest) => self.continue_segments(manifest).map(|(journal, it)| (journal, Some(it)))?,
+            None => (self.begin_run_files(&replicas, std::mem::take(&mut cleanup))?, None),
+        };
+        damaged
+            .iter()
+            .filter(|partition| !replicas.contains_key(*partition))
+            .for_each(|partition| journal.add_deletion(*partition));
+        let rebuilt = damaged.len() as u64;
+        let previous = self.store.previous();
+        let is_whole = self.is_whole;
+        tracing::info!(replicas = replicas.len(), rebuilt, ?previous, is_whole, "replicas loaded from disk");
+        let mut disk =
+            Disk::new(self.store, (journal, trimming), (self.files, self.named_files), newest, rebuilt);
+        // The missing records explain a newer mark at a peer, and no replica relies on them.
+        disk.mark_at_open.take_if(|_| self.segments.has_gap);
+        Ok(Contents { disk, replicas, cluster, cleanup })
+    }
+
+    /// Starts the journal of this run in a new segment.
+    fn continue_segments(&mut self, mut manifest: Manifest) -> Result<(Journal, Trimming), LoadFailure> {
+        let Replayed { records, next_segment, .. } = self.segments;
+        let lens = std::mem::take(&mut self.segments.lens);
+        let file = segments::create(&self.dir, next_segment)?;
+        (manifest.last, manifest.records) = (next_segment, records);
+        // Until the disk has the new store ids, a crash must not bring back those that have ended.
+        manifest.machine_boot = self.dir.machine_boot().filter(|_| self.is_whole).unwrap_or_default();
+        self.store.write_blocking(&manifest.put(Batch::new()))?;
+        segments::failed_sync(&self.dir).clear()?;
+        let journal =
+            Journal::with_segments((self.dir.clone(), self.store.boot()), (&manifest, file), records, lens)?;
+        Ok((journal, Trimming { manifest, intact_from: 0 }))
+    }
+
+    /// Starts the journal of this run before the switch of formats. The store refers to it, and has `batch` and the
+    /// replicas' new store ids, by one commit. Otherwise a crash in between would bring back store ids that have ended.
+    fn begin_run_files(
+        &self,
+        replicas: &BTreeMap<PartitionId, Arc<LocalReplica>>,
+        mut batch: Batch,
+    ) -> Result<Journal, LoadFailure> {
+        let run = self.store.boot();
+        let mut writes = Vec::new();
+        let journal = Journal::with_run_files(self.dir.clone(), run)?;
+        for replica in replicas.values().filter(|_| !self.is_whole) {
+            let ticket;
+            (batch, ticket, _) = replica.take_write(false, batch);
+            writes.extend(ticket.map(|ticket| (Arc::clone(replica), ticket)));
+        }
+        let followed = JournalPosition { boot: run, records: 0 };
+        self.store.write_blocking(&self.store.put_journal_position(Some(followed), batch))?;
+        confirm_writes(writes);
+        legacy::remove_except(&self.dir, Some(run));
+        Ok(journal)
+    }
+}
+
+/// The disk has these writes. No request has reached their replicas yet, so there are no effects.
+fn confirm_writes(writes: SyncedWrites) {
+    for (replica, ticket) in writes {
+        replica.handle_written(Moment::ZERO, ticket, &mut ReplicaActions::default());
+    }
+}
+
+/// Creates a batch with the changes that the journal has and the store lacks.
+pub(super) fn missing_changes(store: &Store, missing: MissingWrites) -> Result<Batch, LoadFailure> {
+    let mut batch = Batch::new();
+    for (partition, (write, state)) in missing {
+        let mut contents = match records::read_replica(store, partition) {
+            Ok(found) => found.map(|found| found.contents).unwrap_or_default(),
+            // A new replica whose state was written before its record. If more is missing, reading the replica will
+            // show it.
+            Err(ReadError::Damaged(Damage::Missing("records"))) => StoredContents::default(),
+            // Reading the replica finds the damage again and restores it from the others.
+            Err(ReadError::Damaged(_)) => continue,
+            Err(error) => return Err(error.into()),
+        };
+        if let Some(state) = state {
+            contents.adopt_state(write.snapshot_position, state);
+        }
+        batch = contents.put(partition, &write, batch);
+    }
+    Ok(batch)
+}
+
+fn unreadable_message(partition: PartitionId, why: &str) -> String {
+    format!(
+        "this program cannot read the replica of {partition} on this node, although it is intact ({why}); nothing \
+         was changed; start the program that wrote it, or, if the other nodes have the data, move \
+         {REPLICAS_FILE_NAME} away and start again"
+    )
+}
+
+fn restore_replica(
+    partition: PartitionId,
+    (found, state): (StoredReplica, Option<StateImage>),
+    (is_rolled_back, is_whole): (bool, bool),
+    new_store_id: tumen_core::ids::Life,
+    kinds: &ReplicatedKindsByGroup,
+    config: &Config,
+) -> LocalReplica {
+    let StoredReplica { saved, acks, contents, .. } = found;
+    let kinds = kinds.of(partition.group);
+    let (state, state_error) = match state {
+        Some(image) => read_state(kinds, partition, saved.snapshot_position, image),
+        None => (State::new(kinds.clone(), partition), None),
+    };
+    // The rolled-back part may have had entries that this store id acknowledged.
+    let replica_acks = if is_rolled_back && !is_whole { AckPolicy::BeforeDisk } else { acks };
+    let replica_log = ReplicaLog::restore(saved, replica_acks, is_whole, new_store_id);
+    let config = Config { sends_commit_index_at_once: partition.group == GroupId::Names, ..config.clone() };
+    LocalReplica::restored(partition, replica_log, state, contents, config, kinds.clone(), state_error)
+}
+
+/// Reads a state of this position. If this program can't read it, the bytes still count as before, and replicas that
+/// can read them receive them.
+fn read_state(
+    kinds: &ReplicatedKinds,
+    partition: PartitionId,
+    position: LogPosition,
+    image: StateImage,
+) -> (State, Option<StateError>) {
+    let why = match State::restore(kinds.clone(), partition, image.clone()) {
+        Ok(state) if state.applied() == position => return (state, None),
+        Ok(state) => {
+            StateError::Snapshot(format!("it is at position {}, expected {position}", state.applied()))
+        }
+        Err(why) => why,
+    };
+    (State::unreadable(kinds.clone(), partition, position, image), Some(why))
+}

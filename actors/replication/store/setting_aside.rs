@@ -1,0 +1,258 @@
+//! Sets replicas aside before they go without a durable replacement. Each copy has the layout of a data directory.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tumen_core::ids::PartitionId;
+use tumen_core::partitions::fence::Fence;
+use tumen_core::table::KeyRange;
+
+use super::Disk;
+use super::journal::{end_mark, legacy, segments};
+use super::records::{self, RecordBuffer, StateRecord};
+use super::snapshot;
+use super::states::STATE_CHUNK_LEN;
+use crate::clock::Clock;
+use crate::replication::leadership::local_replica::{LocalReplica, ReplicaActions};
+use crate::replication::shared::Replication;
+use crate::store::{Batch, DataDir, NewReplicasFile, REPLICAS_FILE_NAME, StoreError, set_aside};
+use crate::{codec, private_files, task};
+
+/// Directory of the tables' files in a data directory.
+const TABLES_DIR: &str = "tables";
+/// An empty file in the copy of a start that has not succeeded yet.
+const STARTING_FILE: &str = "starting";
+/// The file with [`GivenUpRows`].
+const GIVEN_UP_FILE: &str = "given-up";
+/// Pause after a replica could not be set aside.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// The ranges that a replica gave up after it was set aside.
+#[derive(Serialize, Deserialize)]
+pub(super) struct GivenUpRows {
+    pub(super) partition: PartitionId,
+    pub(super) ranges: Vec<KeyRange>,
+}
+
+impl GivenUpRows {
+    /// `None`: the directory was set aside for another reason, or a crash came before the loss.
+    pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
+        match fs::read(dir.join(GIVEN_UP_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            bytes => Ok(codec::read_state(&bytes?).ok()),
+        }
+    }
+
+    fn write(&self, dir: &Path) -> io::Result<()> {
+        let mut file = private_files::create(&dir.join(GIVEN_UP_FILE))?;
+        file.write_all(&codec::encode_state(self).map_err(io::Error::other)?)?;
+        file.sync_all()
+    }
+}
+
+/// Keeps all files of the replicas as they are now. Nothing may write to them meanwhile.
+pub(super) fn keep_all_files(path: &Path, why: &str) -> io::Result<PathBuf> {
+    let dir = DataDir::Real(path.to_owned());
+    let mut numbers = segments::numbers(&dir)?;
+    numbers.sort_unstable();
+    // A node that has not started since has no new data, and a copy at each attempt would fill the disk.
+    for copy in copies_of_this_start(path)? {
+        if !copy.join(set_aside::WHY_FILE).try_exists()? {
+            fs::remove_dir_all(copy)?;
+        } else if !has_gained_files(path, &numbers, &copy)? {
+            return Ok(copy);
+        }
+    }
+    // The node may write to the last segment again, so a link would not keep it.
+    let last = numbers.pop().map(segments::file_name);
+    set_aside::create(path, "damaged", why, |to| {
+        private_files::create(&to.join(STARTING_FILE))?;
+        let mark = path.join(end_mark::FILE_NAME).try_exists()?.then(|| end_mark::FILE_NAME.to_owned());
+        for name in last.into_iter().chain(mark).chain([REPLICAS_FILE_NAME.to_owned()]) {
+            set_aside::copy(&path.join(&name), &to.join(&name))?;
+        }
+        for name in numbers.into_iter().map(segments::file_name).chain(legacy::files(&dir).into_values()) {
+            set_aside::link(&path.join(&name), &to.join(&name))?;
+        }
+        let tables = to.join(TABLES_DIR);
+        private_files::create_dir_all(&tables)?;
+        for file in set_aside::paths_in(&path.join(TABLES_DIR))?.into_iter().filter(|file| !file.is_dir()) {
+            set_aside::link(&file, &tables.join(file.file_name().unwrap_or_default()))?;
+        }
+        set_aside::sync(&tables)
+    })
+}
+
+/// The replicas are loaded, so later damage needs a copy of its own.
+pub(super) fn handle_started(dir: &DataDir) -> io::Result<()> {
+    let DataDir::Real(path) = dir else { return Ok(()) };
+    for copy in copies_of_this_start(path)? {
+        fs::remove_file(copy.join(STARTING_FILE))?;
+        set_aside::sync(&copy)?;
+    }
+    Ok(())
+}
+
+fn copies_of_this_start(path: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut copies = set_aside::paths_in(&path.join(set_aside::DIR_NAME))?;
+    copies.retain(|copy| copy.join(STARTING_FILE).exists());
+    Ok(copies)
+}
+
+/// Returns whether an operator has put back a table file or one of these segments. A start only adds later segments.
+fn has_gained_files(path: &Path, numbers: &[u64], copy: &Path) -> io::Result<bool> {
+    let kept = segments::numbers(&DataDir::Real(copy.to_owned()))?;
+    let is_put_back = |number: &u64| !kept.contains(number) && Some(number) < kept.iter().max();
+    let is_kept =
+        |file: &PathBuf| file.is_dir() || file.strip_prefix(path).is_ok_and(|name| copy.join(name).exists());
+    Ok(numbers.iter().any(is_put_back) || !set_aside::paths_in(&path.join(TABLES_DIR))?.iter().all(is_kept))
+}
+
+impl Replication {
+    /// Writes a durable copy of a replica, and returns its directory. The replica does not change. `None`: the node has no
+    /// real disk.
+    pub(in super::super) async fn set_aside(
+        &self,
+        replica: &Arc<LocalReplica>,
+        why: &str,
+    ) -> Result<Option<PathBuf>, StoreError> {
+        self.set_aside_together(vec![Arc::clone(replica)], format!("{}: {why}", replica.partition), None)
+            .await
+    }
+
+    /// As [`Self::set_aside`], with a note of the ranges that the replica is about to give up.
+    pub(in super::super) async fn set_aside_with_gaps(
+        &self,
+        replica: &Arc<LocalReplica>,
+        ranges: Vec<KeyRange>,
+    ) -> Result<Option<PathBuf>, StoreError> {
+        let partition = replica.partition;
+        let why = format!("{partition}: its damaged rows were given up");
+        self.set_aside_together(vec![Arc::clone(replica)], why, Some(GivenUpRows { partition, ranges })).await
+    }
+
+    /// As [`Self::set_aside`], for the replicas of these partitions.
+    pub(crate) async fn set_partitions_aside(
+        &self,
+        partitions: Vec<PartitionId>,
+        why: &str,
+    ) -> Result<Option<PathBuf>, StoreError> {
+        let replicas = partitions.into_iter().filter_map(|partition| self.replica(partition)).collect();
+        self.set_aside_together(replicas, why.to_owned(), None).await
+    }
+
+    async fn set_aside_together(
+        &self,
+        replicas: Vec<Arc<LocalReplica>>,
+        why: String,
+        given_up: Option<GivenUpRows>,
+    ) -> Result<Option<PathBuf>, StoreError> {
+        let Some(disk) = self.real_disk() else { return Ok(None) };
+        // No state is deleted meanwhile, and only one is in memory.
+        let _trimming = disk.trimming.lock().await;
+        let this = self.clone();
+        task::spawn_blocking(move || this.set_aside_blocking(&replicas, &why, given_up.as_ref()))
+            .await
+            .unwrap_or(Err(StoreError::Closed))
+    }
+
+    /// Sets the replicas of another cluster aside. `false`: that failed, so the node ends and deletes nothing.
+    pub(in super::super) fn set_foreign_replicas_aside(&self, disk: &Disk) -> bool {
+        // This blocks, because no snapshot may be applied before. The node serves nothing yet.
+        let kept = self.set_aside_blocking(&self.replicas(), "the replicas belong to another cluster", None);
+        if let Err(error) = &kept {
+            self.distrust();
+            self.handle_disk_failed(disk, error);
+        }
+        kept.is_ok()
+    }
+
+    /// Sets a primary's replica aside. Then it deletes the replica, and releases the epoch.
+    pub(in super::super) fn set_aside_and_renew(
+        &self,
+        replica: &Arc<LocalReplica>,
+        fence: Fence,
+        why: &'static str,
+    ) {
+        if self.real_disk().is_none() {
+            return self.renew_replica(replica, Some(fence));
+        }
+        replica.step_down(&fence, &mut ReplicaActions::default());
+        let this = self.clone();
+        let replica = Arc::clone(replica);
+        task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
+            match this.set_aside(&replica, why).await {
+                Ok(_) if replica.sealed_fence() == fence => return this.renew_replica(&replica, Some(fence)),
+                // A later primary has taken the replica over, and may count on it.
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::error!(partition = %fence.partition, %error, "replica stays until it can be set aside");
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+            }
+            this.release_epoch(fence.partition, fence.epoch);
+        }));
+    }
+
+    fn set_aside_blocking(
+        &self,
+        replicas: &[Arc<LocalReplica>],
+        why: &str,
+        given_up: Option<&GivenUpRows>,
+    ) -> Result<Option<PathBuf>, StoreError> {
+        let Some(disk) = self.real_disk().filter(|_| !replicas.is_empty()) else { return Ok(None) };
+        let write = |to: &Path| {
+            disk.write_replicas(replicas, to, self.shared.clock)?;
+            given_up.map_or(Ok(()), |rows| rows.write(to))
+        };
+        let aside = set_aside::create(&disk.journal.dir.path_of(""), "replica", why, write)
+            .map_err(|error| disk.failure_of(format!("a replica cannot be set aside: {error}")))?;
+        tracing::warn!(aside = %aside.display(), why, "data was set aside, `tumen data salvage` reads it");
+        Ok(Some(aside))
+    }
+
+    fn real_disk(&self) -> Option<&Arc<Disk>> {
+        self.shared.disk.as_ref().filter(|disk| matches!(disk.journal.dir, DataDir::Real(_)))
+    }
+}
+
+impl Disk {
+    /// Writes a data directory with only these replicas.
+    fn write_replicas(&self, replicas: &[Arc<LocalReplica>], to: &Path, clock: Clock) -> io::Result<()> {
+        let mut file = NewReplicasFile::create(&to.join(REPLICAS_FILE_NAME), Batch::new())?;
+        if let Some(cluster) = records::read_cluster(&self.store).map_err(io::Error::other)? {
+            file.add(|batch| records::put_cluster(cluster, batch))?;
+            if let Some(snapshot) = snapshot::read(&self.store, cluster) {
+                file.add(|batch| snapshot::put(&snapshot, batch))?;
+            }
+        }
+        let mut logs = RecordBuffer::default();
+        for replica in replicas {
+            if let Some(state) = replica.copy_log(&mut logs) {
+                self.copy_state(replica.partition, state, &mut file)?;
+                self.named_files
+                    .get(replica.partition, state.number)
+                    .map_or(Ok(()), |files| files.copy_to(to))?;
+            }
+        }
+        let manifest = segments::write_only_segment(&DataDir::Real(to.to_owned()), logs)?;
+        file.add(|batch| manifest.put(batch))?;
+        file.finish(self.store.node(), &clock)
+    }
+
+    fn copy_state(
+        &self,
+        partition: PartitionId,
+        state: StateRecord,
+        to: &mut NewReplicasFile,
+    ) -> io::Result<()> {
+        let bytes = records::read_state(&self.store, partition, state).map_err(io::Error::other)?;
+        (0..).zip(bytes.chunks(STATE_CHUNK_LEN)).try_for_each(|(nth, chunk)| {
+            to.add(|batch| records::put_chunk(partition, state.number, nth, bytes.slice_ref(chunk), batch))
+        })
+    }
+}

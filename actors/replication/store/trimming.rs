@@ -1,0 +1,247 @@
+//! Begins segments, and frees the segments and states that no replica needs.
+//!
+//! ```text
+//!  too many bytes? old logs are rewritten ─▶ note what is needed ─▶ fsync ─▶ manifest ─▶ next segment, old ones removed
+//! ```
+//!
+//! The migration at the switch of formats is the same: it rewrites each log that is in no segment yet, and its manifest
+//! commits together with the deletion of the logs in `copies.redb`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::journal::legacy;
+use super::journal::segments::Manifest;
+use super::{Disk, records};
+use crate::clock;
+use crate::replication::leadership::local_replica::LocalReplica;
+use crate::replication::shared::Replication;
+use crate::store::{Batch, StoreError};
+use crate::upkeep;
+
+/// Interval between two rounds, unless a segment is full earlier.
+const TRIM_EVERY: Duration = Duration::from_secs(1);
+/// Length in bytes from which a log is never rewritten, because its record could be too long.
+const RECORD_LEN_MAX: u64 = 1 << 30;
+/// Length in bytes from which a segment is full on the smallest disk.
+const SEGMENT_LEN_MIN: u64 = 512 << 10;
+
+/// The journal is quiet if it grows by fewer bytes between two rounds.
+const QUIET_LEN: u64 = 64 << 10;
+
+/// Sizes in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// Length from which a segment is full.
+    pub(super) segment_len: u64,
+    /// The segments may have this size, plus twice the bytes that it takes to free all of them. So freeing at most
+    /// doubles the written bytes.
+    pub(super) spare_len: u64,
+    /// A longer log is cut by a state snapshot and not rewritten, because the journal waits during a rewrite.
+    pub(super) rewrite_len: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { segment_len: 8 << 20, spare_len: 32 << 20, rewrite_len: 8 << 20 }
+    }
+}
+
+/// State between two rounds.
+pub(super) struct Trimming {
+    /// The manifest that the store has.
+    pub(super) manifest: Manifest,
+    /// The replicas have to leave the segments before this one, because one of them is damaged.
+    pub(super) intact_from: u64,
+}
+
+impl Disk {
+    /// Records the number of bytes that the node may use of its disk.
+    pub(in super::super) fn set_capacity(&self, capacity: u64) {
+        self.capacity.store(capacity, Ordering::Relaxed);
+    }
+
+    /// The limits, scaled down for a small disk.
+    pub(super) fn limits(&self) -> Limits {
+        let segment_len =
+            self.limits.segment_len.min((self.capacity.load(Ordering::Relaxed) / 64).max(SEGMENT_LEN_MIN));
+        Limits { segment_len, spare_len: self.limits.spare_len.min(4 * segment_len), ..self.limits }
+    }
+
+    /// Number of bytes of replaced states that may wait for their deletion.
+    pub(in super::super) fn replaced_len_max(&self) -> u64 {
+        self.limits().segment_len
+    }
+
+    /// Size of all segments in bytes. `None` before the switch of formats.
+    pub(in super::super) fn segments_len(&self) -> Option<u64> {
+        self.has_segments().then(|| self.journal.segment_lens().values().sum())
+    }
+
+    /// Continues the journal in the first segment. No batch may be on its way into the store. `false`: no file can be
+    /// opened now.
+    pub(super) async fn begin_segments(&self) -> Result<bool, StoreError> {
+        let mut trimming = self.trimming.lock().await;
+        let Some(file) = self.journal.run(|journal| journal.prepare_segment(1)).await? else {
+            return Ok(false);
+        };
+        let salt = clock::random_u64();
+        let machine_boot = self.journal.machine_boot.clone();
+        let manifest = Manifest { salt, first: 1, last: 1, records: 0, machine_boot, is_migrating: true };
+        self.store.write(self.store.put_segments_format(manifest.put(Batch::new()))).await?;
+        self.journal.continue_in(&manifest, file).map_err(|error| self.journal.error(&error))?;
+        self.has_segments.store(true, Ordering::SeqCst);
+        *trimming = Some(Trimming { manifest, intact_from: 0 });
+        Ok(true)
+    }
+
+    /// Runs one round. `replicas` returns all replicas of the node.
+    pub(super) async fn trim(
+        &self,
+        replicas: impl FnOnce() -> Vec<Arc<LocalReplica>>,
+    ) -> Result<(), StoreError> {
+        self.trim_to(self.limits().spare_len, replicas).await?;
+        self.remove_unused_files().await;
+        Ok(())
+    }
+
+    /// As [`Self::trim`], with this in place of [`Limits::spare_len`].
+    async fn trim_to(
+        &self,
+        spare_len: u64,
+        replicas: impl FnOnce() -> Vec<Arc<LocalReplica>>,
+    ) -> Result<(), StoreError> {
+        let mut trimming = self.trimming.lock().await;
+        let Some(Trimming { manifest: stored, intact_from }) = &mut *trimming else { return Ok(()) };
+        // A replica that is created after this line writes only to the present segment.
+        let replicas = replicas();
+        self.leave_old_segments(&replicas, spare_len, stored.last.min(*intact_from)).await?;
+        let mut stale = self.with_queue(|queue| std::mem::take(&mut queue.deleted));
+        let machine_boot = self.journal.machine_boot.clone();
+        let mut next = Manifest { first: stored.last, machine_boot, is_migrating: false, ..*stored };
+        for replica in &replicas {
+            next.first = next.first.min(replica.disk_usage().oldest_segment.unwrap_or(u64::MAX));
+            stale.extend(
+                replica.take_stale_states().into_iter().map(|number| (replica.partition, number..=number)),
+            );
+        }
+        let mut batch = Batch::new();
+        for (partition, numbers) in &stale {
+            batch = records::delete_states(*partition, numbers.clone(), batch);
+        }
+        // After a failure replicas write nothing, so a log may be in no segment.
+        self.failed().cloned().map_or(Ok(()), Err)?;
+        // The records that make segments and states needless must reach the disk first.
+        if self.journal.needs_sync() {
+            self.journal.run(|journal| journal.sync()).await?;
+        }
+        next.records = self.journal.synced();
+        let mut file = None;
+        if self.journal.present_len() >= self.limits().segment_len || next.last < *intact_from {
+            let number = next.last + 1;
+            file = self.journal.run(move |journal| journal.prepare_segment(number)).await?;
+            next.last += u64::from(file.is_some());
+        }
+        if next == *stored && batch.is_empty() {
+            return Ok(());
+        }
+        if stored.is_migrating {
+            batch = self.store.put_journal_position(None, records::delete_all_logs(batch));
+        }
+        self.store.write(next.put(batch)).await?;
+        stale.into_iter().for_each(|(partition, numbers)| self.named_files.release(partition, numbers));
+        let former = std::mem::replace(stored, next);
+        let first = stored.first;
+        if let Some(file) = file {
+            self.journal.continue_in(stored, file).map_err(|error| self.journal.error(&error))?;
+        }
+        if first == former.first && !former.is_migrating {
+            return Ok(());
+        }
+        let freeing = self.journal.run(move |journal| {
+            journal.free_before(first);
+            legacy::remove_except(&journal.dir, None);
+            Ok(())
+        });
+        freeing.await
+    }
+
+    /// Makes the replicas leave the oldest segments, as far as all segments together are too large, and all
+    /// segments before `first_min`.
+    async fn leave_old_segments(
+        &self,
+        replicas: &[Arc<LocalReplica>],
+        spare_len: u64,
+        first_min: u64,
+    ) -> Result<(), StoreError> {
+        let usages: Vec<_> = replicas.iter().map(|replica| replica.disk_usage()).collect();
+        let is_long = |log_len: u64| log_len > self.limits().rewrite_len;
+        let costs = usages.iter().map(|it| it.log_len + if is_long(it.log_len) { it.state_len } else { 0 });
+        let mut room = spare_len + 2 * costs.sum::<u64>();
+        let mut lens = self.journal.segment_lens().into_iter().rev();
+        let mut first = lens.next().map_or(0, |(present, _)| present);
+        for (number, len) in lens {
+            let Some(left) = room.checked_sub(len) else { break };
+            (first, room) = (number, left);
+        }
+        for (replica, usage) in replicas.iter().zip(usages) {
+            match usage.oldest_segment {
+                Some(oldest) if oldest >= first.max(first_min) => {}
+                Some(_) if is_long(usage.log_len) && usage.can_cut_log => {
+                    if replica.request_state_write() {
+                        self.queue_state_write(replica);
+                    }
+                }
+                Some(_) if usage.log_len > RECORD_LEN_MAX => {}
+                Some(_) | None => {
+                    let rewritten = Arc::clone(replica);
+                    self.journal
+                        .run(move |journal| journal.write_with(|to| rewritten.rewrite_log(to)))
+                        .await?;
+                    // The batch confirms the write to the replica, whose answers may wait for it.
+                    self.queue_write(replica, false);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Replication {
+    /// Deletes the states that later ones have replaced. `frees_segments`: the journal keeps no spare segments either.
+    pub(in super::super) async fn free_space(
+        &self,
+        disk: &Disk,
+        frees_segments: bool,
+    ) -> Result<(), StoreError> {
+        if !disk.has_segments() {
+            // The next copy into the store does it.
+            tokio::time::sleep(2 * super::LINGER).await;
+            return Ok(());
+        }
+        // A state is replaced once the journal names the next one.
+        let replicas = self.replicas();
+        let write_early = move |to: &mut _| replicas.iter().for_each(|replica| replica.write_early(to));
+        disk.journal.run(|journal| journal.write_with(write_early)).await?;
+        disk.trim_to(if frees_segments { 0 } else { disk.limits().spare_len }, || self.replicas()).await?;
+        disk.remove_unused_files().await;
+        Ok(())
+    }
+
+    /// Trims the segments for as long as the node runs. A round is never interrupted.
+    pub(in super::super) async fn run_trimming(&self, disk: Arc<Disk>) {
+        let due = || upkeep::timeout(TRIM_EVERY, disk.trim_wake.notified());
+        let mut last_len = 0;
+        while self.shared.stopping.run_until_cancelled(due()).await.is_some() {
+            // Spare segments save work under load. Without it they only take room, and prolong a restart.
+            let is_quiet = disk.journal.present_len().abs_diff(last_len) < QUIET_LEN;
+            let spare_len = if is_quiet { 0 } else { disk.limits().spare_len };
+            if let Err(error) = disk.trim_to(spare_len, || self.replicas()).await {
+                return self.handle_disk_failed(&disk, &error);
+            }
+            last_len = disk.journal.present_len();
+            disk.remove_unused_files().await;
+        }
+    }
+}

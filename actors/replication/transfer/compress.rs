@@ -1,0 +1,241 @@
+//! Compresses states for their way to another node, if that makes them small enough.
+//!
+//! ```text
+//!  state ─ pack ─▶ smaller by an eighth at least? ─┬─ yes ─▶ compressed, with the original length ─▶ unpack ─▶ state
+//!                                                  └─ no ──▶ unchanged ──────────────────────────────────────▶ state
+//! ```
+//!
+//! A compressed state is an LZ4 frame or a single LZ4 block. No block begins with a frame's magic number, because that
+//! would mean a match before the first byte.
+
+use std::io::{self, BufRead, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use lz4_flex::block;
+use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
+
+use crate::codec::STATE_LEN_MAX;
+use crate::replication::state_parts::StateParts;
+use crate::task;
+
+/// Shorter states are sent uncompressed.
+const COMPRESS_LEN_MIN: usize = 512;
+/// A state of at least this many bytes is compressed on a blocking thread, so that it doesn't delay other tasks.
+const BLOCKING_LEN_MIN: usize = 256 << 10;
+/// Highest compression ratio of LZ4.
+const RATIO_MAX: u64 = 255;
+/// First bytes of an LZ4 frame.
+const FRAME_MAGIC: [u8; 4] = 0x184D_2204_u32.to_le_bytes();
+
+/// Layout of a large compressed state. A small one is always a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// Every version reads it. Packing needs twice the state's size in additional memory.
+    Block,
+    /// Packing needs only the memory of the result.
+    Frame,
+}
+
+/// Sizes of the states that were sent, before and after compression.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CompressionStats {
+    /// Number of states that were sent.
+    pub states: u64,
+    /// Number of bytes before compression.
+    pub uncompressed: u64,
+    /// Number of bytes that were sent.
+    pub sent: u64,
+}
+
+/// Counters behind [`CompressionStats`].
+#[derive(Debug, Default)]
+pub(crate) struct CompressionCounters {
+    states: AtomicU64,
+    uncompressed: AtomicU64,
+    sent: AtomicU64,
+}
+
+impl CompressionCounters {
+    fn record(&self, uncompressed: usize, sent: usize) {
+        self.states.fetch_add(1, Ordering::Relaxed);
+        self.record_bytes(uncompressed, sent);
+    }
+
+    /// Counts a part of a state.
+    pub(super) fn record_bytes(&self, uncompressed: usize, sent: usize) {
+        self.uncompressed.fetch_add(uncompressed as u64, Ordering::Relaxed);
+        self.sent.fetch_add(sent as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn read(&self) -> CompressionStats {
+        let [states, uncompressed, sent] =
+            [&self.states, &self.uncompressed, &self.sent].map(|count| count.load(Ordering::Relaxed));
+        CompressionStats { states, uncompressed, sent }
+    }
+}
+
+/// Compresses a state if that pays. Returns the bytes to send, and the original length if they are compressed. A large
+/// state runs on a blocking thread.
+pub(super) async fn pack_parts(
+    state: StateParts,
+    layout: Layout,
+    counters: &CompressionCounters,
+) -> (StateParts, Option<u64>) {
+    let len = state.len();
+    let compressed = match len {
+        ..COMPRESS_LEN_MIN => None,
+        COMPRESS_LEN_MIN..BLOCKING_LEN_MIN => compress(&state, Layout::Block),
+        _ => {
+            let uncompressed = state.clone();
+            // The task is cancelled only if the process ends. The state is then sent uncompressed.
+            task::spawn_blocking(move || compress(&uncompressed, layout)).await.ok().flatten()
+        }
+    };
+    let packed = compressed.map_or((state, None), |bytes| (bytes.into(), Some(len as u64)));
+    counters.record(len, packed.0.len());
+    packed
+}
+
+/// Like [`pack_parts`], for a state in one piece and a receiver of any version.
+pub(crate) async fn pack(state: Bytes, counters: &CompressionCounters) -> (Bytes, Option<u64>) {
+    let (parts, len) = pack_parts(state.into(), Layout::Block, counters).await;
+    (parts.join(), len)
+}
+
+/// Compresses a block of rows on this thread, if that pays.
+pub(super) fn pack_block(rows: &[u8]) -> Option<Vec<u8>> {
+    Some(block::compress(rows)).filter(|packed| packed.len() <= rows.len() - rows.len() / 8)
+}
+
+/// `None`: the result would not be small enough.
+fn compress(state: &StateParts, layout: Layout) -> Option<Bytes> {
+    let compressed = match layout {
+        Layout::Block => block::compress(&state.join()),
+        Layout::Frame => {
+            let info = FrameInfo::new().block_size(BlockSize::Max256KB);
+            let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
+            state.0.iter().try_for_each(|part| encoder.write_all(part)).ok()?;
+            encoder.finish().ok()?
+        }
+    };
+    (compressed.len() <= state.len() - state.len() / 8).then(|| compressed.into())
+}
+
+/// Decompresses a state. The error says why the bytes are invalid. It never allocates more than the maximum length of a
+/// state.
+pub(crate) async fn unpack(bytes: Bytes, len: Option<u64>) -> Result<Bytes, String> {
+    let Some(len) = len else { return Ok(bytes) };
+    if len > STATE_LEN_MAX as u64 || len > RATIO_MAX.saturating_mul(bytes.len() as u64) {
+        return Err(format!("{} bytes cannot be the compressed form of {len} bytes", bytes.len()));
+    }
+    let len = usize::try_from(len).map_err(|why| why.to_string())?;
+    if len < BLOCKING_LEN_MIN {
+        return unpack_now(&bytes, len);
+    }
+    let unpacking = task::spawn_blocking(move || unpack_now(&bytes, len));
+    unpacking.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
+}
+
+fn unpack_now(bytes: &[u8], len: usize) -> Result<Bytes, String> {
+    let state = if bytes.starts_with(&FRAME_MAGIC) {
+        decompress_frame(bytes, len).map_err(|why| why.to_string())
+    } else {
+        block::decompress(bytes, len).map_err(|why| why.to_string())
+    };
+    let state = state.map_err(|why| format!("it cannot be decompressed: {why}"))?;
+    if state.len() != len {
+        return Err(format!("it decompresses to {} bytes, expected {len}", state.len()));
+    }
+    Ok(state.into())
+}
+
+fn decompress_frame(bytes: &[u8], len_max: usize) -> io::Result<Vec<u8>> {
+    let mut decoder = FrameDecoder::new(bytes);
+    let mut state = Vec::with_capacity(len_max);
+    while let block @ [_, ..] = decoder.fill_buf()? {
+        let block_len = block.len();
+        if block_len > len_max - state.len() {
+            return Err(io::Error::other(format!("it has more than the announced {len_max} bytes")));
+        }
+        state.extend_from_slice(block);
+        decoder.consume(block_len);
+    }
+    Ok(state)
+}
+
+#[cfg(test)]
+mod tests {
+    use tumen_core::wire::stable_hash;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn states_are_compressed_if_that_pays_and_restored_unchanged() {
+        let counters = CompressionCounters::default();
+        let noise: Vec<u8> = (0_u64..4096).map(|n| stable_hash(&n.to_le_bytes()) as u8).collect();
+        for (state, pays) in [
+            (vec![], false),
+            (vec![0; COMPRESS_LEN_MIN - 1], false),
+            (b"key-1 value ".repeat(10_000), true),
+            (noise, false),
+        ] {
+            let state = Bytes::from(state);
+            let (bytes, len) = pack(state.clone(), &counters).await;
+            assert_eq!((len.is_some(), bytes.len() <= state.len()), (pays, true));
+            assert_eq!(unpack(bytes, len).await.unwrap(), state);
+        }
+        let counted = counters.read();
+        assert!(counted.states == 4 && counted.sent < counted.uncompressed / 8, "{counted:?}");
+    }
+
+    #[tokio::test]
+    async fn a_large_state_in_parts_is_restored_from_both_layouts() {
+        let noise: Bytes = (0_u64..300_000).map(|n| stable_hash(&n.to_le_bytes()) as u8).collect();
+        let text = Bytes::from(b"key-1 value ".repeat(100_000));
+        for (layout, is_frame) in [(Layout::Block, false), (Layout::Frame, true)] {
+            for (middle, pays) in [(&text, true), (&noise, false)] {
+                let state = StateParts(vec![
+                    Bytes::from_static(b"head"),
+                    Bytes::new(),
+                    middle.clone(),
+                    noise.clone(),
+                ]);
+                let (parts, len) = pack_parts(state.clone(), layout, &CompressionCounters::default()).await;
+                assert_eq!((len.is_some(), parts.join().starts_with(&FRAME_MAGIC)), (pays, pays && is_frame));
+                assert_eq!(unpack(parts.join(), len).await.unwrap(), state.join());
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn invalid_lengths_are_rejected() {
+        let len = 600_000;
+        for layout in [Layout::Block, Layout::Frame] {
+            let bytes = compress(&Bytes::from(vec![7; len as usize]).into(), layout).unwrap();
+            for (bytes, len) in [
+                (bytes.clone(), u64::MAX),
+                (bytes.clone(), STATE_LEN_MAX as u64 + 1),
+                (bytes.clone(), len - 1),
+                (bytes.clone(), len + 1),
+                // A frame ends with four bytes without data.
+                (bytes.slice(..bytes.len() - 5), len),
+                (bytes.slice(..4), 1),
+                (Bytes::from_static(b""), 1),
+                (Bytes::from_static(&[0xff; 64]), 10_000),
+            ] {
+                assert!(unpack(bytes, Some(len)).await.is_err(), "{layout:?} {len}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_damaged_frame_never_panics() {
+        let frame = compress(&Bytes::from(b"key-1 value ".repeat(500)).into(), Layout::Frame).unwrap();
+        for (at, byte) in (0..frame.len()).flat_map(|at| [0, 1, 0x80, 0xff].map(|byte| (at, byte))) {
+            let mut damaged = frame.to_vec();
+            damaged[at] = byte;
+            assert!(unpack_now(&damaged, 6000).ok().is_none_or(|state| state.len() == 6000));
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Lists the state snapshots and backlogs that are on their way, for operators.
+
+use std::time::Duration;
+
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::ids::NodeName;
+use tumen_core::partitions::transfers::Handover;
+use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, Shown};
+use tumen_core::partitions::transfers::progress::{CatchUp, Outgoing};
+
+use super::schedule::millis;
+use crate::replication::shared::Replication;
+
+/// Maximum wait for another node's list of transfers.
+const TRANSFERS_WITHIN: Duration = Duration::from_secs(2);
+
+impl Replication {
+    /// State snapshots that this node sends or receives, and backlogs that it sends to connected nodes.
+    pub fn local_transfers(&self) -> Vec<Shown> {
+        let now = self.now();
+        let mut transfers = self.shared.transfers.list(now);
+        for replica in self.replicas() {
+            for backlog in replica.backlogs().into_iter().filter(|backlog| self.is_connected(&backlog.node)) {
+                let partition = replica.partition;
+                let from = self.shared.me.clone();
+                transfers.push(Shown {
+                    handover: Handover { partition, from, to: backlog.node },
+                    waits: false,
+                    age_ms: millis(now.since(backlog.since)),
+                    bytes_done: backlog.sent_len,
+                    bytes_total: Some(backlog.sent_len + backlog.unsent_len),
+                });
+            }
+        }
+        transfers
+    }
+
+    /// Transfers between these nodes, each listed once, and the nodes that did not answer.
+    pub async fn transfers_of(&self, nodes: &[NodeName]) -> (Vec<Shown>, Vec<NodeName>) {
+        let requests = nodes.iter().map(|node| async move {
+            if *node == self.shared.me {
+                return (node, Some(self.local_transfers()));
+            }
+            match self.request_replica(node, ReplicaRequest::ListTransfers, TRANSFERS_WITHIN).await {
+                Ok(ReplicaRequestReply::Transfers(transfers)) => (node, Some(transfers)),
+                Ok(_) | Err(_) => (node, None),
+            }
+        });
+        let lists = futures_util::future::join_all(requests).await;
+        let silent: Vec<NodeName> = lists
+            .iter()
+            .filter(|(_, transfers)| transfers.is_none())
+            .map(|(node, _)| (*node).clone())
+            .collect();
+        let mut all = Vec::new();
+        for (node, transfers) in lists {
+            // A sender also lists the transfers that wait. A receiver's list counts only if the sender did not answer.
+            let mut transfers = transfers.unwrap_or_default();
+            transfers.retain(|transfer| {
+                transfer.handover.from == *node || silent.contains(&transfer.handover.from)
+            });
+            all.extend(transfers);
+        }
+        all.sort();
+        (all, silent)
+    }
+
+    /// Progress of the members that receive replicas. Senders that don't answer or have an older version are left out.
+    pub async fn catch_ups(&self, snapshot: &Snapshot) -> Vec<CatchUp> {
+        let senders = snapshot.members.iter().filter(|member| member.info.has(Feature::CatchUp));
+        let requests = senders.map(|member| async move {
+            if *member.name() == self.shared.me {
+                return self.local_outgoing();
+            }
+            match self.request_replica(member.name(), ReplicaRequest::ListOutgoing, TRANSFERS_WITHIN).await {
+                Ok(ReplicaRequestReply::Outgoing(parts)) => parts,
+                Ok(_) | Err(_) => Vec::new(),
+            }
+        });
+        CatchUp::sum(futures_util::future::join_all(requests).await.into_iter().flatten())
+    }
+
+    /// Progress of the copies that this node sends, by receiver.
+    pub(in crate::replication) fn local_outgoing(&self) -> Vec<(NodeName, Outgoing)> {
+        let mut transfers = self.local_transfers();
+        transfers.retain(|transfer| transfer.handover.from == self.shared.me);
+        self.shared.transfers.meters().outgoing(self.now(), &transfers)
+    }
+}

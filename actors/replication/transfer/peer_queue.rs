@@ -1,0 +1,371 @@
+//! Messages to the replicas of one other node. Those of all partitions share frames.
+//!
+//! ```text
+//!  seals, fetches, commit indexes ────────────────────────────────────┐
+//!  new entries ───────────────────────────────────────────────────────┼─▶ frames: at most 16 without an answer
+//!  backlog of a replica that catches up ─ parked until the next burst ┘
+//! ```
+//!
+//! A lane delivers a frame or fails. So the queue knows whether an answer can still arrive, and nothing is repeated before.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tumen_core::ids::{NodeName, PartitionId};
+use tumen_core::partitions::replication::Awaited;
+use tumen_core::partitions::replication::wire::{Reply, Request};
+use tumen_core::partitions::transfers::window::BurstWindow;
+use tumen_core::time::Moment;
+
+use super::frames;
+use crate::replication::leadership::local_replica::{LocalReplica, NextBatch, ReplicaActions};
+use crate::replication::shared::Replication;
+use crate::task;
+use crate::transport::{LaneError, Service};
+
+/// Approximate limits in bytes: entries of one partition in a frame, and all entries of a frame.
+const BATCH_LEN_MAX: usize = 256 << 10;
+const FRAME_LEN_MAX: usize = 1 << 20;
+/// Maximum number of one partition's entries in a frame.
+const BATCH_ENTRIES_MAX: usize = 4096;
+/// Maximum wait for the answer to a frame, plus the time that all unanswered bytes take at [`BYTES_PER_SECOND_MIN`].
+const FRAME_WITHIN: Duration = Duration::from_secs(2);
+const BYTES_PER_SECOND_MIN: usize = 64 << 10;
+/// Maximum number of frames to one node that wait for their answers.
+const FRAMES_MAX: usize = 16;
+/// Maximum number of fetches in a frame. Their answers must fit into one reply.
+const FETCHES_MAX: usize = 16;
+/// Maximum number of messages that wait for one node. Further ones are dropped, and the state machine repeats them.
+const WAITING_MAX: usize = 1 << 16;
+/// Time for which a node that announced a state snapshot may serialise it before the fetch is repeated.
+const ANNOUNCED_FOR: Duration = Duration::from_secs(1);
+/// A burst that is not used within this time says nothing about the link, so the next one starts small.
+const BURST_EXPIRES_AFTER: Duration = Duration::from_secs(1);
+
+/// Messages to the replicas of one other node.
+pub(in crate::replication) struct PeerQueue {
+    node: NodeName,
+    state: Mutex<QueueState>,
+    wake: Notify,
+    frames: Arc<Semaphore>,
+}
+
+#[derive(Default)]
+struct QueueState {
+    requests: Vec<Request<Bytes>>,
+    /// Replicas with entries for the node.
+    ready: ReplicaQueue,
+    /// Replicas whose backlog waits for the next burst.
+    parked: ReplicaQueue,
+    /// The present burst of backlogs.
+    burst: Option<Burst>,
+    unanswered: Vec<SentFrame>,
+    /// Partitions whose fetch waits here or is on its way.
+    fetching: BTreeSet<PartitionId>,
+    /// Time at which the node last answered a fetch by announcing a state snapshot.
+    announced_at: Option<Moment>,
+}
+
+/// Replicas in the order of their arrival, each partition once.
+#[derive(Default)]
+struct ReplicaQueue {
+    replicas: Vec<Arc<LocalReplica>>,
+    index: foldhash::HashMap<PartitionId, usize>,
+}
+
+#[derive(Clone, Copy)]
+struct Burst {
+    window: BurstWindow,
+    began_at: Moment,
+    /// Number of bytes that may still be sent. Zero: the link is being measured.
+    len_left: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct SentFrame {
+    sent_at: Moment,
+    /// Approximate size of its entries, or of those that it fetches, in bytes.
+    len: usize,
+}
+
+impl ReplicaQueue {
+    fn push(&mut self, replica: Arc<LocalReplica>) {
+        let len = self.replicas.len();
+        match self.replicas.get_mut(*self.index.entry(replica.partition).or_insert(len)) {
+            Some(queued) => *queued = replica,
+            None => self.replicas.push(replica),
+        }
+    }
+
+    fn take(&mut self) -> Vec<Arc<LocalReplica>> {
+        self.index.clear();
+        self.replicas.split_off(0)
+    }
+}
+
+impl Burst {
+    const fn new(now: Moment, window: BurstWindow) -> Self {
+        Self { window, began_at: now, len_left: window.burst_len() }
+    }
+}
+
+impl QueueState {
+    /// The present burst, or a new one.
+    fn burst(&mut self, now: Moment) -> &mut Burst {
+        self.burst.take_if(|burst| burst.len_left > 0 && now.since(burst.began_at) > BURST_EXPIRES_AFTER);
+        self.burst.get_or_insert_with(|| Burst::new(now, BurstWindow::default()))
+    }
+}
+
+impl PeerQueue {
+    pub(in crate::replication) fn new(node: NodeName) -> Self {
+        let frames = Arc::new(Semaphore::new(FRAMES_MAX));
+        Self { node, state: Mutex::default(), wake: Notify::new(), frames }
+    }
+
+    fn with<T>(&self, act: impl FnOnce(&mut QueueState) -> T) -> T {
+        act(&mut self.state.lock())
+    }
+
+    /// Queues one message.
+    pub(in crate::replication) fn send(&self, request: Request<Bytes>) {
+        self.with(|state| {
+            if state.requests.len() < WAITING_MAX {
+                if let Request::Fetch { fence, .. } = &request {
+                    state.fetching.insert(fence.partition);
+                }
+                state.requests.push(request);
+            }
+        });
+        self.wake.notify_one();
+    }
+
+    /// Queues a partition whose entries wait for the node.
+    pub(in crate::replication) fn queue_entries(&self, replica: &Arc<LocalReplica>) {
+        let is_first = self.with(|state| {
+            let is_first = state.ready.replicas.is_empty();
+            state.ready.push(Arc::clone(replica));
+            is_first
+        });
+        if is_first {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Begins the next burst, and queues the replicas that waited for it before all others.
+    fn begin_burst(&self, now: Moment, window: BurstWindow) {
+        self.with(|state| {
+            state.burst = Some(Burst::new(now, window));
+            let later = std::mem::replace(&mut state.ready, std::mem::take(&mut state.parked)).take();
+            later.into_iter().for_each(|replica| state.ready.push(replica));
+        });
+        self.wake.notify_one();
+    }
+}
+
+impl Replication {
+    /// Sends the messages that wait for one node.
+    pub(in crate::replication) async fn run_peer_queue(&self, queue: &Arc<PeerQueue>) {
+        loop {
+            queue.wake.notified().await;
+            // Tasks that are about to append further entries run first, so that these travel in the same frame.
+            tokio::task::yield_now().await;
+            loop {
+                let Ok(permit) = Arc::clone(&queue.frames).acquire_owned().await else { return };
+                let (requests, ready) =
+                    queue.with(|state| (std::mem::take(&mut state.requests), state.ready.take()));
+                if requests.is_empty() && ready.is_empty() {
+                    break;
+                }
+                let mut permit = Some(permit);
+                let requests = self.send_promise_requests(queue, requests, &mut permit);
+                if permit.is_none() {
+                    permit = Arc::clone(&queue.frames).acquire_owned().await.ok();
+                }
+                self.send_entries(queue, requests, ready, permit);
+            }
+        }
+    }
+
+    /// Sends the seals and fetches, and returns the other requests. The node answers these two only after its disk has
+    /// written, in every mode. So they get frames of their own, and no other answer waits for them.
+    fn send_promise_requests(
+        &self,
+        queue: &Arc<PeerQueue>,
+        mut requests: Vec<Request<Bytes>>,
+        permit: &mut Option<OwnedSemaphorePermit>,
+    ) -> Vec<Request<Bytes>> {
+        let seals: Vec<_> =
+            requests.extract_if(.., |request| matches!(request, Request::Seal { .. })).collect();
+        if !seals.is_empty() {
+            self.send_frame(queue, &seals, SentFrame { sent_at: self.now(), len: 0 }, permit.take());
+        }
+        // A partition has one fetch at a time, which bounds these frames.
+        let fetches: Vec<_> =
+            requests.extract_if(.., |request| matches!(request, Request::Fetch { .. })).collect();
+        for fetches in fetches.chunks(FETCHES_MAX) {
+            let len = fetches.len() * self.shared.replicas.config().fetch_bytes_max;
+            self.send_frame(queue, fetches, SentFrame { sent_at: self.now(), len }, None);
+        }
+        requests
+    }
+
+    /// Sends one frame with these requests and with the next entries of these replicas.
+    fn send_entries(
+        &self,
+        queue: &Arc<PeerQueue>,
+        mut requests: Vec<Request<Bytes>>,
+        ready: Vec<Arc<LocalReplica>>,
+        permit: Option<OwnedSemaphorePermit>,
+    ) {
+        let now = self.now();
+        let burst = queue.with(|state| *state.burst(now));
+        let mut len = 0;
+        let mut backlog_len = 0;
+        let mut sent = Vec::with_capacity(ready.len());
+        let mut parked = Vec::new();
+        requests.reserve(ready.len());
+        for replica in ready {
+            if len >= FRAME_LEN_MAX {
+                queue.queue_entries(&replica);
+                continue;
+            }
+            let limits = (BATCH_ENTRIES_MAX, BATCH_LEN_MAX);
+            match replica.take_batch(now, &queue.node, limits, burst.len_left.saturating_sub(backlog_len)) {
+                NextBatch::Empty => {}
+                NextBatch::Parked => parked.push(replica),
+                NextBatch::Entries { request, is_backlog, has_more } => {
+                    if let Request::Append { entries, .. } = &request {
+                        let batch_len = entries.iter().map(|entry| entry.wire_len()).sum::<usize>();
+                        len += batch_len;
+                        backlog_len += if is_backlog { batch_len } else { 0 };
+                    }
+                    requests.push(request);
+                    if has_more {
+                        queue.queue_entries(&replica);
+                    }
+                    sent.push(replica);
+                }
+            }
+        }
+        if !requests.is_empty() && self.write_journal(&sent) {
+            self.send_frame(queue, &requests, SentFrame { sent_at: now, len }, permit);
+        }
+        if backlog_len > 0 || !parked.is_empty() {
+            self.record_backlog(now, queue, backlog_len, parked);
+        }
+    }
+
+    /// Deducts sent bytes from the burst and parks replicas. If the burst is spent, measures the link for the next one.
+    fn record_backlog(
+        &self,
+        now: Moment,
+        queue: &Arc<PeerQueue>,
+        len: usize,
+        parked: Vec<Arc<LocalReplica>>,
+    ) {
+        let spent = queue.with(|state| {
+            let burst = state.burst(now);
+            burst.len_left = burst.len_left.saturating_sub(len);
+            let Burst { window, len_left, .. } = *burst;
+            // The next burst may have begun since these replicas were looked at.
+            let replicas = if len_left == 0 { &mut state.parked } else { &mut state.ready };
+            parked.into_iter().for_each(|replica| replicas.push(replica));
+            (len > 0 && len_left == 0).then_some(window)
+        });
+        if len > 0 {
+            self.shared.transfers.meters().handle_sent(now, &queue.node, len as u64);
+        }
+        let Some(mut window) = spent else { return };
+        let this = self.clone();
+        let queue = Arc::clone(queue);
+        task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
+            this.finish_burst(&queue.node, &mut window).await;
+            queue.begin_burst(this.now(), window);
+        }));
+    }
+
+    fn send_frame(
+        &self,
+        queue: &Arc<PeerQueue>,
+        requests: &[Request<Bytes>],
+        frame: SentFrame,
+        permit: Option<OwnedSemaphorePermit>,
+    ) {
+        let unanswered_len = queue.with(|state| {
+            state.unanswered.push(frame);
+            state.unanswered.iter().map(|frame| frame.len).sum::<usize>()
+        });
+        let within = FRAME_WITHIN + Duration::from_secs((unanswered_len / BYTES_PER_SECOND_MIN) as u64);
+        let fetches = requests.iter().take_while(|request| matches!(request, Request::Fetch { .. }));
+        let fetched: Vec<PartitionId> = fetches.map(|request| request.fence().partition).collect();
+        let encode = |buffer: &mut BytesMut| {
+            requests.iter().for_each(|request| frames::put_request(buffer, request));
+        };
+        let this = self.clone();
+        let answered = Arc::clone(queue);
+        self.shared.transport.request(&queue.node, Service::Replication, within, encode, move |answer| {
+            drop(permit);
+            // An answer may lead to the next fetch.
+            if !fetched.is_empty() {
+                answered.with(|state| state.fetching.retain(|partition| !fetched.contains(partition)));
+            }
+            this.handle_replies(&answered, answer);
+            answered.with(|state| {
+                if let Some(at) = state.unanswered.iter().position(|other| *other == frame) {
+                    state.unanswered.swap_remove(at);
+                }
+            });
+        });
+    }
+
+    /// Handles the answer to a frame. Without an answer, the state machine repeats its messages.
+    fn handle_replies(&self, queue: &PeerQueue, answer: Result<Bytes, LaneError>) {
+        let (Ok(bytes), by) = (answer, &queue.node) else { return };
+        let replies = match frames::take_replies(by, bytes) {
+            Ok(replies) => replies,
+            Err(error) => return tracing::warn!(from = %by, %error, "malformed replication reply dropped"),
+        };
+        let now = self.now();
+        for reply in replies {
+            if matches!(reply, Reply::StateSnapshot { .. }) {
+                queue.with(|state| state.announced_at = Some(now));
+            }
+            let Some(replica) = self.replica(reply.fence().partition) else { continue };
+            let mut out = ReplicaActions::default();
+            replica.handle_reply(now, reply, &mut out);
+            self.perform(&replica, out);
+        }
+    }
+
+    /// Runs a replica's timers.
+    pub(in crate::replication) fn run_replica_timers(
+        &self,
+        now: Moment,
+        replica: &LocalReplica,
+        disk_lags: bool,
+        out: &mut ReplicaActions,
+    ) {
+        let can_arrive = |node: &NodeName, awaited| {
+            let queue = self.peer_queue(node.clone());
+            match awaited {
+                Awaited::Ack { sent_by } => {
+                    queue.with(|state| state.unanswered.iter().any(|frame| frame.sent_at <= sent_by))
+                }
+                Awaited::Log => {
+                    let is_awaited = queue.with(|state| {
+                        state.fetching.contains(&replica.partition)
+                            || state.announced_at.is_some_and(|at| now.since(at) < ANNOUNCED_FOR)
+                    });
+                    // The partition's state may wait behind those of others.
+                    is_awaited || self.shared.transfers.is_receiving_from(node)
+                }
+            }
+        };
+        replica.handle_timer(now, disk_lags, can_arrive, out);
+    }
+}

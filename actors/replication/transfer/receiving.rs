@@ -1,0 +1,280 @@
+//! Receives a state snapshot in a format of [`sending`](super::sending), and installs it.
+
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapshotHeader};
+use tumen_core::partitions::transfers::Handover;
+use tumen_core::partitions::transfers::messages::RowsHeader;
+
+use super::frames::ReplySlot;
+use super::schedule::TransferEvent;
+use super::sending::{BLOCK_HEADER_LEN, ROWS, STATE};
+use super::{TransferHeader, compress};
+use crate::codec::{self, FRAME_LEN_MAX, STATE_LEN_MAX};
+use crate::replication::leadership::local_replica::ReplicaActions;
+use crate::replication::shared::Replication;
+use crate::replication::state_parts::StateImage;
+use crate::table::{Arriving, Rows, TableError};
+use crate::task;
+use crate::transport::{BulkStream, CHUNK_LEN_MAX, ServeBulk};
+
+/// Bounds of the write buffer of an arriving table, in bytes.
+const BUFFER_LEN_MIN: u64 = 256 << 10;
+const BUFFER_LEN_MAX: u64 = 16 << 20;
+
+/// The bytes of a transfer.
+struct Source<'a> {
+    stream: &'a mut BulkStream,
+    chunk: Bytes,
+}
+
+impl Source<'_> {
+    /// Takes the next `len` bytes, and reports each step towards them.
+    async fn take(&mut self, len: usize, mut progress: impl FnMut(usize)) -> Result<Bytes, String> {
+        let mut bytes = BytesMut::with_capacity(len);
+        while bytes.len() < len {
+            if self.chunk.is_empty() {
+                let next = self
+                    .stream
+                    .next()
+                    .await
+                    .ok_or_else(|| format!("only {} of {len} bytes arrived", bytes.len()));
+                self.chunk = next?.map_err(|error| error.to_string())?;
+            }
+            let part = self.chunk.split_to(self.chunk.len().min(len - bytes.len()));
+            bytes.extend_from_slice(&part);
+            progress(part.len());
+        }
+        Ok(bytes.freeze())
+    }
+
+    /// Takes the next block, and returns its kind and its bytes after decompression.
+    async fn take_block(&mut self, incoming: &mut IncomingTransfer<'_>) -> Result<(u8, Bytes), String> {
+        let mut header = self.take(BLOCK_HEADER_LEN, drop).await?;
+        let kind = header.get_u8();
+        let len = header.get_u32_le();
+        let uncompressed_len = header.get_u32_le();
+        let len_max = if kind == STATE { STATE_LEN_MAX } else { FRAME_LEN_MAX };
+        if ![ROWS, STATE].contains(&kind) || len.max(uncompressed_len) as usize > len_max {
+            return Err("one of its blocks is malformed".to_owned());
+        }
+        let bytes = self.take(len as usize, |len| incoming.record_progress(len)).await?;
+        incoming.record_progress(uncompressed_len.saturating_sub(len) as usize);
+        Ok((kind, compress::unpack(bytes, Some(uncompressed_len.into()).filter(|len| *len > 0)).await?))
+    }
+
+    async fn end(self) -> Result<(), String> {
+        match self.stream.next().await {
+            None if self.chunk.is_empty() => Ok(()),
+            Some(Err(error)) => Err(error.to_string()),
+            _ => Err("it is longer than announced".to_owned()),
+        }
+    }
+}
+
+impl Replication {
+    /// Receives a state snapshot and answers the sender.
+    async fn receive_state_snapshot(&self, mut stream: BulkStream) -> Result<(), String> {
+        let rows_header = codec::decode::<RowsHeader>(stream.header(), CHUNK_LEN_MAX).ok();
+        let (header, len, uncompressed_len): TransferHeader = match &rows_header {
+            Some(rows) => (rows.snapshot, rows.len, None),
+            None => codec::decode(stream.header(), CHUNK_LEN_MAX).map_err(|error| error.to_string())?,
+        };
+        if rows_header.is_none() && len > STATE_LEN_MAX as u64 {
+            return Err(format!("it has {len} bytes, at most {STATE_LEN_MAX} are accepted"));
+        }
+        if !self.shared.replicas.is_of_this_side(&header.fence) {
+            return Err("it belongs to another side of the cluster".to_owned());
+        }
+        let partition = header.fence.partition;
+        let from = stream.from().node.clone();
+        let handover = Handover { partition, from, to: self.shared.me.clone() };
+        let mut incoming = IncomingTransfer::begin(self, handover, len);
+        let mut source = Source { stream: &mut stream, chunk: Bytes::new() };
+        let image = match rows_header {
+            Some(rows_header) => self.receive_rows(&rows_header, &mut source, &mut incoming).await?,
+            None => {
+                let bytes = source.take(len as usize, |len| incoming.record_progress(len)).await?;
+                compress::unpack(bytes, uncompressed_len).await?.into()
+            }
+        };
+        source.end().await?;
+        let answer = self.install_state_snapshot(header, image).await?;
+        incoming.failure = None;
+        let mut reply = BytesMut::new();
+        codec::encode_body_into(&answer, &mut reply).map_err(|error| error.to_string())?;
+        stream.reply(reply.freeze());
+        Ok(())
+    }
+
+    /// Builds a table from a stream, and returns it with the rest of its state. The replica stays as it is meanwhile.
+    async fn receive_rows(
+        &self,
+        header: &RowsHeader,
+        source: &mut Source<'_>,
+        incoming: &mut IncomingTransfer<'_>,
+    ) -> Result<StateImage, String> {
+        let partition = header.snapshot.fence.partition;
+        let mut arriving = self.begin_arriving(header).await?;
+        loop {
+            let block = source.take_block(incoming).await.and_then(|block| match self.has_room_for_copy() {
+                true => Ok(block),
+                false => Err("this node has no room for it".to_owned()),
+            });
+            match block {
+                Ok((ROWS, block)) => {
+                    arriving = self.write_rows(move || arriving.add(&block).map(|()| arriving)).await?;
+                }
+                Ok((_, bytes)) => {
+                    let version = header.version;
+                    return Ok(StateImage {
+                        bytes,
+                        rows: Some(self.write_rows(move || arriving.finish(version)).await?),
+                    });
+                }
+                Err(why) => {
+                    self.shared.kept_copies.keep_arriving(self.now(), partition, (header.copy, arriving));
+                    return Err(why);
+                }
+            }
+        }
+    }
+
+    async fn begin_arriving(&self, header: &RowsHeader) -> Result<Arriving, String> {
+        let partition = header.snapshot.fence.partition;
+        let kept = self.shared.kept_copies.take_arriving(partition);
+        if let Some(after) = &header.after {
+            let kept = kept.filter(|(id, arriving)| *id == header.copy && arriving.last_key() == Some(after));
+            return kept.map(|(_, arriving)| arriving).ok_or_else(|| "its beginning has expired".to_owned());
+        }
+        if self.shared.disk.as_ref().is_some_and(|disk| !disk.has_segments()) {
+            return Err("this node has not switched its format yet".to_owned());
+        }
+        let mut rows = Rows::default();
+        if let Some(since) = header.since {
+            let replica = self.replica(partition);
+            let own = task::spawn_blocking(move || replica?.rows_for_changes()).await.ok().flatten();
+            (_, rows) = own
+                .filter(|(applied, _)| *applied == since)
+                .ok_or("the table that it changes has moved on")?;
+        }
+        let buffer_len = self.arriving_buffer_len();
+        let files = self.shared.disk.as_ref().map(|disk| (Arc::clone(&disk.files), buffer_len));
+        Ok(Arriving::new(rows, header.snapshot.position, files))
+    }
+
+    /// Memory in bytes at which the rows from another replica are written to files.
+    pub(in super::super) fn arriving_buffer_len(&self) -> usize {
+        (self.shared.budget.unsaved() / 8).clamp(BUFFER_LEN_MIN, BUFFER_LEN_MAX) as usize
+    }
+
+    /// Runs a step of an arriving table on another thread.
+    async fn write_rows<T: Send + 'static>(
+        &self,
+        step: impl FnOnce() -> Result<T, TableError> + Send + 'static,
+    ) -> Result<T, String> {
+        let written = match &self.shared.disk {
+            Some(disk) => disk.files.write(step).await,
+            None => task::spawn_blocking(step).await.map_err(|ended| ended.to_string())?,
+        };
+        if let (Some(disk), Err(TableError::Failed(why))) = (&self.shared.disk, &written) {
+            self.handle_disk_failed(disk, &disk.failure_of(why.clone()));
+        }
+        written.map_err(|error| error.to_string())
+    }
+
+    /// Installs a complete state snapshot and returns the answer. With a disk, the state is written first.
+    async fn install_state_snapshot(
+        &self,
+        header: StateSnapshotHeader,
+        image: StateImage,
+    ) -> Result<Option<CopyReply<Bytes>>, String> {
+        let partition = header.fence.partition;
+        if !self.shared.replicas.is_confirmed() {
+            return Err("this node does not know its cluster yet".to_owned());
+        }
+        let record = match &self.shared.disk {
+            Some(disk) => {
+                let stored = image.rows.as_ref().and_then(Rows::stored).cloned();
+                let written = disk.write_state(partition, image.bytes.clone().into(), stored).await;
+                Some(written.map_err(|error| error.to_string())?)
+            }
+            None => None,
+        };
+        let replica = self.shared.replicas.get_or_create(partition);
+        let now = self.now();
+        let moved_replica = Arc::clone(&replica);
+        // Decoding a large state takes long.
+        let installing = task::spawn_blocking(move || {
+            let mut out = ReplicaActions::default();
+            let answer = moved_replica.handle_state_snapshot(now, header, image, record, &mut out);
+            (answer, out)
+        });
+        let (answer, out) = installing.await.map_err(|why| why.to_string())?;
+        self.perform(&replica, out);
+        if let (Some(disk), Some(record), Err(_)) = (&self.shared.disk, record, &answer) {
+            disk.discard_state(partition, record);
+        }
+        let Some(answer) = answer.map_err(|why| why.to_string())? else { return Ok(None) };
+        let Some(after) = answer.after else { return Ok(Some(answer.reply)) };
+        let (slot, written) = oneshot::channel();
+        match replica.hold_reply(after, ReplySlot::Single(slot), answer.reply) {
+            Some((_, reply)) => Ok(Some(reply)),
+            None => written.await.map(Some).map_err(|_| "the disk failed".to_owned()),
+        }
+    }
+}
+
+/// One incoming transfer. Dropping it records its end, successful or not.
+struct IncomingTransfer<'a> {
+    replication: &'a Replication,
+    handover: Handover,
+    len: u64,
+    done: u64,
+    started_at: Instant,
+    failure: Option<&'static str>,
+}
+
+impl<'a> IncomingTransfer<'a> {
+    fn begin(replication: &'a Replication, handover: Handover, len: u64) -> Self {
+        let transfers = &replication.shared.transfers;
+        transfers.handle_receive_started(replication.now(), &handover);
+        transfers.handle_receive_progress(&handover, 0, len);
+        transfers.publish(TransferEvent::Started { handover: handover.clone(), bytes: len });
+        let failure = Some("it did not arrive completely, or was rejected");
+        Self { replication, handover, len, done: 0, started_at: Instant::now(), failure }
+    }
+
+    fn record_progress(&mut self, len: usize) {
+        self.done = self.len.min(self.done + len as u64);
+        self.replication.shared.transfers.handle_receive_progress(&self.handover, self.done, self.len);
+    }
+}
+
+impl Drop for IncomingTransfer<'_> {
+    fn drop(&mut self) {
+        let transfers = &self.replication.shared.transfers;
+        transfers.handle_receive_ended(self.replication.now(), &self.handover);
+        transfers.publish(TransferEvent::Finished {
+            handover: self.handover.clone(),
+            bytes: self.done,
+            took: self.started_at.elapsed(),
+            failed: self.failure.map(str::to_owned),
+        });
+    }
+}
+
+impl ServeBulk for Replication {
+    fn serve_bulk(&self, stream: BulkStream) {
+        let this = self.clone();
+        task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
+            let from = stream.from().clone();
+            if let Err(why) = this.receive_state_snapshot(stream).await {
+                tracing::warn!(%from, error = why, "received state snapshot rejected");
+            }
+        }));
+    }
+}

@@ -1,0 +1,274 @@
+//! Sends a state snapshot: in one piece, or with its table as a stream of rows.
+//!
+//! ```text
+//!  in one piece   TransferHeader │ the state, perhaps compressed
+//!  as a stream    RowsHeader │ block of rows │ block of rows │ .. │ block with the rest of the state
+//!  block          kind (u8) · length (u32) · length before compression, or 0 (u32) · bytes
+//! ```
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes};
+use tokio::time::Instant;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapshotHeader};
+use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, RowsHeader};
+use tumen_core::partitions::transfers::window::BurstWindow;
+use tumen_core::partitions::transfers::{Allowance, Handover};
+
+use super::kept::Leaving;
+use super::schedule::TransferEvent;
+use super::{ADMIT_WITHIN, Purpose, TransferError, TransferHeader, compress};
+use crate::replication::leadership::local_replica::{LocalReplica, StateCopy};
+use crate::replication::leadership::state::StateError;
+use crate::replication::shared::Replication;
+use crate::replication::state_parts::StateParts;
+use crate::table::{Blocks, TableError};
+use crate::transport::{BulkSink, CHUNK_LEN_MAX, Service};
+use crate::{clock, codec, task};
+
+/// Kinds of blocks.
+pub(super) const ROWS: u8 = b'r';
+pub(super) const STATE: u8 = b's';
+pub(super) const BLOCK_HEADER_LEN: usize = 9;
+
+type Sent = Result<Option<CopyReply<Bytes>>, TransferError>;
+
+/// One running transfer.
+struct Sender<'a> {
+    replication: &'a Replication,
+    replica: &'a Arc<LocalReplica>,
+    handover: &'a Handover,
+    header: StateSnapshotHeader,
+    purpose: Purpose,
+    window: BurstWindow,
+    burst_left: usize,
+    /// Set once it has begun.
+    started_at: Option<Instant>,
+    /// Number of bytes that were sent.
+    sent: u64,
+    /// Its progress, which counts a stream before compression.
+    done: u64,
+    len: u64,
+}
+
+impl Replication {
+    /// Serialises a state and sends it.
+    pub(super) async fn send_state(
+        &self,
+        replica: &Arc<LocalReplica>,
+        handover: &Handover,
+        header: StateSnapshotHeader,
+        purpose: Purpose,
+    ) -> Sent {
+        purpose.check_needed(replica, &header.fence, &handover.to)?;
+        let window = BurstWindow::default();
+        let burst_left = window.burst_len();
+        let started_at = None;
+        let mut sender = Sender {
+            replication: self,
+            replica,
+            handover,
+            header,
+            purpose,
+            window,
+            burst_left,
+            started_at,
+            sent: 0,
+            done: 0,
+            len: 0,
+        };
+        let sent = sender.send_state().await;
+        if let Some(started_at) = sender.started_at {
+            self.shared.transfers.publish(TransferEvent::Finished {
+                handover: handover.clone(),
+                bytes: sender.sent,
+                took: started_at.elapsed(),
+                failed: sent.as_ref().err().map(ToString::to_string),
+            });
+        }
+        sent
+    }
+
+    /// Waits until the bandwidth limit allows further bytes. Returns how many of `wanted` may leave.
+    async fn wait_for_bandwidth(&self, wanted: usize) -> usize {
+        loop {
+            let now = self.now();
+            match self.shared.transfers.take_bandwidth(now, wanted) {
+                Allowance::Now(bytes) => return usize::try_from(bytes).unwrap_or(wanted).max(1),
+                Allowance::At(at) => tokio::time::sleep(at.since(now)).await,
+            }
+        }
+    }
+}
+
+impl Sender<'_> {
+    async fn send_state(&mut self) -> Sent {
+        let this = self.replication;
+        let fence = self.header.fence;
+        let to = &self.handover.to;
+        let snapshot = this.shared.newest_snapshot.load_full().filter(|snapshot| snapshot.has_tables());
+        let receiver = snapshot.as_ref().and_then(|snapshot| snapshot.member(to.as_str()));
+        let has_streams = receiver.is_some_and(|member| member.info.has(Feature::TableFiles));
+        let kept = this.shared.kept_copies.take_leaving(self.handover).filter(|kept| kept.fence == fence);
+        // The log may be cut as soon as the state is serialised.
+        self.replica.keep_log_for(&fence, to, None);
+        let copy =
+            this.serialise_state(self.replica, move |replica, out| replica.copy_state(has_streams, out));
+        let StateCopy { position, parts, rows, is_table_complete } = copy.await?;
+        // Without files, a table is in memory anyway, and the log may take as much.
+        let in_memory = rows.as_ref().filter(|(rows, _)| rows.stored().is_none());
+        let keep_len = parts.len() + in_memory.map_or(0, |(rows, _)| rows.stream_len(None) as usize);
+        self.replica.keep_log_for(&fence, to, Some((position, keep_len)));
+        // This state is newer than the last saved one, and it is committed too.
+        self.header.position = position;
+        let Some((rows, hold)) = rows else { return self.send_whole(parts).await };
+        if !has_streams {
+            return Err(TransferError::OlderReceiver);
+        }
+        let held =
+            match this.request_replica(to, ReplicaRequest::HeldRows(fence.partition), ADMIT_WITHIN).await {
+                Ok(ReplicaRequestReply::Held(held)) => held,
+                other => {
+                    kept.into_iter().for_each(|it| {
+                        this.shared.kept_copies.handle_sent(this.now(), self.handover, it, false);
+                    });
+                    return Err(other.map_or_else(TransferError::from, |_| TransferError::InvalidReply));
+                }
+            };
+        let (leaving, after) = match kept.zip(held.interrupted).filter(|(kept, (id, _))| kept.id == *id) {
+            Some((kept, (_, after))) => (kept, Some(after)),
+            None => {
+                let since = held
+                    .applied
+                    .filter(|since| is_table_complete && rows.has_changes_since(*since, position));
+                (
+                    Leaving {
+                        id: clock::random_u64(),
+                        fence,
+                        position,
+                        since,
+                        parts,
+                        rows,
+                        hold: Arc::new(hold),
+                    },
+                    None,
+                )
+            }
+        };
+        let sent = self.send_stream(&leaving, after).await;
+        if !matches!(sent, Err(TransferError::Unwritable(_))) {
+            this.shared.kept_copies.handle_sent(this.now(), self.handover, leaving, sent.is_ok());
+        }
+        sent
+    }
+
+    async fn send_whole(&mut self, state: StateParts) -> Sent {
+        let transfers = &self.replication.shared.transfers;
+        self.begin(state.len() as u64);
+        let (parts, uncompressed_len) =
+            compress::pack_parts(state, transfers.layout(), &transfers.compression).await;
+        let header: TransferHeader = (self.header, parts.len() as u64, uncompressed_len);
+        let mut sink = self.open(codec::encode(&header), header.1).await?;
+        for bytes in parts.0 {
+            self.send(&mut sink, bytes.len(), bytes).await?;
+        }
+        finish(sink).await
+    }
+
+    async fn send_stream(&mut self, leaving: &Leaving, after: Option<Vec<u8>>) -> Sent {
+        let Leaving { id, position, since, parts, rows, .. } = leaving;
+        let partition = self.handover.partition;
+        let to = &self.handover.to;
+        tracing::debug!(%partition, %to, %position, ?since, resumes = after.is_some(), "sending a table as a stream");
+        let len = rows.stream_len(*since) + parts.len() as u64;
+        let snapshot = StateSnapshotHeader { position: *position, ..self.header };
+        let mut blocks = rows.blocks(*since, after.as_deref());
+        let header = RowsHeader { snapshot, copy: *id, since: *since, after, version: rows.version(), len };
+        self.begin(len);
+        let mut sink = self.open(codec::encode(&header), len).await?;
+        let transfers = &self.replication.shared.transfers;
+        while let Some((len, block, rest)) = read_block(blocks).await.map_err(StateError::from)? {
+            blocks = rest;
+            transfers.compression.record_bytes(len, block.len());
+            self.send(&mut sink, len, block).await?;
+        }
+        let (state, len) =
+            compress::pack_parts(parts.clone(), transfers.layout(), &transfers.compression).await;
+        self.send(&mut sink, 0, block_header(STATE, state.len(), len.unwrap_or(0) as usize).into()).await?;
+        for bytes in state.0 {
+            self.send(&mut sink, bytes.len(), bytes).await?;
+        }
+        finish(sink).await
+    }
+
+    fn begin(&mut self, len: u64) {
+        self.started_at = Some(Instant::now());
+        self.replication
+            .shared
+            .transfers
+            .publish(TransferEvent::Started { handover: self.handover.clone(), bytes: len });
+    }
+
+    async fn open(&mut self, header: Bytes, len: u64) -> Result<BulkSink, TransferError> {
+        let shared = &self.replication.shared;
+        let to = &self.handover.to;
+        let sink = shared.transport.open_bulk(to, Service::Handover, header).await?;
+        self.len = len;
+        shared.transfers.handle_send_progress(self.handover, 0, len);
+        shared.transfers.meters().handle_state(self.replication.now(), to, len);
+        Ok(sink)
+    }
+
+    /// Sends bytes that count as `progress`.
+    async fn send(
+        &mut self,
+        sink: &mut BulkSink,
+        mut progress: usize,
+        mut bytes: Bytes,
+    ) -> Result<(), TransferError> {
+        let this = self.replication;
+        let to = &self.handover.to;
+        while !bytes.is_empty() {
+            if self.burst_left == 0 {
+                this.finish_burst(to, &mut self.window).await;
+                self.burst_left = self.window.burst_len();
+            }
+            let mut chunk_len = bytes.len().min(CHUNK_LEN_MAX).min(self.burst_left);
+            if self.purpose == Purpose::CatchUp {
+                chunk_len = chunk_len.min(this.wait_for_bandwidth(chunk_len).await);
+            }
+            self.purpose.check_needed(self.replica, &self.header.fence, to)?;
+            let share = progress * chunk_len / bytes.len();
+            sink.send(bytes.split_to(chunk_len)).await?;
+            (self.burst_left, progress) = (self.burst_left - chunk_len, progress - share);
+            let counted = (share as u64).min(self.len - self.done);
+            (self.sent, self.done) = (self.sent + chunk_len as u64, self.done + counted);
+            this.shared.transfers.handle_send_progress(self.handover, self.done, self.len);
+            this.shared.transfers.meters().handle_sent(this.now(), to, counted);
+        }
+        Ok(())
+    }
+}
+
+/// Reads and compresses the next block on another thread. Returns its length before that, its bytes, and the other blocks.
+async fn read_block(mut blocks: Blocks) -> Result<Option<(usize, Bytes, Blocks)>, TableError> {
+    let reading = task::spawn_blocking(move || {
+        let Some(rows) = blocks.next_block()? else { return Ok(None) };
+        let packed = compress::pack_block(&rows);
+        let (bytes, len) = packed.as_ref().map_or((&*rows, 0), |packed| (packed, rows.len()));
+        Ok(Some((rows.len(), [&block_header(ROWS, bytes.len(), len), bytes].concat().into(), blocks)))
+    });
+    reading.await.unwrap_or_else(|ended| Err(TableError::Postponed(ended.to_string())))
+}
+
+fn block_header(kind: u8, len: usize, uncompressed_len: usize) -> Vec<u8> {
+    let mut header = vec![kind];
+    header.put_u32_le(len as u32);
+    header.put_u32_le(uncompressed_len as u32);
+    header
+}
+
+async fn finish(sink: BulkSink) -> Sent {
+    codec::decode_body(&sink.finish().await?).map_err(|_| TransferError::InvalidReply)
+}
