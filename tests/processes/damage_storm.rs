@@ -59,7 +59,7 @@ fn the_advice_of_doctor_saves_each_intact_row_and_names_each_lost_one() {
         let mut storm = Storm::new(seed);
         for round in 0..quick_or_long(1, 3) {
             eprintln!("seed {seed}, round {round}, {} nodes", storm.cluster.len());
-            storm.run_round();
+            storm.run_round(round);
         }
     }
 }
@@ -93,12 +93,12 @@ impl Storm {
         storm
     }
 
-    fn run_round(&mut self) {
+    fn run_round(&mut self, round: usize) {
         for _ in 0..ROWS / 4 {
             let key = self.chance.below(ROWS);
             self.write(key);
         }
-        let mut destroyed = self.strike();
+        let mut destroyed = self.strike(round);
         self.start_with_read_errors();
         let mut operator = Operator::default();
         wait_until("doctor finds no problem", PATIENCE, || {
@@ -134,11 +134,12 @@ impl Storm {
     }
 
     /// Kills all nodes, and damages a file of one or more. Returns the keys whose newest values no node has intact.
-    fn strike(&mut self) -> BTreeSet<usize> {
+    fn strike(&mut self, round: usize) -> BTreeSet<usize> {
         self.wait_until_quiet();
         let nodes = self.cluster.len();
         (0..nodes).for_each(|node| self.cluster.kill9(node));
-        let spared = self.chance.below(2) * self.chance.below(nodes);
+        // One intact node ends most doubts, so only the first round spares any.
+        let spared = if round == 0 { self.chance.below(2) * self.chance.below(nodes) } else { 0 };
         let first = self.chance.below(nodes);
         let mut destroyed = if spared > 0 { BTreeSet::new() } else { BTreeSet::from_iter(0..ROWS) };
         for node in (spared..nodes).map(|nth| (first + nth) % nodes) {
