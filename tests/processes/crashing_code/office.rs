@@ -62,7 +62,7 @@ impl Office {
         office.wait_until_done("nobody", &[]);
         office.wait("all nodes vote", |office| {
             let cluster = office.get("/cluster")?;
-            let voters = cluster["nodes"].as_array().into_iter().flatten().filter(|it| it["voter"] == true);
+            let voters = cluster["nodes"].as_array().into_iter().flatten().filter(|it| it["votes"] == true);
             check(voters.count() == count, || cluster.to_string())
         });
         office
