@@ -317,12 +317,6 @@ impl Names {
         self.parts.supervisor.set_node_deadline(until);
     }
 
-    /// The longest stop time of this node's kinds of children.
-    pub fn longest_child_stop(&self) -> Duration {
-        let kinds = &self.parts.children.kinds;
-        kinds.iter().map(|kind| kinds.policy(kind).stop_limit()).max().unwrap_or_default()
-    }
-
     /// Ends the children that run here, because this node stops, and waits for their hooks.
     pub(crate) async fn stop_children(&self) {
         let (done, ended) = tokio::sync::oneshot::channel();

@@ -22,6 +22,7 @@ use tumen_core::cluster::weights;
 use tumen_core::names::{ChildStatus, Claim, Name};
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::RouteError;
+use tumen_core::supervision::Role;
 use tumen_core::{NodeName, Version};
 
 use super::admin::Admin;
@@ -155,6 +156,11 @@ impl Admin<'_> {
     /// changed.
     pub async fn set_weight(self, node: &NodeName, weight: u32) -> Result<bool> {
         self.node.check_node_orders_supported()?;
+        if self.node.newest_snapshot()?.member(node.as_str()).is_some_and(|member| member.info.is_caller()) {
+            return Err(Error::rejected(format!(
+                "{node} is a caller, which holds no partitions; nothing changed; start it without --caller"
+            )));
+        }
         let make_order = |snapshot: &Snapshot, all: &Configuration| {
             let member =
                 snapshot.member(node.as_str()).ok_or_else(|| NodeOrderError::NoSuchNode(node.clone()))?;
@@ -191,6 +197,12 @@ impl Node {
 
     fn describe_wait(&self, name: &Name, claim: &Claim) -> String {
         let name = name.to_string();
+        let mut troubled = self.admin().troubled_actors().into_iter();
+        if let Some(actor) =
+            troubled.find(|it| it.name == name && matches!(it.role, Role::Child | Role::Singleton))
+        {
+            return format!("{name}: {}", actor.detail);
+        }
         match claim.child().map(|child| &child.status) {
             Some(ChildStatus::Running { .. }) => {
                 format!("{name}: its placement has selected no other node yet")

@@ -58,6 +58,7 @@ mod slow_handlers;
 mod slow_links;
 mod slow_voters;
 mod stop_hooks;
+mod supervised_children;
 mod supervised_workers;
 mod test_kit;
 mod timer_rollback;

@@ -111,7 +111,12 @@ fn health(node: &Node) -> String {
 async fn until(node: &Node, what: &str, holds: impl Fn() -> bool) {
     let deadline = Instant::now() + 60 * SECOND;
     while !holds() {
-        assert!(Instant::now() < deadline, "not seen: {what}\n{}\n{:?}", health(node), node.which_children("", 3));
+        assert!(
+            Instant::now() < deadline,
+            "not seen: {what}\n{}\n{:?}",
+            health(node),
+            node.which_children("", 3)
+        );
         sleep(SECOND / 50).await;
     }
 }
@@ -240,7 +245,9 @@ async fn a_drain_during_an_outage_waits_for_the_children_and_says_why() {
     let drained = cluster.node(1).name().clone();
     let own = names.iter().filter(|name| host_of(&cluster, &node, name) == 1).count();
     outside(|it| it.is_down = true);
-    assert!(tokio::time::timeout(20 * SECOND, node.admin().drain_node(drained.clone(), false)).await.is_err());
+    assert!(
+        tokio::time::timeout(20 * SECOND, node.admin().drain_node(drained.clone(), false)).await.is_err()
+    );
     let progress = node.admin().drain_progress(&drained).await.unwrap();
     assert!(!progress.is_done() && progress.children as usize == own, "{progress:?}");
     assert!(progress.waits_for[0].contains("the database is away"), "{progress:?}");
@@ -371,6 +378,10 @@ async fn a_kind_that_only_a_node_of_weight_0_has_runs_there_under_its_own_policy
     let overrun = async { assert_fails(node.call_name("pinned", Work(600)).await, "within 3s") };
     until_replaced(&node, "pinned", overrun).await;
     assert!((13..24).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
+
+    let drained = cluster.node(special).name().clone();
+    node.admin().drain_node(drained.clone(), false).await.unwrap();
+    assert_eq!(node.admin().drain_progress(&drained).await.unwrap().children_staying, 1);
 
     begin(&node, "pinned", Work(600)).await;
     cluster.stop(special).await;

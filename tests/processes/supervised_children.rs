@@ -74,7 +74,8 @@ fn run_node(_: &str) {
         std::process::exit(0);
     });
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let routes = Router::new().route("/count", routing::get(count)).route("/begin/{steps}", routing::get(begin));
+        let routes =
+            Router::new().route("/count", routing::get(count)).route("/begin/{steps}", routing::get(begin));
         let node = Node::builder("jobs", "nameless").partitions(4).bootstrap_expect(3).env().routes(routes);
         let node = node.child::<Job>(|c| c.receives::<Work>()).singleton::<Job>("job", ());
         node.start().await.unwrap().run_until_signal().await.unwrap();
@@ -100,7 +101,13 @@ pub(crate) fn start_application(run_node: fn(&str)) -> Cluster {
         let seeds = [1, 2].map(|next| cluster.node((number + next) % 3).listen.clone()).join(",");
         let node = cluster.node_mut(number);
         node.program = Some(program.clone());
-        let envs = [(ROLE, "1"), ("NODE_ID", &node.name), ("TUMEN_JOIN", &seeds), ("TUMEN_LISTEN", &node.listen), ("HTTP_ADDR", &node.http)];
+        let envs = [
+            (ROLE, "1"),
+            ("NODE_ID", &node.name),
+            ("TUMEN_JOIN", &seeds),
+            ("TUMEN_LISTEN", &node.listen),
+            ("HTTP_ADDR", &node.http),
+        ];
         node.envs = envs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     }
     cluster.start_all();
@@ -142,7 +149,9 @@ fn a_singleton_keeps_its_state_through_a_drain_in_an_outage_and_a_stop_in_a_hand
     wait_until("the drain says why it waits", PATIENCE, || {
         let drain = tumen(&cluster, first, &["drain", &name, "--wait", "2s"]);
         assert!(!drain.status.success(), "{drain:?}");
-        check(String::from_utf8_lossy(&drain.stderr).contains("the database is away"), || format!("{drain:?}"))
+        check(String::from_utf8_lossy(&drain.stderr).contains("the database is away"), || {
+            format!("{drain:?}")
+        })
     });
     std::fs::remove_file(cluster.dir().join(OUTAGE)).unwrap();
     assert!(tumen(&cluster, first, &["drain", &name, "--wait", "60s"]).status.success());
@@ -182,11 +191,22 @@ impl Drop for RaiseOnDrop<'_> {
 #[ignore = "restarts each node under load: .ci/full runs it"]
 fn children_answer_and_keep_their_state_throughout_a_rolling_upgrade() {
     const CHILDREN: u64 = 32;
-    let mut cluster = Cluster::prepare(3, Options::default().disks().flags(&["--partitions", "8", "--lease", "5s"]));
+    let mut cluster =
+        Cluster::prepare(3, Options::default().disks().flags(&["--partitions", "8", "--lease", "5s"]));
     if let Ok(old) = std::env::var("TUMEN_OLD_PROGRAM") {
         for number in 0..3 {
             let node = cluster.node(number);
-            let mut words = vec![&*old, "node", "--end-with-stdin", "--name", &node.name, "--listen", &node.listen, "--http", &node.http];
+            let mut words = vec![
+                &*old,
+                "node",
+                "--end-with-stdin",
+                "--name",
+                &node.name,
+                "--listen",
+                &node.listen,
+                "--http",
+                &node.http,
+            ];
             words.extend(node.flags.iter().map(String::as_str));
             let program = script(cluster.dir().join(format!("old-{number}")), &words);
             cluster.node_mut(number).program = Some(program);
@@ -201,7 +221,8 @@ fn children_answer_and_keep_their_state_throughout_a_rolling_upgrade() {
         let answer = http.post(&addresses[asked], "/children", &body).unwrap();
         assert!(matches!(answer.status, 200 | 201), "{name}: {}", answer.text());
     };
-    let start_all = |asked| (0..CHILDREN).for_each(|nth| start(asked, &format!("c{nth}"), (nth % 2 == 1).then_some(5)));
+    let start_all =
+        |asked| (0..CHILDREN).for_each(|nth| start(asked, &format!("c{nth}"), (nth % 2 == 1).then_some(5)));
     let echo = |asked: usize, name: &str, text: &str| -> Json {
         http.post_text(&addresses[asked], &format!("/children/{name}/echo"), text).unwrap().json()
     };

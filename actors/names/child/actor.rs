@@ -242,7 +242,7 @@ impl ChildActor {
         }
         let message = delivery.message;
         let body = delivery.take_body();
-        let content = fingerprint(&body);
+        let content = if watched.overseer().crashes().is_alert() { fingerprint(&body) } else { 0 };
         let handler = call_chain::called_by(&delivery.callers, state.host.handle(message, body));
         let reply = match watched.run(Activity::Message(message), handler).content(content).await {
             Ok(reply) => reply,
