@@ -16,6 +16,7 @@ macro_rules! messages {
 
 mod admin;
 mod busy_keys;
+mod callers;
 mod clients;
 mod cluster_size;
 mod collections;
@@ -46,6 +47,7 @@ mod mailboxes;
 mod message_names;
 mod methods;
 mod own_routes;
+mod placement;
 mod quorums;
 mod registry;
 mod releases;
@@ -56,9 +58,12 @@ mod slow_handlers;
 mod slow_links;
 mod slow_voters;
 mod stop_hooks;
+mod supervised_children;
+mod supervised_workers;
 mod test_kit;
 mod timer_rollback;
 mod timers;
+mod troubled_actors;
 mod unknown_changes;
 mod unreadable;
 mod watching;
