@@ -4,7 +4,6 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 use tumen::health::Status;
 use tumen::names::echo::{Echo, Say};
-use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen::{Builder, CallOptions, IdempotencyKey};
 
@@ -41,7 +40,7 @@ async fn a_caller_reaches_kinds_that_it_does_not_register_and_each_call_counts_o
     let caller = cluster.node(add_caller(&cluster, |node| node).await);
     ping_all(&caller).await;
     let echo = caller.start_child::<Echo>("echo", String::new()).await.unwrap();
-    assert_eq!(echo.call(Say { text: "hello".into() }).await.unwrap().text, "hello");
+    assert_eq!(echo.call(&caller, Say { text: "hello".into() }).await.unwrap().text, "hello");
     assert_fails(add(&caller, Kind::Bonus, 0, 1).await, "AddBonus");
 
     let options =
