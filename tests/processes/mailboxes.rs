@@ -113,7 +113,7 @@ fn stuck_receivers_keep_their_limit_and_then_handle_every_cast() {
     let mill = wait_until("the child runs", PATIENCE, || {
         let child = cluster.try_get(0, "/children/mill")?;
         check(child["state"] == "running", || child.to_string())?;
-        Ok(cluster.number_of(child["node"].as_str().unwrap()))
+        Ok::<_, String>(cluster.number_of(child["node"].as_str().unwrap()))
     });
     let press = (mill + 1) % 3;
     let sender = (mill + 2) % 3;
