@@ -38,7 +38,7 @@ use self::segments::Segments;
 use crate::store::activity::Activity;
 use crate::store::{DataDir, DataFile, StoreError};
 
-const LOG_TARGET: &str = "tumen_actors::partitions::replication::store::journal";
+const LOG_TARGET: &str = "tumen_actors::replication::store::journal";
 
 /// A buffer that has grown beyond this size is freed after it is written.
 const BUFFER_LEN_MAX: usize = 1 << 20;

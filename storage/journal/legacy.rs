@@ -22,7 +22,7 @@ use super::records::{self, RECORD_HEADER_LEN, RecordBuffer, StateRecord};
 use super::{Journal, JournalWriter, Journaled, unless_out_of_files, write_checksums};
 use crate::store::{DataDir, DataFile, JournalPosition, REPLICAS_FILE_NAME, Store};
 
-const LOG_TARGET: &str = "tumen_actors::partitions::replication::store::journal::run_files";
+const LOG_TARGET: &str = "tumen_actors::replication::store::journal::run_files";
 
 /// Format of the records. It rises when a build can't read what another one wrote.
 const FORMAT: u32 = 1;

@@ -28,7 +28,7 @@ use tumen_core::wire::PutNumber;
 
 use crate::store::{Batch, Space, Store, StoreError};
 
-const LOG_TARGET: &str = "tumen_actors::partitions::replication::store::records";
+const LOG_TARGET: &str = "tumen_actors::replication::store::records";
 
 /// Maximum number of bytes of a record, not counting its first entry.
 pub const RECORD_LEN_MAX: usize = 256 << 10;

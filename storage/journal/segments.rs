@@ -26,7 +26,7 @@ use super::records::{KEY_LEN, RecordBuffer};
 use super::{Journal, JournalWriter, Journaled, unless_out_of_files, write_checksums};
 use crate::store::{Batch, COMMIT_DURATIONS, DataDir, DataFile, FailedSync, Space, Store, StoreError};
 
-const LOG_TARGET: &str = "tumen_actors::partitions::replication::store::journal::segments";
+const LOG_TARGET: &str = "tumen_actors::replication::store::journal::segments";
 
 /// Key of the [`Manifest`] in the store.
 pub const MANIFEST_KEY: &[u8] = b"segments";
