@@ -19,7 +19,7 @@ use tumen_core::partitions::replica_check::{CopyReport, Found, PartitionReport, 
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
 
 use super::damage::on_thread;
-use super::leadership::local_replica::{LocalReplica, ReplicaActions};
+use super::replica::{LocalReplica, ReplicaActions};
 use super::shared::Replication;
 use crate::codec;
 use crate::table::Table;

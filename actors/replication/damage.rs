@@ -25,7 +25,7 @@ use tumen_core::time::Moment;
 
 use self::fetching::{Fetched, Laggards};
 use self::scrub::ScrubProgress;
-use super::leadership::local_replica::LocalReplica;
+use super::replica::LocalReplica;
 use super::shared::Replication;
 use super::store::Disk;
 use crate::table::{Outlook, Rewrite, Table, TableError};

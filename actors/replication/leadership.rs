@@ -12,7 +12,6 @@
 pub(super) mod floor;
 pub(super) mod in_sync_updates;
 pub(super) mod kinds;
-pub(super) mod local_replica;
 pub(super) mod state;
 mod uncounted;
 pub(super) mod worker_log;
@@ -32,8 +31,9 @@ use tumen_core::partitions::replica_set::Record;
 use tumen_core::partitions::replication::{LossNotAccepted, Phase, Report, SealProgress, State};
 use tumen_core::partitions::request::CallError;
 
-use self::local_replica::{LocalReplica, ReplicaActions};
 use self::worker_log::WorkerLog;
+pub(super) use super::replica as local_replica;
+use super::replica::{LocalReplica, ReplicaActions};
 use super::shared::{InSyncUpdateSender, Replication};
 
 /// Maximum time for which a released partition waits until other replicas have its log. After it the epoch is released

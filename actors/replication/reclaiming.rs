@@ -14,7 +14,7 @@ use tumen_core::cluster::capacity::{Budget, CHECK_EVERY, Level, MemoryBudget, Re
 use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::partitions::replication::wire::Request;
 
-use super::leadership::local_replica::ReplicaActions;
+use super::replica::ReplicaActions;
 use super::shared::Replication;
 use crate::capacity::{Stored, Usage, WriteGate};
 use crate::store::StoreError;

@@ -13,7 +13,7 @@ use tumen_core::partitions::replica_set::ReplicaId;
 use tumen_core::partitions::replication::{AckPolicy, Config};
 
 use super::leadership::kinds::ReplicatedKindsByGroup;
-use super::leadership::local_replica::{self, LocalReplica};
+use super::replica::{self, LocalReplica};
 use crate::clock::{self, Clock};
 
 /// No snapshot has named this node's generation yet, so it accepts all.
@@ -129,7 +129,7 @@ impl ReplicaTable {
             return AckPolicy::WithoutDisk;
         }
         let modes = self.modes.read();
-        let of_log = |mode: &Mode| local_replica::acks_of(self.kinds.of(group).mode_of_log(*mode));
+        let of_log = |mode: &Mode| replica::acks_of(self.kinds.of(group).mode_of_log(*mode));
         modes.get(&group).map_or(AckPolicy::AfterDisk, of_log)
     }
 

@@ -26,9 +26,9 @@ use tumen_core::time::Moment;
 
 use super::leadership::floor::Floors;
 use super::leadership::in_sync_updates::InSyncUpdateQueue;
-use super::leadership::local_replica::{LocalReplica, ReplicaActions};
 use super::leadership::state::StateError;
 use super::phases::PhaseStats;
+use super::replica::{LocalReplica, ReplicaActions};
 use super::replica_table::ReplicaTable;
 use super::stalled_disks::StalledDisks;
 use super::store::Disk;

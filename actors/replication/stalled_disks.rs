@@ -10,8 +10,8 @@ use tumen_core::cluster::snapshot::{Assignment, Snapshot};
 use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::replication::Record;
 
-use super::leadership::local_replica::ReplicaActions;
 use super::leadership::wanted_and_gone;
+use super::replica::ReplicaActions;
 use super::shared::Replication;
 
 /// The stalled disks, and the snapshot to which a change of them applies.

@@ -50,7 +50,7 @@ use self::records::OlderVersions;
 use self::states::NamedFiles;
 pub(super) use self::tables::SMALL_MERGE_LEN;
 use self::trimming::{Limits, Trimming};
-use super::leadership::local_replica::{LocalReplica, ReplicaActions};
+use super::replica::{LocalReplica, ReplicaActions};
 use super::shared::Replication;
 use crate::store::{Batch, DataDir, Store, StoreError};
 use crate::table::TableFiles;

@@ -38,8 +38,8 @@ use tumen_core::partitions::transfers::messages::{Admission, ReplicaRequest, Rep
 use self::compress::CompressionStats;
 use self::frames::{ReplyFrame, ReplySlot};
 use self::schedule::TransferEvent;
-use super::leadership::local_replica::{LocalReplica, ReplicaActions};
 use super::leadership::state::StateError;
+use super::replica::{LocalReplica, ReplicaActions};
 use super::shared::Replication;
 use crate::transport::{DATA_LEN_MAX, IncomingRequest, LaneError, Serve, Service};
 use crate::{codec, task};

@@ -15,7 +15,7 @@ use tumen_core::table::KeyRange;
 use tumen_core::time::Moment;
 
 use super::{POLL_EVERY, on_thread};
-use crate::replication::leadership::local_replica::LocalReplica;
+use crate::replication::replica::LocalReplica;
 use crate::replication::shared::Replication;
 use crate::replication::store::Disk;
 use crate::table::{Gaps, Table, TableError};

@@ -21,7 +21,7 @@ use tumen_core::table::KeyRange;
 
 use super::fetching::{Fetched, Laggards};
 use super::{Attempts, lock, on_thread};
-use crate::replication::leadership::local_replica::LocalReplica;
+use crate::replication::replica::LocalReplica;
 use crate::replication::shared::Replication;
 use crate::replication::store::Disk;
 use crate::table::{Table, TableError};

@@ -6,7 +6,7 @@ use parking_lot::MutexGuard;
 use tumen_core::cluster::floor::Floor;
 use tumen_core::ids::GroupId;
 
-use super::local_replica::LocalReplica;
+use crate::replication::replica::LocalReplica;
 use crate::replication::shared::Replication;
 
 /// The operator's orders, and the floors that follow from them under the newest snapshot.

@@ -138,17 +138,17 @@ impl ReplicatedKinds {
     }
 
     /// The encoding that every member can read.
-    pub(super) fn encoding(&self) -> Encoding {
+    pub(crate) fn encoding(&self) -> Encoding {
         self.common_encoding.get()
     }
 
     /// True after the cluster's switch of formats.
-    pub(super) fn has_tables(&self) -> bool {
+    pub(crate) fn has_tables(&self) -> bool {
         self.common_encoding.has_tables()
     }
 
     /// True while every member reads tables as streams of rows.
-    pub(super) fn has_streams(&self) -> bool {
+    pub(crate) fn has_streams(&self) -> bool {
         self.common_encoding.has_streams()
     }
 
@@ -161,12 +161,12 @@ impl ReplicatedKinds {
     }
 
     /// Returns how log entries name a kind of this program, if this node knows the numbering.
-    pub(super) fn id_of(&self, index: KindIndex) -> Option<KindId> {
+    pub(crate) fn id_of(&self, index: KindIndex) -> Option<KindId> {
         Some(self.numbering()?.id_of(&self.kinds.get(usize::from(index.0))?.name))
     }
 
     /// A replica keeps data of a kind that this program lacks.
-    pub(super) fn record_unregistered(&self, kind: &Kind) {
+    pub(crate) fn record_unregistered(&self, kind: &Kind) {
         if let Some(cluster_kinds) = &self.cluster_kinds {
             cluster_kinds.record_unregistered(kind);
         }
@@ -183,12 +183,12 @@ impl ReplicatedKinds {
 
     /// Index of the kind with this name.
     #[inline]
-    pub(super) fn index_of(&self, name: &Kind) -> Option<usize> {
+    pub(crate) fn index_of(&self, name: &Kind) -> Option<usize> {
         self.kinds.iter().position(|kind| kind.name == *name)
     }
 
     /// Index of the kind that handles a message.
-    pub(super) fn kind_of(&self, message: MessageId) -> Option<usize> {
+    pub(crate) fn kind_of(&self, message: MessageId) -> Option<usize> {
         let find =
             |id| self.kinds.iter().position(|kind| kind.messages.iter().any(|(known, _)| *known == id));
         find(message)

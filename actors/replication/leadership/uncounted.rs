@@ -17,7 +17,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::Request;
 use tumen_core::partitions::replication::{CopyState, Report, State};
 
-use super::local_replica::LocalReplica;
+use crate::replication::replica::LocalReplica;
 use crate::replication::shared::Replication;
 use crate::store::StoreError;
 

@@ -17,10 +17,10 @@ use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::time::Moment;
 
-use super::local_replica::{LocalReplica, LockedPrimary, ReplicaActions};
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::state_machine::{ChangeBuffer, DurableLog, StateMachine};
 use crate::codec;
+use crate::replication::replica::{LocalReplica, LockedPrimary, ReplicaActions};
 use crate::replication::shared::Replication;
 
 /// Access of a worker to its partition's log, under one fence.

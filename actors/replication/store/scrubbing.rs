@@ -9,7 +9,7 @@ use tumen_core::ids::PartitionId;
 
 use super::journal::{replay, segments};
 use super::{Disk, records};
-use crate::replication::leadership::local_replica::LocalReplica;
+use crate::replication::replica::LocalReplica;
 use crate::store::{Pages, Space, Store};
 use crate::{task, upkeep};
 

@@ -17,7 +17,7 @@ use super::records::{self, RecordBuffer, StateRecord};
 use super::snapshot;
 use super::states::STATE_CHUNK_LEN;
 use crate::clock::Clock;
-use crate::replication::leadership::local_replica::{LocalReplica, ReplicaActions};
+use crate::replication::replica::{LocalReplica, ReplicaActions};
 use crate::replication::shared::Replication;
 use crate::store::{Batch, DataDir, NewReplicasFile, REPLICAS_FILE_NAME, StoreError, set_aside};
 use crate::{codec, private_files, task};

@@ -14,7 +14,7 @@ use tumen_core::cluster::capacity::{Level, Pressure, Resource};
 use tumen_core::ids::PartitionId;
 
 use super::Disk;
-use crate::replication::leadership::local_replica::{LocalReplica, ReplicaActions, TableUsage};
+use crate::replication::replica::{LocalReplica, ReplicaActions, TableUsage};
 use crate::replication::shared::Replication;
 use crate::table::{Merge, TableError};
 use crate::upkeep;

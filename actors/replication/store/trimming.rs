@@ -15,7 +15,7 @@ use super::journal::legacy;
 use super::journal::segments::Manifest;
 use super::{Disk, records};
 use crate::clock;
-use crate::replication::leadership::local_replica::LocalReplica;
+use crate::replication::replica::LocalReplica;
 use crate::replication::shared::Replication;
 use crate::store::{Batch, StoreError};
 use crate::upkeep;

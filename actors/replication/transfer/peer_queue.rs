@@ -22,7 +22,7 @@ use tumen_core::partitions::transfers::window::BurstWindow;
 use tumen_core::time::Moment;
 
 use super::frames;
-use crate::replication::leadership::local_replica::{LocalReplica, NextBatch, ReplicaActions};
+use crate::replication::replica::{LocalReplica, NextBatch, ReplicaActions};
 use crate::replication::shared::Replication;
 use crate::task;
 use crate::transport::{LaneError, Service};

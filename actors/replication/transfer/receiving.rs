@@ -14,7 +14,7 @@ use super::schedule::TransferEvent;
 use super::sending::{BLOCK_HEADER_LEN, ROWS, STATE};
 use super::{TransferHeader, compress};
 use crate::codec::{self, FRAME_LEN_MAX, STATE_LEN_MAX};
-use crate::replication::leadership::local_replica::ReplicaActions;
+use crate::replication::replica::ReplicaActions;
 use crate::replication::shared::Replication;
 use crate::replication::state_parts::StateImage;
 use crate::table::{Arriving, Rows, TableError};

@@ -14,7 +14,7 @@ use tumen_storage::journal::legacy::{MissingWrites, add_record};
 use tumen_storage::journal::records::{self, RECORD_HEADER_LEN, RecordBuffer, StateRecord};
 
 use crate::clock::Clock;
-use crate::replication::leadership::local_replica::DiskState;
+use crate::replication::replica::DiskState;
 use crate::replication::store::loading;
 use crate::store::{Batch, Store};
 

@@ -12,7 +12,7 @@ use tumen_core::partitions::session::keys::KEYS_FULL;
 use tumen_core::time::Moment;
 
 use crate::calls::delivery::{AttemptOutcome, Delivery};
-use crate::replication::leadership::local_replica::{Inner, Role, position_of};
+use crate::replication::replica::{Inner, Role, position_of};
 
 use super::HeldReply;
 
