@@ -47,6 +47,7 @@ use tokio::sync::Semaphore;
 use tumen_actors::codec::STATE_LEN_MAX;
 use tumen_core::Kind;
 use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::programs::Programs;
 use tumen_core::cluster::restore::{Clear, Stage};
 use tumen_core::entities::WORKER_KIND;
 
@@ -90,6 +91,14 @@ pub(super) struct Contents {
 
 pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Contents>, ErrorResponse> {
     let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
+    let own = app.node.runtime().info();
+    if (own.is_caller() || own.runs_nothing()) && !Programs::of(&snapshot.members).lacking_on(own).is_empty()
+    {
+        return Err(ErrorResponse::bad_request(
+            "this node's program lacks kinds of its cluster, so a backup or restore through it would be incomplete; \
+             nothing changed; use another node",
+        ));
+    }
     let kinds = app.node.replicated_kinds().iter();
     let kinds =
         kinds.map(|(kind, backs_up)| shapes::BackupKind { kind: kind.to_string(), backs_up: *backs_up });

@@ -187,7 +187,7 @@ async fn primaries_avoid_a_node_that_lacks_a_worker_or_an_entity() {
             .await;
         let mut sums = Sums::default();
         sums.add_and_check(&cluster.node(0), KINDS).await;
-        cluster.deploy(move |node| program(node, fewer));
+        cluster.deploy(move |node| program(node.replication(replication), fewer));
         let lacking = cluster.add_node().await;
         cluster.settle().await;
         assert_rests(&cluster, 2).await;
