@@ -67,7 +67,11 @@ fn run_node(_: &str) {
     async fn begin(node: Node, extract::Path(steps): extract::Path<u32>) -> Result<()> {
         node.cast_name("job", Work { steps })
     }
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        .with_env_filter("warn,tumen=info")
+        .init();
     std::thread::spawn(|| {
         // The end of stdin means that the test is over.
         drop(std::io::stdin().read_line(&mut String::new()));
@@ -77,6 +81,8 @@ fn run_node(_: &str) {
         let routes =
             Router::new().route("/count", routing::get(count)).route("/begin/{steps}", routing::get(begin));
         let node = Node::builder("jobs", "nameless").partitions(4).bootstrap_expect(3).env().routes(routes);
+        // On a loaded machine a healthy node may be silent for longer than a short lease.
+        let node = node.set("lease", "3s");
         let node = node.child::<Job>(|c| c.receives::<Work>()).singleton::<Job>("job", ());
         node.start().await.unwrap().run_until_signal().await.unwrap();
     });

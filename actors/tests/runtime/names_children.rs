@@ -11,6 +11,8 @@ use bytes::Bytes;
 use tumen_actors::names::{NameEntry, NameFailure, NameHolder};
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_core::cluster::coordinator::Departure;
+use tumen_core::cluster::requests::ClusterRequest;
 use tumen_core::names::directory::{DirectoryEvent, Refused};
 use tumen_core::names::placement::{Placement, PlacementRequest, PlacementStrategy};
 use tumen_core::names::placement_registry::PlacementRegistry;
@@ -397,14 +399,15 @@ async fn without_a_node_that_takes_children_a_start_is_refused_and_nothing_is_tr
             if at == 1 { &[] } else { &[1] },
             if at == 1 { 3 } else { 1 },
         );
-        if at == 3 {
-            settings.weight = 0;
-        } else {
+        if at != 3 {
             settings.child_kinds = tumen_actors::names::child::ChildKinds::default();
         }
         nodes.push(Runtime::start(settings, crate::nodes::kinds()).await.unwrap());
     }
     crate::nodes::all_ready(&nodes).await;
+    let departure = Departure::Drain { leave: false };
+    let drain = ClusterRequest::Depart { node: nodes[2].id().node.clone(), departure };
+    nodes[0].request_leader(drain, WITHIN).await.unwrap();
     for placing in PlacementStrategy::BUILT_IN {
         let spec = Spec { placing: placing.clone(), ..spec("", Restart::Permanent) };
         let failed = nodes[0].names().start(&name("one"), spec, Bytes::new(), WITHIN).await;

@@ -269,7 +269,9 @@ async fn a_full_queue_rejects_messages_at_once_and_delays_no_other_name() {
 async fn waiting_messages_fail_once_the_name_is_free_for_good() {
     let world = SimulatedNetwork::new(713, NetworkConditions::default());
     let (nodes, log) = cluster(&world, 2).await;
-    start(&nodes[0], "one", "once").await;
+    let mut limited = spec("once", Restart::Permanent);
+    limited.restarts_max = 6;
+    nodes[0].names().start(&name("one"), limited, Bytes::new(), WITHIN).await.unwrap();
     send_panic(&nodes[0], "one").await;
     until("nobody answers", || nodes[1].names().lookup(&name("one")).is_none()).await;
     let waits = start_call(&nodes[1], "one", 1, 1000 * WITHIN).await;
