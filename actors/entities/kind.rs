@@ -21,9 +21,8 @@ use super::busy_keys::BusyKeys;
 use super::post::Post;
 use super::timers::EntityTimers;
 use crate::clock::Clock;
-use crate::crashes::Crashes;
 use crate::partitions::state_machine::DurableLog;
-use crate::supervision::StopSignal;
+use crate::supervision::{Overseer, StopSignal};
 use crate::table::Table;
 
 /// A kind of entity that a node hosts.
@@ -86,8 +85,8 @@ pub struct Hosting {
     pub runs_twice: bool,
     /// Estimate of the memory of the active entities, in bytes.
     pub active_len: AtomicU64,
-    /// For queries, which run outside the overseer. It is set when the node starts.
-    pub crashes: OnceLock<Crashes>,
+    /// For queries, which run outside a watched actor. It is set when the node starts.
+    pub overseer: OnceLock<Overseer>,
 }
 
 impl EntityKinds {

@@ -1,7 +1,6 @@
 //! The committed entities of a partition on one replica, and the requests that only read them.
 
 use std::any::Any;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -19,15 +18,15 @@ use tumen_core::entities::requests::{
 };
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::Activity;
+use tumen_core::supervision::{Activity, ActorName};
 use tumen_core::table::Part;
 
 use super::kind::EntityKinds;
 use crate::codec;
-use crate::partitions::worker::panic_text;
 use crate::partitions::{
     ChangeBuffer, Kinds, RunningWorker, StateMachine, WorkerFactory, WorkerInfo, WorkerKind,
 };
+use crate::supervision::{Count, Fault, Overseer, catch_panic};
 use crate::table::{self, Table, TableError};
 
 /// Maximum length of a page without its last entity, in bytes.
@@ -74,15 +73,30 @@ impl EntityStore {
     pub(super) fn answer(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
         let code = &self.kinds.get(query.kind)?.code;
         let answer = || table::blocking(|| code.query(query, stored, &self.table));
+        let overseer = self.kinds.1.overseer.get();
+        let activity = Activity::Message(query.message);
+        let entity = || ActorName::entity(query.id);
         let noted = || {
-            let Some(crashes) = self.kinds.1.crashes.get().filter(|it| it.is_alert()) else {
+            let Some(crashes) = overseer.map(Overseer::crashes).filter(|it| it.is_alert()) else {
                 return answer();
             };
-            let work = Work::of_entity(query.id, Activity::Message(query.message), fingerprint(query.body));
+            let work = Work::of_entity(query.id, activity, fingerprint(query.body));
             crashes.run(&work, answer).map_err(|why| CallError::Rejected(why.to_string()))?
         };
-        catch_unwind(AssertUnwindSafe(noted)).unwrap_or_else(|panic| {
-            Err(CallError::WorkerFailed(format!("it panicked: {}", panic_text(&*panic))))
+        let answered =
+            match overseer.and_then(Overseer::injector).and_then(|inject| inject(&entity(), activity)) {
+                Some(Fault::Panic(why)) => Err(why),
+                Some(Fault::Fail(why)) => Ok(Err(CallError::Rejected(why))),
+                // A synchronous query can't wait.
+                Some(Fault::Wait(_)) | None => catch_panic(noted),
+            };
+        answered.unwrap_or_else(|panic| {
+            let why = format!("it panicked: {panic}");
+            if let Some(overseer) = overseer {
+                overseer.count(&entity(), Count::Panic);
+                overseer.record_failure(&entity(), &format!("in {}, {why}", overseer.describe(activity)));
+            }
+            Err(CallError::WorkerFailed(why))
         })
     }
 

@@ -104,10 +104,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     let data_dir = settings.storage();
     let has_disk = data_dir.is_some();
     let attempts_file = crashes::file_of(&settings);
-    crate::entities::kinds_in(&kinds.users)
-        .1
-        .crashes
-        .get_or_init(|| lease_guard.overseer().crashes().clone());
+    crate::entities::kinds_in(&kinds.users).1.overseer.get_or_init(|| lease_guard.overseer().clone());
     let meter = Meter::new(settings.capacity, settings.data_dir.clone(), has_disk);
     let replicas = LoadedReplicas::load(
         data_dir,

@@ -225,6 +225,11 @@ impl Overseer {
         self.0.injector.get_or_init(|| injector);
     }
 
+    /// The injector, for code that runs without a [`Watched`].
+    pub(crate) fn injector(&self) -> Option<&Injector> {
+        self.0.injector.get()
+    }
+
     /// Returns whether a test may inject faults.
     pub fn has_injector(&self) -> bool {
         self.0.injector.get().is_some()

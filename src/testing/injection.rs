@@ -59,12 +59,13 @@ impl Injection {
         Self::of(Effect::Error)
     }
 
-    /// The code waits before its first line, until the failure [ends](super::Injected::end).
+    /// The code waits before its first line, until the failure [ends](super::Injected::end). An entity's synchronous query
+    /// does not wait.
     pub const fn hang() -> Self {
         Self::of(Effect::Hang)
     }
 
-    /// The code waits this long before its first line.
+    /// The code waits this long before its first line. An entity's synchronous query does not wait.
     pub const fn slow(by: Duration) -> Self {
         Self::of(Effect::Slow(by))
     }

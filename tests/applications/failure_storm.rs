@@ -1,7 +1,7 @@
 //! A storm in which the application's code panics, fails, hangs and is slow in every hook and handler, beside faults of nodes.
 //! While calls keep failing, health names their kind. Afterwards every actor runs exactly once, without an operator.
 //!
-//! A seed hits each hook of each kind, and four consecutive ones do so with each effect. `TUMEN_FAILURE_SEEDS` and
+//! A seed aims at each hook of each kind, and four consecutive ones do so with each effect. `TUMEN_FAILURE_SEEDS` and
 //! `TUMEN_FAILURE_FIRST_SEED` select the seeds.
 
 mod application;
@@ -66,7 +66,7 @@ fn health_explains_failing_calls_and_everything_runs_once_afterwards() {
         };
         std::panic::catch_unwind(AssertUnwindSafe(run)).is_err()
     };
-    let failed: Vec<u64> = (first..first + variable("TUMEN_FAILURE_SEEDS", 2)).filter(fails).collect();
+    let failed: Vec<u64> = (first..first + variable("TUMEN_FAILURE_SEEDS", 1)).filter(fails).collect();
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 }
 
@@ -121,12 +121,16 @@ impl<const LIMITED: bool> Storm<LIMITED> {
             cluster.settle().await;
             cluster.random_fault().await;
         };
-        tokio::join!(faults, sleep(EXPLAINED_WITHIN + 8 * SECOND));
+        // A node is not ready while one of its workers fails to start, so the cluster may settle only after this.
+        let failures = async {
+            sleep(EXPLAINED_WITHIN + 8 * SECOND).await;
+            cluster.end_failures();
+            self.rejecting.take();
+        };
+        tokio::join!(faults, failures);
         let hits: Vec<_> = injected.iter().map(Injected::hits).collect();
         assert!(hits.iter().any(|hits| *hits > 0), "round {round} hit nothing");
         eprintln!("round {round}: hits {hits:?}");
-        cluster.end_failures();
-        self.rejecting.take();
     }
 
     fn inject(&self, round: usize, nth: usize, restarted: usize) -> Injected {

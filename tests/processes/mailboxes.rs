@@ -90,7 +90,7 @@ async fn flood(node: Node, Path(name): Path<String>) -> &'static str {
 }
 
 fn run_node(_: &str) {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    tracing_subscriber::fmt().with_env_filter("tumen=info").with_writer(std::io::stderr).init();
     std::thread::spawn(|| {
         // The end of stdin means that the test is over.
         drop(std::io::stdin().read_line(&mut String::new()));
@@ -122,7 +122,7 @@ fn stuck_receivers_keep_their_limit_and_then_handle_every_cast() {
     cluster.get(sender, "/flood/press");
     // That takes twice the call deadline.
     wait_until("health names the hosted actor and its message", PATIENCE, || {
-        let health = cluster.http.get(&cluster.node(sender).http, "/health")?.text();
+        let health = cluster.http.get(&cluster.node(sender).http, "/health/cluster")?.text();
         check(health.contains("press") && health.contains("message Grind"), || health.clone())
     });
     assert_eq!(cluster.counted(mill, "tumen_actor_mailbox_messages{role=\"singleton\""), 16_383);

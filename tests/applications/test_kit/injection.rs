@@ -40,8 +40,13 @@ async fn a_failure_hits_its_node_key_and_method_as_often_as_requested() {
     assert_eq!(total("ann").await.unwrap(), 0);
     assert_fails(add("ann").await, "injected error");
     assert_eq!(add("ann").await.unwrap(), 1);
-    cluster.inject(Injection::panic().method("tally.total").times(1));
-    assert_fails(total("ann").await, "injected panic");
+    cluster.inject(Injection::panic().method("tally.total").times(3));
+    for _ in 0..3 {
+        assert_fails(total("ann").await, "injected panic");
+        sleep(2 * SECOND).await;
+    }
+    let troubled = cluster.node(0).admin().troubled_actors();
+    assert!(troubled.iter().any(|actor| actor.detail.contains("tally.total")), "{troubled:?}");
     cluster.inject(Injection::slow(2 * SECOND).hook(Hook::Message));
     let begun = Instant::now();
     assert_eq!(add("ann").await.unwrap(), 2);
