@@ -7,15 +7,25 @@
 //! ```
 //!
 //! One lock protects all of it, and no task waits for anything while it holds that lock. The effects are collected in
-//! [`ReplicaActions`] and carried out afterwards.
+//! [`ReplicaActions`] and carried out afterwards. The state's lock comes after that one, and the table's last.
+//!
+//! | Part | Owns |
+//! |---|---|
+//! | [`Role`] | the log |
+//! | [`PrimaryState`] | requests, sessions and rows at the end of the log, and the replies that wait for other replicas |
+//! | [`AppliedState`] | the state at the commit index |
+//! | [`DiskState`] | the progress of disk writes, and the acknowledgements that wait for them |
 
+mod applied_state;
 mod catching_up;
 mod comparing;
+mod disk_state;
 mod entry_buffer;
 mod logged_rows;
 mod persistence;
 mod primary;
 mod quorums;
+mod role;
 mod sizes;
 mod snapshots;
 
@@ -24,12 +34,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tumen_core::cluster::control::InSyncUpdate;
 use tumen_core::cluster::recovery::HeldReplica;
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
-use tumen_core::ids::{Epoch, Generation, GroupId, Life, NodeBoot, NodeName, PartitionId};
+use tumen_core::ids::{ConfigVersion, Epoch, Generation, GroupId, Life, NodeBoot, NodeName, PartitionId};
+use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_set::Record;
@@ -40,23 +51,25 @@ use tumen_core::partitions::replication::{
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::time::Moment;
 
+use self::applied_state::AppliedState;
 use self::catching_up::Lag;
 pub(crate) use self::catching_up::NextBatch;
+pub(crate) use self::disk_state::DiskState;
 use self::entry_buffer::EntryBuffer;
-pub(crate) use self::persistence::DiskState;
-pub(crate) use self::primary::LockedPrimary;
-use self::primary::{HeldReply, PrimaryState};
+use self::primary::HeldReply;
+pub(crate) use self::primary::{Handled, PrimaryState};
+use self::role::Role;
 pub(crate) use self::sizes::TableUsage;
 pub(crate) use self::snapshots::StateCopy;
 use super::leadership::in_sync_updates::RequestedUpdate;
 use super::leadership::kinds::ReplicatedKinds;
 use super::leadership::state::{State, StateError};
+use crate::calls::state_machine::StateMachine;
 use crate::replication::phases::{MODES, Phases, ReplicationStats};
 use crate::replication::state_parts::StateImage;
 use crate::replication::store::records::{StateRecord, StoredContents};
 use crate::replication::transfer::frames::ReplySlot;
 use crate::restore_pause::RestorePause;
-use crate::table::Table;
 use crate::watch;
 
 /// Effects to carry out after the lock is released.
@@ -127,10 +140,7 @@ pub(crate) struct LocalReplica {
 
 struct Inner {
     role: Role,
-    /// Shared with the task that serialises it. The log continues meanwhile, and the state catches up afterwards.
-    state: Arc<Mutex<State>>,
-    /// Last position that was applied to the state.
-    applied: LogPosition,
+    applied: AppliedState,
     /// State of this replica on disk. `None` without a disk.
     disk_state: Option<DiskState>,
     config: Config,
@@ -141,42 +151,12 @@ struct Inner {
     lag: Lag,
     /// The last primary that sent a message, with its fence.
     last_primary: Option<(Fence, NodeBoot)>,
-    /// Reason why the state is unusable, if it is.
-    state_error: Option<StateError>,
-    /// True if fields were skipped since the state was last written to disk.
-    is_partial: bool,
-    /// [`State::has_replay`], for readers that must not wait for the state's lock.
-    has_replay: bool,
-    /// Position at which the state pauses for a comparison.
-    hold: Option<Hold>,
     /// Number of entries that went through each phase here.
     phases: Phases,
-    /// Time of the last event for which entries may have waited.
-    now: Moment,
     /// Last value sent to [`LocalReplica::primary_status`].
     published_status: PrimaryStatus,
     /// Memory for received entries.
     entry_buffer: EntryBuffer,
-    /// The state's table, which needs no lock of the state.
-    table: Table,
-}
-
-/// Position at which a state pauses.
-#[derive(Clone, Copy, Debug)]
-struct Hold {
-    /// Last sequence that may be applied.
-    last_sequence: u64,
-    /// Time since which the state may lag behind.
-    since: Moment,
-    /// Time at which the hold ends by itself.
-    expires_at: Moment,
-}
-
-enum Role {
-    Secondary(Box<ReplicaLog<Bytes>>),
-    Primary(Box<PrimaryState>),
-    /// Placeholder during a change of role. It is never visible outside the lock.
-    Changing,
 }
 
 impl LocalReplica {
@@ -206,8 +186,7 @@ impl LocalReplica {
         let disk_state = DiskState::of(contents, &replica_log);
         let replica = Self::build(partition, replica_log, state, Some(disk_state), config, kinds);
         let mut inner = replica.lock();
-        inner.state_error = state_error.or(inner.state_error.take());
-        inner.begin_state();
+        inner.applied.handle_loaded(state_error);
         inner.apply_committed();
         drop(inner);
         replica
@@ -221,30 +200,18 @@ impl LocalReplica {
         config: Config,
         kinds: ReplicatedKinds,
     ) -> Self {
-        let applied = state.applied();
-        let role = Role::Secondary(Box::new(replica_log));
-        let state_error = (!state.is_numbered()).then_some(StateError::Unnumbered);
-        let table = state.table().clone();
-        let state = Arc::new(Mutex::new(state));
         let inner = Inner {
-            role,
-            state,
-            applied,
+            role: Role::Secondary(Box::new(replica_log)),
+            applied: AppliedState::new(state),
             disk_state,
             config,
             kinds,
             in_sync_store_id: None,
             lag: Lag::Unknown,
             last_primary: None,
-            state_error,
-            is_partial: false,
-            has_replay: false,
-            hold: None,
             phases: Phases::default(),
-            now: Moment::ZERO,
             published_status: PrimaryStatus::default(),
             entry_buffer: EntryBuffer::default(),
-            table,
         };
         Self { partition, inner: Mutex::new(inner), primary_status: watch::Sender::default() }
     }
@@ -281,9 +248,64 @@ impl LocalReplica {
         let result = act(&mut inner, &mut effects, out);
         inner.apply_effects(self.partition, effects, out);
         inner.finish_event(self.partition, out);
-        inner.count_phases(self.partition, out);
         self.publish_status(&mut inner);
         result
+    }
+
+    /// As [`Self::with`], for an event that concerns only a primary.
+    pub(crate) fn with_primary<T>(
+        &self,
+        out: &mut ReplicaActions,
+        act: impl FnOnce(Option<&mut PrimaryState>, &mut Vec<Effect<Bytes>>, &mut ReplicaActions) -> T,
+    ) -> T {
+        self.with(out, |inner, effects, out| act(inner.role.primary(), effects, out))
+    }
+
+    /// Passes an event to the primary's logic, if this replica is primary.
+    fn tell_primary(
+        &self,
+        out: &mut ReplicaActions,
+        event: impl FnOnce(&mut Primary<Bytes>) -> Vec<Effect<Bytes>>,
+    ) {
+        self.with_primary(out, |primary, effects, _| {
+            if let Some(primary) = primary {
+                effects.extend(event(&mut primary.logic));
+            }
+        });
+    }
+
+    /// Locks the replica if it is primary. What is logged under this lock leaves with the replica's next event.
+    pub(crate) fn lock_primary(&self) -> Option<MappedMutexGuard<'_, PrimaryState>> {
+        MutexGuard::try_map(self.lock(), |inner| inner.role.primary()).ok()
+    }
+
+    /// Returns a worker with the state at the end of the log. A primary that has opened its epoch starts with it.
+    pub(crate) fn fork_state_machine(
+        &self,
+        fence: &Fence,
+        kind: KindIndex,
+    ) -> Result<Box<dyn StateMachine>, CallError> {
+        let inner = &mut *self.lock();
+        inner.role.serving(fence)?.fork_state_machine(&inner.applied, kind)
+    }
+
+    /// Returns the version of the configuration that a node needs before it runs workers on this log.
+    pub(crate) fn restore_mark(&self, fence: &Fence) -> Result<ConfigVersion, CallError> {
+        Ok(self.lock().role.serving(fence)?.restore_mark(fence))
+    }
+
+    /// Returns whether this replica is primary and has no room for another idempotency key.
+    pub(crate) fn are_keys_full(&self) -> bool {
+        self.lock_primary().is_some_and(|primary| primary.are_keys_full())
+    }
+
+    /// Removes expired sessions and idempotency keys.
+    pub(crate) fn expire_sessions(&self, now: Moment, out: &mut ReplicaActions) {
+        self.with(out, |inner, effects, _| {
+            if let Role::Primary(primary) = &mut inner.role {
+                primary.expire_sessions(now, inner.config.key_retention, effects);
+            }
+        });
     }
 
     /// Handles a request from another node's primary. `None`: there is no answer.
@@ -338,7 +360,7 @@ impl LocalReplica {
             if let CopyReply::StateSnapshot { header, .. } = &mut answer.reply {
                 // The present state is newer than the last saved one, and it is committed too.
                 inner.apply_committed();
-                header.position = inner.applied;
+                header.position = inner.applied.position();
                 out.state_snapshots.push((from.node.clone(), *header));
             }
             if answer.after.is_some() {
@@ -351,8 +373,8 @@ impl LocalReplica {
     /// Handles a replica's reply to this primary.
     pub(crate) fn handle_reply(&self, now: Moment, reply: CopyReply<Bytes>, out: &mut ReplicaActions) {
         self.with(out, |inner, effects, _| {
-            inner.now = now;
             if let Role::Primary(primary) = &mut inner.role {
+                primary.note_time(now);
                 effects.extend(primary.logic.handle_reply(now, reply));
                 if inner.config.sends_commit_index_at_once {
                     effects.extend(primary.take_commit_updates(now));
@@ -372,6 +394,7 @@ impl LocalReplica {
         out: &mut ReplicaActions,
     ) -> Result<Option<DeferredReply<Bytes>>, StateError> {
         let kinds = self.lock().kinds.clone();
+        // Reading a state takes long, so it happens outside the lock.
         let (state, state_error) = match State::restore(kinds.clone(), self.partition, image.clone()) {
             Ok(state) if state.applied() != header.position => {
                 let why = format!("it is at position {}, expected {}", state.applied(), header.position);
@@ -400,10 +423,7 @@ impl LocalReplica {
                 Role::Changing => (false, None),
             };
             if installed {
-                inner.applied = state.applied();
-                inner.state = Arc::new(Mutex::new(state));
-                inner.state_error = state_error;
-                inner.begin_state();
+                inner.applied.replace(state, state_error);
             }
             if let (Some(disk_state), Some(record)) = (&mut inner.disk_state, record) {
                 if installed {
@@ -437,19 +457,12 @@ impl LocalReplica {
 
     /// The replicas that count, if this one is the primary.
     pub(crate) fn record_as_primary(&self) -> Option<Record> {
-        match &self.lock().role {
-            Role::Primary(primary) => Some(primary.logic.record().clone()),
-            Role::Secondary(_) | Role::Changing => None,
-        }
+        self.lock_primary().map(|primary| primary.logic.record().clone())
     }
 
     /// A snapshot, or the reply to a step, says which replicas count.
     pub(crate) fn handle_record(&self, now: Moment, record: Record, out: &mut ReplicaActions) {
-        self.with(out, |inner, effects, _| {
-            if let Role::Primary(primary) = &mut inner.role {
-                effects.extend(primary.logic.handle_record(now, record));
-            }
-        });
+        self.tell_primary(out, |logic| logic.handle_record(now, record));
     }
 
     /// A snapshot says which nodes should have a replica and which nodes are gone.
@@ -460,30 +473,19 @@ impl LocalReplica {
         gone: Vec<NodeName>,
         out: &mut ReplicaActions,
     ) {
-        self.with(out, |inner, effects, _| {
-            if let Role::Primary(primary) = &mut inner.role {
-                effects.extend(primary.logic.handle_assignment(now, wanted, gone));
-            }
-        });
+        self.tell_primary(out, |logic| logic.handle_assignment(now, wanted, gone));
     }
 
     /// These nodes stop or leave on purpose, or have done so.
     pub(crate) fn handle_leaving(&self, now: Moment, leaving: &[NodeName], out: &mut ReplicaActions) {
-        self.with(out, |inner, effects, _| {
-            if let Role::Primary(primary) = &mut inner.role {
-                effects.extend(primary.logic.handle_leaving(now, leaving.to_vec()));
-            }
-        });
+        self.tell_primary(out, |logic| logic.handle_leaving(now, leaving.to_vec()));
     }
 
     /// A snapshot says how many replicas the operator wants.
     pub(crate) fn handle_replication(&self, now: Moment, snapshot: &Snapshot, out: &mut ReplicaActions) {
         let group = snapshot.group(self.partition.group).filter(|_| snapshot.has_tables());
-        self.with(out, |inner, effects, _| {
-            if let Role::Primary(primary) = &mut inner.role {
-                effects
-                    .extend(primary.logic.handle_replication(now, group.map(|group| group.spec.replication)));
-            }
+        self.tell_primary(out, |logic| {
+            logic.handle_replication(now, group.map(|group| group.spec.replication))
         });
     }
 
@@ -517,8 +519,10 @@ impl LocalReplica {
         out: &mut ReplicaActions,
     ) {
         self.with(out, |inner, effects, _| {
-            inner.set_disk_lags(disk_lags);
-            inner.hold.take_if(|hold| hold.expires_at <= now);
+            if let Some(disk_state) = &mut inner.disk_state {
+                disk_state.set_lagging(&mut inner.role, disk_lags);
+            }
+            inner.applied.expire_hold(now);
             if let Role::Primary(primary) = &mut inner.role {
                 effects.extend(primary.logic.handle_timer_with(now, can_arrive));
                 effects.extend(primary.take_commit_updates(now));
@@ -549,7 +553,7 @@ impl LocalReplica {
             let (logic, more) =
                 Primary::new(now, inner.config.clone(), fence, *replica_log, record, wanted, gone);
             let is_closed = inner.disk_state.as_ref().is_some_and(DiskState::is_closed);
-            let primary = PrimaryState::new(logic, (mode, is_closed), &inner.config, inner.kinds.clone());
+            let primary = PrimaryState::new(logic, mode, is_closed, &inner.config, inner.kinds.clone());
             inner.role = Role::Primary(Box::new(primary));
             effects.extend(more);
         });
@@ -577,10 +581,7 @@ impl LocalReplica {
 
     /// Reports the partition's state if this node is its primary. Only the `alive` nodes are expected to answer.
     pub(crate) fn report(&self, alive: impl Fn(&NodeName) -> bool) -> Option<Report> {
-        match &self.lock().role {
-            Role::Primary(primary) => Some(primary.logic.report(alive)),
-            Role::Secondary(_) | Role::Changing => None,
-        }
+        self.lock_primary().map(|primary| primary.logic.report(alive))
     }
 
     /// Answers a message that only reads from the committed state, and says when that was certainly the newest.
@@ -596,25 +597,31 @@ impl LocalReplica {
             Role::Primary(primary) if primary.logic.may_serve(primary.logic.fence()) => Freshness::Primary,
             // A primary that can't open, because too few replicas are left, still has the state from before.
             Role::Primary(_) | Role::Secondary(_) => inner
+                .role
                 .replica_log()
                 .last_contact()
                 .map_or(Freshness::Unknown, |at| Freshness::ConfirmedAt(at.min(now))),
             Role::Changing => Freshness::Unknown,
         };
         // While a comparison holds the state, it may lag behind.
-        let freshness = match (inner.hold, freshness) {
-            (Some(hold), Freshness::Primary) => Freshness::ConfirmedAt(hold.since),
-            (Some(hold), Freshness::ConfirmedAt(at)) => Freshness::ConfirmedAt(at.min(hold.since)),
+        let freshness = match (inner.applied.held_since(), freshness) {
+            (Some(since), Freshness::Primary) => Freshness::ConfirmedAt(since),
+            (Some(since), Freshness::ConfirmedAt(at)) => Freshness::ConfirmedAt(at.min(since)),
             (_, freshness) => freshness,
         };
-        match &inner.state_error {
+        match inner.applied.error() {
             None => {}
-            Some(StateError::Unnumbered) => return (Err(CallError::NotReady), inner.applied, freshness),
-            Some(why) => return (Err(CallError::WorkerFailed(why.to_string())), inner.applied, freshness),
+            Some(StateError::Unnumbered) => {
+                return (Err(CallError::NotReady), inner.applied.position(), freshness);
+            }
+            Some(why) => {
+                return (Err(CallError::WorkerFailed(why.to_string())), inner.applied.position(), freshness);
+            }
         }
-        let state = Arc::clone(&inner.state);
+        let state = Arc::clone(inner.applied.state());
         // A recovery may have lost the configuration that an earlier mark waits for.
-        let generation = inner.replica_log().sealed_fence().generation;
+        let generation = inner.role.replica_log().sealed_fence().generation;
+        // The state may stay locked for a whole snapshot, and the log must continue meanwhile.
         drop(inner);
         let state = state.lock();
         if self.partition.group == GroupId::Users
@@ -630,8 +637,7 @@ impl LocalReplica {
         let inner = self.lock();
         let stats = &mut stats[inner.config.mode as usize];
         stats.phases.add(&inner.phases);
-        stats.unusable +=
-            u64::from(inner.state_error.as_ref().is_some_and(|why| *why != StateError::Unnumbered));
+        stats.unusable += u64::from(inner.applied.error().is_some_and(|why| *why != StateError::Unnumbered));
         match &inner.role {
             Role::Primary(primary) if primary.logic.phase() < Phase::Serving => stats.opening += 1,
             Role::Primary(primary) => {
@@ -679,11 +685,7 @@ impl LocalReplica {
 
     /// The newest generation under which a primary has contacted this replica.
     pub(crate) fn generation(&self) -> Generation {
-        match &self.lock().role {
-            Role::Secondary(replica_log) => replica_log.sealed_fence().generation,
-            Role::Primary(primary) => primary.logic.own_replica().sealed_fence().generation,
-            Role::Changing => unreachable!("seen from outside the lock"),
-        }
+        self.sealed_fence().generation
     }
 
     /// Returns the progress of the replicas if this node is the primary and serves.
@@ -701,18 +703,14 @@ impl LocalReplica {
 
     /// Returns whether this node, as primary under this fence, still has to send a state snapshot to that node.
     pub(crate) fn must_send_snapshot(&self, fence: &Fence, to: &NodeName) -> bool {
-        match &self.lock().role {
-            Role::Primary(primary) => {
-                primary.logic.fence() == fence && primary.logic.must_send_snapshot_to(to)
-            }
-            Role::Secondary(_) | Role::Changing => false,
-        }
+        self.lock_primary()
+            .is_some_and(|primary| primary.logic.fence() == fence && primary.logic.must_send_snapshot_to(to))
     }
 
     /// Returns whether this replica would accept the announced state snapshot.
     pub(crate) fn would_accept_snapshot(&self, header: &StateSnapshotHeader) -> bool {
         let inner = self.lock();
-        inner.replica_log().would_accept_snapshot(header)
+        inner.role.replica_log().would_accept_snapshot(header)
     }
 }
 
@@ -730,11 +728,10 @@ impl Inner {
         }
     }
 
-    fn replica_log(&self) -> &ReplicaLog<Bytes> {
-        match &self.role {
-            Role::Secondary(replica_log) => replica_log,
-            Role::Primary(primary) => primary.logic.own_replica(),
-            Role::Changing => unreachable!("seen from outside the lock"),
+    fn handle_opened(&mut self) {
+        self.apply_committed();
+        if let Role::Primary(primary) = &mut self.role {
+            primary.handle_opened(&self.applied.state().lock());
         }
     }
 
@@ -789,7 +786,7 @@ impl Inner {
     fn save_snapshot(&mut self) -> Vec<Effect<Bytes>> {
         self.apply_committed();
         let now = Moment::ZERO;
-        let applied = self.applied;
+        let applied = self.applied.position();
         match &mut self.role {
             Role::Primary(primary) => {
                 primary.logic.handle_state_snapshot_saved(now, applied).unwrap_or_default()
@@ -798,82 +795,48 @@ impl Inner {
         }
     }
 
-    /// The state was replaced: informs its machines of their position.
-    fn begin_state(&mut self) {
-        let mut state = self.state.lock();
-        self.is_partial = state.take_partial();
-        self.has_replay = state.has_replay();
-        self.table = state.table().clone();
-        if self.state_error.is_none() {
-            state.notify_state_machines();
-        }
-    }
-
     /// Reads a state that waited for the cluster's numbering, if that is known by now. Returns whether it is usable.
     #[cold]
     fn read_unnumbered_state(&mut self) -> bool {
-        if self.state_error != Some(StateError::Unnumbered) || self.kinds.numbering().is_none() {
+        if self.applied.error() != Some(&StateError::Unnumbered) || self.kinds.numbering().is_none() {
             return false;
         }
-        self.state_error = self.state.lock().read_again().err();
-        self.begin_state();
+        self.applied.read_again();
         if matches!(&self.role, Role::Primary(primary) if primary.has_opened()) {
             self.handle_opened();
         }
-        self.state_error.is_none()
+        self.applied.error().is_none()
     }
 
     /// Applies all committed entries.
     fn apply_committed(&mut self) {
-        if self.state_error.is_some() && !self.read_unnumbered_state() {
+        if self.applied.error().is_some() && !self.read_unnumbered_state() {
             return;
         }
-        let replica_log = match &self.role {
-            Role::Secondary(replica_log) => replica_log,
-            Role::Primary(primary) => primary.logic.own_replica(),
+        let (replica_log, fence) = match &self.role {
+            Role::Secondary(replica_log) => {
+                (&**replica_log, self.last_primary.as_ref().map(|(fence, _)| fence))
+            }
+            Role::Primary(primary) => (primary.logic.own_replica(), Some(primary.logic.fence())),
             Role::Changing => return,
         };
-        let hold_end = self.hold.map_or(u64::MAX, |hold| hold.last_sequence);
-        let commit_index = replica_log.commit_position().sequence.min(hold_end);
-        if self.applied.sequence >= commit_index {
-            return;
-        }
-        // If another task serialises or reads the state, the next event applies the entries.
-        let Some(mut state) = self.state.try_lock() else { return };
-        let before = state.applied().sequence;
-        for sequence in before + 1..=commit_index {
-            let Some(entry) = replica_log.entry(sequence) else { break };
-            let data = match &entry.body {
-                Body::Data(data) => Some(data),
-                Body::Opening => None,
-            };
-            if let Err(why) = state.apply(LogPosition::new(entry.epoch, sequence), data) {
-                let fence = match &self.role {
-                    Role::Primary(primary) => Some(primary.logic.fence()),
-                    Role::Secondary(_) | Role::Changing => self.last_primary.as_ref().map(|(fence, _)| fence),
-                };
-                let partition = fence.map(|fence| tracing::field::display(fence.partition));
-                tracing::error!(partition, error = %why, "replica cannot apply its log, it is no longer usable");
-                self.state_error = Some(why);
-                break;
-            }
-        }
-        self.applied = state.applied();
-        self.is_partial |= state.take_partial();
-        self.has_replay = state.has_replay();
+        let count = self.applied.catch_up(replica_log, fence);
         if matches!(self.role, Role::Secondary(_)) {
-            self.phases.applied += self.applied.sequence - before;
+            self.phases.applied += count;
         }
     }
 
     /// Runs after every event: applies the log, releases replies, and cuts the log.
     fn finish_event(&mut self, partition: PartitionId, out: &mut ReplicaActions) {
         self.apply_committed();
-        self.request_writes(out);
-        if self.disk_state.is_none() && self.replica_log().needs_snapshot(&self.config) {
+        if let Some(disk_state) = &mut self.disk_state {
+            disk_state.request_writes(&self.role, &self.applied, out);
+        }
+        if self.disk_state.is_none() && self.role.replica_log().needs_snapshot(&self.config) {
             match &mut self.role {
                 Role::Secondary(replica_log) => {
-                    replica_log.handle_state_snapshot_saved(self.applied, self.config.keep_entries);
+                    replica_log
+                        .handle_state_snapshot_saved(self.applied.position(), self.config.keep_entries);
                 }
                 Role::Primary(_) => {
                     let effects = self.save_snapshot();
@@ -885,6 +848,7 @@ impl Inner {
         }
         if let Role::Primary(primary) = &mut self.role {
             primary.release_committed(out);
+            primary.count_phases(partition, self.applied.position().sequence, &mut self.phases, out);
         }
     }
 }
@@ -895,11 +859,4 @@ pub(crate) const fn acks_of(mode: Mode) -> AckPolicy {
         Mode::Strong => AckPolicy::AfterDisk,
         Mode::Async | Mode::Sync => AckPolicy::BeforeDisk,
     }
-}
-
-/// Position of the entry with this sequence.
-fn position_of(replica_log: &ReplicaLog<Bytes>, sequence: u64) -> LogPosition {
-    replica_log
-        .entry(sequence)
-        .map_or_else(|| replica_log.start(), |entry| LogPosition::new(entry.epoch, sequence))
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex};
 use tokio::sync::oneshot;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::EntityRecord;
@@ -13,6 +13,7 @@ use tumen_core::ids::ConfigVersion;
 use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
+use tumen_core::partitions::replication::Effect;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::time::Moment;
@@ -20,7 +21,7 @@ use tumen_core::time::Moment;
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::state_machine::{ChangeBuffer, DurableLog, StateMachine};
 use crate::codec;
-use crate::replication::replica::{LocalReplica, LockedPrimary, ReplicaActions};
+use crate::replication::replica::{Handled, LocalReplica, PrimaryState, ReplicaActions};
 use crate::replication::shared::Replication;
 
 /// Access of a worker to its partition's log, under one fence.
@@ -101,7 +102,7 @@ impl WorkerLog {
         now: Moment,
         mut delivery: Option<&mut Delivery>,
     ) -> Result<RunningRequest<'_>, AttemptOutcome> {
-        self.replica.lock_primary().begin_request(now, &self.fence, delivery.as_deref_mut())?;
+        self.lock(now).begin_request(delivery.as_deref_mut())?;
         let identity = delivery.and_then(|delivery| delivery.identity);
         self.set_current_request(CurrentRequest { identity, has_logged_steps: false });
         Ok(RunningRequest { log: self, identity })
@@ -145,15 +146,22 @@ impl WorkerLog {
     /// Answers requests that only read, once the entries that they saw are committed. The caller must call [`Self::flush`]
     /// afterwards.
     pub(crate) fn finish_reads(&self, reads: Vec<(Delivery, Reply)>) {
-        if !reads.is_empty() {
-            self.replica.finish_reads((&self.fence, self.kind), reads);
+        if reads.is_empty() {
+            return;
+        }
+        match PrimaryState::serving(self.replica.lock_primary().as_deref_mut(), &self.fence) {
+            Ok(primary) => primary.finish_reads(self.kind, reads),
+            Err(why) => reads.into_iter().for_each(|(delivery, _)| delivery.reply(Err(why.clone()))),
         }
     }
 
     /// Returns the position of values that were just read, if they may leave now: they are committed and in the journal, and
     /// the lease is still valid. Otherwise they need [`Self::finish_reads`].
     pub(crate) fn confirm_reads(&self) -> Option<LogPosition> {
-        let end = self.replica.committed_end(&self.fence, self.kind)?;
+        let end = PrimaryState::serving(self.replica.lock_primary().as_deref_mut(), &self.fence)
+            .ok()?
+            .committed_end(self.kind)?;
+        // The replica is unlocked by now, because writing the journal locks it.
         (self.replication.write_journal([&self.replica]) && self.replication.may_reply(&self.replica))
             .then_some(end)
     }
@@ -164,10 +172,20 @@ impl WorkerLog {
         &self,
         awaited: Option<u64>,
     ) -> Result<Option<(u64, oneshot::Receiver<()>)>, CallError> {
+        self.with_serving(|primary, _, _| Ok(primary?.wait_for_quorum(awaited)))
+    }
+
+    /// Runs `act` under the replica's lock, and carries out its effects afterwards.
+    fn with_serving<T>(
+        &self,
+        act: impl FnOnce(Result<&mut PrimaryState, CallError>, &mut Vec<Effect<Bytes>>, &mut ReplicaActions) -> T,
+    ) -> T {
         let mut out = ReplicaActions::default();
-        let wait = self.replica.wait_for_quorum(&self.fence, awaited, &mut out);
+        let result = self.replica.with_primary(&mut out, |primary, effects, out| {
+            act(PrimaryState::serving(primary, &self.fence), effects, out)
+        });
         self.replication.perform(&self.replica, out);
-        wait
+        result
     }
 
     fn set_current_request(&self, request: CurrentRequest) -> CurrentRequest {
@@ -179,7 +197,12 @@ impl WorkerLog {
     /// Callers do this after a batch of requests, so that their entries travel together.
     pub fn flush(&self) {
         let mut out = ReplicaActions::default();
-        self.replica.flush(self.replication.now(), &self.fence, &mut out);
+        let now = self.replication.now();
+        self.replica.with_primary(&mut out, |primary, effects, out| {
+            if let Some(primary) = primary {
+                primary.flush(now, &self.fence, effects, out);
+            }
+        });
         self.replication.perform(&self.replica, out);
     }
 
@@ -192,10 +215,8 @@ impl WorkerLog {
     }
 
     fn append(&self, entry: &Entry) -> Result<LogPosition, CallError> {
-        let mut out = ReplicaActions::default();
-        let logged = self.replica.append_entry(self.replication.now(), &self.fence, entry, &mut out);
-        self.replication.perform(&self.replica, out);
-        logged
+        let now = self.replication.now();
+        self.with_serving(|primary, effects, _| primary?.append_entry(now, &self.fence, entry, effects))
     }
 
     /// Logs the mark of the restore with this id, unless the log has it. Returns whether a write quorum has the mark and the
@@ -205,11 +226,10 @@ impl WorkerLog {
         id: Option<ConfigVersion>,
         sequence: u64,
     ) -> Result<bool, CallError> {
-        let mut out = ReplicaActions::default();
-        let confirmed =
-            self.replica.confirm_restore(self.replication.now(), &self.fence, id, sequence, &mut out);
-        self.replication.perform(&self.replica, out);
-        confirmed
+        let now = self.replication.now();
+        self.with_serving(|primary, effects, _| {
+            primary?.confirm_restore(now, &self.fence, id, sequence, effects)
+        })
     }
 
     /// Handles a client's message about its session.
@@ -228,14 +248,27 @@ impl WorkerLog {
                     codec::encode_body_into(&id, &mut bytes).expect("a number is small and encodable");
                     Ok(bytes.freeze())
                 };
-                self.replica.open_session(now, &self.fence, nonce, delivery, encode, &mut out);
+                self.replica.with_primary(&mut out, |primary, effects, _| {
+                    match PrimaryState::serving(primary, &self.fence) {
+                        Ok(primary) => {
+                            primary.open_session(now, &self.fence, nonce, delivery, encode, effects)
+                        }
+                        Err(why) => delivery.reply(Err(why)),
+                    }
+                });
             }
             SessionControl::Acknowledge { session, lowest } => {
-                self.replica.acknowledge(now, &self.fence, session, lowest);
+                if let Ok(primary) = self.lock(now).serving() {
+                    primary.acknowledge(now, session, lowest);
+                }
                 delivery.reply(Ok(Bytes::new()));
             }
             SessionControl::End { session } => {
-                self.replica.end_session(now, &self.fence, session, &mut out);
+                self.replica.with_primary(&mut out, |primary, effects, _| {
+                    if let Ok(primary) = PrimaryState::serving(primary, &self.fence) {
+                        primary.end_session(now, &self.fence, session, effects);
+                    }
+                });
                 delivery.reply(Ok(Bytes::new()));
             }
         }
@@ -247,14 +280,37 @@ impl WorkerLog {
 /// [`WorkerLog::flush`] afterwards.
 pub(crate) struct LockedLog<'a> {
     log: &'a WorkerLog,
-    primary: LockedPrimary<'a>,
+    /// `None`: the replica is no longer primary.
+    primary: Option<MappedMutexGuard<'a, PrimaryState>>,
     now: Moment,
 }
 
 impl LockedLog<'_> {
     /// See [`WorkerLog::begin_request`]. The request ends with [`Self::finish`] or [`Self::abandon`].
     pub(crate) fn begin(&mut self, delivery: &mut Delivery) -> Result<(), AttemptOutcome> {
-        self.primary.begin_request(self.now, &self.log.fence, Some(delivery))
+        self.begin_request(Some(delivery))
+    }
+
+    fn serving(&mut self) -> Result<&mut PrimaryState, CallError> {
+        PrimaryState::serving(self.primary.as_deref_mut(), &self.log.fence)
+    }
+
+    fn begin_request(&mut self, delivery: Option<&mut Delivery>) -> Result<(), AttemptOutcome> {
+        let now = self.now;
+        self.serving().map_err(|why| AttemptOutcome::Reply(Err(why)))?.begin_request(now, delivery)
+    }
+
+    #[inline]
+    fn finish_request(
+        &mut self,
+        handled: Handled,
+        record: Option<&EntityRecord>,
+    ) -> Result<(), Box<(Delivery, CallError)>> {
+        let Self { log, now, .. } = *self;
+        match self.serving() {
+            Ok(primary) => primary.finish_request(now, &log.fence, log.kind, handled, record),
+            Err(why) => Err(Box::new((handled.delivery, why))),
+        }
     }
 
     /// Logs changes, together with the reply to the request that caused them. The table shares the bytes of `record`.
@@ -267,18 +323,17 @@ impl LockedLog<'_> {
         changes: Changes,
         record: Option<&EntityRecord>,
     ) -> Result<(), CallError> {
-        let fence = &self.log.fence;
-        let kind = self.log.kind;
-        self.log.charge(&changes);
+        let Self { log, now, .. } = *self;
+        log.charge(&changes);
         let Some((delivery, reply)) = request else {
             return if changes.is_empty() {
                 Ok(())
             } else {
-                self.primary.append_changes(self.now, fence, (changes, record))
+                self.serving()?.append_sharing(now, &log.fence, &Entry::Changes(changes), record).map(drop)
             };
         };
         let finished =
-            self.primary.finish_request(self.now, (fence, kind), delivery, (false, changes, record), reply);
+            self.finish_request(Handled { delivery, changes, reply, has_logged_steps: false }, record);
         finished.map_err(|rejected| {
             let (delivery, why) = *rejected;
             self.abandon(&delivery);
@@ -288,14 +343,14 @@ impl LockedLog<'_> {
     }
 
     /// Position of the next entry. Meaningless if the log refuses entries.
-    pub(crate) fn next_position(&self) -> LogPosition {
-        let (end, _) = self.primary.end_and_lag(&self.log.fence).unwrap_or_default();
+    pub(crate) fn next_position(&mut self) -> LogPosition {
+        let end = self.serving().map_or(0, |primary| primary.log_end());
         LogPosition::new(self.log.fence.epoch, end + 1)
     }
 
     /// Number of entries that no write quorum has.
-    pub(crate) fn lag(&self) -> u64 {
-        self.primary.end_and_lag(&self.log.fence).map_or(0, |(_, lag)| lag)
+    pub(crate) fn lag(&mut self) -> u64 {
+        self.serving().map_or(0, |primary| primary.lag())
     }
 
     /// Id of the worker's kind in log entries.
@@ -305,7 +360,9 @@ impl LockedLog<'_> {
 
     /// The handler of this request will never return.
     pub(crate) fn abandon(&mut self, delivery: &Delivery) {
-        delivery.identity.iter().for_each(|identity| self.primary.abandon_request(&self.log.fence, identity));
+        if let (Some(primary), Some(identity)) = (&mut self.primary, &delivery.identity) {
+            primary.abandon_request(&self.log.fence, identity);
+        }
     }
 }
 
@@ -334,13 +391,8 @@ impl RunningRequest<'_> {
         log.charge(&changes);
         let has_logged_steps = log.current_request.lock().has_logged_steps;
         let reply = if has_logged_steps || !changes.is_empty() { mark_changed(reply) } else { reply };
-        let result = log.replica.lock_primary().finish_request(
-            now,
-            (&log.fence, log.kind),
-            delivery,
-            (has_logged_steps, changes, None),
-            reply,
-        );
+        let result =
+            log.lock(now).finish_request(Handled { delivery, changes, reply, has_logged_steps }, None);
         if result.is_ok() {
             self.identity = None;
         }
@@ -357,8 +409,10 @@ impl RunningRequest<'_> {
 impl Drop for RunningRequest<'_> {
     fn drop(&mut self) {
         self.log.set_current_request(CurrentRequest::default());
-        if let Some(identity) = &self.identity {
-            self.log.replica.lock_primary().abandon_request(&self.log.fence, identity);
+        if let Some(identity) = &self.identity
+            && let Some(mut primary) = self.log.replica.lock_primary()
+        {
+            primary.abandon_request(&self.log.fence, identity);
         }
     }
 }
@@ -384,9 +438,11 @@ impl DurableLog for WorkerLog {
                 self.current_request.lock().has_logged_steps = true;
             }
             let (done, committed) = oneshot::channel();
-            let mut out = ReplicaActions::default();
-            self.replica.notify_when_durable((&self.fence, self.kind), done, &mut out);
-            self.replication.perform(&self.replica, out);
+            self.with_serving(|primary, _, out| {
+                if let Ok(primary) = primary {
+                    primary.notify_when_durable(self.kind, done, out);
+                }
+            });
             let unknown = CallError::Fenced { changed: true };
             committed.await.map_err(|_| unknown.clone())?;
             if self.replication.shared.lease_guard.is_open() { Ok(()) } else { Err(unknown) }

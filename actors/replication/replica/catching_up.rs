@@ -74,7 +74,7 @@ impl LocalReplica {
     /// `None`: it is about to be serialised.
     pub(crate) fn keep_log_for(&self, fence: &Fence, node: &NodeName, state: Option<(LogPosition, usize)>) {
         let mut inner = self.lock();
-        let (position, len) = state.unwrap_or((inner.applied, 0));
+        let (position, len) = state.unwrap_or((inner.applied.position(), 0));
         if let Role::Primary(primary) = &mut inner.role
             && primary.logic.fence() == fence
         {
@@ -89,15 +89,12 @@ impl LocalReplica {
 
     /// Progress of the replicas that receive a backlog from this one.
     pub(crate) fn backlogs(&self) -> Vec<BacklogProgress> {
-        match &self.lock().role {
-            Role::Primary(primary) => primary.logic.backlogs().collect(),
-            Role::Secondary(_) | Role::Changing => Vec::new(),
-        }
+        self.lock_primary().map_or_else(Vec::new, |primary| primary.logic.backlogs().collect())
     }
 
     /// Returns whether this fence is the newest one that the replica knows.
     pub(crate) fn has_sealed(&self, fence: &Fence) -> bool {
-        self.lock().replica_log().sealed_fence() == fence
+        self.lock().role.replica_log().sealed_fence() == fence
     }
 
     /// Returns whether the replicas on these nodes all count. The primary knows that of all replicas. Another replica knows
@@ -131,6 +128,6 @@ impl Inner {
             Lag::None => true,
             Lag::Since(since) => now.since(since) < LAGS_AFTER,
         };
-        has_caught_up && self.in_sync_store_id == Some(self.replica_log().id().life)
+        has_caught_up && self.in_sync_store_id == Some(self.role.replica_log().id().life)
     }
 }

@@ -15,7 +15,7 @@ use tumen_core::partitions::replica_check::Found;
 use tumen_core::time::Moment;
 use tumen_core::wire::{StableHasher, stable_hash};
 
-use super::{Hold, LocalReplica, ReplicaActions};
+use super::{LocalReplica, ReplicaActions};
 use crate::replication::leadership::state::WithRows;
 
 impl LocalReplica {
@@ -28,15 +28,13 @@ impl LocalReplica {
         out: &mut ReplicaActions,
     ) -> Option<LogPosition> {
         self.with(out, |inner, _, _| {
-            inner.hold = None;
+            inner.applied.end_hold();
             inner.apply_committed();
-            if inner.table.damage().is_some() {
+            if inner.applied.table().damage().is_some() {
                 return None;
             }
-            let last_sequence = inner.applied.sequence;
-            let expires_at = now + within;
-            inner.hold = Some(Hold { last_sequence, since: now, expires_at });
-            inner.state_error.is_none().then_some(inner.applied)
+            inner.applied.hold(now, within);
+            inner.applied.error().is_none().then_some(inner.applied.position())
         })
     }
 
@@ -44,19 +42,19 @@ impl LocalReplica {
     /// [`Found::Behind`]: the entries up to `at` are not committed here yet.
     pub(crate) fn hash_at(&self, now: Moment, at: LogPosition, out: &mut ReplicaActions) -> Found {
         let mut inner = self.lock();
-        if inner.state_error.is_some() || inner.table.damage().is_some() {
+        if inner.applied.error().is_some() || inner.applied.table().damage().is_some() {
             return Found::Missing;
         }
-        let active = inner.hold.filter(|hold| now < hold.expires_at && inner.applied.sequence <= at.sequence);
-        let Some(hold) = active else { return Found::Passed(inner.applied) };
-        inner.hold = Some(Hold { last_sequence: at.sequence, ..hold });
+        if !inner.applied.move_hold(now, at.sequence) {
+            return Found::Passed(inner.applied.position());
+        }
         inner.apply_committed();
-        if inner.applied != at {
-            let here = inner.applied;
+        if inner.applied.position() != at {
+            let here = inner.applied.position();
             // The same sequence under another epoch belongs to a different log.
             return if here.sequence < at.sequence { Found::Behind(here) } else { Found::Passed(here) };
         }
-        let shared = Arc::clone(&inner.state);
+        let shared = Arc::clone(inner.applied.state());
         // Older versions hash the whole state snapshot.
         let with_rows = if inner.kinds.has_streams() { WithRows::Resident } else { WithRows::All };
         drop(inner);
@@ -64,8 +62,9 @@ impl LocalReplica {
         let applied = state.applied();
         let bytes = state.snapshot_for_comparison(with_rows);
         let rows = (with_rows == WithRows::Resident).then(|| state.table().committed().without_resident());
+        // The replica's lock comes before the state's.
         drop(state);
-        self.with(out, |inner, _, _| inner.hold = None);
+        self.with(out, |inner, _, _| inner.applied.end_hold());
         match (bytes, rows) {
             (Err(_), _) => Found::Missing,
             (Ok(_), _) if applied != at => Found::Passed(applied),

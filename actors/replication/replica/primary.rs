@@ -1,8 +1,7 @@
 //! A replica that is primary: its workers handle requests and write to its log, and replies wait for the other replicas.
 
-mod locked;
-
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -10,31 +9,39 @@ use tumen_core::cluster::restore;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::entities::EntityRecord;
 use tumen_core::ids::{ConfigVersion, NodeName, PartitionId};
-use tumen_core::partitions::entry::{Entry, KindIndex};
+use tumen_core::partitions::entry::{Changes, Entry, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::replication::{AppendError, Body, Config, Effect, Phase, Primary, ReplicaLog};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::key_rows::KeyRows;
-use tumen_core::partitions::session::open_requests::OpenRequests;
-use tumen_core::partitions::session::{SessionLimits, Sessions};
+use tumen_core::partitions::session::keys::KEYS_FULL;
+use tumen_core::partitions::session::open_requests::{OpenDecision, OpenRequests};
+use tumen_core::partitions::session::{RequestVerdict, SessionLimits, Sessions};
 use tumen_core::time::Moment;
 
-pub(crate) use self::locked::LockedPrimary;
+use super::ReplicaActions;
+use super::applied_state::AppliedState;
 use super::entry_buffer::EntryBuffer;
 use super::logged_rows::LoggedRows;
-use super::{Inner, LocalReplica, ReplicaActions, Role};
-use crate::calls::delivery::Delivery;
+use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::state_machine::StateMachine;
 use crate::replication::leadership::kinds::ReplicatedKinds;
-use crate::replication::phases::PhaseProgress;
+use crate::replication::leadership::state::State;
+use crate::replication::phases::{PhaseProgress, Phases};
 use crate::upkeep;
 
 /// The part of a replica that exists while it is primary.
-pub(super) struct PrimaryState {
+pub(crate) struct PrimaryState {
     pub(super) logic: Primary<Bytes>,
     /// The group's mode. A kind can have its own, and the log is as durable as the strictest of them demands.
     mode: Mode,
+    /// The strictest of these modes. It stays the same for the whole epoch.
+    log_mode: Mode,
+    /// Number of entries without a write quorum at which requests are refused.
+    pending_entries_max: u64,
+    /// Time of the last event for which entries may have waited.
+    now: Moment,
     /// Executed requests up to the end of the log. Set once the partition is open.
     sessions: Option<Sessions>,
     /// The table at the end of the log. Set once the partition is open.
@@ -50,9 +57,14 @@ pub(super) struct PrimaryState {
     /// Replies that don't wait for other replicas. They leave with the next `flush`.
     immediate_replies: Vec<HeldReply>,
     /// Waiters, each with the sequence that has to be committed.
-    commit_waiters: Vec<(u64, oneshot::Sender<()>)>,
+    commit_waiters: Vec<Waiter>,
     /// Waiters, each with the sequence that a write quorum must have, in order.
-    quorum_waiters: VecDeque<(u64, oneshot::Sender<()>)>,
+    quorum_waiters: VecDeque<Waiter>,
+}
+
+struct Waiter {
+    sequence: u64,
+    done: oneshot::Sender<()>,
 }
 
 /// A reply, with the last log entry that its handler saw.
@@ -92,27 +104,93 @@ impl HeldReplies {
     }
 }
 
-impl LocalReplica {
-    /// Returns a worker with the state at the end of the log. A primary that has opened its epoch starts with it.
-    pub(crate) fn fork_state_machine(
-        &self,
+/// A request whose handler has returned.
+pub(crate) struct Handled {
+    pub(crate) delivery: Delivery,
+    pub(crate) changes: Changes,
+    pub(crate) reply: Reply,
+    /// True if the log has earlier changes of this handler.
+    pub(crate) has_logged_steps: bool,
+}
+
+impl PrimaryState {
+    pub(super) fn new(
+        logic: Primary<Bytes>,
+        mode: Mode,
+        is_closed: bool,
+        config: &Config,
+        kinds: ReplicatedKinds,
+    ) -> Self {
+        let limits = SessionLimits { key_age: config.key_retention, ..SessionLimits::default() };
+        Self {
+            logic,
+            mode,
+            log_mode: config.mode,
+            pending_entries_max: config.pending_entries_max,
+            now: Moment::ZERO,
+            sessions: None,
+            rows: None,
+            kinds,
+            open_requests: OpenRequests::new(limits),
+            held_replies: HeldReplies::default(),
+            entry_buffer: EntryBuffer::default(),
+            is_closed,
+            phase_progress: None,
+            immediate_replies: Vec::new(),
+            commit_waiters: Vec::new(),
+            quorum_waiters: VecDeque::new(),
+        }
+    }
+
+    /// Returns the primary if it serves under this fence. This is where the writes of a former epoch's workers are fenced.
+    #[inline]
+    pub(crate) fn serving<'a>(
+        primary: Option<&'a mut Self>,
         fence: &Fence,
+    ) -> Result<&'a mut Self, CallError> {
+        match primary {
+            Some(primary) if primary.logic.may_serve(fence) => Ok(primary),
+            Some(primary) if primary.logic.fence() == fence && primary.logic.phase() < Phase::Serving => {
+                Err(CallError::NotReady)
+            }
+            _ => Err(CallError::Fenced { changed: false }),
+        }
+    }
+
+    /// The log is complete, so all executed requests up to its end are known.
+    pub(super) fn handle_opened(&mut self, state: &State) {
+        let replica_log = self.logic.own_replica();
+        let unapplied = (state.applied().sequence + 1..=replica_log.last().sequence).filter_map(|sequence| {
+            let at = replica_log.entry(sequence)?;
+            let Body::Data(data) = &at.body else { return None };
+            Some((LogPosition::new(at.epoch, sequence), Entry::decode(data.clone()).ok()?))
+        });
+        let mut sessions = state.sessions().clone();
+        let unapplied = unapplied.collect::<Vec<_>>();
+        unapplied.iter().for_each(|(position, entry)| sessions.apply(*position, entry));
+        self.sessions = Some(sessions);
+        self.rows = Some(LoggedRows::begin(state, &unapplied));
+        self.phase_progress = Some(PhaseProgress::at(self.logic.quorum_index()));
+    }
+
+    /// Returns a worker with the state at the end of the log. A primary that has opened its epoch starts with it.
+    pub(super) fn fork_state_machine(
+        &self,
+        applied: &AppliedState,
         kind: KindIndex,
     ) -> Result<Box<dyn StateMachine>, CallError> {
-        let inner = self.lock();
-        let primary = inner.serving(fence)?;
-        if let Some(why) = &inner.state_error {
+        if let Some(why) = applied.error() {
             return Err(CallError::WorkerFailed(why.to_string()));
         }
-        if let (Some(rows), Some(replicated)) = (&primary.rows, inner.kinds.iter().nth(kind.0.into())) {
+        if let (Some(rows), Some(replicated)) = (&self.rows, self.kinds.iter().nth(kind.0.into())) {
             let mut machine = (replicated.factory)();
             if machine.attach_to_table(rows.table()).is_some() {
                 return Ok(machine);
             }
         }
-        let state = inner.state.lock();
+        let state = applied.state().lock();
         let mut machine = state.fork(kind).map_err(|why| CallError::WorkerFailed(why.to_string()))?;
-        let replica_log = primary.logic.own_replica();
+        let replica_log = self.logic.own_replica();
         let applied = state.applied().sequence;
         for sequence in applied + 1..=replica_log.last().sequence {
             let Some(Body::Data(data)) = replica_log.entry(sequence).map(|entry| &entry.body) else {
@@ -129,310 +207,319 @@ impl LocalReplica {
         Ok(machine)
     }
 
-    /// Locks the replica for some requests.
-    pub(crate) fn lock_primary(&self) -> LockedPrimary<'_> {
-        LockedPrimary(self.lock())
+    /// Decides whether to run the handler of a request. A request whose key has a note may get another identity.
+    pub(crate) fn begin_request(
+        &mut self,
+        now: Moment,
+        delivery: Option<&mut Delivery>,
+    ) -> Result<(), AttemptOutcome> {
+        // A note may need an entry of its own.
+        let has_note = delivery.as_ref().is_some_and(|delivery| delivery.key_note.is_some());
+        let room = self.pending_entries_max.saturating_sub(u64::from(has_note));
+        if self.lag() >= room {
+            return Err(AttemptOutcome::Reply(Err(CallError::Overloaded)));
+        }
+        let (Some(Delivery { identity: Some(identity), key_note, .. }), Some(sessions), Some(rows)) =
+            (delivery, &self.sessions, &self.rows)
+        else {
+            return Ok(());
+        };
+        let commit_index = position_of(self.logic.own_replica(), self.logic.commit_index());
+        let verdict = match &mut *identity {
+            RequestIdentity::Keyed(keyed) => {
+                let keys = rows.keys(self.room_in_sessions());
+                let note = key_note.take().map(|note| *note);
+                let checked = self.open_requests.check_keyed((sessions, &keys), commit_index, *keyed, note);
+                let verdict;
+                (*keyed, verdict) = checked.map_err(|conflict| AttemptOutcome::Final(conflict.into()))?;
+                if verdict == RequestVerdict::Overloaded && has_note {
+                    return Err(AttemptOutcome::Final(CallError::Rejected(KEYS_FULL.into())));
+                }
+                verdict
+            }
+            numbered => self.open_requests.check(now, sessions, commit_index, numbered),
+        };
+        match (AttemptOutcome::from_verdict(verdict), identity) {
+            (None, _) => Ok(()),
+            (Some(AttemptOutcome::SessionExpired), RequestIdentity::Numbered(request))
+                if self.logic.has_replaced(request.session.0) =>
+            {
+                Err(AttemptOutcome::SessionLost)
+            }
+            (Some(outcome), _) => Err(outcome),
+        }
+    }
+
+    /// The handler returned: logs its changes together with the reply, which leaves once they are committed. If nothing
+    /// could be logged, this returns the delivery and the reason; the worker's state is then ahead of the log.
+    ///
+    /// The entries and replies leave only with [`Self::flush`] or the next other event of this replica.
+    pub(crate) fn finish_request(
+        &mut self,
+        now: Moment,
+        fence: &Fence,
+        kind: KindIndex,
+        handled: Handled,
+        record: Option<&EntityRecord>,
+    ) -> Result<(), Box<(Delivery, CallError)>> {
+        let Handled { delivery, changes, mut reply, has_logged_steps } = handled;
+        let changed = !changes.is_empty();
+        self.now = now;
+        let identity = delivery.identity;
+        let is_logged = match (&identity, &self.sessions) {
+            _ if delivery.is_refused && !changed && !has_logged_steps => false,
+            (Some(identity), Some(sessions)) => self.open_requests.is_logged(sessions, identity, changed),
+            _ => changed,
+        };
+        if is_logged {
+            let entry = match identity {
+                // The entry borrows the reply, because the first clone of `Bytes` allocates.
+                Some(identity) => Entry::Completed {
+                    identity,
+                    changes,
+                    reply: std::mem::replace(&mut reply, Ok(Bytes::new())),
+                },
+                None => Entry::Changes(changes),
+            };
+            match self.append_sharing(now, fence, &entry, record) {
+                Ok(position) => self.track_phases(now, position),
+                Err(why) => return Err(Box::new((delivery, why))),
+            }
+            if let Entry::Completed { identity, reply: logged, .. } = entry {
+                self.open_requests.handle_logged(&identity);
+                reply = logged;
+            }
+        } else if let Some(identity) = &identity {
+            self.open_requests.handle_unchanged(self.logic.own_replica().last(), identity, &reply);
+        }
+        // Even a handler that changed nothing may have read what earlier entries wrote.
+        let depends_on = self.logic.own_replica().last();
+        let held_reply = HeldReply { depends_on, delivery, reply, changed: is_logged || has_logged_steps };
+        if self.replies_immediately(kind) {
+            self.immediate_replies.push(held_reply);
+        } else {
+            self.held_replies.push(held_reply);
+        }
+        Ok(())
+    }
+
+    /// The handler of this request will never return.
+    pub(crate) fn abandon_request(&mut self, fence: &Fence, identity: &RequestIdentity) {
+        if self.logic.fence() == fence {
+            self.open_requests.handle_abandoned(identity);
+        }
+    }
+
+    /// Sequence of the last entry.
+    pub(crate) fn log_end(&self) -> u64 {
+        self.logic.own_replica().last().sequence
+    }
+
+    /// Number of entries that no write quorum has.
+    pub(crate) fn lag(&self) -> u64 {
+        self.log_end() - self.logic.quorum_index()
     }
 
     /// Returns the end of the log if replies that depend on it need not wait for other replicas.
-    pub(crate) fn committed_end(&self, fence: &Fence, kind: KindIndex) -> Option<LogPosition> {
-        let inner = self.lock();
-        let logic = &inner.serving(fence).ok()?.logic;
-        let end = logic.own_replica().last();
-        (end.sequence <= logic.commit_index() || inner.replies_immediately(kind)).then_some(end)
+    pub(crate) fn committed_end(&self, kind: KindIndex) -> Option<LogPosition> {
+        let end = self.logic.own_replica().last();
+        (end.sequence <= self.logic.commit_index() || self.replies_immediately(kind)).then_some(end)
     }
 
-    /// Holds replies that changed nothing until the present end of the log is committed. See [`LockedPrimary::finish_request`].
-    pub(crate) fn finish_reads(&self, (fence, kind): (&Fence, KindIndex), reads: Vec<(Delivery, Reply)>) {
-        let mut inner = self.lock();
-        let replies_immediately = inner.replies_immediately(kind);
-        let primary = match inner.serving_mut(fence) {
-            Ok(primary) => primary,
-            Err(why) => return reads.into_iter().for_each(|(delivery, _)| delivery.reply(Err(why.clone()))),
-        };
-        let depends_on = primary.logic.own_replica().last();
+    /// Holds replies that changed nothing until the present end of the log is committed. See [`Self::finish_request`].
+    pub(crate) fn finish_reads(&mut self, kind: KindIndex, reads: Vec<(Delivery, Reply)>) {
+        let depends_on = self.logic.own_replica().last();
         let held = reads.into_iter().map(|(delivery, reply)| HeldReply {
             depends_on,
             delivery,
             reply,
             changed: false,
         });
-        if replies_immediately || depends_on.sequence <= primary.logic.commit_index() {
-            primary.immediate_replies.extend(held);
+        if self.replies_immediately(kind) || depends_on.sequence <= self.logic.commit_index() {
+            self.immediate_replies.extend(held);
         } else {
-            held.for_each(|held| primary.held_replies.push(held));
+            held.for_each(|held| self.held_replies.push(held));
         }
     }
 
     /// Sends the entries that were logged since the last call, and the replies that don't wait for other replicas.
-    pub(crate) fn flush(&self, now: Moment, fence: &Fence, out: &mut ReplicaActions) {
-        self.with(out, |inner, effects, out| {
-            if let Role::Primary(primary) = &mut inner.role
-                && primary.logic.fence() == fence
-            {
-                out.replies.append(&mut primary.immediate_replies);
-                effects.extend(primary.logic.handle_appended(now));
-            }
-        });
+    pub(crate) fn flush(
+        &mut self,
+        now: Moment,
+        fence: &Fence,
+        effects: &mut Vec<Effect<Bytes>>,
+        out: &mut ReplicaActions,
+    ) {
+        if self.logic.fence() == fence {
+            out.replies.append(&mut self.immediate_replies);
+            effects.extend(self.logic.handle_appended(now));
+        }
     }
 
     /// Logs changes that a worker made outside a request, or a step of a request. Returns the position that has to be
     /// committed.
     pub(crate) fn append_entry(
-        &self,
+        &mut self,
         now: Moment,
         fence: &Fence,
         entry: &Entry,
-        out: &mut ReplicaActions,
+        effects: &mut Vec<Effect<Bytes>>,
     ) -> Result<LogPosition, CallError> {
-        self.with(out, |inner, effects, _| {
-            let primary = inner.serving_mut(fence)?;
-            let position = primary.append(now, fence, entry)?;
-            effects.extend(primary.logic.handle_appended(now));
-            Ok(position)
-        })
+        let position = self.append(now, fence, entry)?;
+        effects.extend(self.logic.handle_appended(now));
+        Ok(position)
     }
 
     /// Sends on `done` when all entries so far are as durable as this kind's mode promises. Drops it if that will never
     /// be known.
     pub(crate) fn notify_when_durable(
-        &self,
-        (fence, kind): (&Fence, KindIndex),
+        &mut self,
+        kind: KindIndex,
         done: oneshot::Sender<()>,
         out: &mut ReplicaActions,
     ) {
-        self.with(out, |inner, _, out| {
-            let replies_immediately = inner.replies_immediately(kind);
-            if replies_immediately && inner.serving(fence).is_ok() {
-                out.committed_waiters.push(done);
-            } else if let Ok(primary) = inner.serving_mut(fence) {
-                primary.commit_waiters.push((primary.logic.own_replica().last().sequence, done));
-            }
-        });
+        if self.replies_immediately(kind) {
+            out.committed_waiters.push(done);
+        } else {
+            self.commit_waiters.push(Waiter { sequence: self.log_end(), done });
+        }
     }
 
     /// See [`WorkerLog::wait_for_quorum`](crate::replication::WorkerLog::wait_for_quorum).
-    pub(crate) fn wait_for_quorum(
-        &self,
-        fence: &Fence,
-        awaited: Option<u64>,
-        out: &mut ReplicaActions,
-    ) -> Result<Option<(u64, oneshot::Receiver<()>)>, CallError> {
-        self.with(out, |inner, _, _| {
-            let primary = inner.serving_mut(fence)?;
-            let end = primary.logic.own_replica().last().sequence;
-            Ok((Some(end) != awaited).then(|| {
-                let (done, reached) = oneshot::channel();
-                primary.quorum_waiters.push_back((end, done));
-                (end, reached)
-            }))
+    pub(crate) fn wait_for_quorum(&mut self, awaited: Option<u64>) -> Option<(u64, oneshot::Receiver<()>)> {
+        let sequence = self.log_end();
+        (Some(sequence) != awaited).then(|| {
+            let (done, reached) = oneshot::channel();
+            self.quorum_waiters.push_back(Waiter { sequence, done });
+            (sequence, reached)
         })
     }
 
     /// Opens a client session, or finds the one that this nonce has opened.
     pub(crate) fn open_session(
-        &self,
+        &mut self,
         now: Moment,
         fence: &Fence,
         nonce: u128,
         delivery: Delivery,
         encode: impl FnOnce(LogPosition) -> Reply,
-        out: &mut ReplicaActions,
+        effects: &mut Vec<Effect<Bytes>>,
     ) {
-        self.with(out, |inner, effects, _| {
-            use tumen_core::partitions::session::open_requests::OpenDecision;
-            let primary = match inner.serving_mut(fence) {
-                Ok(primary) => primary,
+        let Some(sessions) = &self.sessions else { return delivery.reply(Err(CallError::NotReady)) };
+        let (position, changed) = match self.open_requests.check_open(now, sessions, nonce) {
+            OpenDecision::Overloaded => return delivery.reply(Err(CallError::Overloaded)),
+            OpenDecision::Exists(id) => (id.0, false),
+            OpenDecision::Open => match self.append(now, fence, &Entry::OpenSession { nonce }) {
+                Ok(position) => (position, true),
                 Err(why) => return delivery.reply(Err(why)),
-            };
-            let Some(sessions) = &primary.sessions else { return delivery.reply(Err(CallError::NotReady)) };
-            let (position, changed) = match primary.open_requests.check_open(now, sessions, nonce) {
-                OpenDecision::Overloaded => return delivery.reply(Err(CallError::Overloaded)),
-                OpenDecision::Exists(id) => (id.0, false),
-                OpenDecision::Open => match primary.append(now, fence, &Entry::OpenSession { nonce }) {
-                    Ok(position) => (position, true),
-                    Err(why) => return delivery.reply(Err(why)),
-                },
-            };
-            if changed {
-                effects.extend(primary.logic.handle_appended(now));
-            }
-            let depends_on = primary.logic.own_replica().last();
-            primary.held_replies.push(HeldReply { depends_on, delivery, reply: encode(position), changed });
-        });
+            },
+        };
+        if changed {
+            effects.extend(self.logic.handle_appended(now));
+        }
+        let depends_on = self.logic.own_replica().last();
+        self.held_replies.push(HeldReply { depends_on, delivery, reply: encode(position), changed });
     }
 
     /// A client is alive and has received all replies below `lowest`.
-    pub(crate) fn acknowledge(&self, now: Moment, fence: &Fence, session: SessionId, lowest: u64) {
-        if let Ok(PrimaryState { open_requests, sessions: Some(sessions), .. }) =
-            self.lock().serving_mut(fence)
-        {
-            open_requests.handle_acknowledged(now, sessions, session, lowest);
+    pub(crate) fn acknowledge(&mut self, now: Moment, session: SessionId, lowest: u64) {
+        if let Some(sessions) = &self.sessions {
+            self.open_requests.handle_acknowledged(now, sessions, session, lowest);
         }
     }
 
     /// A client no longer uses a session.
     pub(crate) fn end_session(
-        &self,
+        &mut self,
         now: Moment,
         fence: &Fence,
         session: SessionId,
-        out: &mut ReplicaActions,
+        effects: &mut Vec<Effect<Bytes>>,
     ) {
-        self.with(out, |inner, effects, _| {
-            if let Ok(primary) = inner.serving_mut(fence)
-                && let Some(sessions) = &primary.sessions
-                && let Some(expiry) = primary.open_requests.handle_end(sessions, session)
-                && primary.append(now, fence, &Entry::Expire(expiry)).is_ok()
-            {
-                effects.extend(primary.logic.handle_appended(now));
-            }
-        });
+        if let Some(sessions) = &self.sessions
+            && let Some(expiry) = self.open_requests.handle_end(sessions, session)
+            && self.append(now, fence, &Entry::Expire(expiry)).is_ok()
+        {
+            effects.extend(self.logic.handle_appended(now));
+        }
     }
 
-    /// Returns the version of the configuration that a node needs before it runs workers on this log.
-    pub(crate) fn restore_mark(&self, fence: &Fence) -> Result<ConfigVersion, CallError> {
-        let inner = self.lock();
-        let sessions = inner.serving(fence)?.sessions.as_ref();
-        Ok(sessions.map_or(ConfigVersion::ZERO, |sessions| sessions.restore_mark(Some(fence.generation))))
+    /// Removes expired sessions and idempotency keys.
+    pub(super) fn expire_sessions(
+        &mut self,
+        now: Moment,
+        key_retention: Duration,
+        effects: &mut Vec<Effect<Bytes>>,
+    ) {
+        let fence = *self.logic.fence();
+        let Some(sessions) = self.sessions.as_ref().filter(|_| self.logic.may_serve(&fence)) else {
+            return;
+        };
+        let mut entries = Vec::from_iter(self.open_requests.due_expiry(now, sessions).map(Entry::Expire));
+        if let Some(rows) = &mut self.rows {
+            rows.clock.handle_time(now + upkeep::skipped());
+            entries.extend(rows.take_expiry(key_retention));
+        }
+        if entries.iter().take_while(|entry| self.append(now, &fence, entry).is_ok()).count() > 0 {
+            effects.extend(self.logic.handle_appended(now));
+        }
+    }
+
+    pub(super) fn restore_mark(&self, fence: &Fence) -> ConfigVersion {
+        self.sessions
+            .as_ref()
+            .map_or(ConfigVersion::ZERO, |sessions| sessions.restore_mark(Some(fence.generation)))
     }
 
     /// See [`WorkerLog::confirm_restore`](crate::replication::WorkerLog::confirm_restore).
     pub(crate) fn confirm_restore(
-        &self,
+        &mut self,
         now: Moment,
         fence: &Fence,
         id: Option<ConfigVersion>,
         mut sequence: u64,
-        out: &mut ReplicaActions,
+        effects: &mut Vec<Effect<Bytes>>,
     ) -> Result<bool, CallError> {
-        self.with(out, |inner, effects, _| {
-            let primary = inner.serving_mut(fence)?;
-            if let Some(nonce) = id.map(|id| restore::mark(fence.generation, id)) {
-                let known = primary.sessions.as_ref().ok_or(CallError::NotReady)?.session_with_nonce(nonce);
-                let mark = match known {
-                    Some(SessionId(position)) => position,
-                    None => primary.append(now, fence, &Entry::OpenSession { nonce })?,
-                };
-                effects.extend(primary.logic.handle_appended(now));
-                sequence = sequence.max(mark.sequence);
-            }
-            Ok(primary.logic.quorum_index() >= sequence)
-        })
-    }
-
-    /// Returns whether this replica is primary and has no room for another idempotency key.
-    pub(crate) fn are_keys_full(&self) -> bool {
-        let Role::Primary(primary) = &self.lock().role else { return false };
-        primary.rows.as_ref().is_some_and(|rows| !rows.keys(primary.room_in_sessions()).has_room())
-    }
-
-    /// Removes expired sessions and idempotency keys.
-    pub(crate) fn expire_sessions(&self, now: Moment, out: &mut ReplicaActions) {
-        self.with(out, |inner, effects, _| {
-            let Role::Primary(primary) = &mut inner.role else { return };
-            let fence = *primary.logic.fence();
-            let Some(sessions) = primary.sessions.as_ref().filter(|_| primary.logic.may_serve(&fence)) else {
-                return;
+        if let Some(nonce) = id.map(|id| restore::mark(fence.generation, id)) {
+            let known = self.sessions.as_ref().ok_or(CallError::NotReady)?.session_with_nonce(nonce);
+            let mark = match known {
+                Some(SessionId(position)) => position,
+                None => self.append(now, fence, &Entry::OpenSession { nonce })?,
             };
-            let mut entries =
-                Vec::from_iter(primary.open_requests.due_expiry(now, sessions).map(Entry::Expire));
-            if let Some(rows) = &mut primary.rows {
-                rows.clock.handle_time(now + upkeep::skipped());
-                entries.extend(rows.take_expiry(inner.config.key_retention));
-            }
-            if entries.iter().take_while(|entry| primary.append(now, &fence, entry).is_ok()).count() > 0 {
-                effects.extend(primary.logic.handle_appended(now));
-            }
-        });
-    }
-}
-
-impl Inner {
-    /// Returns the primary under this fence if the partition is open.
-    fn serving(&self, fence: &Fence) -> Result<&PrimaryState, CallError> {
-        match &self.role {
-            Role::Primary(primary) if primary.logic.may_serve(fence) => Ok(primary),
-            Role::Primary(primary)
-                if primary.logic.fence() == fence && primary.logic.phase() < Phase::Serving =>
-            {
-                Err(CallError::NotReady)
-            }
-            _ => Err(CallError::Fenced { changed: false }),
+            effects.extend(self.logic.handle_appended(now));
+            sequence = sequence.max(mark.sequence);
         }
+        Ok(self.logic.quorum_index() >= sequence)
     }
 
-    fn serving_mut(&mut self, fence: &Fence) -> Result<&mut PrimaryState, CallError> {
-        self.serving(fence)?;
-        match &mut self.role {
-            Role::Primary(primary) => Ok(primary),
-            Role::Secondary(_) | Role::Changing => Err(CallError::Fenced { changed: false }),
-        }
+    pub(super) fn are_keys_full(&self) -> bool {
+        self.rows.as_ref().is_some_and(|rows| !rows.keys(self.room_in_sessions()).has_room())
     }
 
-    /// The log is complete, so all executed requests up to its end are known.
-    pub(super) fn handle_opened(&mut self) {
-        self.apply_committed();
-        let Role::Primary(primary) = &mut self.role else { return };
-        let state = self.state.lock();
-        let replica_log = primary.logic.own_replica();
-        let unapplied = (state.applied().sequence + 1..=replica_log.last().sequence).filter_map(|sequence| {
-            let at = replica_log.entry(sequence)?;
-            let Body::Data(data) = &at.body else { return None };
-            Some((LogPosition::new(at.epoch, sequence), Entry::decode(data.clone()).ok()?))
-        });
-        let mut sessions = state.sessions().clone();
-        let unapplied = unapplied.collect::<Vec<_>>();
-        unapplied.iter().for_each(|(position, entry)| sessions.apply(*position, entry));
-        (primary.sessions, primary.rows) = (Some(sessions), Some(LoggedRows::begin(&state, &unapplied)));
-        primary.phase_progress = Some(PhaseProgress::at(primary.logic.quorum_index()));
+    /// Entries may have waited for what has happened at this time.
+    pub(super) const fn note_time(&mut self, now: Moment) {
+        self.now = now;
     }
 
-    /// Counts the entries of a primary that have reached their next phase.
-    pub(super) fn count_phases(&mut self, partition: PartitionId, out: &mut ReplicaActions) {
-        let Role::Primary(primary) = &mut self.role else { return };
-        let Some(progress) = &mut primary.phase_progress else { return };
-        let epoch = primary.logic.fence().epoch;
-        let at = (primary.logic.quorum_index(), primary.logic.sent_commit_index(), self.applied.sequence);
-        let duration = progress.advance((partition, epoch, self.now), at, &mut self.phases);
-        out.prepare_duration = duration.map(|duration| (self.config.mode, duration));
+    /// Counts the entries that have reached their next phase.
+    pub(super) fn count_phases(
+        &mut self,
+        partition: PartitionId,
+        applied: u64,
+        phases: &mut Phases,
+        out: &mut ReplicaActions,
+    ) {
+        let Some(progress) = &mut self.phase_progress else { return };
+        let epoch = self.logic.fence().epoch;
+        let at = (self.logic.quorum_index(), self.logic.sent_commit_index(), applied);
+        let duration = progress.advance((partition, epoch, self.now), at, phases);
+        out.prepare_duration = duration.map(|duration| (self.log_mode, duration));
     }
 
     /// Returns whether replies of this kind don't wait for other replicas, although the log does so for the sake of
     /// other kinds.
     fn replies_immediately(&self, kind: KindIndex) -> bool {
-        match &self.role {
-            Role::Primary(primary) => {
-                self.config.mode != Mode::Async && self.kinds.mode_of(kind, primary.mode) == Mode::Async
-            }
-            Role::Secondary(_) | Role::Changing => false,
-        }
-    }
-}
-
-impl PrimaryState {
-    pub(super) fn new(
-        logic: Primary<Bytes>,
-        (mode, is_closed): (Mode, bool),
-        config: &Config,
-        kinds: ReplicatedKinds,
-    ) -> Self {
-        let limits = SessionLimits { key_age: config.key_retention, ..SessionLimits::default() };
-        Self {
-            logic,
-            mode,
-            sessions: None,
-            rows: None,
-            kinds,
-            open_requests: OpenRequests::new(limits),
-            held_replies: HeldReplies::default(),
-            entry_buffer: EntryBuffer::default(),
-            is_closed,
-            phase_progress: None,
-            immediate_replies: Vec::new(),
-            commit_waiters: Vec::new(),
-            quorum_waiters: VecDeque::new(),
-        }
+        self.log_mode != Mode::Async && self.kinds.mode_of(kind, self.mode) == Mode::Async
     }
 
     /// Returns whether the partition has opened under this epoch.
@@ -455,10 +542,12 @@ impl PrimaryState {
     pub(super) fn release_committed(&mut self, out: &mut ReplicaActions) {
         let commit_index = self.logic.commit_index();
         self.held_replies.take_up_to(commit_index, &mut out.replies);
-        let is_committed = |wait: &mut (u64, oneshot::Sender<()>)| wait.0 <= commit_index;
-        out.committed_waiters.extend(self.commit_waiters.extract_if(.., is_committed).map(|(_, done)| done));
+        let is_committed = |wait: &mut Waiter| wait.sequence <= commit_index;
+        out.committed_waiters.extend(self.commit_waiters.extract_if(.., is_committed).map(|wait| wait.done));
         let quorum_index = self.logic.quorum_index();
-        while let Some((_, done)) = self.quorum_waiters.pop_front_if(|wait| wait.0 <= quorum_index) {
+        while let Some(Waiter { done, .. }) =
+            self.quorum_waiters.pop_front_if(|wait| wait.sequence <= quorum_index)
+        {
             out.committed_waiters.push(done);
         }
         let own = self.logic.own_replica();
@@ -495,7 +584,7 @@ impl PrimaryState {
     }
 
     /// As [`Self::append`]. The table shares the bytes of `record` if they are a change of the entry.
-    fn append_sharing(
+    pub(crate) fn append_sharing(
         &mut self,
         now: Moment,
         fence: &Fence,
@@ -550,4 +639,11 @@ impl PrimaryState {
         }
         Ok(position)
     }
+}
+
+/// Position of the entry with this sequence.
+fn position_of(replica_log: &ReplicaLog<Bytes>, sequence: u64) -> LogPosition {
+    replica_log
+        .entry(sequence)
+        .map_or_else(|| replica_log.start(), |entry| LogPosition::new(entry.epoch, sequence))
 }

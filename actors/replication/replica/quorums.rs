@@ -23,11 +23,7 @@ impl LocalReplica {
 
     /// Seals the replicas on these nodes too, if this primary is still sealing.
     pub(crate) fn handle_holders(&self, now: Moment, holders: Vec<NodeName>, out: &mut ReplicaActions) {
-        self.with(out, |inner, effects, _| {
-            if let Role::Primary(primary) = &mut inner.role {
-                effects.extend(primary.logic.handle_holders(now, holders));
-            }
-        });
+        self.tell_primary(out, |logic| logic.handle_holders(now, holders));
     }
 
     /// Returns what [`Self::accept_loss`] would, and changes nothing.
@@ -35,10 +31,7 @@ impl LocalReplica {
         &self,
         alive: impl Fn(&NodeName) -> bool,
     ) -> Result<SealProgress, LossNotAccepted> {
-        match &self.lock().role {
-            Role::Primary(primary) => primary.logic.check_loss(alive),
-            Role::Secondary(_) | Role::Changing => Err(LossNotAccepted::NotSealing),
-        }
+        self.lock_primary().ok_or(LossNotAccepted::NotSealing)?.logic.check_loss(alive)
     }
 
     /// Releases the epoch if the partition is lost or stalled, and returns the surviving replicas.

@@ -24,28 +24,28 @@ pub(crate) struct TableUsage {
 impl LocalReplica {
     /// The committed rows.
     pub(crate) fn table(&self) -> Table {
-        self.lock().table.clone()
+        self.lock().applied.table().clone()
     }
 
     /// The same, with a position that they have reached.
     pub(crate) fn table_with_position(&self) -> (Table, LogPosition) {
         let inner = self.lock();
-        (inner.table.clone(), inner.applied)
+        (inner.applied.table().clone(), inner.applied.position())
     }
 
     /// `None`: it can write no checkpoint.
     pub(crate) fn table_usage(&self) -> Option<TableUsage> {
         let inner = self.lock();
-        let is_usable = inner.state_error.is_none() && inner.applied.sequence > 0;
+        let is_usable = inner.applied.error().is_none() && inner.applied.position().sequence > 0;
         let disk_state = inner.disk_state.as_ref().filter(|it| is_usable && !it.is_closed())?;
         let (log_len, is_writing) = disk_state.unsaved();
         let (_, state_len) = disk_state.lens();
         Some(TableUsage {
-            table: inner.table.sizes(),
+            table: inner.applied.table().sizes(),
             log_len,
             state_len,
             is_writing,
-            is_partial: inner.is_partial,
+            is_partial: inner.applied.is_partial(),
         })
     }
 
@@ -53,9 +53,9 @@ impl LocalReplica {
     pub(crate) fn add_to_stored(&self, stored: &mut Stored) {
         let inner = self.lock();
         let (unsaved, snapshot) = inner.disk_state.as_ref().map_or((0, 0), DiskState::lens);
-        let log = inner.replica_log().wire_len() as u64;
-        let lens = inner.table.lens();
-        let sizes = inner.table.sizes();
+        let log = inner.role.replica_log().wire_len() as u64;
+        let lens = inner.applied.table().lens();
+        let sizes = inner.applied.table().sizes();
         lens.iter().for_each(|(kind, len)| *stored.kinds.entry(kind.clone()).or_default() += len);
         // Only a state snapshot shows the size of replicated workers.
         let len = lens.iter().map(|(_, len)| len).sum::<u64>().max(snapshot);
@@ -73,19 +73,19 @@ impl LocalReplica {
     pub(crate) fn state_len(&self) -> u64 {
         let inner = self.lock();
         let (_, snapshot) = inner.disk_state.as_ref().map_or((0, 0), DiskState::lens);
-        inner.table.lens().iter().map(|(_, len)| len).sum::<u64>().max(snapshot)
+        inner.applied.table().lens().iter().map(|(_, len)| len).sum::<u64>().max(snapshot)
     }
 
     /// Returns whether it has never had an entry.
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().replica_log().last().sequence == 0
+        self.lock().role.replica_log().last().sequence == 0
     }
 
     /// Returns whether the table is clearly smaller than the last state snapshot, as it is after deletions.
     pub(crate) fn has_shrunk(&self) -> bool {
         let inner = self.lock();
         let (_, snapshot) = inner.disk_state.as_ref().map_or((0, 0), DiskState::lens);
-        inner.table.lens().iter().map(|(_, len)| len).sum::<u64>() + (64 << 10) < snapshot / 8 * 7
+        inner.applied.table().lens().iter().map(|(_, len)| len).sum::<u64>() + (64 << 10) < snapshot / 8 * 7
     }
 
     /// Drops the entries that a state snapshot has, and that the log keeps for replicas that might lag, except the last
@@ -93,7 +93,7 @@ impl LocalReplica {
     pub(crate) fn drop_saved_entries(&self, now: Moment, kept_len: usize, out: &mut ReplicaActions) {
         self.with(out, |inner, effects, _| {
             // Without a disk, the state in memory is the state snapshot.
-            let applied = inner.disk_state.is_none().then_some(inner.applied);
+            let applied = inner.disk_state.is_none().then_some(inner.applied.position());
             match &mut inner.role {
                 Role::Secondary(replica_log) => {
                     if let Some(applied) = applied {

@@ -30,7 +30,7 @@ impl LocalReplica {
         first_lens: Option<&RangeInclusive<u64>>,
         out: &mut ReplicaActions,
     ) -> Result<(LogPosition, StateParts, Option<Arc<Stored>>), StateError> {
-        let table = self.lock().table.clone();
+        let table = self.lock().applied.table().clone();
         table.write_frozen()?;
         let (position, parts, table) = self.serialise(out, |state| {
             let table = state.table().clone();
@@ -69,7 +69,7 @@ impl LocalReplica {
     /// The table's rows with their position, if the changes since then can be added to them.
     pub(crate) fn rows_for_changes(&self) -> Option<(LogPosition, Rows)> {
         let inner = self.lock();
-        let shared = inner.state_error.is_none().then(|| Arc::clone(&inner.state))?;
+        let shared = inner.applied.error().is_none().then(|| Arc::clone(inner.applied.state()))?;
         drop(inner);
         let state = shared.lock();
         state.is_table_complete().then(|| (state.applied(), state.table().committed().without_resident()))
@@ -85,16 +85,16 @@ impl LocalReplica {
         inner.apply_committed();
         // If this program can't read a state or an entry, it still passes the last bytes on, because the receiver may
         // be able to.
-        if let Some(why @ StateError::Unwritable(_)) = &inner.state_error {
+        if let Some(why @ StateError::Unwritable(_)) = inner.applied.error() {
             return Err(why.clone());
         }
-        let shared = Arc::clone(&inner.state);
+        let shared = Arc::clone(inner.applied.state());
         drop(inner);
         let written = write(&shared.lock());
+        // This also applies the entries that were committed while the state was locked.
         self.with(out, |inner, _, _| {
             if let Err(why @ StateError::Unwritable(_)) = &written {
-                // A change that panicked is the cause then, and stays in the reports.
-                inner.state_error.get_or_insert_with(|| why.clone());
+                inner.applied.handle_unwritable(why);
             }
         });
         written
@@ -106,13 +106,14 @@ impl LocalReplica {
         loop {
             let mut inner = self.lock();
             // A running comparison notices that the state has moved on, and starts again.
-            inner.hold = None;
+            inner.applied.end_hold();
             inner.apply_committed();
-            if let Some(why) = &inner.state_error {
+            if let Some(why) = inner.applied.error() {
                 return Err(why.clone());
             }
-            let is_behind = inner.applied.sequence < inner.replica_log().commit_position().sequence;
-            let shared = Arc::clone(&inner.state);
+            let is_behind =
+                inner.applied.position().sequence < inner.role.replica_log().commit_position().sequence;
+            let shared = Arc::clone(inner.applied.state());
             drop(inner);
             let state = shared.lock();
             if !is_behind {

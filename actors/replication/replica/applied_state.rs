@@ -1,0 +1,183 @@
+//! The state of a replica, which follows the committed part of its log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tumen_core::partitions::fence::Fence;
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::replication::{Body, ReplicaLog};
+use tumen_core::time::Moment;
+
+use crate::replication::leadership::state::{State, StateError};
+use crate::table::Table;
+
+/// A state, with copies of what is read without waiting for its lock.
+pub(super) struct AppliedState {
+    /// Shared with the task that serialises it. The log continues meanwhile, and the state catches up afterwards.
+    state: Arc<Mutex<State>>,
+    position: LogPosition,
+    table: Table,
+    error: Option<StateError>,
+    is_partial: bool,
+    has_replay: bool,
+    hold: Option<Hold>,
+}
+
+/// Position at which a state pauses.
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    /// Last sequence that may be applied.
+    last_sequence: u64,
+    /// Time since which the state may lag behind.
+    since: Moment,
+    /// Time at which the hold ends by itself.
+    expires_at: Moment,
+}
+
+impl AppliedState {
+    pub(super) fn new(state: State) -> Self {
+        Self {
+            position: state.applied(),
+            table: state.table().clone(),
+            error: (!state.is_numbered()).then_some(StateError::Unnumbered),
+            state: Arc::new(Mutex::new(state)),
+            is_partial: false,
+            has_replay: false,
+            hold: None,
+        }
+    }
+
+    /// The state. Its lock comes after the replica's.
+    pub(super) const fn state(&self) -> &Arc<Mutex<State>> {
+        &self.state
+    }
+
+    /// Position of the last applied entry.
+    pub(super) const fn position(&self) -> LogPosition {
+        self.position
+    }
+
+    /// The committed rows.
+    pub(super) const fn table(&self) -> &Table {
+        &self.table
+    }
+
+    /// Reason why the state is unusable, if it is.
+    pub(super) const fn error(&self) -> Option<&StateError> {
+        self.error.as_ref()
+    }
+
+    /// True if fields were skipped since the state was last written to disk.
+    pub(super) const fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
+    /// See [`State::has_replay`].
+    pub(super) const fn has_replay(&self) -> bool {
+        self.has_replay
+    }
+
+    /// The state was read from disk. `error` is the reason why it is unusable, if it is.
+    pub(super) fn handle_loaded(&mut self, error: Option<StateError>) {
+        self.error = error.or(self.error.take());
+        self.begin();
+    }
+
+    /// Continues with the state of another replica.
+    pub(super) fn replace(&mut self, state: State, error: Option<StateError>) {
+        self.position = state.applied();
+        // With a new lock, nothing waits for a task that still serialises the former state.
+        self.state = Arc::new(Mutex::new(state));
+        self.error = error;
+        self.begin();
+    }
+
+    /// Reads a state that waited for the cluster's numbering.
+    pub(super) fn read_again(&mut self) {
+        self.error = self.state.lock().read_again().err();
+        self.begin();
+    }
+
+    /// The state was replaced: informs its machines of their position.
+    fn begin(&mut self) {
+        let mut state = self.state.lock();
+        self.is_partial = state.take_partial();
+        self.has_replay = state.has_replay();
+        self.table = state.table().clone();
+        if self.error.is_none() {
+            state.notify_state_machines();
+        }
+    }
+
+    /// The disk has the state.
+    pub(super) const fn handle_saved(&mut self) {
+        self.is_partial = false;
+    }
+
+    /// The state could not be serialised.
+    pub(super) fn handle_unwritable(&mut self, why: &StateError) {
+        // An earlier error, such as a change that panicked, is the cause and stays in the reports.
+        self.error.get_or_insert_with(|| why.clone());
+    }
+
+    /// Applies the committed entries, and returns their number. `fence` names the partition if that fails.
+    #[inline]
+    pub(super) fn catch_up(&mut self, replica_log: &ReplicaLog<Bytes>, fence: Option<&Fence>) -> u64 {
+        let hold_end = self.hold.map_or(u64::MAX, |hold| hold.last_sequence);
+        let commit_index = replica_log.commit_position().sequence.min(hold_end);
+        if self.position.sequence >= commit_index {
+            return 0;
+        }
+        // If another task serialises or reads the state, the next event applies the entries.
+        let Some(mut state) = self.state.try_lock() else { return 0 };
+        let before = state.applied().sequence;
+        for sequence in before + 1..=commit_index {
+            let Some(entry) = replica_log.entry(sequence) else { break };
+            let data = match &entry.body {
+                Body::Data(data) => Some(data),
+                Body::Opening => None,
+            };
+            if let Err(why) = state.apply(LogPosition::new(entry.epoch, sequence), data) {
+                let partition = fence.map(|fence| tracing::field::display(fence.partition));
+                tracing::error!(partition, error = %why, "replica cannot apply its log, it is no longer usable");
+                self.error = Some(why);
+                break;
+            }
+        }
+        self.position = state.applied();
+        self.is_partial |= state.take_partial();
+        self.has_replay = state.has_replay();
+        self.position.sequence - before
+    }
+
+    /// Pauses at the present position, for at most `within`.
+    pub(super) fn hold(&mut self, now: Moment, within: Duration) {
+        self.hold =
+            Some(Hold { last_sequence: self.position.sequence, since: now, expires_at: now + within });
+    }
+
+    /// Lets a held state continue up to `sequence`. `false`: the hold has ended, or the state is past that entry.
+    pub(super) fn move_hold(&mut self, now: Moment, sequence: u64) -> bool {
+        match &mut self.hold {
+            Some(hold) if now < hold.expires_at && self.position.sequence <= sequence => {
+                hold.last_sequence = sequence;
+                true
+            }
+            _ => false,
+        }
+    }
+
+    pub(super) fn held_since(&self) -> Option<Moment> {
+        self.hold.map(|hold| hold.since)
+    }
+
+    pub(super) fn expire_hold(&mut self, now: Moment) {
+        self.hold.take_if(|hold| hold.expires_at <= now);
+    }
+
+    pub(super) const fn end_hold(&mut self) {
+        self.hold = None;
+    }
+}

@@ -1,0 +1,323 @@
+//! Progress of one replica's disk writes, and the answers that wait for them.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use tumen_core::ids::PartitionId;
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::replication::wire::Reply as CopyReply;
+use tumen_core::partitions::replication::{AckPolicy, DiskWrite, Entry, Phase, ReplicaLog, WriteNumber};
+
+use super::applied_state::AppliedState;
+use super::{ReplicaActions, Role};
+use crate::replication::store::records::{self, RecordBuffer, StateRecord, StoredContents};
+use crate::replication::transfer::frames::ReplySlot;
+use crate::store::Batch;
+
+/// The log grows by at least this many bytes or entries before the state is written again.
+const LOG_LEN_MIN: u64 = 4 << 20;
+const LOG_ENTRIES_MIN: u64 = 16_384;
+/// The limits above are this many times higher if the program skipped fields. If a newer version of it starts before
+/// that, it reads these fields from the log.
+const LOG_GROWS_PARTIAL: u64 = 4;
+/// Maximum number of answers that wait for the disk. The oldest are dropped, and their primary repeats its requests.
+const HELD_REPLIES_MAX: usize = 256;
+/// Approximate size of an entry without its data.
+const ENTRY_HEAD_LEN: u64 = 64;
+
+/// The part of the segments and the store that one replica needs.
+pub(crate) struct DiskUsage {
+    /// The oldest segment that it needs. `None`: its log is in none yet.
+    pub(crate) oldest_segment: Option<u64>,
+    /// Sizes of its log and its last written state, in bytes.
+    pub(crate) log_len: u64,
+    pub(crate) state_len: u64,
+    /// True if a state snapshot would cut its log.
+    pub(crate) can_cut_log: bool,
+}
+
+/// Progress of one replica's disk writes, and the answers that wait for them.
+#[derive(Debug, Default)]
+pub(crate) struct DiskState {
+    contents: StoredContents,
+    /// Changes that the store lacks: all writes since the last batch, merged into one.
+    unsaved: Option<DiskWrite<Bytes>>,
+    /// The last write in a segment, unless an fsync has taken it over.
+    unsynced: Option<WriteNumber>,
+    written: WriteNumber,
+    /// True if the replica is queued for the next batch.
+    is_queued: bool,
+    /// True if its state is being written, or will be soon.
+    is_writing_state: bool,
+    /// True if this run has written its state.
+    has_written_state: bool,
+    /// Nothing further is written, because the replica was deleted or the disk failed.
+    is_closed: bool,
+    /// Set while the disk lags so far that acknowledgements wait for it in every mode: the policy that applies afterwards.
+    acks_after_lag: Option<AckPolicy>,
+    /// Number of bytes in the log since the last written state.
+    log_len: u64,
+    /// Answers that wait for a write, in the order of these writes.
+    held_replies: VecDeque<(WriteNumber, ReplySlot, CopyReply<Bytes>)>,
+}
+
+impl DiskState {
+    /// Continues with a log that was read from the disk.
+    pub(super) fn of(contents: StoredContents, log: &ReplicaLog<Bytes>) -> Self {
+        let saved = log.snapshot_position().sequence.saturating_sub(log.start().sequence) as usize;
+        Self { contents, log_len: len_of(log.entries().skip(saved)), ..Self::default() }
+    }
+
+    /// Requests the disk writes that this replica needs.
+    pub(super) fn request_writes(&mut self, role: &Role, applied: &AppliedState, out: &mut ReplicaActions) {
+        let (replica_log, is_opening) = match role {
+            Role::Secondary(replica_log) => (&**replica_log, false),
+            Role::Primary(primary) => {
+                let replica_log = primary.logic.own_replica();
+                (replica_log, primary.logic.phase() < Phase::Serving && replica_log.promises_after_disk())
+            }
+            Role::Changing => return,
+        };
+        if self.is_closed {
+            return;
+        }
+        let is_urgent = is_opening
+            || replica_log.acks() == AckPolicy::AfterDisk
+            || !self.held_replies.is_empty()
+            || out.disk_write.is_some();
+        let has_changes = replica_log.has_writes() || self.unsaved.is_some() || self.unsynced.is_some();
+        if has_changes && !std::mem::replace(&mut self.is_queued, true) {
+            out.disk_write = Some(is_urgent);
+        }
+        let behind =
+            replica_log.commit_position().sequence.saturating_sub(replica_log.snapshot_position().sequence);
+        if applied.error().is_none() && self.needs_state_write(behind, applied.is_partial()) {
+            self.is_writing_state = true;
+            out.needs_state_write = true;
+        }
+    }
+
+    /// Adds all changes to the journal. A replica's first write to the segments has its whole log. Returns whether the
+    /// store now lacks changes, and didn't before.
+    pub(super) fn write_to_journal(
+        &mut self,
+        partition: PartitionId,
+        role: &mut Role,
+        journal: &mut RecordBuffer,
+    ) -> bool {
+        if journal.segment.is_some() && self.contents.spans.oldest().is_none() {
+            role.request_whole_write();
+        }
+        self.take_write(role).is_some_and(|write| self.add_to_journal(partition, write, journal))
+    }
+
+    /// Adds the whole log to a segment.
+    pub(super) fn rewrite_log(
+        &mut self,
+        partition: PartitionId,
+        role: &mut Role,
+        journal: &mut RecordBuffer,
+    ) {
+        // Entries that are written again don't bring the next state nearer.
+        let log_len = self.log_len;
+        role.request_whole_write();
+        self.write_to_journal(partition, role, journal);
+        self.log_len = log_len;
+    }
+
+    fn take_write(&self, role: &mut Role) -> Option<DiskWrite<Bytes>> {
+        if self.is_closed { None } else { role.take_write() }
+    }
+
+    /// Takes the log's changes for [`Self::put_unsaved`], unless the journal must have them first. Returns whether the caller
+    /// has to queue the replica for those that stay.
+    pub(super) fn collect_unsaved(&mut self, role: &mut Role, waits_for_journal: bool) -> bool {
+        if waits_for_journal {
+            return role.replica_log().has_writes()
+                && !self.is_closed
+                && !std::mem::replace(&mut self.is_queued, true);
+        }
+        self.is_queued = false;
+        if let Some(write) = self.take_write(role) {
+            self.add_unsaved(write);
+        }
+        false
+    }
+
+    /// A batch has taken the replica, so its next change queues it again.
+    pub(super) const fn handle_dequeued(&mut self) {
+        self.is_queued = false;
+    }
+
+    /// Takes the last write that the next fsync covers.
+    pub(super) const fn take_unsynced(&mut self) -> Option<WriteNumber> {
+        self.unsynced.take()
+    }
+
+    pub(super) const fn contents(&self) -> &StoredContents {
+        &self.contents
+    }
+
+    pub(super) fn take_stale_states(&mut self) -> Vec<u64> {
+        self.contents.take_stale_states()
+    }
+
+    /// Records whether the disk lags so far that acknowledgements have to wait for it.
+    pub(super) fn set_lagging(&mut self, role: &mut Role, is_lagging: bool) {
+        if is_lagging {
+            self.acks_after_lag.get_or_insert(role.replica_log().next_acks());
+            role.set_acks(AckPolicy::AfterDisk);
+        } else if let Some(acks) = self.acks_after_lag.take() {
+            role.set_acks(acks);
+        }
+    }
+
+    /// Sets the policy for the time in which the disk doesn't lag.
+    pub(super) fn set_acks(&mut self, role: &mut Role, acks: AckPolicy) {
+        match &mut self.acks_after_lag {
+            Some(after_lag) => *after_lag = acks,
+            None => role.set_acks(acks),
+        }
+    }
+
+    /// Adds a write to the journal. Returns whether the store has to receive it, and lacked no earlier one.
+    pub(crate) fn add_to_journal(
+        &mut self,
+        partition: PartitionId,
+        write: DiskWrite<Bytes>,
+        journal: &mut RecordBuffer,
+    ) -> bool {
+        let state = self.contents.state_at(write.snapshot_position);
+        journal.add(|bytes| records::encode_write(bytes, partition, &write, state));
+        if let Some(segment) = journal.segment {
+            self.contents.spans.add(segment, &write);
+            self.log_len += len_of(&write.entries);
+            self.unsaved = None;
+            self.unsynced = Some(write.number);
+            return false;
+        }
+        let is_first = self.unsaved.is_none();
+        self.add_unsaved(write);
+        is_first
+    }
+
+    /// Adds a write to those that the store lacks.
+    fn add_unsaved(&mut self, write: DiskWrite<Bytes>) {
+        match &mut self.unsaved {
+            Some(earlier) => records::merge_writes(earlier, write),
+            None => self.unsaved = Some(write),
+        }
+    }
+
+    /// Puts the changes that the store lacks into a batch. Returns the last write among them.
+    pub(crate) fn put_unsaved(
+        &mut self,
+        partition: PartitionId,
+        batch: Batch,
+    ) -> (Batch, Option<WriteNumber>) {
+        let Some(write) = self.unsaved.take() else { return (batch, None) };
+        let ticket = write.number;
+        self.log_len += len_of(&write.entries);
+        (self.contents.put(partition, &write, batch), Some(ticket))
+    }
+
+    /// The disk has this write: takes out the answers that waited for it.
+    pub(super) fn handle_written(
+        &mut self,
+        ticket: WriteNumber,
+        into: &mut Vec<(ReplySlot, CopyReply<Bytes>)>,
+    ) {
+        self.written = self.written.max(ticket);
+        while let Some((_, slot, reply)) = self.held_replies.pop_front_if(|(after, ..)| *after <= ticket) {
+            into.push((slot, reply));
+        }
+    }
+
+    /// Holds an answer back until a write is on disk. Returns the answer if it already is.
+    pub(super) fn hold_reply(
+        &mut self,
+        after: WriteNumber,
+        slot: ReplySlot,
+        reply: CopyReply<Bytes>,
+    ) -> Option<(ReplySlot, CopyReply<Bytes>)> {
+        if after <= self.written {
+            return Some((slot, reply));
+        }
+        if !self.is_closed {
+            let at = self.held_replies.partition_point(|(other, ..)| *other <= after);
+            self.held_replies.insert(at, (after, slot, reply));
+            if self.held_replies.len() > HELD_REPLIES_MAX {
+                self.held_replies.pop_front();
+            }
+        }
+        None
+    }
+
+    /// Upper bound of the log since the last state, and the length of that state, in bytes.
+    pub(super) fn lens(&self) -> (u64, u64) {
+        // The count starts again with each run and each state write.
+        let is_counted = self.has_written_state && !self.is_writing_state;
+        (if is_counted { self.log_len } else { u64::MAX }, self.contents.state_len())
+    }
+
+    /// Length of the log since the last state in bytes, and whether the next state is on its way.
+    pub(super) const fn unsaved(&self) -> (u64, bool) {
+        (self.log_len, self.is_writing_state)
+    }
+
+    /// Returns whether nothing further is written.
+    pub(super) const fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// Stops writing. The answers that wait for a write are dropped.
+    pub(super) fn close(&mut self) {
+        self.is_closed = true;
+        self.unsaved = None;
+        self.unsynced = None;
+        self.held_replies.clear();
+    }
+
+    /// Returns whether the state should be written. The log since the last state must be long, and at least as long as
+    /// that state, so that this at most doubles the number of written bytes. `is_partial`: the state lacks fields that
+    /// the log has.
+    fn needs_state_write(&self, entries: u64, is_partial: bool) -> bool {
+        let times = if is_partial { LOG_GROWS_PARTIAL } else { 1 };
+        let long = self.log_len >= times * LOG_LEN_MIN || entries >= times * LOG_ENTRIES_MIN;
+        long && !self.is_writing_state && !self.is_closed && self.log_len >= self.contents.state_len()
+    }
+
+    /// The state has to be written. `false`: that was known already.
+    pub(super) const fn request_state_write(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_writing_state, true)
+    }
+
+    /// The state is being serialised. Later entries belong to the next one.
+    pub(super) fn begin_state_write(&mut self) {
+        self.log_len = 0;
+    }
+
+    /// The state was written, or that failed.
+    pub(super) const fn end_state_write(&mut self) {
+        self.is_writing_state = false;
+    }
+
+    /// The store has all bytes of a state. `is_accepted`: the state machine accepted it.
+    pub(crate) fn handle_state_written(
+        &mut self,
+        position: LogPosition,
+        state: StateRecord,
+        is_accepted: bool,
+    ) {
+        if is_accepted {
+            self.contents.set_state(position, state);
+            self.has_written_state = true;
+        } else {
+            self.contents.discard_state(state);
+        }
+    }
+}
+
+fn len_of<'a>(entries: impl IntoIterator<Item = &'a Entry<Bytes>>) -> u64 {
+    entries.into_iter().map(|entry| entry.wire_len() as u64 + ENTRY_HEAD_LEN).sum()
+}
