@@ -8,18 +8,24 @@
 //!
 //! | Part | Its state | Its files |
 //! |---|---|---|
-//! | [`store`] | [`Disk`](store::Disk): queued changes, journal, failure | records, journal, trimming, loading |
-//! | [`transfer`] | messages for each node, running and waiting [`Transfers`] | peer queue, frames, schedule, pacing, compress, listing |
+//! | [`store`] | [`Disk`]: queued changes, journal, failure | records, journal, trimming, loading |
+//! | [`transfer`] | messages for each node, running and waiting [`Transfers`] | peer queue, frames, schedule, compress, listing |
 //! | [`leadership`] | [`LocalReplica`]: log, state, primary | local replica, in-sync updates, state |
+//! | [`capacity_guard`] | [`CapacityGuard`]: last measurement, write gate | [`reclaiming`] frees room |
+//! | [`damage`] | [`DamageReports`], attempts, progress of the scrub | fetching, giving up, reports, scrub |
+//! | [`peers`] | [`Peers`]: the connections | [`questions`] answers them |
 //!
 //! [`shared`] connects them. This file starts everything and applies the snapshots. `Replication` belongs to the node and
 //! not to the actors that use it. So a restarted worker or manager finds the same replicas, with the same store ids.
 
+mod capacity_guard;
 mod comparison;
 mod completeness;
 mod damage;
 mod leadership;
+mod peers;
 pub mod phases;
+mod questions;
 mod reclaiming;
 mod replica;
 mod replica_table;
@@ -49,20 +55,27 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{Config, Phase};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
-use self::comparison::ReplicaRequestHandler;
+use self::capacity_guard::CapacityGuard;
+use self::comparison::Comparisons;
 pub use self::damage::RepairStats;
-pub(crate) use self::damage::{ClusterDamage, DamageReport};
+use self::damage::reports::DamageReports;
+pub(crate) use self::damage::reports::{ClusterDamage, DamageReport};
 use self::leadership::in_sync_updates::InSyncUpdateQueue;
 pub(crate) use self::leadership::worker_log::LockedLog;
 pub use self::leadership::worker_log::{RunningRequest, WorkerLog};
+use self::peers::Peers;
 use self::phases::{MODES, PhaseStats, ReplicationStats};
+use self::questions::ReplicaRequestHandler;
 use self::replica::{Freshness, LocalReplica, ReplicaActions};
 use self::replica_table::ReplicaTable;
-use self::shared::{Comparisons, Shared};
+use self::shared::Shared;
 pub use self::shared::{EpochReleaser, InSyncUpdateSender, Replication};
+use self::stalled_disks::StalledDisks;
 pub use self::store::loading::{LoadError, LoadedReplicas};
 pub use self::store::offline;
+use self::store::{Disk, TableUpkeep};
 pub use self::transfer::compress::CompressionStats;
+use self::transfer::peer_queue::PeerQueues;
 use self::transfer::schedule::Transfers;
 pub use self::transfer::schedule::{Pace, TransferEvent};
 use crate::calls::invariant_monitor::InvariantMonitor;
@@ -108,29 +121,35 @@ impl Replication {
         loaded: LoadedReplicas,
     ) -> Self {
         let LoadedReplicas { disk, replicas, cluster, replicated_kinds, budget } = loaded;
-        let owner = (me.clone(), clock);
         let has_disk = disk.is_some();
         let shared = Shared {
             transfers: Transfers::new(clock.now(), me.clone(), pace),
+            replicas: ReplicaTable::new(
+                me.clone(),
+                clock,
+                config,
+                replicated_kinds,
+                has_disk,
+                replicas,
+                cluster,
+            ),
+            stalled_disks: StalledDisks::new(me.clone()),
+            peers: Peers::new(transport.clone()),
             me,
             clock,
             lease_guard,
             transport,
             invariant_monitor,
-            replicas: ReplicaTable::new(owner, config, replicated_kinds, has_disk, (replicas, cluster)),
             disk: disk.map(Arc::new),
-            peer_queues: Mutex::default(),
+            peer_queues: PeerQueues::default(),
             in_sync_updates: InSyncUpdateQueue::default(),
             epoch_releaser: OnceLock::new(),
             departures: RwLock::default(),
             floors: Mutex::default(),
-            stalled_disks: Mutex::default(),
             kept_copies: transfer::kept::KeptCopies::default(),
-            budget,
+            capacity: CapacityGuard::new(budget),
             newest_snapshot: arc_swap::ArcSwapOption::default(),
-            usage: arc_swap::ArcSwap::default(),
-            shortage: tokio::sync::Notify::new(),
-            write_gate: crate::capacity::WriteGate::default(),
+            damage: DamageReports::default(),
             phase_stats: PhaseStats::new(),
             comparisons: Comparisons::default(),
             repairs: damage::Repairs::default(),
@@ -150,43 +169,39 @@ impl Replication {
         if !self.has_replicated_kinds() || self.shared.epoch_releaser.set(epoch_releaser).is_err() {
             return;
         }
-        let stopping = self.shared.stopping.clone();
-        let ticking = self.clone();
-        let waking = async move { ticking.run_timers().await };
-        task::spawn(stopping.clone().run_until_cancelled_owned(waking));
-        let requesting = self.clone();
-        let updating = async move { requesting.run_in_sync_updates(update_sender).await };
-        task::spawn(stopping.clone().run_until_cancelled_owned(updating));
-        let reclaiming = self.clone();
-        task::spawn(async move { reclaiming.run_reclaiming().await });
-        if let Some(disk) = &self.shared.disk {
-            let writing = self.clone();
-            let to = Arc::clone(disk);
-            task::spawn(async move { writing.run_disk_writer(to).await });
-            let trimming = self.clone();
-            let of = Arc::clone(disk);
-            task::spawn(async move { trimming.run_trimming(of).await });
-            let checkpoints = self.clone();
-            let of = Arc::clone(disk);
-            task::spawn(
-                stopping
-                    .clone()
-                    .run_until_cancelled_owned(async move { checkpoints.run_checkpoints(of).await }),
-            );
-            for len_max in [store::SMALL_MERGE_LEN, u64::MAX] {
-                let merges = self.clone();
-                let of = Arc::clone(disk);
-                let merging = async move { merges.run_merges(of, len_max).await };
-                task::spawn(stopping.clone().run_until_cancelled_owned(merging));
+        let this = self.clone();
+        self.spawn(async move { this.run_timers().await });
+        let this = self.clone();
+        self.spawn(async move { this.run_in_sync_updates(update_sender).await });
+        // The next three tasks watch for the stop themselves, because a write must not be cancelled halfway.
+        let this = self.clone();
+        task::spawn(async move { this.run_reclaiming().await });
+        let Some(disk) = &self.shared.disk else { return };
+        let handles = || (self.clone(), Arc::clone(disk));
+        let (this, disk) = handles();
+        task::spawn(async move { this.run_disk_writer(disk).await });
+        let (this, disk) = handles();
+        task::spawn(async move {
+            if let Err(error) = disk.run_trimming(&this.shared.replicas, &this.shared.stopping).await {
+                this.handle_disk_failed(&disk, &error);
             }
-            let repairs = self.clone();
-            task::spawn(
-                stopping.clone().run_until_cancelled_owned(async move { repairs.run_repairs().await }),
-            );
-            let states = self.clone();
-            let to = Arc::clone(disk);
-            task::spawn(stopping.run_until_cancelled_owned(async move { states.run_state_writer(to).await }));
+        });
+        let (this, disk) = handles();
+        self.spawn(async move {
+            TableUpkeep::new(&disk, &this.shared.replicas, &this.shared.capacity).run_checkpoints().await;
+        });
+        for len_max in [store::SMALL_MERGE_LEN, u64::MAX] {
+            let (this, disk) = handles();
+            self.spawn(async move {
+                let tables = TableUpkeep::new(&disk, &this.shared.replicas, &this.shared.capacity);
+                let error = tables.run_merges(len_max).await;
+                this.handle_disk_failed(&disk, &error);
+            });
         }
+        let this = self.clone();
+        self.spawn(async move { this.run_repairs().await });
+        let (this, disk) = handles();
+        self.spawn(async move { this.run_state_writer(disk).await });
     }
 
     /// Ends all tasks.
@@ -220,12 +235,14 @@ impl Replication {
             return;
         }
         self.shared.replicas.handle_generation(snapshot.generation);
-        self.follow_snapshot(snapshot);
+        self.shared.stalled_disks.follow_snapshot(snapshot);
         self.handle_cluster(snapshot);
         self.handle_own_status(snapshot);
         self.cluster_kinds().handle_snapshot(snapshot);
         let numbering = self.cluster_kinds().numbering();
-        self.store_snapshot(snapshot, numbering.as_ref());
+        if let Some(disk) = &self.shared.disk {
+            disk.store_snapshot(snapshot, numbering.as_ref(), &self.shared.me, self.cluster_kinds());
+        }
         let now = self.now();
         self.update_floors();
         let leaving = self.departures().leaving(snapshot);
@@ -242,7 +259,12 @@ impl Replication {
             let Some(replica) = self.replica(partition) else { continue };
             let mut out = ReplicaActions::default();
             replica.handle_record(now, assignment.record(), &mut out);
-            let (wanted, gone) = self.wanted_and_unavailable(snapshot, partition, assignment);
+            let (wanted, gone) = self.shared.stalled_disks.wanted_and_unavailable(
+                &self.shared.replicas,
+                snapshot,
+                partition,
+                assignment,
+            );
             replica.handle_assignment(now, wanted, gone, &mut out);
             replica.handle_leaving(now, &leaving, &mut out);
             replica.handle_replication(now, snapshot, &mut out);
@@ -291,9 +313,7 @@ impl Replication {
         for replica in self.replicas() {
             let Some(group) = snapshot.group(replica.partition.group) else { continue };
             let Some(epoch) = snapshot.epoch_of(replica.partition) else { continue };
-            let mut out = ReplicaActions::default();
-            replica.set_mode((snapshot.generation, epoch), group.spec.mode, &mut out);
-            self.perform(&replica, out);
+            self.drive(&replica, |out| replica.set_mode((snapshot.generation, epoch), group.spec.mode, out));
         }
         self.shared.replicas.confirm();
     }
@@ -313,9 +333,7 @@ impl Replication {
         let leaving = snapshot.map(|snapshot| departures.leaving(snapshot)).unwrap_or_default();
         *self.shared.departures.write() = departures;
         for replica in self.replicas() {
-            let mut out = ReplicaActions::default();
-            replica.handle_leaving(self.now(), &leaving, &mut out);
-            self.perform(&replica, out);
+            self.drive(&replica, |out| replica.handle_leaving(self.now(), &leaving, out));
         }
     }
 
@@ -467,7 +485,7 @@ impl Replication {
             ticks.tick().await;
             let now = self.now();
             let expires = now.since(expired) >= EXPIRE_EVERY;
-            let disk_lags = self.check_disk_lag();
+            let disk_lags = self.shared.disk.as_deref().is_some_and(Disk::check_lag);
             self.apply_stalled_disks();
             for replica in self.replicas() {
                 let mut out = ReplicaActions::default();
@@ -482,7 +500,7 @@ impl Replication {
                 self.perform(&replica, out);
             }
             if expires {
-                self.expire_kept_copies(now);
+                self.shared.kept_copies.expire(&self.shared.replicas, now);
                 self.drop_unneeded_transfers();
                 expired = now;
             }

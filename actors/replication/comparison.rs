@@ -5,14 +5,12 @@
 //!                 └ not in time: behind                   └ one was further: repeat
 //! ```
 //!
-//! Writes continue meanwhile. The replicas only pause for a moment when they apply their logs. This file also answers the
-//! questions of other nodes about the replicas here.
+//! Writes continue meanwhile. The replicas only pause for a moment when they apply their logs.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
 use tumen_core::ids::{GroupId, NodeName, PartitionId};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_check::{CopyReport, Found, PartitionReport, Report, pick_position};
@@ -21,10 +19,9 @@ use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequest
 use super::damage::on_thread;
 use super::replica::{LocalReplica, ReplicaActions};
 use super::shared::Replication;
-use crate::codec;
+use super::store::Disk;
 use crate::table::Table;
 use crate::task;
-use crate::transport::{DATA_LEN_MAX, IncomingRequest, Serve, ServeError};
 
 /// Maximum wait for the replicas of a partition whose nodes are reachable.
 const UP_TO_DATE_WITHIN: Duration = Duration::from_secs(30);
@@ -46,15 +43,13 @@ const HASHED_PER_SECOND: u64 = 4 << 20;
 const TRIES_MAX: u32 = 3;
 /// Number of comparisons that may run or wait. Further ones are refused.
 const COMPARISONS_MAX: u32 = 4;
-/// Number of questions from other nodes that are answered at the same time. Further ones fail as overloaded.
-const REQUESTS_MAX: usize = 64;
 
 impl Replication {
     /// Compares the replicas of the users' partitions that this node leads, or of one partition, after bringing them up
     /// to date. It waits for other comparisons on this node, because only one runs at a time. `None`: too many wait
     /// already.
     pub async fn full_sync(&self, only: Option<PartitionId>) -> Option<Report> {
-        let permit = ComparisonPermit::new(self)?;
+        let permit = self.shared.comparisons.admit()?;
         let _one_at_a_time = self.shared.comparisons.lock.lock().await;
         let mut report = Report::default();
         for replica in self.replicas() {
@@ -83,7 +78,7 @@ impl Replication {
                 return (node, self.full_sync(only).await);
             }
             let request = only.map_or(ReplicaRequest::FullSync, ReplicaRequest::SyncPartition);
-            match self.request_replica(node, request, within).await {
+            match self.shared.peers.ask(node, request, within).await {
                 Ok(ReplicaRequestReply::Report(report)) => (node, Some(report)),
                 Ok(_) | Err(_) => (node, None),
             }
@@ -125,16 +120,12 @@ impl Replication {
             let late: Vec<_> =
                 progress.acknowledged.into_iter().filter(|(_, acked)| *acked < start.log_end).collect();
             // An unreachable node isn't waited for.
-            let is_catching_up = late.iter().any(|(node, _)| self.is_connected(node));
+            let is_catching_up = late.iter().any(|(node, _)| self.shared.peers.is_connected(node));
             if !is_catching_up || self.now() >= deadline {
                 return Some(late);
             }
             tokio::time::sleep(UP_TO_DATE_POLL_EVERY).await;
         }
-    }
-
-    pub(super) fn is_connected(&self, node: &NodeName) -> bool {
-        self.shared.transport.sessions().iter().any(|session| session.peer.node == *node)
     }
 
     /// Compares all replicas at one position. The flag says whether one of them was past it.
@@ -149,36 +140,39 @@ impl Replication {
         let nodes: Vec<NodeName> = progress.acknowledged.into_iter().map(|(node, _)| node).collect();
         let up_to_date = nodes.iter().filter(|node| is_late(node).is_none());
         let holds = up_to_date.map(|node| async move {
-            match self.request_replica(node, ReplicaRequest::PauseApply(partition), REQUEST_WITHIN).await {
+            match self.shared.peers.ask(node, ReplicaRequest::PauseApply(partition), REQUEST_WITHIN).await {
                 Ok(ReplicaRequestReply::AppliedThrough(position)) => position,
                 Ok(_) | Err(_) => None,
             }
         });
         let positions = futures_util::future::join_all(holds).await;
-        let own = self.hold_local_state(partition, HOLD_FOR);
+        let own = self.hold_local_state(partition);
         // A partition without any usable replica must appear in the report too.
         let at = pick_position(positions.into_iter().flatten().chain(own)).unwrap_or(LogPosition::ZERO);
         // This sends them the commit index immediately.
         let mut out = ReplicaActions::default();
-        self.run_replica_timers(self.now(), &replica, self.check_disk_lag(), &mut out);
+        self.run_replica_timers(
+            self.now(),
+            &replica,
+            self.shared.disk.as_deref().is_some_and(Disk::check_lag),
+            &mut out,
+        );
         self.perform(&replica, out);
         let within = time_to_hash(&replica);
         let hash_requests = nodes.iter().map(|node| async move {
-            if !self.is_connected(node) {
+            if !self.shared.peers.is_connected(node) {
                 return None;
             }
             if let Some(acked) = is_late(node) {
                 return Some(Found::Behind(LogPosition::new(at.epoch, acked)));
             }
-            match self.request_replica(node, ReplicaRequest::Hash { partition, at }, within).await {
+            match self.shared.peers.ask(node, ReplicaRequest::Hash { partition, at }, within).await {
                 Ok(ReplicaRequestReply::StateHash(found)) => Some(found),
                 Ok(_) | Err(_) => None,
             }
         });
-        let (own, others) = tokio::join!(
-            self.hash_local_state(partition, at, HASH_WITHIN),
-            futures_util::future::join_all(hash_requests)
-        );
+        let (own, others) =
+            tokio::join!(self.hash_local_state(partition, at), futures_util::future::join_all(hash_requests));
         let passed = others.iter().flatten().chain([&own]).any(|found| matches!(found, Found::Passed(_)));
         let hash = match own {
             Found::Hash(hash) => Some(hash),
@@ -191,18 +185,18 @@ impl Replication {
     }
 
     /// Holds a replica's state for a moment and returns its position.
-    fn hold_local_state(&self, partition: PartitionId, within: Duration) -> Option<LogPosition> {
+    pub(super) fn hold_local_state(&self, partition: PartitionId) -> Option<LogPosition> {
         let replica = self.replica(partition)?;
         let mut out = ReplicaActions::default();
-        let position = replica.hold_state(self.now(), within, &mut out);
+        let position = replica.hold_state(self.now(), HOLD_FOR, &mut out);
         self.perform(&replica, out);
         position
     }
 
     /// Hash of a replica's state at a position for which it was held.
-    async fn hash_local_state(&self, partition: PartitionId, at: LogPosition, within: Duration) -> Found {
+    pub(super) async fn hash_local_state(&self, partition: PartitionId, at: LogPosition) -> Found {
         let Some(replica) = self.replica(partition) else { return Found::Missing };
-        let deadline = self.now() + within;
+        let deadline = self.now() + HASH_WITHIN;
         loop {
             let now = self.now();
             let hashed = Arc::clone(&replica);
@@ -227,41 +221,6 @@ impl Replication {
             }
         }
     }
-
-    async fn handle_replica_request(&self, from: NodeName, request: ReplicaRequest) -> ReplicaRequestReply {
-        match request {
-            ReplicaRequest::Admit(header) => ReplicaRequestReply::Admission(self.admit(from, header)),
-            ReplicaRequest::ListTransfers => ReplicaRequestReply::Transfers(self.local_transfers()),
-            ReplicaRequest::ListOutgoing => ReplicaRequestReply::Outgoing(self.local_outgoing()),
-            ReplicaRequest::HeldRows(partition) => ReplicaRequestReply::Held(self.held_rows(partition).await),
-            ReplicaRequest::DeleteDamaged(_) => ReplicaRequestReply::Deleted(false),
-            ReplicaRequest::ReadRows { partition, generation, range } => {
-                ReplicaRequestReply::Rows(self.read_rows(partition, generation, range).await)
-            }
-            ReplicaRequest::LostRows { partition, gives_up } => {
-                ReplicaRequestReply::LostRows(self.handle_lost_rows(partition, gives_up).await)
-            }
-            ReplicaRequest::SetAside(partition) => {
-                ReplicaRequestReply::SetAside(self.handle_set_aside(partition).await)
-            }
-            ReplicaRequest::ListDamaged => {
-                ReplicaRequestReply::Damaged(self.damage_reports().into_keys().collect())
-            }
-            ReplicaRequest::PauseApply(partition) => {
-                ReplicaRequestReply::AppliedThrough(self.hold_local_state(partition, HOLD_FOR))
-            }
-            ReplicaRequest::Hash { partition, at } => {
-                ReplicaRequestReply::StateHash(self.hash_local_state(partition, at, HASH_WITHIN).await)
-            }
-            ReplicaRequest::FullSync => {
-                self.full_sync(None).await.map_or(ReplicaRequestReply::Busy, ReplicaRequestReply::Report)
-            }
-            ReplicaRequest::SyncPartition(partition) => self
-                .full_sync(Some(partition))
-                .await
-                .map_or(ReplicaRequestReply::Busy, ReplicaRequestReply::Report),
-        }
-    }
 }
 
 /// Maximum wait for the hash of a replica of the same size.
@@ -269,64 +228,30 @@ fn time_to_hash(replica: &LocalReplica) -> Duration {
     REQUEST_WITHIN + Duration::from_secs(replica.state_len() / HASHED_PER_SECOND)
 }
 
-/// A comparison that runs or waits.
-struct ComparisonPermit<'a>(&'a Replication);
+/// Comparisons of replicas that run or wait.
+#[derive(Default)]
+pub(super) struct Comparisons {
+    /// Held while replicas are compared.
+    lock: tokio::sync::Mutex<()>,
+    /// Number of comparisons that run or wait.
+    count: AtomicU32,
+}
 
-impl<'a> ComparisonPermit<'a> {
-    fn new(replication: &'a Replication) -> Option<Self> {
-        let before = replication.shared.comparisons.count.fetch_add(1, Ordering::SeqCst);
-        let permit = Self(replication);
+impl Comparisons {
+    /// `None`: too many wait already.
+    fn admit(&self) -> Option<ComparisonPermit<'_>> {
+        let before = self.count.fetch_add(1, Ordering::SeqCst);
+        // A refusal drops the permit, which takes the count back.
+        let permit = ComparisonPermit(self);
         (before < COMPARISONS_MAX).then_some(permit)
     }
 }
 
+/// A comparison that runs or waits.
+struct ComparisonPermit<'a>(&'a Comparisons);
+
 impl Drop for ComparisonPermit<'_> {
     fn drop(&mut self) {
-        self.0.shared.comparisons.count.fetch_sub(1, Ordering::SeqCst);
-    }
-}
-
-/// Answers other nodes' questions about replicas.
-pub(super) struct ReplicaRequestHandler {
-    replication: Replication,
-    permits: Arc<Semaphore>,
-}
-
-impl ReplicaRequestHandler {
-    pub(super) fn new(replication: Replication) -> Self {
-        Self { replication, permits: Arc::new(Semaphore::new(REQUESTS_MAX)) }
-    }
-}
-
-impl Serve for ReplicaRequestHandler {
-    fn serve(&self, batch: &mut Vec<IncomingRequest>) {
-        for incoming in batch.drain(..) {
-            let from = incoming.from().node.clone();
-            let request: ReplicaRequest = match codec::decode(&incoming.body, DATA_LEN_MAX) {
-                Ok(request) => request,
-                Err(error) => {
-                    tracing::warn!(%from, %error, "malformed replica request rejected");
-                    incoming.reply.fail(ServeError::NotServed);
-                    continue;
-                }
-            };
-            let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
-                incoming.reply.fail(ServeError::Overloaded);
-                continue;
-            };
-            let this = self.replication.clone();
-            let stopping = this.shared.stopping.clone();
-            task::spawn(stopping.run_until_cancelled_owned(async move {
-                let reply = this.handle_replica_request(from, request).await;
-                drop(permit);
-                match codec::try_pack(&reply, DATA_LEN_MAX - codec::HEADER_LEN) {
-                    Ok(bytes) => incoming.reply.send(&bytes),
-                    Err(error) => {
-                        tracing::warn!(%error, "reply to a replica request is too long, not sent");
-                        incoming.reply.fail(ServeError::ReplyLost);
-                    }
-                }
-            }));
-        }
+        self.0.count.fetch_sub(1, Ordering::SeqCst);
     }
 }

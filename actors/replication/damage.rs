@@ -9,22 +9,22 @@
 mod fetching;
 mod giving_up;
 mod reading;
+pub(super) mod reports;
 mod scrub;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::damage::Stage;
 use tumen_core::table::KeyRange;
 use tumen_core::time::Moment;
 
 use self::fetching::{Fetched, Laggards};
-use self::scrub::ScrubProgress;
+use self::reports::{ClusterDamage, DamageReport};
+use self::scrub::Scrub;
 use super::replica::LocalReplica;
 use super::shared::Replication;
 use super::store::Disk;
@@ -42,28 +42,16 @@ const WAITING_MAX: Duration = Duration::from_secs(10);
 /// Interval and number of the looks for a moment without a checkpoint.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 const POLLS_MAX: usize = 3000;
-/// Number of ranges in one report, and its length in characters.
+/// Number of ranges in one report.
 const RANGES_NAMED_MAX: usize = 8;
-const DETAIL_LEN_MAX: usize = 1000;
 
 /// The repairs of one node.
 #[derive(Default)]
 pub(super) struct Repairs {
     /// Locked during an attempt, because a table must not be mended while it is written again.
     attempts: tokio::sync::Mutex<BTreeMap<PartitionId, Attempts>>,
-    reports: Mutex<BTreeMap<PartitionId, DamageReport>>,
-    in_cluster: Mutex<ClusterDamage>,
     finished: AtomicU64,
-    scrub: Mutex<ScrubProgress>,
-}
-
-/// The partitions in the reports of all nodes.
-#[derive(Default)]
-pub(crate) struct ClusterDamage {
-    /// Those with rows that no replica can read.
-    pub(crate) lost: BTreeSet<PartitionId>,
-    /// Those with a damaged replica that counts.
-    pub(crate) counted: BTreeSet<PartitionId>,
+    scrub: Scrub,
 }
 
 /// The attempts to repair one replica.
@@ -73,14 +61,6 @@ struct Attempts {
     laggards: Laggards,
     /// True once an operator has asked for rows that it could not fetch. A node of 0.1.3 may then give them up without notice.
     may_follow_loss: bool,
-}
-
-/// The state of a damaged replica.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DamageReport {
-    pub(crate) stage: Stage,
-    /// The ranges or the error, for people.
-    pub(crate) detail: String,
 }
 
 /// Figures about the damage on one node.
@@ -117,22 +97,18 @@ impl Replication {
                 }
             }
         };
-        futures_util::future::join(Box::pin(repairing), self.run_scrub(disk)).await;
+        let scrubbing = self.shared.repairs.scrub.run(self.shared.clock, disk, &self.shared.replicas);
+        futures_util::future::join(Box::pin(repairing), scrubbing).await;
     }
 
     /// Replaces what this node knows from the reports of all nodes.
     pub(crate) fn handle_cluster_damage(&self, damage: ClusterDamage) {
-        *lock(&self.shared.repairs.in_cluster) = damage;
-    }
-
-    /// Returns whether a counted replica is damaged. Its repair may need the rows of any other replica.
-    pub(super) fn has_damaged_member(&self, partition: PartitionId) -> bool {
-        lock(&self.shared.repairs.in_cluster).counted.contains(&partition)
+        self.shared.damage.set_in_cluster(damage);
     }
 
     /// The replicas here that are not repaired yet.
     pub(crate) fn damage_reports(&self) -> BTreeMap<PartitionId, DamageReport> {
-        let mut reports = lock(&self.shared.repairs.reports).clone();
+        let mut reports = self.shared.damage.local();
         if self.shared.disk.as_ref().is_some_and(|disk| disk.files.has_damage()) {
             // These wait for their first attempt.
             for replica in self.replicas() {
@@ -157,7 +133,7 @@ impl Replication {
     /// `None`: the node has no disk.
     pub fn repair_stats(&self) -> Option<RepairStats> {
         self.shared.disk.as_ref()?;
-        let scrub = *lock(&self.shared.repairs.scrub);
+        let scrub = self.shared.repairs.scrub.progress();
         Some(RepairStats {
             damaged: self.damage_reports().len() as u64,
             repaired: self.shared.repairs.finished.load(Ordering::Relaxed),
@@ -176,7 +152,7 @@ impl Replication {
         for (partition, _) in repairs.attempts.lock().await.extract_if(.., |partition, _| is_whole(partition))
         {
             tracing::info!(%partition, "replica has no damaged file any more");
-            lock(&repairs.reports).remove(&partition);
+            self.shared.damage.withdraw(partition);
             self.replica(partition).inspect(|replica| replica.table().restart_scans());
         }
         for replica in &damaged {
@@ -187,7 +163,7 @@ impl Replication {
                 continue;
             }
             if let Err(error) = self.repair(disk, replica, attempts).await {
-                self.report_damage(replica.partition, DamageReport::of(&error));
+                self.shared.damage.report(replica.partition, DamageReport::of(&error));
             }
             attempts.next_at =
                 self.now() + (9 * self.now().since(begun)).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
@@ -204,7 +180,7 @@ impl Replication {
         let partition = replica.partition;
         let table = replica.table();
         if let Some(error) = table.fault().filter(|_| attempts.next_at == attempts.first_at) {
-            self.report_damage(partition, DamageReport::of(&error));
+            self.shared.damage.report(partition, DamageReport::of(&error));
         }
         on_thread(&table, Table::check_faults).await?;
         if !table.needs_repair() {
@@ -242,23 +218,23 @@ impl Replication {
         let is_primary = replica.primary_status().borrow().phase.is_some();
         let is_final = report.stage == Stage::Lost || is_primary && age >= WAITING_MAX;
         table.set_outlook(if is_final { Outlook::Unrepairable } else { Outlook::Lasting });
-        self.report_damage(partition, report);
+        self.shared.damage.report(partition, report);
         Ok(())
     }
 
     /// Replaces the files of a table without gaps.
     async fn rewrite(&self, disk: &Disk, replica: &Arc<LocalReplica>) -> Result<(), TableError> {
         let table = replica.table();
-        if table.committed().stream_len(None) > self.room_for_files() {
+        if table.committed().stream_len(None) > self.shared.capacity.room_for_files() {
             return Err(TableError::Postponed("the disk has no room to write the table again".into()));
         }
-        let buffer_len = self.arriving_buffer_len();
+        let buffer_len = self.shared.capacity.arriving_buffer_len();
         let mut rewrite = disk.files.write(move || Rewrite::begin(&table, buffer_len)).await?;
         for _ in 0..POLLS_MAX {
             let Some(unfinished) = disk.files.write(move || rewrite.finish()).await? else {
                 self.save(disk, replica).await?;
                 self.shared.repairs.finished.fetch_add(1, Ordering::Relaxed);
-                lock(&self.shared.repairs.reports).remove(&replica.partition);
+                self.shared.damage.withdraw(replica.partition);
                 tracing::info!(partition = %replica.partition, "replica is repaired");
                 return Ok(());
             };
@@ -270,7 +246,7 @@ impl Replication {
 
     /// Writes a checkpoint if a repair has filled the write buffer, so that memory stays bounded.
     async fn save_if_large(&self, disk: &Disk, replica: &Arc<LocalReplica>) -> Result<(), TableError> {
-        if replica.table().sizes().buffered < self.arriving_buffer_len() as u64 {
+        if replica.table().sizes().buffered < self.shared.capacity.arriving_buffer_len() as u64 {
             return Ok(());
         }
         self.save(disk, replica).await
@@ -288,39 +264,6 @@ impl Replication {
             tokio::time::sleep(POLL_EVERY).await;
         }
         Err(no_checkpoint())
-    }
-
-    fn report_damage(&self, partition: PartitionId, report: DamageReport) {
-        if lock(&self.shared.repairs.reports).insert(partition, report.clone()).as_ref() == Some(&report) {
-            return;
-        }
-        let DamageReport { stage, detail } = report;
-        match stage {
-            Stage::ReadErrors => {
-                tracing::warn!(%partition, detail, "disk refuses to read a table file, retrying");
-            }
-            Stage::Waiting => {
-                tracing::warn!(%partition, detail, "replica is damaged, and waits for the rows of other nodes");
-            }
-            Stage::Lost => tracing::error!(
-                %partition, detail,
-                "replica is damaged, and no other one has these rows; the others are served: put the file back, or give up \
-                 only these rows with `tumen partition accept-loss`"
-            ),
-            _ => tracing::warn!(%partition, detail, "replica is damaged, repairing it"),
-        }
-    }
-}
-
-impl DamageReport {
-    fn new(stage: Stage, detail: &str) -> Self {
-        Self { stage, detail: detail.chars().take(DETAIL_LEN_MAX).collect() }
-    }
-
-    fn of(error: &TableError) -> Self {
-        let stage =
-            if matches!(error, TableError::Unavailable(_)) { Stage::ReadErrors } else { Stage::Repairing };
-        Self::new(stage, &error.to_string())
     }
 }
 
@@ -343,8 +286,4 @@ fn listed(ranges: &[KeyRange]) -> String {
 
 fn no_checkpoint() -> TableError {
     TableError::Postponed("a checkpoint of the table was not written".into())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

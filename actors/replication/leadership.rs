@@ -52,8 +52,13 @@ impl Replication {
             // The epoch is released once the replica is set aside.
             return;
         }
-        self.floors().apply_to(&replica);
-        let (wanted, gone) = self.wanted_and_unavailable(snapshot, fence.partition, assignment);
+        self.shared.floors.lock().apply_to(&replica);
+        let (wanted, gone) = self.shared.stalled_disks.wanted_and_unavailable(
+            &self.shared.replicas,
+            snapshot,
+            fence.partition,
+            assignment,
+        );
         let mut out = ReplicaActions::default();
         let mode = snapshot.group(fence.partition.group).map(|group| group.spec.mode).unwrap_or_default();
         replica.become_primary(self.now(), (fence, mode), assignment.record(), wanted, gone, &mut out);
@@ -120,9 +125,7 @@ impl Replication {
                 let Record { epoch, revision, members, .. } = &record;
                 tracing::debug!(%partition, %epoch, %revision, ?members, "replica set committed");
                 let Some(replica) = self.replica(partition) else { continue };
-                let mut out = ReplicaActions::default();
-                replica.handle_record(now, record, &mut out);
-                self.perform(&replica, out);
+                self.drive(&replica, |out| replica.handle_record(now, record, out));
             }
         }
     }
@@ -134,9 +137,7 @@ impl Replication {
         if let Some(fence) = status.fence.filter(|fence| fence.epoch == epoch)
             && status.phase.is_some_and(|phase| phase < Phase::Serving)
         {
-            let mut out = ReplicaActions::default();
-            replica.begin_release(self.now(), &fence, &mut out);
-            self.perform(&replica, out);
+            self.drive(&replica, |out| replica.begin_release(self.now(), &fence, out));
         }
     }
 
@@ -146,18 +147,14 @@ impl Replication {
         let Some(replica) = self.replica(partition).filter(|_| self.has_replicated_kinds()) else { return };
         let mut status = replica.primary_status();
         let Some(fence) = status.borrow().fence.filter(|fence| fence.epoch == epoch) else { return };
-        let mut out = ReplicaActions::default();
-        replica.begin_release(self.now(), &fence, &mut out);
-        self.perform(&replica, out);
+        self.drive(&replica, |out| replica.begin_release(self.now(), &fence, out));
         let released = status.wait_for(|status| {
             status.fence != Some(fence) || status.phase.is_none_or(|phase| phase >= Phase::Released)
         });
         let _ = tokio::time::timeout(RELEASE_WITHIN, released).await;
         // The next primary may depend on the entries of this replica.
         self.write_journal([&replica]);
-        let mut out = ReplicaActions::default();
-        replica.step_down(&fence, &mut out);
-        self.perform(&replica, out);
+        self.drive(&replica, |out| replica.step_down(&fence, out));
     }
 
     /// Repeats a release that the manager may have missed, for example because it failed just then.
@@ -231,9 +228,7 @@ impl Replication {
     /// These nodes may have a replica of a lost partition that this node leads.
     pub(crate) fn handle_holders(&self, partition: PartitionId, holders: Vec<NodeName>) {
         let Some(replica) = self.replica(partition) else { return };
-        let mut out = ReplicaActions::default();
-        replica.handle_holders(self.now(), holders, &mut out);
-        self.perform(&replica, out);
+        self.drive(&replica, |out| replica.handle_holders(self.now(), holders, out));
     }
 
     /// Returns what [`Self::accept_loss`] would, and changes nothing.

@@ -4,17 +4,13 @@
 //!  logs too long, or node full ─▶ for each replica: state snapshot, whole log cut ─▶ old states and segments freed
 //! ```
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::Instant;
-use tumen_core::cluster::capacity::{Budget, CHECK_EVERY, Level, MemoryBudget, Resource};
-use tumen_core::ids::{GroupId, PartitionId};
-use tumen_core::partitions::replication::wire::Request;
+use tumen_core::cluster::capacity::{CHECK_EVERY, Level, MemoryBudget, Resource};
+use tumen_core::ids::PartitionId;
 
-use super::replica::ReplicaActions;
 use super::shared::Replication;
 use crate::capacity::{Stored, Usage, WriteGate};
 use crate::store::StoreError;
@@ -25,16 +21,16 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 impl Replication {
     /// The node's last measurement. It is at most a second old, unless the disk is stalled.
     pub fn usage(&self) -> Arc<Usage> {
-        self.shared.usage.load_full()
+        self.shared.capacity.usage()
     }
 
     /// The node's memory for caches, write buffers, logs and active entities.
     pub fn memory_budget(&self) -> MemoryBudget {
-        self.shared.budget
+        self.shared.capacity.budget()
     }
 
     pub(crate) fn write_gate(&self) -> &WriteGate {
-        &self.shared.write_gate
+        self.shared.capacity.write_gate()
     }
 
     /// Adds up the counters of the replicas.
@@ -57,55 +53,14 @@ impl Replication {
         if let (Some(disk), Some(budget)) = (&self.shared.disk, on_disk) {
             disk.set_capacity(budget.limit);
         }
-        let is_short = usage.budgets.iter().any(|it| it.are_logs_too_long || it.level > Level::Enough);
-        self.shared.usage.store(Arc::new(usage));
-        if is_short {
-            self.shared.shortage.notify_one();
-        }
-    }
-
-    /// Returns whether the node is full, and so accepts no replica that it doesn't have yet.
-    pub(super) fn is_full(&self) -> bool {
-        self.shared.usage.load().budgets.iter().any(|budget| budget.level == Level::Full)
-    }
-
-    /// Returns whether a request has entries that must wait, for the checkpoints or for room.
-    pub(super) fn lacks_room_for(&self, request: &Request<Bytes>) -> bool {
-        let Request::Append { fence, entries, in_sync_store_id, .. } = request else { return false };
-        // Nothing paces the writes for a replica that doesn't count.
-        let would_overflow = || in_sync_store_id.is_none() && !self.has_room_for_copy();
-        !entries.is_empty()
-            && fence.partition.group == GroupId::Users
-            && (self.shared.write_gate.is_critical() || would_overflow())
-    }
-
-    /// The sizes of the write buffer with which a table gets its first files, in bytes.
-    pub(super) fn lens_for_first_files(&self) -> RangeInclusive<u64> {
-        self.shared.budget.small_table_len(self.shared.replicas.len())..=self.room_for_files()
-    }
-
-    /// Returns whether a table may continue to arrive. It may take the reserve, because it can replace a larger one.
-    pub(super) fn has_room_for_copy(&self) -> bool {
-        self.shared
-            .usage
-            .load()
-            .budgets
-            .iter()
-            .all(|budget| budget.room_for_files() > budget.limit.min(1 << 30) / 32)
-    }
-
-    /// Number of bytes that new files may take without endangering the journal.
-    pub(super) fn room_for_files(&self) -> u64 {
-        let usage = self.shared.usage.load();
-        let on_disk = usage.budgets.iter().find(|budget| budget.resource == Resource::Disk);
-        on_disk.map_or(u64::MAX, Budget::room_for_files)
+        self.shared.capacity.handle_usage(usage);
     }
 
     /// Frees logs for as long as the node runs. A round is never interrupted while it trims.
     pub(super) async fn run_reclaiming(&self) {
         let stopping = &self.shared.stopping;
         let mut next = Instant::now();
-        while stopping.run_until_cancelled(self.shared.shortage.notified()).await.is_some() {
+        while stopping.run_until_cancelled(self.shared.capacity.wait_for_shortage()).await.is_some() {
             let begun = Instant::now();
             let usage = self.usage();
             let is_urgent = usage.budgets.iter().any(|budget| budget.are_logs_too_long);
@@ -139,16 +94,14 @@ impl Replication {
                 self.write_state(disk, replica).await;
                 replaced_len += usage.state_len;
             }
-            let mut out = ReplicaActions::default();
-            replica.drop_saved_entries(self.now(), 0, &mut out);
-            self.perform(replica, out);
+            self.drive(replica, |out| replica.drop_saved_entries(self.now(), 0, out));
             if let Some(disk) = disk.filter(|disk| replaced_len >= disk.replaced_len_max()) {
-                self.free_space(disk, false).await?;
+                disk.free_space(&self.shared.replicas, false).await?;
                 replaced_len = 0;
             }
         }
         match disk {
-            Some(disk) if !replicas.is_empty() => self.free_space(disk, cuts_all).await,
+            Some(disk) if !replicas.is_empty() => disk.free_space(&self.shared.replicas, cuts_all).await,
             _ => Ok(()),
         }
     }

@@ -44,11 +44,13 @@ pub(super) struct ReplicaTable {
 impl ReplicaTable {
     /// Continues with these replicas of this cluster.
     pub(super) fn new(
-        (me, clock): (NodeName, Clock),
+        me: NodeName,
+        clock: Clock,
         config: Config,
         kinds: ReplicatedKindsByGroup,
         has_disk: bool,
-        (replicas, cluster): (BTreeMap<PartitionId, Arc<LocalReplica>>, Option<ClusterId>),
+        replicas: BTreeMap<PartitionId, Arc<LocalReplica>>,
+        cluster: Option<ClusterId>,
     ) -> Self {
         Self {
             me,

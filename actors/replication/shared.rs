@@ -7,14 +7,13 @@
 //!                                                     └─▶ replies, if the lease is still valid
 //! ```
 
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio_util::sync::CancellationToken;
-use tumen_core::cluster::capacity::MemoryBudget;
 use tumen_core::cluster::control::InSyncUpdate;
 use tumen_core::cluster::departures::Departures;
 use tumen_core::encoding::Encoding;
@@ -24,21 +23,25 @@ use tumen_core::partitions::replica_set::Record;
 use tumen_core::partitions::request::CallError;
 use tumen_core::time::Moment;
 
+use super::capacity_guard::CapacityGuard;
+use super::comparison::Comparisons;
+use super::damage::Repairs;
+use super::damage::reports::DamageReports;
 use super::leadership::floor::Floors;
 use super::leadership::in_sync_updates::InSyncUpdateQueue;
 use super::leadership::state::StateError;
+use super::peers::Peers;
 use super::phases::PhaseStats;
 use super::replica::{LocalReplica, ReplicaActions};
 use super::replica_table::ReplicaTable;
 use super::stalled_disks::StalledDisks;
 use super::store::Disk;
 use super::transfer::kept::KeptCopies;
-use super::transfer::peer_queue::PeerQueue;
+use super::transfer::peer_queue::PeerQueues;
 use super::transfer::schedule::Transfers;
 use crate::calls::ClusterKinds;
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::invariant_monitor::InvariantMonitor;
-use crate::capacity::{Usage, WriteGate};
 use crate::clock::Clock;
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::task;
@@ -57,6 +60,7 @@ pub struct Replication {
     pub(super) shared: Arc<Shared>,
 }
 
+/// The parts. None of them knows [`Replication`], which passes events to them and performs the effects.
 pub(super) struct Shared {
     pub(super) me: NodeName,
     pub(super) clock: Clock,
@@ -65,7 +69,8 @@ pub(super) struct Shared {
     pub(super) invariant_monitor: InvariantMonitor,
     pub(super) replicas: ReplicaTable,
     pub(super) disk: Option<Arc<Disk>>,
-    pub(super) peer_queues: Mutex<foldhash::HashMap<NodeName, Arc<PeerQueue>>>,
+    pub(super) peer_queues: PeerQueues,
+    pub(super) peers: Peers,
     /// State snapshots that are being sent or received.
     pub(super) transfers: Transfers,
     pub(super) in_sync_updates: InSyncUpdateQueue,
@@ -73,30 +78,18 @@ pub(super) struct Shared {
     /// Nodes that stop or leave on purpose.
     pub(super) departures: RwLock<Departures>,
     pub(super) floors: Mutex<Floors>,
-    pub(super) stalled_disks: Mutex<StalledDisks>,
+    pub(super) stalled_disks: StalledDisks,
     /// Copies of tables that may resume.
     pub(super) kept_copies: KeptCopies,
-    pub(super) budget: MemoryBudget,
+    pub(super) capacity: CapacityGuard,
     pub(super) newest_snapshot: arc_swap::ArcSwapOption<tumen_core::cluster::snapshot::Snapshot>,
-    /// The node's last measurement, and the signal that it shows too little room.
-    pub(super) usage: arc_swap::ArcSwap<Usage>,
-    pub(super) shortage: tokio::sync::Notify,
-    pub(super) write_gate: WriteGate,
     pub(super) phase_stats: PhaseStats,
     pub(super) comparisons: Comparisons,
-    pub(super) repairs: super::damage::Repairs,
+    pub(super) repairs: Repairs,
+    pub(super) damage: DamageReports,
     /// True once all replicas on this node were complete, until the cluster continues without the node.
     pub(super) has_caught_up: AtomicBool,
     pub(super) stopping: CancellationToken,
-}
-
-/// Comparisons of replicas that run or wait.
-#[derive(Default)]
-pub(super) struct Comparisons {
-    /// Held while replicas are compared.
-    pub(super) lock: tokio::sync::Mutex<()>,
-    /// Number of comparisons that run or wait.
-    pub(super) count: AtomicU32,
 }
 
 impl std::fmt::Debug for Replication {
@@ -229,19 +222,16 @@ impl Replication {
         lease_guard.is_open() && (replica.partition.group != GroupId::Users || lease_guard.mark_relied_on())
     }
 
-    pub(super) fn peer_queue(&self, node: NodeName) -> Arc<PeerQueue> {
-        let mut peer_queues = self.shared.peer_queues.lock();
-        let new = |node: &NodeName| {
-            let peer_queue = Arc::new(PeerQueue::new(node.clone()));
-            let sending = self.clone();
-            let queue = Arc::clone(&peer_queue);
-            let stopping = self.shared.stopping.clone();
-            task::spawn(
-                stopping.run_until_cancelled_owned(async move { sending.run_peer_queue(&queue).await }),
-            );
-            peer_queue
-        };
-        Arc::clone(peer_queues.entry(node).or_insert_with_key(new))
+    /// Runs a task until it ends or the node stops.
+    pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(work));
+    }
+
+    /// Passes an event to a replica, and carries out its effects once the replica is unlocked.
+    pub(super) fn drive(&self, replica: &Arc<LocalReplica>, event: impl FnOnce(&mut ReplicaActions)) {
+        let mut out = ReplicaActions::default();
+        event(&mut out);
+        self.perform(replica, out);
     }
 
     /// Serialises a replica's state on a blocking thread, because a large one takes long.

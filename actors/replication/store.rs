@@ -8,12 +8,12 @@
 //! ```
 //!
 //! [`records`] has the format, [`journal`] the files, and [`trimming`] frees them. [`states`] writes state
-//! snapshots, and [`tables`] decides about checkpoints and merges. Before the switch of formats, [`copying`] takes the place
+//! snapshots, and [`tables`] decides about checkpoints and merges. Before the switch of formats, [`legacy`] takes the place
 //! of the fsync. [`loading`] reads both formats when the node starts.
 //! After damage it uses [`setting_aside`], [`rebuilding`] and [`remnants`].
 
-mod backlog;
-mod copying;
+mod lag;
+mod legacy;
 pub(super) mod loading;
 pub mod offline;
 mod rebuilding;
@@ -41,17 +41,18 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::kinds::Numbering;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::store_rollback::{StoreMark, is_rolled_back};
-use tumen_core::ids::{ClusterId, PartitionId};
+use tumen_core::ids::{ClusterId, NodeName, PartitionId};
+use tumen_storage::journal;
 pub(super) use tumen_storage::journal::records;
-use tumen_storage::journal::{self, legacy};
 
-use self::backlog::{Backlog, Unsynced};
+use self::lag::{DiskLag, Unsynced};
 use self::records::OlderVersions;
 use self::states::NamedFiles;
-pub(super) use self::tables::SMALL_MERGE_LEN;
+pub(super) use self::tables::{SMALL_MERGE_LEN, TableUpkeep};
 use self::trimming::{Limits, Trimming};
-use super::replica::{LocalReplica, ReplicaActions};
+use super::replica::LocalReplica;
 use super::shared::Replication;
+use crate::calls::ClusterKinds;
 use crate::store::{Batch, DataDir, Store, StoreError};
 use crate::table::TableFiles;
 
@@ -84,7 +85,7 @@ pub(crate) struct Disk {
     /// Mark of the store and its segments when they were opened.
     mark_at_open: Option<StoreMark>,
     queue: Mutex<Queue>,
-    backlog: Backlog,
+    lag: DiskLag,
     wake: Notify,
     urgent_wake: Notify,
     state_queue: Mutex<VecDeque<Arc<LocalReplica>>>,
@@ -160,7 +161,7 @@ impl Disk {
             limits: Limits::default(),
             capacity: AtomicU64::new(u64::MAX),
             queue: Mutex::default(),
-            backlog: Backlog::default(),
+            lag: DiskLag::default(),
             wake: Notify::new(),
             urgent_wake: Notify::new(),
             state_queue: Mutex::default(),
@@ -183,7 +184,7 @@ impl Disk {
     pub(super) fn queue_write(&self, replica: &Arc<LocalReplica>, is_urgent: bool) {
         let becomes_urgent = self.with_queue(|queue| {
             queue.dirty.push_back(Arc::clone(replica));
-            queue.since.get_or_insert_with(|| self.backlog.begin_batch());
+            queue.since.get_or_insert_with(|| self.lag.begin_batch());
             is_urgent && !std::mem::replace(&mut queue.is_urgent, true)
         });
         self.wake.notify_one();
@@ -260,6 +261,49 @@ impl Disk {
         // Tasks that are about to queue changes run first, so that these go into the same batch.
         tokio::task::yield_now().await;
     }
+
+    /// Stores the newest snapshot with the cluster's numbering. A node that isn't a voter has no other copy of it, and
+    /// needs it to recover its cluster.
+    pub(super) fn store_snapshot(
+        &self,
+        snapshot: &Arc<Snapshot>,
+        numbering: Option<&Numbering>,
+        me: &NodeName,
+        kinds: &ClusterKinds,
+    ) {
+        if self.failed().is_some() {
+            return;
+        }
+        let has_tables = snapshot.has_tables();
+        let mut snapshot = Arc::clone(snapshot);
+        if let Some(numbering) = numbering.filter(|_| Numbering::recorded_in(&snapshot).is_none()) {
+            let mut completed = Snapshot::clone(&snapshot);
+            numbering.record_in(completed.members.iter_mut().map(|member| &mut member.info));
+            snapshot = Arc::new(completed.sealed());
+        }
+        // An older version with the kinds of this program would read the data as other kinds. A deploy can still be taken
+        // back while it has not replaced all older nodes.
+        let is_witness = snapshot.member(me.as_str()).is_some_and(|me| me.info.weight == 0);
+        let older_versions = match numbering {
+            _ if snapshot.switch_stage().refuses_older_nodes() => Some(OlderVersions::Refused),
+            Some(numbering) if is_witness || *numbering == kinds.known().own_numbering() => {
+                Some(OlderVersions::Allowed)
+            }
+            Some(_) if snapshot.all_have(Feature::KindNames) => Some(OlderVersions::Refused),
+            Some(_) | None => None,
+        };
+        self.with_queue(|queue| {
+            queue.snapshot = Some(snapshot);
+            queue.older_versions = older_versions.or(queue.older_versions);
+        });
+        self.wants_segments.fetch_or(has_tables, Ordering::SeqCst);
+        self.wake.notify_one();
+    }
+
+    /// Returns whether the disk lags so far that acknowledgements have to wait for it.
+    pub(super) fn check_lag(&self) -> bool {
+        self.lag.check()
+    }
 }
 
 /// Adds the records that the segments have on disk to the writes of the store.
@@ -303,42 +347,7 @@ impl Replication {
 
     /// Age of the oldest change of a replica that the disk lacks.
     pub fn unsynced_age(&self) -> Duration {
-        self.shared.disk.as_ref().map_or(Duration::ZERO, |disk| disk.backlog.age())
-    }
-
-    /// Returns whether the disk lags so far that acknowledgements have to wait for it.
-    pub(super) fn check_disk_lag(&self) -> bool {
-        self.shared.disk.as_ref().is_some_and(|disk| disk.backlog.check())
-    }
-
-    /// Stores the newest snapshot with the cluster's numbering. A node that isn't a voter has no other copy of it, and
-    /// needs it to recover its cluster.
-    pub(super) fn store_snapshot(&self, snapshot: &Arc<Snapshot>, numbering: Option<&Numbering>) {
-        let Some(disk) = self.shared.disk.as_ref().filter(|disk| disk.failed().is_none()) else { return };
-        let has_tables = snapshot.has_tables();
-        let mut snapshot = Arc::clone(snapshot);
-        if let Some(numbering) = numbering.filter(|_| Numbering::recorded_in(&snapshot).is_none()) {
-            let mut completed = Snapshot::clone(&snapshot);
-            numbering.record_in(completed.members.iter_mut().map(|member| &mut member.info));
-            snapshot = Arc::new(completed.sealed());
-        }
-        // An older version with the kinds of this program would read the data as other kinds. A deploy can still be taken
-        // back while it has not replaced all older nodes.
-        let is_witness = snapshot.member(self.shared.me.as_str()).is_some_and(|me| me.info.weight == 0);
-        let older_versions = match numbering {
-            _ if snapshot.switch_stage().refuses_older_nodes() => Some(OlderVersions::Refused),
-            Some(numbering) if is_witness || *numbering == self.cluster_kinds().known().own_numbering() => {
-                Some(OlderVersions::Allowed)
-            }
-            Some(_) if snapshot.all_have(Feature::KindNames) => Some(OlderVersions::Refused),
-            Some(_) | None => None,
-        };
-        disk.with_queue(|queue| {
-            queue.snapshot = Some(snapshot);
-            queue.older_versions = older_versions.or(queue.older_versions);
-        });
-        disk.wants_segments.fetch_or(has_tables, Ordering::SeqCst);
-        disk.wake.notify_one();
+        self.shared.disk.as_ref().map_or(Duration::ZERO, |disk| disk.lag.age())
     }
 
     /// The newest snapshot that was stored for the cluster of these replicas.
@@ -397,6 +406,7 @@ impl Replication {
 
     /// Saves the queued changes, and migrates to segments if that has not happened yet.
     async fn save_to_segments(&self, disk: &Disk) -> Result<(), StoreError> {
+        // Copies into the store that are on their way must arrive before the segments begin.
         let _permits = disk.batches.acquire_many(BATCHES_MAX as u32).await;
         self.handle_written(disk.save().await?);
         if !disk.has_segments() && disk.begin_segments().await? {
@@ -411,9 +421,7 @@ impl Replication {
     fn handle_written(&self, writes: SyncedWrites) {
         let now = self.now();
         for (replica, ticket) in writes {
-            let mut out = ReplicaActions::default();
-            replica.handle_written(now, ticket, &mut out);
-            self.perform(&replica, out);
+            self.drive(&replica, |out| replica.handle_written(now, ticket, out));
         }
     }
 
@@ -423,6 +431,7 @@ impl Replication {
     pub async fn disk_failed(&self) -> StoreError {
         let Some(disk) = &self.shared.disk else { return std::future::pending().await };
         loop {
+            // Listening begins before the check, so that a failure in between is not missed.
             let failure = disk.failure_signal.notified();
             if let Some(error) = disk.failed.get() {
                 return error.clone();
@@ -453,7 +462,10 @@ impl Replication {
         // A writer holds a permit from the moment at which it takes changes. With all permits taken, no write is in
         // progress.
         let permits = disk.batches.acquire_many(BATCHES_MAX as u32).await;
-        self.save_all(&disk).await?;
+        for replica in self.replicas() {
+            disk.queue_write(&replica, false);
+        }
+        self.handle_written(disk.save().await?);
         let trimming = disk.trimming.lock().await;
         if trimming.is_some() {
             let to = DataDir::Real(dir.to_owned());
@@ -474,14 +486,6 @@ impl Replication {
         })
     }
 
-    async fn save_all(&self, disk: &Disk) -> Result<(), StoreError> {
-        for replica in self.replicas() {
-            disk.queue_write(&replica, false);
-        }
-        self.handle_written(disk.save().await?);
-        Ok(())
-    }
-
     /// Writes all changes that aren't on disk yet, and closes the store in good order. There must be no further
     /// requests.
     pub async fn close(&self) {
@@ -499,7 +503,7 @@ impl Replication {
         let closed = closing.await;
         disk.files.close();
         match closed {
-            Ok(()) => legacy::remove_except(&disk.journal.dir, None),
+            Ok(()) => journal::legacy::remove_except(&disk.journal.dir, None),
             // The next run sees a crash, and that is correct.
             Err(error) => {
                 tracing::warn!(

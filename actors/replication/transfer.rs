@@ -11,14 +11,14 @@
 //! ```
 //!
 //! [`Transfers`](schedule::Transfers) decides when a state may be sent. A new primary that fetches the newest log doesn't
-//! queue, because its partition isn't served until it has the log. All states and backlogs leave in bursts that
-//! [`pacing`] fits to the link. [`sending`] and [`receiving`] carry a state, and [`kept`] lets a copy resume.
+//! queue, because its partition isn't served until it has the log. All states and missing entries leave in bursts that
+//! [`Peers`](super::peers::Peers) fits to the link. [`sending`] and [`receiving`] carry a state, and [`kept`] lets a copy resume.
 
 pub(crate) mod compress;
 pub(super) mod frames;
 pub(super) mod kept;
 mod listing;
-mod pacing;
+
 pub(super) mod peer_queue;
 mod receiving;
 pub(super) mod schedule;
@@ -27,7 +27,6 @@ mod sending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use tokio::sync::broadcast;
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::fence::Fence;
@@ -41,8 +40,7 @@ use self::schedule::TransferEvent;
 use super::leadership::state::StateError;
 use super::replica::{LocalReplica, ReplicaActions};
 use super::shared::Replication;
-use crate::transport::{DATA_LEN_MAX, IncomingRequest, LaneError, Serve, Service};
-use crate::{codec, task};
+use crate::transport::{DATA_LEN_MAX, IncomingRequest, LaneError, Serve};
 
 /// Header of a transfer: its destination, the number of bytes that follow, and, if they are compressed, the
 /// uncompressed length.
@@ -79,7 +77,7 @@ impl Serve for Replication {
                     // The primary repeats its request, and both may be on the same side by then.
                     continue;
                 }
-                if self.lacks_room_for(&request) {
+                if self.shared.capacity.lacks_room_for(&request) {
                     // The primary repeats its request.
                     continue;
                 }
@@ -167,23 +165,6 @@ impl Replication {
         self.shared.transfers.compression.read()
     }
 
-    /// Sends a question about its replicas to another node.
-    pub(super) async fn request_replica(
-        &self,
-        to: &NodeName,
-        request: ReplicaRequest,
-        within: Duration,
-    ) -> Result<ReplicaRequestReply, LaneError> {
-        let encode = |buffer: &mut BytesMut| {
-            codec::encode_into(&request, buffer).expect("a question is small and encodable");
-        };
-        let reply = self.shared.transport.call(to, Service::Handover, within, encode).await?;
-        codec::decode(&reply, DATA_LEN_MAX).map_err(|error| {
-            tracing::warn!(from = %to, %error, "malformed reply to a replica request dropped");
-            LaneError::Unanswered
-        })
-    }
-
     /// Decides whether another node may send a state now.
     pub(super) fn admit(&self, from: NodeName, header: StateSnapshotHeader) -> Admission {
         if !self.shared.replicas.is_confirmed() || !self.shared.replicas.is_of_this_side(&header.fence) {
@@ -195,7 +176,9 @@ impl Replication {
             return Admission::Obsolete;
         }
         // Several copies at once could share the reserve so that none of them fits.
-        if self.is_full() && (replica.is_empty() || self.shared.transfers.is_expecting_any(self.now())) {
+        if self.shared.capacity.is_full()
+            && (replica.is_empty() || self.shared.transfers.is_expecting_any(self.now()))
+        {
             return Admission::Busy;
         }
         replica.handle_left_behind();
@@ -220,7 +203,7 @@ impl Replication {
         }
         let this = self.clone();
         let replica = Arc::clone(replica);
-        task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
+        self.spawn(async move {
             let _permit = this.shared.transfers.urgent_permits.acquire().await;
             let sent = this.send_state(&replica, &handover, header, Purpose::Takeover).await;
             this.shared.transfers.handle_fetch_ended(&handover);
@@ -230,7 +213,7 @@ impl Replication {
                     "state snapshot not sent"
                 );
             }
-        }));
+        });
     }
 
     /// Starts the transfers that may begin now.
@@ -239,8 +222,7 @@ impl Replication {
             let Some(header) = self.shared.transfers.header(&handover) else { continue };
             let transfer =
                 OutgoingTransfer { replication: self.clone(), handover, header, holds_place: true };
-            let stopping = self.shared.stopping.clone();
-            task::spawn(stopping.run_until_cancelled_owned(transfer.run()));
+            self.spawn(transfer.run());
         }
     }
 
@@ -258,7 +240,7 @@ impl Replication {
         to: &NodeName,
         header: StateSnapshotHeader,
     ) -> Result<Admission, TransferError> {
-        match self.request_replica(to, ReplicaRequest::Admit(header), ADMIT_WITHIN).await? {
+        match self.shared.peers.ask(to, ReplicaRequest::Admit(header), ADMIT_WITHIN).await? {
             ReplicaRequestReply::Admission(admission) => Ok(admission),
             _ => Err(TransferError::InvalidReply),
         }
@@ -297,9 +279,7 @@ impl OutgoingTransfer {
                 tracing::debug!(%partition, %to, "state snapshot sent");
                 // The place must be free before the answer may request the next transfer.
                 self.free_place(false);
-                let mut out = ReplicaActions::default();
-                replica.handle_reply(this.now(), reply, &mut out);
-                this.perform(&replica, out);
+                this.drive(&replica, |out| replica.handle_reply(this.now(), reply, out));
             }
             Ok(None) => tracing::debug!(%partition, %to, "state snapshot sent, the receiver did not reply"),
             Err(why @ TransferError::OlderReceiver) => {

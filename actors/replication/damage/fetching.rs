@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::member::Member;
-use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Generation, NodeName, PartitionId};
 use tumen_core::partitions::damage::RowsReply;
 use tumen_core::partitions::identity::LogPosition;
@@ -85,7 +83,7 @@ impl Replication {
             // Its snapshot may lack nodes.
             obstacles.push(format!("{} has no lease", self.shared.me));
         }
-        for member in self.possible_holders(&snapshot, replica.partition) {
+        for member in self.shared.peers.possible_holders(&snapshot, replica.partition) {
             let node = member.name();
             if gaps.missing.is_empty() || *node == self.shared.me {
                 continue;
@@ -119,7 +117,7 @@ impl Replication {
         ranges: &[KeyRange],
     ) -> Result<Outcome, TableError> {
         let silent = Outcome::Open("does not answer");
-        if !self.is_connected(node) {
+        if !self.shared.peers.is_connected(node) {
             return Ok(silent);
         }
         let mut outcome = Outcome::Exhausted;
@@ -131,7 +129,7 @@ impl Replication {
                     range: left.clone(),
                 };
                 let Ok(ReplicaRequestReply::Rows(reply)) =
-                    self.request_replica(node, request, PAGE_WITHIN).await
+                    self.shared.peers.ask(node, request, PAGE_WITHIN).await
                 else {
                     return Ok(silent);
                 };
@@ -195,24 +193,5 @@ impl Replication {
             Some(RowsReply::Page { position, page })
         });
         reading.await.ok().flatten().unwrap_or(RowsReply::Unusable)
-    }
-
-    /// The members that may have a replica, those that count first. A node that was absent, or has lost its weight, may keep one
-    /// that no snapshot names.
-    pub(super) fn possible_holders<'a>(
-        &self,
-        snapshot: &'a Snapshot,
-        partition: PartitionId,
-    ) -> Vec<&'a Member> {
-        let counts =
-            |member: &Member| snapshot.assignment(partition).is_some_and(|it| it.is_in_sync(member.name()));
-        let answers = |member: &Member| member.info.has(Feature::Repairs) && self.is_connected(member.name());
-        let mut members: Vec<_> = snapshot
-            .members
-            .iter()
-            .filter(|member| member.info.weight > 0 || counts(member) || answers(member))
-            .collect();
-        members.sort_by_key(|member| !counts(member));
-        members
     }
 }

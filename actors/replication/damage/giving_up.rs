@@ -20,10 +20,11 @@ use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequest
 use tumen_core::table::KeyRange;
 
 use super::fetching::{Fetched, Laggards};
-use super::{Attempts, lock, on_thread};
+use super::{Attempts, on_thread};
 use crate::replication::replica::LocalReplica;
 use crate::replication::shared::Replication;
 use crate::replication::store::Disk;
+use crate::store::StoreError;
 use crate::table::{Table, TableError};
 use crate::task;
 
@@ -37,6 +38,10 @@ struct Decider {
     node: NodeName,
     ranges: Vec<String>,
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0} does not answer")]
+struct Silent(NodeName);
 
 impl Replication {
     /// The ranges of a partition that no replica can read, for people. It gives up nothing.
@@ -53,29 +58,33 @@ impl Replication {
     /// See [`RowsNotGivenUp`].
     pub async fn give_up_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotGivenUp> {
         let Some(Decider { node, .. }) = self.find_decider(partition).await? else { return Ok(Vec::new()) };
-        let answer =
-            self.ask_for_lost_rows(&node, partition, true).await.map_err(RowsNotGivenUp::Unfinished)?;
+        let answer = self
+            .ask_for_lost_rows(&node, partition, true)
+            .await
+            .map_err(|why| RowsNotGivenUp::Unfinished(why.to_string()))?;
         answer.map_or(Ok(Vec::new()), |lost| lost.ranges)
     }
 
     /// The partitions in which any node reports rows that no replica can read, sorted.
     pub fn partitions_with_lost_rows(&self) -> Vec<PartitionId> {
-        lock(&self.shared.repairs.in_cluster).lost.iter().copied().collect()
+        self.shared.damage.lost()
     }
 
     /// `None`: no rows are lost.
     async fn find_decider(&self, partition: PartitionId) -> Result<Option<Decider>, RowsNotGivenUp> {
         let Some(snapshot) = self.shared.newest_snapshot.load_full() else { return Ok(None) };
-        let mut members = self.possible_holders(&snapshot, partition);
+        let mut members = self.shared.peers.possible_holders(&snapshot, partition);
         members.retain(|it| {
-            it.info.has(Feature::Repairs) && (*it.name() == self.shared.me || self.is_connected(it.name()))
+            it.info.has(Feature::Repairs)
+                && (*it.name() == self.shared.me || self.shared.peers.is_connected(it.name()))
         });
         let asking: Vec<_> =
             members.iter().map(|it| self.ask_for_lost_rows(it.name(), partition, false)).collect();
         let answers = join_all(asking).await;
         let mut damaged = Vec::new();
         for (member, answer) in members.into_iter().zip(answers) {
-            damaged.extend(answer.map_err(RowsNotGivenUp::Refused)?.map(|lost| (member.name(), lost)));
+            let answer = answer.map_err(|why| RowsNotGivenUp::Refused(why.to_string()))?;
+            damaged.extend(answer.map(|lost| (member.name(), lost)));
         }
         let Some((node, lost)) = damaged.into_iter().max_by_key(|(_, lost)| lost.position) else {
             return Ok(None);
@@ -89,8 +98,8 @@ impl Replication {
         node: &NodeName,
         partition: PartitionId,
         gives_up: bool,
-    ) -> Result<Option<LostRows>, String> {
-        let silent = || format!("{node} does not answer");
+    ) -> Result<Option<LostRows>, Silent> {
+        let silent = || Silent(node.clone());
         if *node == self.shared.me {
             // A caller that leaves must not cancel a checkpoint.
             let this = self.clone();
@@ -99,7 +108,9 @@ impl Replication {
             return running.await.ok().flatten().ok_or_else(silent);
         }
         match self
-            .request_replica(node, ReplicaRequest::LostRows { partition, gives_up }, ANSWER_WITHIN)
+            .shared
+            .peers
+            .ask(node, ReplicaRequest::LostRows { partition, gives_up }, ANSWER_WITHIN)
             .await
         {
             Ok(ReplicaRequestReply::LostRows(lost)) => Ok(lost),
@@ -122,7 +133,7 @@ impl Replication {
 
     async fn settle(
         &self,
-        disk: &Disk,
+        disk: &Arc<Disk>,
         replica: &Arc<LocalReplica>,
         gives_up: bool,
     ) -> Result<Vec<String>, RowsNotGivenUp> {
@@ -155,7 +166,7 @@ impl Replication {
         if gives_up {
             self.set_others_aside(&snapshot, replica.partition, &attempts.laggards).await?;
             // The files have older versions of the rows, and damaged bytes that somebody may still decipher.
-            let kept = self.set_aside_with_gaps(replica, gaps.missing.clone()).await;
+            let kept = disk.set_aside_with_gaps(self.shared.clock, replica, gaps.missing.clone()).await;
             let set_aside = kept
                 .map_err(|error| RowsNotGivenUp::Refused(format!("{me} cannot set them aside: {error}")))?;
             tracing::warn!(partition = %replica.partition, ?ranges, ?set_aside, "loss of damaged rows accepted");
@@ -173,7 +184,7 @@ impl Replication {
         partition: PartitionId,
         laggards: &Laggards,
     ) -> Result<(), RowsNotGivenUp> {
-        let mut others = self.possible_holders(snapshot, partition);
+        let mut others = self.shared.peers.possible_holders(snapshot, partition);
         others.retain(|member| *member.name() != self.shared.me);
         // A node of 0.1.3 sets only a damaged replica aside, and does that by itself.
         if let Some(older) =
@@ -188,25 +199,24 @@ impl Replication {
         others.retain(|member| member.info.has(Feature::Supervision));
         for member in others {
             let node = member.name();
-            let why = match self
-                .request_replica(node, ReplicaRequest::SetAside(partition), ANSWER_WITHIN)
-                .await
-            {
-                Ok(ReplicaRequestReply::SetAside(Ok(()))) => continue,
-                Ok(ReplicaRequestReply::SetAside(Err(why))) => format!("on {node}, {why}; make room there"),
-                Ok(_) | Err(_) => format!("{node} does not answer; retry later"),
-            };
+            let why =
+                match self.shared.peers.ask(node, ReplicaRequest::SetAside(partition), ANSWER_WITHIN).await {
+                    Ok(ReplicaRequestReply::SetAside(Ok(()))) => continue,
+                    Ok(ReplicaRequestReply::SetAside(Err(why))) => {
+                        format!("on {node}, {why}; make room there")
+                    }
+                    Ok(_) | Err(_) => format!("{node} does not answer; retry later"),
+                };
             return Err(RowsNotGivenUp::Refused(why));
         }
         Ok(())
     }
 
     /// Answers [`ReplicaRequest::SetAside`].
-    pub(in super::super) async fn handle_set_aside(&self, partition: PartitionId) -> Result<(), String> {
+    pub(in super::super) async fn handle_set_aside(&self, partition: PartitionId) -> Result<(), StoreError> {
         let replica = self.replica(partition).filter(|replica| replica.contents().last > LogPosition::ZERO);
         let Some(replica) = replica else { return Ok(()) };
-        let kept = self.set_aside(&replica, "it may have rows that another replica gave up").await;
-        kept.map(drop).map_err(|error| error.to_string())
+        self.set_aside(&replica, "it may have rows that another replica gave up").await.map(drop)
     }
 
     async fn give_up(

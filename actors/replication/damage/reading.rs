@@ -19,7 +19,7 @@ impl Replication {
         if *node == self.shared.me {
             return self.damage_reports().into_keys().collect();
         }
-        match self.request_replica(node, ReplicaRequest::ListDamaged, ANSWER_WITHIN).await {
+        match self.shared.peers.ask(node, ReplicaRequest::ListDamaged, ANSWER_WITHIN).await {
             Ok(ReplicaRequestReply::Damaged(partitions)) => partitions.into_iter().collect(),
             Ok(_) | Err(_) => BTreeSet::new(),
         }
@@ -35,7 +35,7 @@ impl Replication {
             ReplicaRequestReply::Rows(self.read_rows(partition, generation, range).await)
         } else {
             let request = ReplicaRequest::ReadRows { partition, generation, range };
-            self.request_replica(&primary.node, request, ANSWER_WITHIN).await.ok()?
+            self.shared.peers.ask(&primary.node, request, ANSWER_WITHIN).await.ok()?
         };
         match reply {
             // Before its opening entry, a new primary may lack committed rows.

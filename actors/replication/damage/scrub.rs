@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tumen_core::time::Moment;
 
-use super::lock;
-use crate::replication::shared::Replication;
+use crate::clock::Clock;
+use crate::replication::replica_table::ReplicaTable;
 use crate::replication::store::Disk;
 use crate::{task, upkeep};
 
@@ -27,48 +28,58 @@ pub(super) struct ScrubProgress {
     pub(super) checked_since: Option<Moment>,
 }
 
-impl Replication {
+/// The scrub of one node.
+#[derive(Default)]
+pub(super) struct Scrub {
+    progress: Mutex<ScrubProgress>,
+}
+
+impl Scrub {
+    pub(super) fn progress(&self) -> ScrubProgress {
+        *self.progress.lock()
+    }
+
     /// Runs for as long as the node does.
-    pub(super) async fn run_scrub(&self, disk: &Disk) {
-        lock(&self.shared.repairs.scrub).checked_since = Some(self.now());
+    pub(super) async fn run(&self, clock: Clock, disk: &Disk, replicas: &ReplicaTable) {
+        self.progress.lock().checked_since = Some(clock.now());
         upkeep::sleep(FIRST_AFTER).await;
         loop {
-            let begun = self.now();
-            let has_read_tables = self.scrub_tables(disk).await;
-            if let Err(error) = disk.scrub(&self.replicas()).await {
+            let begun = clock.now();
+            let has_read_tables = scrub_tables(clock, disk).await;
+            if let Err(error) = disk.scrub(&replicas.all()).await {
                 tracing::warn!(%error, "journal and states not scrubbed, retrying in the next pass");
             } else if has_read_tables {
-                let mut progress = lock(&self.shared.repairs.scrub);
+                let mut progress = self.progress.lock();
                 progress.passes += 1;
                 progress.checked_since = Some(begun);
             }
-            upkeep::sleep((PAUSE_FACTOR * self.now().since(begun)).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            upkeep::sleep((PAUSE_FACTOR * clock.now().since(begun)).clamp(PAUSE_MIN, PAUSE_MAX)).await;
         }
-    }
-
-    /// Returns whether it could check all files.
-    async fn scrub_tables(&self, disk: &Disk) -> bool {
-        let mut ids = disk.files.ids();
-        // A node that restarts often would otherwise never reach the last files.
-        let first = self.shared.clock.unix().0 as usize % ids.len().max(1);
-        ids.rotate_left(first);
-        let mut is_complete = true;
-        for id in ids {
-            let files = Arc::clone(&disk.files);
-            match task::spawn_blocking(move || files.scrub(id)).await {
-                Ok(Ok(len)) => pause_after(len).await,
-                Ok(Err(error)) => {
-                    tracing::warn!(%error, "table file not scrubbed, retrying in the next pass");
-                    is_complete = false;
-                }
-                Err(_) => is_complete = false,
-            }
-        }
-        is_complete
     }
 }
 
 /// Keeps the rate after this many bytes were read.
 async fn pause_after(len: u64) {
     upkeep::sleep(Duration::from_secs_f64(len as f64 / BYTES_PER_SECOND)).await;
+}
+
+/// Returns whether it could check all files.
+async fn scrub_tables(clock: Clock, disk: &Disk) -> bool {
+    let mut ids = disk.files.ids();
+    // A node that restarts often would otherwise never reach the last files.
+    let first = clock.unix().0 as usize % ids.len().max(1);
+    ids.rotate_left(first);
+    let mut is_complete = true;
+    for id in ids {
+        let files = Arc::clone(&disk.files);
+        match task::spawn_blocking(move || files.scrub(id)).await {
+            Ok(Ok(len)) => pause_after(len).await,
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "table file not scrubbed, retrying in the next pass");
+                is_complete = false;
+            }
+            Err(_) => is_complete = false,
+        }
+    }
+    is_complete
 }

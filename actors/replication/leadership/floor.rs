@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::MutexGuard;
 use tumen_core::cluster::floor::Floor;
+use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::GroupId;
 
 use crate::replication::replica::LocalReplica;
+use crate::replication::replica_table::ReplicaTable;
 use crate::replication::shared::Replication;
 
 /// The operator's orders, and the floors that follow from them under the newest snapshot.
@@ -28,30 +29,30 @@ impl Floors {
             replica.set_floor(*floor);
         }
     }
+
+    /// Computes the floors for a snapshot.
+    fn update(&mut self, snapshot: &Snapshot, replicas: &ReplicaTable) {
+        let groups = snapshot.groups.iter().map(|group| (group.id, self.orders.in_group(snapshot, group.id)));
+        let by_group: BTreeMap<GroupId, u32> = groups.collect();
+        if self.by_group != by_group {
+            self.by_group = by_group;
+            replicas.all().iter().for_each(|replica| self.apply_to(replica));
+        }
+    }
 }
 
 impl Replication {
     /// The configuration has these orders. Primaries act on them with their next timer.
     pub(crate) fn handle_floor(&self, orders: Floor) {
-        self.floors().orders = orders;
+        self.shared.floors.lock().orders = orders;
         self.update_floors();
     }
 
-    /// Computes the floors for the newest snapshot.
     pub(in crate::replication) fn update_floors(&self) {
-        // Snapshots and orders arrive on two tasks. The lock lets the newest result win.
-        let mut floors = self.floors();
-        let Some(snapshot) = self.shared.newest_snapshot.load_full() else { return };
-        let groups =
-            snapshot.groups.iter().map(|group| (group.id, floors.orders.in_group(&snapshot, group.id)));
-        let by_group: BTreeMap<GroupId, u32> = groups.collect();
-        if floors.by_group != by_group {
-            floors.by_group = by_group;
-            self.replicas().iter().for_each(|replica| floors.apply_to(replica));
+        // Snapshots and orders arrive on two tasks. The snapshot is read under the lock, so the newest result wins.
+        let mut floors = self.shared.floors.lock();
+        if let Some(snapshot) = self.shared.newest_snapshot.load_full() {
+            floors.update(&snapshot, &self.shared.replicas);
         }
-    }
-
-    pub(super) fn floors(&self) -> MutexGuard<'_, Floors> {
-        self.shared.floors.lock()
     }
 }

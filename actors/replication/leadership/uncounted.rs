@@ -45,7 +45,7 @@ impl Replication {
         // A later epoch may follow an accepted loss that this node does not know yet.
         let is_replaced = report.record.epoch == assignment.epoch
             && report.state == State::Serving
-            && !self.has_damaged_member(partition)
+            && !self.shared.damage.has_damaged_member(partition)
             && report.record.life_on(&self.shared.me).is_none()
             && present >= assignment.copies.len().min(REPLACEMENTS_MIN);
         if is_replaced && !self.replica(partition).is_some_and(|replica| is_given_up(&snapshot, &replica)) {

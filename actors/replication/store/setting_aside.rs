@@ -120,19 +120,14 @@ impl Replication {
         replica: &Arc<LocalReplica>,
         why: &str,
     ) -> Result<Option<PathBuf>, StoreError> {
-        self.set_aside_together(vec![Arc::clone(replica)], format!("{}: {why}", replica.partition), None)
-            .await
-    }
-
-    /// As [`Self::set_aside`], with a note of the ranges that the replica is about to give up.
-    pub(in super::super) async fn set_aside_with_gaps(
-        &self,
-        replica: &Arc<LocalReplica>,
-        ranges: Vec<KeyRange>,
-    ) -> Result<Option<PathBuf>, StoreError> {
-        let partition = replica.partition;
-        let why = format!("{partition}: its damaged rows were given up");
-        self.set_aside_together(vec![Arc::clone(replica)], why, Some(GivenUpRows { partition, ranges })).await
+        let Some(disk) = &self.shared.disk else { return Ok(None) };
+        disk.set_aside_together(
+            self.shared.clock,
+            vec![Arc::clone(replica)],
+            format!("{}: {why}", replica.partition),
+            None,
+        )
+        .await
     }
 
     /// As [`Self::set_aside`], for the replicas of these partitions.
@@ -142,28 +137,19 @@ impl Replication {
         why: &str,
     ) -> Result<Option<PathBuf>, StoreError> {
         let replicas = partitions.into_iter().filter_map(|partition| self.replica(partition)).collect();
-        self.set_aside_together(replicas, why.to_owned(), None).await
-    }
-
-    async fn set_aside_together(
-        &self,
-        replicas: Vec<Arc<LocalReplica>>,
-        why: String,
-        given_up: Option<GivenUpRows>,
-    ) -> Result<Option<PathBuf>, StoreError> {
-        let Some(disk) = self.real_disk() else { return Ok(None) };
-        // No state is deleted meanwhile, and only one is in memory.
-        let _trimming = disk.trimming.lock().await;
-        let this = self.clone();
-        task::spawn_blocking(move || this.set_aside_blocking(&replicas, &why, given_up.as_ref()))
-            .await
-            .unwrap_or(Err(StoreError::Closed))
+        let Some(disk) = &self.shared.disk else { return Ok(None) };
+        disk.set_aside_together(self.shared.clock, replicas, why.to_owned(), None).await
     }
 
     /// Sets the replicas of another cluster aside. `false`: that failed, so the node ends and deletes nothing.
     pub(in super::super) fn set_foreign_replicas_aside(&self, disk: &Disk) -> bool {
         // This blocks, because no snapshot may be applied before. The node serves nothing yet.
-        let kept = self.set_aside_blocking(&self.replicas(), "the replicas belong to another cluster", None);
+        let kept = disk.set_aside_blocking(
+            self.shared.clock,
+            &self.replicas(),
+            "the replicas belong to another cluster",
+            None,
+        );
         if let Err(error) = &kept {
             self.distrust();
             self.handle_disk_failed(disk, error);
@@ -178,13 +164,13 @@ impl Replication {
         fence: Fence,
         why: &'static str,
     ) {
-        if self.real_disk().is_none() {
+        if !self.shared.disk.as_deref().is_some_and(Disk::is_real) {
             return self.renew_replica(replica, Some(fence));
         }
         replica.step_down(&fence, &mut ReplicaActions::default());
         let this = self.clone();
         let replica = Arc::clone(replica);
-        task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
+        self.spawn(async move {
             match this.set_aside(&replica, why).await {
                 Ok(_) if replica.sealed_fence() == fence => return this.renew_replica(&replica, Some(fence)),
                 // A later primary has taken the replica over, and may count on it.
@@ -195,32 +181,71 @@ impl Replication {
                 }
             }
             this.release_epoch(fence.partition, fence.epoch);
-        }));
-    }
-
-    fn set_aside_blocking(
-        &self,
-        replicas: &[Arc<LocalReplica>],
-        why: &str,
-        given_up: Option<&GivenUpRows>,
-    ) -> Result<Option<PathBuf>, StoreError> {
-        let Some(disk) = self.real_disk().filter(|_| !replicas.is_empty()) else { return Ok(None) };
-        let write = |to: &Path| {
-            disk.write_replicas(replicas, to, self.shared.clock)?;
-            given_up.map_or(Ok(()), |rows| rows.write(to))
-        };
-        let aside = set_aside::create(&disk.journal.dir.path_of(""), "replica", why, write)
-            .map_err(|error| disk.failure_of(format!("a replica cannot be set aside: {error}")))?;
-        tracing::warn!(aside = %aside.display(), why, "data was set aside, `tumen data salvage` reads it");
-        Ok(Some(aside))
-    }
-
-    fn real_disk(&self) -> Option<&Arc<Disk>> {
-        self.shared.disk.as_ref().filter(|disk| matches!(disk.journal.dir, DataDir::Real(_)))
+        });
     }
 }
 
 impl Disk {
+    /// Sets a replica aside, with a note of the ranges that the replica is about to give up.
+    pub(in super::super) async fn set_aside_with_gaps(
+        self: &Arc<Self>,
+        clock: Clock,
+        replica: &Arc<LocalReplica>,
+        ranges: Vec<KeyRange>,
+    ) -> Result<Option<PathBuf>, StoreError> {
+        let partition = replica.partition;
+        let why = format!("{partition}: its damaged rows were given up");
+        self.set_aside_together(
+            clock,
+            vec![Arc::clone(replica)],
+            why,
+            Some(GivenUpRows { partition, ranges }),
+        )
+        .await
+    }
+
+    async fn set_aside_together(
+        self: &Arc<Self>,
+        clock: Clock,
+        replicas: Vec<Arc<LocalReplica>>,
+        why: String,
+        given_up: Option<GivenUpRows>,
+    ) -> Result<Option<PathBuf>, StoreError> {
+        if !self.is_real() {
+            return Ok(None);
+        }
+        // No state is deleted meanwhile, and only one is in memory.
+        let _trimming = self.trimming.lock().await;
+        let this = Arc::clone(self);
+        task::spawn_blocking(move || this.set_aside_blocking(clock, &replicas, &why, given_up.as_ref()))
+            .await
+            .unwrap_or(Err(StoreError::Closed))
+    }
+
+    fn set_aside_blocking(
+        &self,
+        clock: Clock,
+        replicas: &[Arc<LocalReplica>],
+        why: &str,
+        given_up: Option<&GivenUpRows>,
+    ) -> Result<Option<PathBuf>, StoreError> {
+        if !self.is_real() || replicas.is_empty() {
+            return Ok(None);
+        }
+        let write = |to: &Path| {
+            self.write_replicas(replicas, to, clock)?;
+            given_up.map_or(Ok(()), |rows| rows.write(to))
+        };
+        let aside = set_aside::create(&self.journal.dir.path_of(""), "replica", why, write)
+            .map_err(|error| self.failure_of(format!("a replica cannot be set aside: {error}")))?;
+        tracing::warn!(aside = %aside.display(), why, "data was set aside, `tumen data salvage` reads it");
+        Ok(Some(aside))
+    }
+
+    fn is_real(&self) -> bool {
+        matches!(self.journal.dir, DataDir::Real(_))
+    }
+
     /// Writes a data directory with only these replicas.
     fn write_replicas(&self, replicas: &[Arc<LocalReplica>], to: &Path, clock: Clock) -> io::Result<()> {
         let mut file = NewReplicasFile::create(&to.join(REPLICAS_FILE_NAME), Batch::new())?;

@@ -20,6 +20,7 @@ use super::records::{self, StateRecord};
 use crate::codec::STATE_LEN_MAX;
 use crate::replication::leadership::state::StateError;
 use crate::replication::replica::{LocalReplica, ReplicaActions};
+use crate::replication::replica_table::ReplicaTable;
 use crate::replication::shared::Replication;
 use crate::replication::state_parts::StateParts;
 use crate::store::{Batch, StoreError};
@@ -128,6 +129,11 @@ impl Disk {
     pub(in super::super) fn failure_of(&self, why: String) -> StoreError {
         StoreError::Failed { path: self.journal.dir.path_of(""), reason: why }
     }
+
+    /// Returns whether tables may move into files.
+    pub(super) fn may_use_files(&self, replicas: &ReplicaTable) -> bool {
+        self.has_segments() && replicas.kinds().common_encoding().has_streams()
+    }
 }
 
 impl Replication {
@@ -160,7 +166,9 @@ impl Replication {
     pub(in super::super) async fn write_state(&self, disk: &Disk, replica: &Arc<LocalReplica>) {
         let partition = replica.partition;
         let files = Arc::clone(&disk.files);
-        let first_lens = self.may_use_files(disk).then(|| self.lens_for_first_files());
+        let first_lens = disk
+            .may_use_files(&self.shared.replicas)
+            .then(|| self.shared.capacity.lens_for_first_files(self.shared.replicas.len()));
         replica.begin_state_write();
         files.wait_for_disk().await;
         let checkpoint = self.serialise_state(replica, move |replica, out| {
@@ -199,6 +207,18 @@ impl Replication {
                 self.handle_checkpoint(disk, replica, has_files);
             }
             Err(error) => self.handle_disk_failed(disk, &error),
+        }
+    }
+
+    /// A replica's state was written. Its log keeps its share of the entries before it, unless a copy of the state is shorter.
+    fn handle_checkpoint(&self, disk: &Disk, replica: &Arc<LocalReplica>, has_files: bool) {
+        if has_files || disk.may_use_files(&self.shared.replicas) {
+            let share = self.shared.capacity.budget().kept_logs() / self.shared.replicas.len().max(1) as u64;
+            self.drive(replica, |out| {
+                replica.drop_saved_entries(self.now(), share.min(replica.state_len()) as usize, out)
+            });
+            disk.checkpoint_wake.notify_one();
+            disk.merge_wake.notify_waiters();
         }
     }
 }

@@ -10,12 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::cluster::capacity::{Level, Pressure, Resource};
+use tumen_core::cluster::capacity::Pressure;
 use tumen_core::ids::PartitionId;
 
 use super::Disk;
-use crate::replication::replica::{LocalReplica, ReplicaActions, TableUsage};
-use crate::replication::shared::Replication;
+use crate::replication::capacity_guard::CapacityGuard;
+use crate::replication::replica::{LocalReplica, TableUsage};
+use crate::replication::replica_table::ReplicaTable;
+use crate::store::StoreError;
 use crate::table::{Merge, TableError};
 use crate::upkeep;
 
@@ -45,28 +47,44 @@ impl TableUsage {
     }
 }
 
-impl Replication {
-    /// Returns whether tables may move into files.
-    pub(in super::super) fn may_use_files(&self, disk: &Disk) -> bool {
-        disk.has_segments() && self.shared.replicas.kinds().common_encoding().has_streams()
+/// The number of a table's checkpoints, and the time at which it was first seen.
+struct LastCheckpoint {
+    number: u64,
+    seen_at: Instant,
+}
+
+/// Decides when the tables of a node get checkpoints and merges.
+pub(in crate::replication) struct TableUpkeep<'a> {
+    disk: &'a Disk,
+    replicas: &'a ReplicaTable,
+    capacity: &'a CapacityGuard,
+}
+
+impl<'a> TableUpkeep<'a> {
+    pub(in crate::replication) const fn new(
+        disk: &'a Disk,
+        replicas: &'a ReplicaTable,
+        capacity: &'a CapacityGuard,
+    ) -> Self {
+        Self { disk, replicas, capacity }
     }
 
     /// Requests checkpoints for as long as the node runs.
-    pub(in super::super) async fn run_checkpoints(&self, disk: Arc<Disk>) {
-        let budget = self.shared.budget;
+    pub(in super::super) async fn run_checkpoints(&self) {
+        let budget = self.capacity.budget();
         let mut inherited = u64::MAX;
         let mut unsaved_since = BTreeMap::new();
         loop {
-            upkeep::timeout(ROUND_EVERY, disk.checkpoint_wake.notified()).await;
+            upkeep::timeout(ROUND_EVERY, self.disk.checkpoint_wake.notified()).await;
             let begun = Instant::now();
-            let may_use_files = self.may_use_files(&disk);
-            let first_lens = self.lens_for_first_files();
+            let may_use_files = self.disk.may_use_files(self.replicas);
+            let first_lens = self.capacity.lens_for_first_files(self.replicas.len());
             let with_usage = |replica: Arc<LocalReplica>| {
                 let usage =
                     replica.table_usage().filter(|usage| may_use_files || usage.table.runs.is_some())?;
                 Some((usage.freeable(first_lens.contains(&usage.table.buffered)), usage, replica))
             };
-            let mut all: Vec<_> = self.replicas().into_iter().filter_map(with_usage).collect();
+            let mut all: Vec<_> = self.replicas.all().into_iter().filter_map(with_usage).collect();
             let unsaved: u64 = all.iter().map(|(freeable, ..)| freeable).sum();
             // Data from before the files moves into them without holding up the writes.
             inherited = if may_use_files {
@@ -78,7 +96,7 @@ impl Replication {
             if all.iter().any(|(_, usage, _)| usage.table.runs >= Some(RUNS_MAX)) {
                 pressure = pressure.max(Pressure::High);
             }
-            self.shared.write_gate.set_pressure(pressure);
+            self.capacity.write_gate().set_pressure(pressure);
             // Tables that are too small for files have the same share of the budget.
             let tables = all.iter().map(|(_, usage, _)| usage.table);
             let small = tables.filter(|table| table.runs.is_none() && table.buffered < *first_lens.start());
@@ -90,12 +108,12 @@ impl Replication {
             let saved_within = SAVED_WITHIN.max(SAVED_EACH * all.len() as u32);
             let mut still_unsaved = BTreeMap::new();
             for (freeable, usage, replica) in all {
-                let within = self.save_within(&disk, &replica, &usage, saved_within);
+                let within = self.save_within(&replica, &usage, saved_within);
                 let since = unsaved_since.get(&replica.partition).copied().unwrap_or_else(upkeep::now);
                 let is_due = within.is_some_and(|within| since + within <= upkeep::now());
                 if (is_due || waiting > waiting_max) && replica.request_state_write() {
                     waiting -= freeable;
-                    disk.queue_state_write(&replica);
+                    self.disk.queue_state_write(&replica);
                 } else if within.is_some() {
                     still_unsaved.insert(replica.partition, since);
                 }
@@ -107,102 +125,80 @@ impl Replication {
     }
 
     /// The time within which a replica's state has to be written for the sake of its files or its log. `None`: never.
-    fn save_within(
-        &self,
-        disk: &Disk,
-        replica: &LocalReplica,
-        usage: &TableUsage,
-        usual: Duration,
-    ) -> Option<Duration> {
+    fn save_within(&self, replica: &LocalReplica, usage: &TableUsage, usual: Duration) -> Option<Duration> {
         let for_state = Duration::from_secs(usage.state_len / STATE_LEN_PER_SECOND);
-        let is_named =
-            || disk.named_files.newest(replica.partition).is_some_and(|it| replica.table().has_only(&it));
+        let is_named = || {
+            self.disk.named_files.newest(replica.partition).is_some_and(|it| replica.table().has_only(&it))
+        };
         let has_long_log = !usage.is_partial && usage.log_len >= usage.state_len + LONG_LOG_LEN;
         match usage.table.runs {
             None => (usage.table.is_large() || has_long_log).then_some(usual + for_state),
             // The store still holds the files that a merge has replaced.
             Some(_) if !is_named() => {
-                Some(if self.is_disk_short() { Duration::ZERO } else { ROUND_EVERY } + for_state)
+                Some(if self.capacity.is_disk_short() { Duration::ZERO } else { ROUND_EVERY } + for_state)
             }
             Some(_) if usage.table.buffered == 0 && !has_long_log => None,
-            Some(_) => Some(if self.is_disk_short() { ROUND_EVERY } else { usual } + for_state),
+            Some(_) => Some(if self.capacity.is_disk_short() { ROUND_EVERY } else { usual } + for_state),
         }
     }
 
-    fn is_disk_short(&self) -> bool {
-        self.usage()
-            .budgets
-            .iter()
-            .any(|budget| budget.resource == Resource::Disk && budget.level > Level::Enough)
-    }
-
-    /// A replica's state was written. Its log keeps its share of the entries before it, unless a copy of the state is shorter.
-    pub(super) fn handle_checkpoint(&self, disk: &Disk, replica: &Arc<LocalReplica>, has_files: bool) {
-        if has_files || self.may_use_files(disk) {
-            let share = self.shared.budget.kept_logs() / self.shared.replicas.len().max(1) as u64;
-            let mut out = ReplicaActions::default();
-            replica.drop_saved_entries(self.now(), share.min(replica.state_len()) as usize, &mut out);
-            self.perform(replica, out);
-            disk.checkpoint_wake.notify_one();
-            disk.merge_wake.notify_waiters();
-        }
-    }
-
-    /// Merges runs for as long as the node runs, each time at most `len_max` bytes.
-    pub(in super::super) async fn run_merges(&self, disk: Arc<Disk>, len_max: u64) {
+    /// Merges runs, each time at most `len_max` bytes. Returns only if the disk fails.
+    pub(in super::super) async fn run_merges(&self, len_max: u64) -> StoreError {
         let mut last_checkpoints = BTreeMap::new();
         loop {
             let Some((partition, merge)) = self.next_merge(len_max, &mut last_checkpoints) else {
-                upkeep::timeout(ROUND_EVERY, disk.merge_wake.notified()).await;
+                upkeep::timeout(ROUND_EVERY, self.disk.merge_wake.notified()).await;
                 continue;
             };
             let len = merge.len();
             let begun = Instant::now();
-            match disk.files.write(move || merge.run()).await {
+            match self.disk.files.write(move || merge.run()).await {
                 Ok(()) => tracing::debug!(%partition, len, took = ?begun.elapsed(), "runs of a table merged"),
-                Err(TableError::Failed(why)) => return self.handle_disk_failed(&disk, &disk.failure_of(why)),
+                Err(TableError::Failed(why)) => return self.disk.failure_of(why),
                 Err(error) => {
                     tracing::warn!(%partition, %error, "runs of a table not merged, retrying");
                     upkeep::sleep(ROUND_EVERY).await;
                 }
             }
-            disk.checkpoint_wake.notify_one();
-            if self.is_disk_short() {
+            self.disk.checkpoint_wake.notify_one();
+            if self.capacity.is_disk_short() {
                 // The next merge needs a measurement that has seen this one.
                 upkeep::sleep(2 * tumen_core::cluster::capacity::CHECK_EVERY).await;
             }
         }
     }
 
-    /// Begins a merge, if possible in the table with the most runs. `last_checkpoints` has the number of each table's
-    /// checkpoints, and the time at which it was first seen.
+    /// Begins a merge, if possible in the table with the most runs.
     fn next_merge(
         &self,
         len_max: u64,
-        last_checkpoints: &mut BTreeMap<PartitionId, (u64, Instant)>,
+        last_checkpoints: &mut BTreeMap<PartitionId, LastCheckpoint>,
     ) -> Option<(PartitionId, Merge)> {
         let with_files = |replica: Arc<LocalReplica>| {
             let table = replica.table();
             let sizes = table.sizes();
             (sizes.runs? > 0).then_some((sizes, replica.partition, table))
         };
-        let mut tables: Vec<_> = self.replicas().into_iter().filter_map(with_files).collect();
+        let mut tables: Vec<_> = self.replicas.all().into_iter().filter_map(with_files).collect();
         tables.sort_by_key(|(sizes, ..)| std::cmp::Reverse(sizes.runs));
-        let is_short = self.is_disk_short();
+        let is_short = self.capacity.is_disk_short();
         let now = upkeep::now();
-        if is_short && len_max <= SMALL_MERGE_LEN && self.room_for_files() < 2 * SMALL_MERGE_LEN {
+        if is_short && len_max <= SMALL_MERGE_LEN && self.capacity.room_for_files() < 2 * SMALL_MERGE_LEN {
             // Two merges at once could take the journal's room.
             return None;
         }
         // The other task may need room too.
-        let len_max = len_max.min(self.room_for_files() / if len_max > SMALL_MERGE_LEN { 1 } else { 2 });
+        let len_max =
+            len_max.min(self.capacity.room_for_files() / if len_max > SMALL_MERGE_LEN { 1 } else { 2 });
         tables.into_iter().find_map(|(sizes, partition, table)| {
             let checkpoints = table.read().checkpoints();
-            let last = last_checkpoints.entry(partition).or_insert((checkpoints, now));
-            if last.0 != checkpoints {
-                *last = (checkpoints, now);
+            let last = last_checkpoints
+                .entry(partition)
+                .or_insert(LastCheckpoint { number: checkpoints, seen_at: now });
+            if last.number != checkpoints {
+                *last = LastCheckpoint { number: checkpoints, seen_at: now };
             }
-            let is_idle = sizes.buffered == 0 && now >= last.1 + IDLE_AFTER;
+            let is_idle = sizes.buffered == 0 && now >= last.seen_at + IDLE_AFTER;
             Some((partition, table.begin_merge(is_short || is_idle, len_max)?))
         })
     }

@@ -7,6 +7,8 @@
 //! The migration at the switch of formats is the same: it rewrites each log that is in no segment yet, and its manifest
 //! commits together with the deletion of the logs in `copies.redb`.
 
+use tokio_util::sync::CancellationToken;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,7 +18,7 @@ use super::journal::segments::Manifest;
 use super::{Disk, records};
 use crate::clock;
 use crate::replication::replica::LocalReplica;
-use crate::replication::shared::Replication;
+use crate::replication::replica_table::ReplicaTable;
 use crate::store::{Batch, StoreError};
 use crate::upkeep;
 
@@ -183,7 +185,8 @@ impl Disk {
         let mut first = lens.next().map_or(0, |(present, _)| present);
         for (number, len) in lens {
             let Some(left) = room.checked_sub(len) else { break };
-            (first, room) = (number, left);
+            first = number;
+            room = left;
         }
         for (replica, usage) in replicas.iter().zip(usages) {
             match usage.oldest_segment {
@@ -206,42 +209,43 @@ impl Disk {
         }
         Ok(())
     }
-}
 
-impl Replication {
     /// Deletes the states that later ones have replaced. `frees_segments`: the journal keeps no spare segments either.
     pub(in super::super) async fn free_space(
         &self,
-        disk: &Disk,
+        replicas: &ReplicaTable,
         frees_segments: bool,
     ) -> Result<(), StoreError> {
-        if !disk.has_segments() {
+        if !self.has_segments() {
             // The next copy into the store does it.
             tokio::time::sleep(2 * super::LINGER).await;
             return Ok(());
         }
         // A state is replaced once the journal names the next one.
-        let replicas = self.replicas();
-        let write_early = move |to: &mut _| replicas.iter().for_each(|replica| replica.write_early(to));
-        disk.journal.run(|journal| journal.write_with(write_early)).await?;
-        disk.trim_to(if frees_segments { 0 } else { disk.limits().spare_len }, || self.replicas()).await?;
-        disk.remove_unused_files().await;
+        let all = replicas.all();
+        let write_early = move |to: &mut _| all.iter().for_each(|replica| replica.write_early(to));
+        self.journal.run(|journal| journal.write_with(write_early)).await?;
+        self.trim_to(if frees_segments { 0 } else { self.limits().spare_len }, || replicas.all()).await?;
+        self.remove_unused_files().await;
         Ok(())
     }
 
     /// Trims the segments for as long as the node runs. A round is never interrupted.
-    pub(in super::super) async fn run_trimming(&self, disk: Arc<Disk>) {
-        let due = || upkeep::timeout(TRIM_EVERY, disk.trim_wake.notified());
+    pub(in super::super) async fn run_trimming(
+        &self,
+        replicas: &ReplicaTable,
+        stopping: &CancellationToken,
+    ) -> Result<(), StoreError> {
+        let due = || upkeep::timeout(TRIM_EVERY, self.trim_wake.notified());
         let mut last_len = 0;
-        while self.shared.stopping.run_until_cancelled(due()).await.is_some() {
+        while stopping.run_until_cancelled(due()).await.is_some() {
             // Spare segments save work under load. Without it they only take room, and prolong a restart.
-            let is_quiet = disk.journal.present_len().abs_diff(last_len) < QUIET_LEN;
-            let spare_len = if is_quiet { 0 } else { disk.limits().spare_len };
-            if let Err(error) = disk.trim_to(spare_len, || self.replicas()).await {
-                return self.handle_disk_failed(&disk, &error);
-            }
-            last_len = disk.journal.present_len();
-            disk.remove_unused_files().await;
+            let is_quiet = self.journal.present_len().abs_diff(last_len) < QUIET_LEN;
+            let spare_len = if is_quiet { 0 } else { self.limits().spare_len };
+            self.trim_to(spare_len, || replicas.all()).await?;
+            last_len = self.journal.present_len();
+            self.remove_unused_files().await;
         }
+        Ok(())
     }
 }

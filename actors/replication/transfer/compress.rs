@@ -122,30 +122,43 @@ fn compress(state: &StateParts, layout: Layout) -> Option<Bytes> {
     (compressed.len() <= state.len() - state.len() / 8).then(|| compressed.into())
 }
 
-/// Decompresses a state. The error says why the bytes are invalid. It never allocates more than the maximum length of a
-/// state.
-pub(crate) async fn unpack(bytes: Bytes, len: Option<u64>) -> Result<Bytes, String> {
+/// Reason why a state was not decompressed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UnpackError {
+    #[error("{packed_len} bytes cannot be the compressed form of {len} bytes")]
+    Implausible { packed_len: usize, len: u64 },
+    #[error("it cannot be decompressed: {0}")]
+    Malformed(#[from] io::Error),
+    #[error("it decompresses to {found} bytes, expected {expected}")]
+    WrongLen { found: usize, expected: usize },
+    #[error(transparent)]
+    TooLong(#[from] std::num::TryFromIntError),
+    #[error("this node is stopping")]
+    Stopping,
+}
+
+/// Decompresses a state. It never allocates more than the maximum length of a state.
+pub(crate) async fn unpack(bytes: Bytes, len: Option<u64>) -> Result<Bytes, UnpackError> {
     let Some(len) = len else { return Ok(bytes) };
     if len > STATE_LEN_MAX as u64 || len > RATIO_MAX.saturating_mul(bytes.len() as u64) {
-        return Err(format!("{} bytes cannot be the compressed form of {len} bytes", bytes.len()));
+        return Err(UnpackError::Implausible { packed_len: bytes.len(), len });
     }
-    let len = usize::try_from(len).map_err(|why| why.to_string())?;
+    let len = usize::try_from(len)?;
     if len < BLOCKING_LEN_MIN {
         return unpack_now(&bytes, len);
     }
     let unpacking = task::spawn_blocking(move || unpack_now(&bytes, len));
-    unpacking.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
+    unpacking.await.unwrap_or(Err(UnpackError::Stopping))
 }
 
-fn unpack_now(bytes: &[u8], len: usize) -> Result<Bytes, String> {
+fn unpack_now(bytes: &[u8], len: usize) -> Result<Bytes, UnpackError> {
     let state = if bytes.starts_with(&FRAME_MAGIC) {
-        decompress_frame(bytes, len).map_err(|why| why.to_string())
+        decompress_frame(bytes, len)?
     } else {
-        block::decompress(bytes, len).map_err(|why| why.to_string())
+        block::decompress(bytes, len).map_err(|why| io::Error::other(why.to_string()))?
     };
-    let state = state.map_err(|why| format!("it cannot be decompressed: {why}"))?;
     if state.len() != len {
-        return Err(format!("it decompresses to {} bytes, expected {len}", state.len()));
+        return Err(UnpackError::WrongLen { found: state.len(), expected: len });
     }
     Ok(state.into())
 }

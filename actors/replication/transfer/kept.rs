@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
@@ -12,7 +12,7 @@ use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::HeldRows;
 use tumen_core::time::Moment;
 
-use crate::replication::shared::Replication;
+use crate::replication::replica_table::ReplicaTable;
 use crate::replication::state_parts::StateParts;
 use crate::table::{Arriving, Hold, Rows};
 use crate::task;
@@ -39,65 +39,81 @@ pub(super) struct Leaving {
 #[derive(Default)]
 pub(in super::super) struct KeptCopies(Mutex<Kept>);
 
-/// Each with the time at which it expires.
+/// The rows that have arrived of one copy.
+pub(super) struct PartialCopy {
+    pub(super) id: u64,
+    pub(super) arriving: Arriving,
+}
+
 #[derive(Default)]
 struct Kept {
-    leaving: BTreeMap<Handover, (Moment, Leaving)>,
-    /// With the id of their copy.
-    arriving: BTreeMap<PartitionId, (Moment, (u64, Arriving))>,
-    /// Those of copies that have arrived.
-    holds: BTreeMap<Handover, (Moment, (Fence, Arc<Hold>))>,
+    leaving: BTreeMap<Handover, Expiring<Leaving>>,
+    arriving: BTreeMap<PartitionId, Expiring<PartialCopy>>,
+    holds: BTreeMap<Handover, KeptHold>,
+}
+
+struct Expiring<T> {
+    until: Moment,
+    copy: T,
+}
+
+/// The hold of a copy that has arrived.
+struct KeptHold {
+    until: Moment,
+    fence: Fence,
+    _hold: Arc<Hold>,
 }
 
 impl KeptCopies {
     pub(super) fn take_leaving(&self, handover: &Handover) -> Option<Leaving> {
-        self.lock().leaving.remove(handover).map(|(_, leaving)| leaving)
+        self.0.lock().leaving.remove(handover).map(|kept| kept.copy)
     }
 
     pub(super) fn handle_sent(&self, now: Moment, handover: &Handover, leaving: Leaving, has_arrived: bool) {
-        let mut kept = self.lock();
+        let mut kept = self.0.lock();
         kept.holds.remove(handover);
         if has_arrived {
-            kept.holds.insert(handover.clone(), (now + HELD_FOR, (leaving.fence, leaving.hold)));
+            kept.holds.insert(
+                handover.clone(),
+                KeptHold { until: now + HELD_FOR, fence: leaving.fence, _hold: leaving.hold },
+            );
         } else if kept.leaving.len() < KEPT_MAX {
-            kept.leaving.insert(handover.clone(), (now + KEPT_FOR, leaving));
+            kept.leaving.insert(handover.clone(), Expiring { until: now + KEPT_FOR, copy: leaving });
         }
     }
 
-    pub(super) fn take_arriving(&self, partition: PartitionId) -> Option<(u64, Arriving)> {
-        self.lock().arriving.remove(&partition).map(|(_, arriving)| arriving)
+    pub(super) fn take_arriving(&self, partition: PartitionId) -> Option<PartialCopy> {
+        self.0.lock().arriving.remove(&partition).map(|kept| kept.copy)
     }
 
-    pub(super) fn keep_arriving(&self, now: Moment, partition: PartitionId, arriving: (u64, Arriving)) {
-        let mut kept = self.lock();
+    pub(super) fn keep_arriving(&self, now: Moment, partition: PartitionId, copy: PartialCopy) {
+        let mut kept = self.0.lock();
         if kept.arriving.len() < KEPT_MAX {
-            kept.arriving.insert(partition, (now + KEPT_FOR, arriving));
+            kept.arriving.insert(partition, Expiring { until: now + KEPT_FOR, copy });
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
-        self.0.lock()
-    }
-}
-
-impl Replication {
     /// Tells a sender which rows this node has.
-    pub(in super::super) async fn held_rows(&self, partition: PartitionId) -> HeldRows {
-        let replica = self.replica(partition);
+    pub(in super::super) async fn held_rows(
+        &self,
+        replicas: &ReplicaTable,
+        partition: PartitionId,
+    ) -> HeldRows {
+        let replica = replicas.get(partition);
         let applied = task::spawn_blocking(move || Some(replica?.rows_for_changes()?.0)).await.ok().flatten();
-        let kept = self.shared.kept_copies.lock();
-        let arriving = kept.arriving.get(&partition).map(|(_, arriving)| arriving);
-        HeldRows { applied, interrupted: arriving.and_then(|(id, it)| Some((*id, it.last_key()?.to_vec()))) }
+        let kept = self.0.lock();
+        let copy = kept.arriving.get(&partition).map(|kept| &kept.copy);
+        HeldRows { applied, interrupted: copy.and_then(|it| Some((it.id, it.arriving.last_key()?.to_vec()))) }
     }
 
-    pub(in super::super) fn expire_kept_copies(&self, now: Moment) {
-        let mut kept = self.shared.kept_copies.lock();
-        kept.leaving.retain(|_, (until, _)| now < *until);
-        kept.arriving.retain(|_, (until, _)| now < *until);
+    pub(in super::super) fn expire(&self, replicas: &ReplicaTable, now: Moment) {
+        let mut kept = self.0.lock();
+        kept.leaving.retain(|_, it| now < it.until);
+        kept.arriving.retain(|_, it| now < it.until);
         // The next copy may wait for its turn.
-        kept.holds.retain(|Handover { partition, to, .. }, (until, (fence, _))| {
+        kept.holds.retain(|Handover { partition, to, .. }, KeptHold { until, fence, .. }| {
             now < *until
-                || self.replica(*partition).is_some_and(|replica| replica.must_send_snapshot(fence, to))
+                || replicas.get(*partition).is_some_and(|replica| replica.must_send_snapshot(fence, to))
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Lists the state snapshots and backlogs that are on their way, for operators.
+//! Lists the state snapshots and missing entries that are on their way, for operators.
 
 use std::time::Duration;
 
@@ -16,20 +16,22 @@ use crate::replication::shared::Replication;
 const TRANSFERS_WITHIN: Duration = Duration::from_secs(2);
 
 impl Replication {
-    /// State snapshots that this node sends or receives, and backlogs that it sends to connected nodes.
+    /// State snapshots that this node sends or receives, and missing entries that it sends to connected nodes.
     pub fn local_transfers(&self) -> Vec<Shown> {
         let now = self.now();
         let mut transfers = self.shared.transfers.list(now);
         for replica in self.replicas() {
-            for backlog in replica.backlogs().into_iter().filter(|backlog| self.is_connected(&backlog.node)) {
+            for missing in
+                replica.backlogs().into_iter().filter(|missing| self.shared.peers.is_connected(&missing.node))
+            {
                 let partition = replica.partition;
                 let from = self.shared.me.clone();
                 transfers.push(Shown {
-                    handover: Handover { partition, from, to: backlog.node },
+                    handover: Handover { partition, from, to: missing.node },
                     waits: false,
-                    age_ms: millis(now.since(backlog.since)),
-                    bytes_done: backlog.sent_len,
-                    bytes_total: Some(backlog.sent_len + backlog.unsent_len),
+                    age_ms: millis(now.since(missing.since)),
+                    bytes_done: missing.sent_len,
+                    bytes_total: Some(missing.sent_len + missing.unsent_len),
                 });
             }
         }
@@ -42,7 +44,7 @@ impl Replication {
             if *node == self.shared.me {
                 return (node, Some(self.local_transfers()));
             }
-            match self.request_replica(node, ReplicaRequest::ListTransfers, TRANSFERS_WITHIN).await {
+            match self.shared.peers.ask(node, ReplicaRequest::ListTransfers, TRANSFERS_WITHIN).await {
                 Ok(ReplicaRequestReply::Transfers(transfers)) => (node, Some(transfers)),
                 Ok(_) | Err(_) => (node, None),
             }
@@ -73,7 +75,7 @@ impl Replication {
             if *member.name() == self.shared.me {
                 return self.local_outgoing();
             }
-            match self.request_replica(member.name(), ReplicaRequest::ListOutgoing, TRANSFERS_WITHIN).await {
+            match self.shared.peers.ask(member.name(), ReplicaRequest::ListOutgoing, TRANSFERS_WITHIN).await {
                 Ok(ReplicaRequestReply::Outgoing(parts)) => parts,
                 Ok(_) | Err(_) => Vec::new(),
             }

@@ -3,7 +3,7 @@
 //! ```text
 //!  seals, fetches, commit indexes ────────────────────────────────────┐
 //!  new entries ───────────────────────────────────────────────────────┼─▶ frames: at most 16 without an answer
-//!  backlog of a replica that catches up ─ parked until the next burst ┘
+//!  entries of a replica that catches up ─ parked until the next burst ┘
 //! ```
 //!
 //! A lane delivers a frame or fails. So the queue knows whether an answer can still arrive, and nothing is repeated before.
@@ -24,7 +24,6 @@ use tumen_core::time::Moment;
 use super::frames;
 use crate::replication::replica::{LocalReplica, NextBatch, ReplicaActions};
 use crate::replication::shared::Replication;
-use crate::task;
 use crate::transport::{LaneError, Service};
 
 /// Approximate limits in bytes: entries of one partition in a frame, and all entries of a frame.
@@ -46,6 +45,22 @@ const ANNOUNCED_FOR: Duration = Duration::from_secs(1);
 /// A burst that is not used within this time says nothing about the link, so the next one starts small.
 const BURST_EXPIRES_AFTER: Duration = Duration::from_secs(1);
 
+/// The queue of each node to which this one has sent anything.
+#[derive(Default)]
+pub(in crate::replication) struct PeerQueues(Mutex<foldhash::HashMap<NodeName, Arc<PeerQueue>>>);
+
+impl PeerQueues {
+    /// Returns a node's queue. `start` gets a new one under the lock, so each has exactly one task.
+    fn get_or_start(&self, node: NodeName, start: impl FnOnce(Arc<PeerQueue>)) -> Arc<PeerQueue> {
+        let new = |node: &NodeName| {
+            let queue = Arc::new(PeerQueue::new(node.clone()));
+            start(Arc::clone(&queue));
+            queue
+        };
+        Arc::clone(self.0.lock().entry(node).or_insert_with_key(new))
+    }
+}
+
 /// Messages to the replicas of one other node.
 pub(in crate::replication) struct PeerQueue {
     node: NodeName,
@@ -59,9 +74,9 @@ struct QueueState {
     requests: Vec<Request<Bytes>>,
     /// Replicas with entries for the node.
     ready: ReplicaQueue,
-    /// Replicas whose backlog waits for the next burst.
+    /// Replicas whose missing entries wait for the next burst.
     parked: ReplicaQueue,
-    /// The present burst of backlogs.
+    /// The present burst of missing entries.
     burst: Option<Burst>,
     unanswered: Vec<SentFrame>,
     /// Partitions whose fetch waits here or is on its way.
@@ -122,7 +137,7 @@ impl QueueState {
 }
 
 impl PeerQueue {
-    pub(in crate::replication) fn new(node: NodeName) -> Self {
+    fn new(node: NodeName) -> Self {
         let frames = Arc::new(Semaphore::new(FRAMES_MAX));
         Self { node, state: Mutex::default(), wake: Notify::new(), frames }
     }
@@ -168,8 +183,15 @@ impl PeerQueue {
 }
 
 impl Replication {
+    pub(in crate::replication) fn peer_queue(&self, node: NodeName) -> Arc<PeerQueue> {
+        self.shared.peer_queues.get_or_start(node, |queue| {
+            let this = self.clone();
+            self.spawn(async move { this.run_peer_queue(&queue).await });
+        })
+    }
+
     /// Sends the messages that wait for one node.
-    pub(in crate::replication) async fn run_peer_queue(&self, queue: &Arc<PeerQueue>) {
+    async fn run_peer_queue(&self, queue: &Arc<PeerQueue>) {
         loop {
             queue.wake.notified().await;
             // Tasks that are about to append further entries run first, so that these travel in the same frame.
@@ -225,7 +247,7 @@ impl Replication {
         let now = self.now();
         let burst = queue.with(|state| *state.burst(now));
         let mut len = 0;
-        let mut backlog_len = 0;
+        let mut catch_up_len = 0;
         let mut sent = Vec::with_capacity(ready.len());
         let mut parked = Vec::new();
         requests.reserve(ready.len());
@@ -235,14 +257,14 @@ impl Replication {
                 continue;
             }
             let limits = (BATCH_ENTRIES_MAX, BATCH_LEN_MAX);
-            match replica.take_batch(now, &queue.node, limits, burst.len_left.saturating_sub(backlog_len)) {
+            match replica.take_batch(now, &queue.node, limits, burst.len_left.saturating_sub(catch_up_len)) {
                 NextBatch::Empty => {}
                 NextBatch::Parked => parked.push(replica),
                 NextBatch::Entries { request, is_backlog, has_more } => {
                     if let Request::Append { entries, .. } = &request {
                         let batch_len = entries.iter().map(|entry| entry.wire_len()).sum::<usize>();
                         len += batch_len;
-                        backlog_len += if is_backlog { batch_len } else { 0 };
+                        catch_up_len += if is_backlog { batch_len } else { 0 };
                     }
                     requests.push(request);
                     if has_more {
@@ -255,19 +277,13 @@ impl Replication {
         if !requests.is_empty() && self.write_journal(&sent) {
             self.send_frame(queue, &requests, SentFrame { sent_at: now, len }, permit);
         }
-        if backlog_len > 0 || !parked.is_empty() {
-            self.record_backlog(now, queue, backlog_len, parked);
+        if catch_up_len > 0 || !parked.is_empty() {
+            self.charge_burst(now, queue, catch_up_len, parked);
         }
     }
 
     /// Deducts sent bytes from the burst and parks replicas. If the burst is spent, measures the link for the next one.
-    fn record_backlog(
-        &self,
-        now: Moment,
-        queue: &Arc<PeerQueue>,
-        len: usize,
-        parked: Vec<Arc<LocalReplica>>,
-    ) {
+    fn charge_burst(&self, now: Moment, queue: &Arc<PeerQueue>, len: usize, parked: Vec<Arc<LocalReplica>>) {
         let spent = queue.with(|state| {
             let burst = state.burst(now);
             burst.len_left = burst.len_left.saturating_sub(len);
@@ -283,10 +299,10 @@ impl Replication {
         let Some(mut window) = spent else { return };
         let this = self.clone();
         let queue = Arc::clone(queue);
-        task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
-            this.finish_burst(&queue.node, &mut window).await;
+        self.spawn(async move {
+            this.shared.peers.finish_burst(&queue.node, &mut window).await;
             queue.begin_burst(this.now(), window);
-        }));
+        });
     }
 
     fn send_frame(
@@ -325,7 +341,8 @@ impl Replication {
 
     /// Handles the answer to a frame. Without an answer, the state machine repeats its messages.
     fn handle_replies(&self, queue: &PeerQueue, answer: Result<Bytes, LaneError>) {
-        let (Ok(bytes), by) = (answer, &queue.node) else { return };
+        let Ok(bytes) = answer else { return };
+        let by = &queue.node;
         let replies = match frames::take_replies(by, bytes) {
             Ok(replies) => replies,
             Err(error) => return tracing::warn!(from = %by, %error, "malformed replication reply dropped"),
@@ -336,9 +353,7 @@ impl Replication {
                 queue.with(|state| state.announced_at = Some(now));
             }
             let Some(replica) = self.replica(reply.fence().partition) else { continue };
-            let mut out = ReplicaActions::default();
-            replica.handle_reply(now, reply, &mut out);
-            self.perform(&replica, out);
+            self.drive(&replica, |out| replica.handle_reply(now, reply, out));
         }
     }
 

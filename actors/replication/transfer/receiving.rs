@@ -4,26 +4,70 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::sync::oneshot;
+use tokio::task::JoinError;
 use tokio::time::Instant;
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapshotHeader};
 use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::RowsHeader;
 
 use super::frames::ReplySlot;
-use super::schedule::TransferEvent;
+use super::kept::PartialCopy;
+use super::schedule::{TransferEvent, Transfers};
 use super::sending::{BLOCK_HEADER_LEN, ROWS, STATE};
 use super::{TransferHeader, compress};
+use crate::clock::Clock;
 use crate::codec::{self, FRAME_LEN_MAX, STATE_LEN_MAX};
+use crate::replication::leadership::state::StateError;
 use crate::replication::replica::ReplicaActions;
 use crate::replication::shared::Replication;
 use crate::replication::state_parts::StateImage;
+use crate::store::StoreError;
 use crate::table::{Arriving, Rows, TableError};
 use crate::task;
-use crate::transport::{BulkStream, CHUNK_LEN_MAX, ServeBulk};
+use crate::transport::{BulkStream, CHUNK_LEN_MAX, LaneError, ServeBulk};
 
-/// Bounds of the write buffer of an arriving table, in bytes.
-const BUFFER_LEN_MIN: u64 = 256 << 10;
-const BUFFER_LEN_MAX: u64 = 16 << 20;
+/// Reason why a state was not installed.
+#[derive(Debug, thiserror::Error)]
+enum ReceiveError {
+    #[error("only {arrived} of {len} bytes arrived")]
+    Incomplete { arrived: usize, len: usize },
+    #[error("it has {0} bytes, at most {STATE_LEN_MAX} are accepted")]
+    TooLong(u64),
+    #[error("one of its blocks is malformed")]
+    MalformedBlock,
+    #[error("it is longer than announced")]
+    LongerThanAnnounced,
+    #[error("it belongs to another side of the cluster")]
+    OtherSide,
+    #[error("this node has no room for it")]
+    NoRoom,
+    #[error("its beginning has expired")]
+    Expired,
+    #[error("this node has not switched its format yet")]
+    NotSwitched,
+    #[error("this node does not know its cluster yet")]
+    UnknownCluster,
+    #[error("the disk failed")]
+    DiskFailed,
+    #[error("the table that it changes has moved on")]
+    MovedOn,
+    #[error(transparent)]
+    Lane(#[from] LaneError),
+    #[error(transparent)]
+    Header(#[from] codec::DecodeError),
+    #[error(transparent)]
+    Unpack(#[from] compress::UnpackError),
+    #[error(transparent)]
+    Table(#[from] TableError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    State(#[from] StateError),
+    #[error(transparent)]
+    Thread(#[from] JoinError),
+    #[error(transparent)]
+    Reply(#[from] bincode::Error),
+}
 
 /// The bytes of a transfer.
 struct Source<'a> {
@@ -33,16 +77,15 @@ struct Source<'a> {
 
 impl Source<'_> {
     /// Takes the next `len` bytes, and reports each step towards them.
-    async fn take(&mut self, len: usize, mut progress: impl FnMut(usize)) -> Result<Bytes, String> {
+    async fn take(&mut self, len: usize, mut progress: impl FnMut(usize)) -> Result<Bytes, ReceiveError> {
         let mut bytes = BytesMut::with_capacity(len);
         while bytes.len() < len {
             if self.chunk.is_empty() {
-                let next = self
+                self.chunk = self
                     .stream
                     .next()
                     .await
-                    .ok_or_else(|| format!("only {} of {len} bytes arrived", bytes.len()));
-                self.chunk = next?.map_err(|error| error.to_string())?;
+                    .ok_or(ReceiveError::Incomplete { arrived: bytes.len(), len })??;
             }
             let part = self.chunk.split_to(self.chunk.len().min(len - bytes.len()));
             bytes.extend_from_slice(&part);
@@ -52,47 +95,47 @@ impl Source<'_> {
     }
 
     /// Takes the next block, and returns its kind and its bytes after decompression.
-    async fn take_block(&mut self, incoming: &mut IncomingTransfer<'_>) -> Result<(u8, Bytes), String> {
+    async fn take_block(&mut self, incoming: &mut IncomingTransfer<'_>) -> Result<(u8, Bytes), ReceiveError> {
         let mut header = self.take(BLOCK_HEADER_LEN, drop).await?;
         let kind = header.get_u8();
         let len = header.get_u32_le();
         let uncompressed_len = header.get_u32_le();
         let len_max = if kind == STATE { STATE_LEN_MAX } else { FRAME_LEN_MAX };
         if ![ROWS, STATE].contains(&kind) || len.max(uncompressed_len) as usize > len_max {
-            return Err("one of its blocks is malformed".to_owned());
+            return Err(ReceiveError::MalformedBlock);
         }
         let bytes = self.take(len as usize, |len| incoming.record_progress(len)).await?;
         incoming.record_progress(uncompressed_len.saturating_sub(len) as usize);
         Ok((kind, compress::unpack(bytes, Some(uncompressed_len.into()).filter(|len| *len > 0)).await?))
     }
 
-    async fn end(self) -> Result<(), String> {
+    async fn end(self) -> Result<(), ReceiveError> {
         match self.stream.next().await {
             None if self.chunk.is_empty() => Ok(()),
-            Some(Err(error)) => Err(error.to_string()),
-            _ => Err("it is longer than announced".to_owned()),
+            Some(Err(error)) => Err(error.into()),
+            _ => Err(ReceiveError::LongerThanAnnounced),
         }
     }
 }
 
 impl Replication {
     /// Receives a state snapshot and answers the sender.
-    async fn receive_state_snapshot(&self, mut stream: BulkStream) -> Result<(), String> {
+    async fn receive_state_snapshot(&self, mut stream: BulkStream) -> Result<(), ReceiveError> {
         let rows_header = codec::decode::<RowsHeader>(stream.header(), CHUNK_LEN_MAX).ok();
         let (header, len, uncompressed_len): TransferHeader = match &rows_header {
             Some(rows) => (rows.snapshot, rows.len, None),
-            None => codec::decode(stream.header(), CHUNK_LEN_MAX).map_err(|error| error.to_string())?,
+            None => codec::decode(stream.header(), CHUNK_LEN_MAX)?,
         };
         if rows_header.is_none() && len > STATE_LEN_MAX as u64 {
-            return Err(format!("it has {len} bytes, at most {STATE_LEN_MAX} are accepted"));
+            return Err(ReceiveError::TooLong(len));
         }
         if !self.shared.replicas.is_of_this_side(&header.fence) {
-            return Err("it belongs to another side of the cluster".to_owned());
+            return Err(ReceiveError::OtherSide);
         }
         let partition = header.fence.partition;
         let from = stream.from().node.clone();
         let handover = Handover { partition, from, to: self.shared.me.clone() };
-        let mut incoming = IncomingTransfer::begin(self, handover, len);
+        let mut incoming = IncomingTransfer::begin(&self.shared.transfers, self.shared.clock, handover, len);
         let mut source = Source { stream: &mut stream, chunk: Bytes::new() };
         let image = match rows_header {
             Some(rows_header) => self.receive_rows(&rows_header, &mut source, &mut incoming).await?,
@@ -105,7 +148,7 @@ impl Replication {
         let answer = self.install_state_snapshot(header, image).await?;
         incoming.failure = None;
         let mut reply = BytesMut::new();
-        codec::encode_body_into(&answer, &mut reply).map_err(|error| error.to_string())?;
+        codec::encode_body_into(&answer, &mut reply)?;
         stream.reply(reply.freeze());
         Ok(())
     }
@@ -116,13 +159,15 @@ impl Replication {
         header: &RowsHeader,
         source: &mut Source<'_>,
         incoming: &mut IncomingTransfer<'_>,
-    ) -> Result<StateImage, String> {
+    ) -> Result<StateImage, ReceiveError> {
         let partition = header.snapshot.fence.partition;
         let mut arriving = self.begin_arriving(header).await?;
         loop {
-            let block = source.take_block(incoming).await.and_then(|block| match self.has_room_for_copy() {
-                true => Ok(block),
-                false => Err("this node has no room for it".to_owned()),
+            let block = source.take_block(incoming).await.and_then(|block| {
+                match self.shared.capacity.has_room_for_copy() {
+                    true => Ok(block),
+                    false => Err(ReceiveError::NoRoom),
+                }
             });
             match block {
                 Ok((ROWS, block)) => {
@@ -136,54 +181,51 @@ impl Replication {
                     });
                 }
                 Err(why) => {
-                    self.shared.kept_copies.keep_arriving(self.now(), partition, (header.copy, arriving));
+                    self.shared.kept_copies.keep_arriving(
+                        self.now(),
+                        partition,
+                        PartialCopy { id: header.copy, arriving },
+                    );
                     return Err(why);
                 }
             }
         }
     }
 
-    async fn begin_arriving(&self, header: &RowsHeader) -> Result<Arriving, String> {
+    async fn begin_arriving(&self, header: &RowsHeader) -> Result<Arriving, ReceiveError> {
         let partition = header.snapshot.fence.partition;
         let kept = self.shared.kept_copies.take_arriving(partition);
         if let Some(after) = &header.after {
-            let kept = kept.filter(|(id, arriving)| *id == header.copy && arriving.last_key() == Some(after));
-            return kept.map(|(_, arriving)| arriving).ok_or_else(|| "its beginning has expired".to_owned());
+            let kept = kept.filter(|it| it.id == header.copy && it.arriving.last_key() == Some(after));
+            return kept.map(|it| it.arriving).ok_or(ReceiveError::Expired);
         }
         if self.shared.disk.as_ref().is_some_and(|disk| !disk.has_segments()) {
-            return Err("this node has not switched its format yet".to_owned());
+            return Err(ReceiveError::NotSwitched);
         }
         let mut rows = Rows::default();
         if let Some(since) = header.since {
             let replica = self.replica(partition);
             let own = task::spawn_blocking(move || replica?.rows_for_changes()).await.ok().flatten();
-            (_, rows) = own
-                .filter(|(applied, _)| *applied == since)
-                .ok_or("the table that it changes has moved on")?;
+            (_, rows) = own.filter(|(applied, _)| *applied == since).ok_or(ReceiveError::MovedOn)?;
         }
-        let buffer_len = self.arriving_buffer_len();
+        let buffer_len = self.shared.capacity.arriving_buffer_len();
         let files = self.shared.disk.as_ref().map(|disk| (Arc::clone(&disk.files), buffer_len));
         Ok(Arriving::new(rows, header.snapshot.position, files))
-    }
-
-    /// Memory in bytes at which the rows from another replica are written to files.
-    pub(in super::super) fn arriving_buffer_len(&self) -> usize {
-        (self.shared.budget.unsaved() / 8).clamp(BUFFER_LEN_MIN, BUFFER_LEN_MAX) as usize
     }
 
     /// Runs a step of an arriving table on another thread.
     async fn write_rows<T: Send + 'static>(
         &self,
         step: impl FnOnce() -> Result<T, TableError> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, ReceiveError> {
         let written = match &self.shared.disk {
             Some(disk) => disk.files.write(step).await,
-            None => task::spawn_blocking(step).await.map_err(|ended| ended.to_string())?,
+            None => task::spawn_blocking(step).await?,
         };
         if let (Some(disk), Err(TableError::Failed(why))) = (&self.shared.disk, &written) {
             self.handle_disk_failed(disk, &disk.failure_of(why.clone()));
         }
-        written.map_err(|error| error.to_string())
+        Ok(written?)
     }
 
     /// Installs a complete state snapshot and returns the answer. With a disk, the state is written first.
@@ -191,16 +233,16 @@ impl Replication {
         &self,
         header: StateSnapshotHeader,
         image: StateImage,
-    ) -> Result<Option<CopyReply<Bytes>>, String> {
+    ) -> Result<Option<CopyReply<Bytes>>, ReceiveError> {
         let partition = header.fence.partition;
         if !self.shared.replicas.is_confirmed() {
-            return Err("this node does not know its cluster yet".to_owned());
+            return Err(ReceiveError::UnknownCluster);
         }
         let record = match &self.shared.disk {
             Some(disk) => {
                 let stored = image.rows.as_ref().and_then(Rows::stored).cloned();
                 let written = disk.write_state(partition, image.bytes.clone().into(), stored).await;
-                Some(written.map_err(|error| error.to_string())?)
+                Some(written?)
             }
             None => None,
         };
@@ -213,24 +255,25 @@ impl Replication {
             let answer = moved_replica.handle_state_snapshot(now, header, image, record, &mut out);
             (answer, out)
         });
-        let (answer, out) = installing.await.map_err(|why| why.to_string())?;
+        let (answer, out) = installing.await?;
         self.perform(&replica, out);
         if let (Some(disk), Some(record), Err(_)) = (&self.shared.disk, record, &answer) {
             disk.discard_state(partition, record);
         }
-        let Some(answer) = answer.map_err(|why| why.to_string())? else { return Ok(None) };
+        let Some(answer) = answer? else { return Ok(None) };
         let Some(after) = answer.after else { return Ok(Some(answer.reply)) };
         let (slot, written) = oneshot::channel();
         match replica.hold_reply(after, ReplySlot::Single(slot), answer.reply) {
             Some((_, reply)) => Ok(Some(reply)),
-            None => written.await.map(Some).map_err(|_| "the disk failed".to_owned()),
+            None => written.await.map(Some).map_err(|_| ReceiveError::DiskFailed),
         }
     }
 }
 
 /// One incoming transfer. Dropping it records its end, successful or not.
 struct IncomingTransfer<'a> {
-    replication: &'a Replication,
+    transfers: &'a Transfers,
+    clock: Clock,
     handover: Handover,
     len: u64,
     done: u64,
@@ -239,25 +282,24 @@ struct IncomingTransfer<'a> {
 }
 
 impl<'a> IncomingTransfer<'a> {
-    fn begin(replication: &'a Replication, handover: Handover, len: u64) -> Self {
-        let transfers = &replication.shared.transfers;
-        transfers.handle_receive_started(replication.now(), &handover);
+    fn begin(transfers: &'a Transfers, clock: Clock, handover: Handover, len: u64) -> Self {
+        transfers.handle_receive_started(clock.now(), &handover);
         transfers.handle_receive_progress(&handover, 0, len);
         transfers.publish(TransferEvent::Started { handover: handover.clone(), bytes: len });
         let failure = Some("it did not arrive completely, or was rejected");
-        Self { replication, handover, len, done: 0, started_at: Instant::now(), failure }
+        Self { transfers, clock, handover, len, done: 0, started_at: Instant::now(), failure }
     }
 
     fn record_progress(&mut self, len: usize) {
         self.done = self.len.min(self.done + len as u64);
-        self.replication.shared.transfers.handle_receive_progress(&self.handover, self.done, self.len);
+        self.transfers.handle_receive_progress(&self.handover, self.done, self.len);
     }
 }
 
 impl Drop for IncomingTransfer<'_> {
     fn drop(&mut self) {
-        let transfers = &self.replication.shared.transfers;
-        transfers.handle_receive_ended(self.replication.now(), &self.handover);
+        let transfers = self.transfers;
+        transfers.handle_receive_ended(self.clock.now(), &self.handover);
         transfers.publish(TransferEvent::Finished {
             handover: self.handover.clone(),
             bytes: self.done,
@@ -270,11 +312,11 @@ impl Drop for IncomingTransfer<'_> {
 impl ServeBulk for Replication {
     fn serve_bulk(&self, stream: BulkStream) {
         let this = self.clone();
-        task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
+        self.spawn(async move {
             let from = stream.from().clone();
             if let Err(why) = this.receive_state_snapshot(stream).await {
-                tracing::warn!(%from, error = why, "received state snapshot rejected");
+                tracing::warn!(%from, error = why.to_string(), "received state snapshot rejected");
             }
-        }));
+        });
     }
 }

@@ -25,6 +25,7 @@ use tumen_core::partitions::transfers::{
 use tumen_core::time::Moment;
 
 use super::compress::{CompressionCounters, Layout};
+use crate::clock::Clock;
 use crate::transport::CHUNK_LEN_MAX;
 
 /// Time for which a place is reserved for a state that was admitted and has not arrived yet.
@@ -109,10 +110,6 @@ pub(crate) struct Transfers {
     all_read_frames: AtomicBool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl Transfers {
     pub(crate) fn new(now: Moment, me: NodeName, pace: Pace) -> Self {
         let unbounded = Limits { from_node_max: u32::MAX, to_node_max: u32::MAX, total_max: u32::MAX };
@@ -165,7 +162,7 @@ impl Transfers {
         let share = self.pace.limits.share_of(nodes);
         let unbounded = Limits { from_node_max: u32::MAX, to_node_max: u32::MAX, total_max: u32::MAX };
         let outgoing = Limits { from_node_max: share.from_node_max, ..unbounded };
-        lock(&self.sending).scheduler.handle_limits(now, outgoing)
+        self.sending.lock().scheduler.handle_limits(now, outgoing)
     }
 
     /// Adds an outgoing transfer. Returns the transfers that may begin.
@@ -176,7 +173,7 @@ impl Transfers {
         header: StateSnapshotHeader,
     ) -> Vec<Handover> {
         let handover = Handover { partition: header.fence.partition, from: self.me.clone(), to };
-        let mut sending = lock(&self.sending);
+        let mut sending = self.sending.lock();
         let requested_at = sending.requested.get(&handover).map_or(now, |transfer| transfer.requested_at);
         sending.requested.insert(handover.clone(), RequestedTransfer { header, requested_at });
         sending.scheduler.handle_requested(now, handover)
@@ -184,7 +181,7 @@ impl Transfers {
 
     /// Queues a transfer again after its pause, if it is still needed. Returns the transfers that may begin.
     pub(super) fn handle_retry_due(&self, now: Moment, handover: &Handover) -> Vec<Handover> {
-        let mut sending = lock(&self.sending);
+        let mut sending = self.sending.lock();
         match sending.requested.contains_key(handover) {
             true => sending.scheduler.handle_requested(now, handover.clone()),
             false => Vec::new(),
@@ -193,12 +190,12 @@ impl Transfers {
 
     /// The last requested header of a transfer.
     pub(super) fn header(&self, handover: &Handover) -> Option<StateSnapshotHeader> {
-        lock(&self.sending).requested.get(handover).map(|transfer| transfer.header)
+        self.sending.lock().requested.get(handover).map(|transfer| transfer.header)
     }
 
     /// Records the progress of an outgoing transfer.
     pub(super) fn handle_send_progress(&self, handover: &Handover, done: u64, total: u64) {
-        let mut sending = lock(&self.sending);
+        let mut sending = self.sending.lock();
         sending.scheduler.handle_progress(handover, done, Some(total));
         if let Some(fetched) = sending.fetched.get_mut(handover) {
             (fetched.bytes_done, fetched.bytes_total) = (done, Some(total));
@@ -207,7 +204,7 @@ impl Transfers {
 
     /// A new primary fetches a state snapshot. Returns false if that already waits or is being sent.
     pub(super) fn handle_fetched(&self, now: Moment, handover: &Handover) -> bool {
-        let mut sending = lock(&self.sending);
+        let mut sending = self.sending.lock();
         let is_new = !sending.fetched.contains_key(handover);
         sending.fetched.entry(handover.clone()).or_insert_with(|| TransferProgress {
             handover: handover.clone(),
@@ -221,12 +218,12 @@ impl Transfers {
 
     /// A state snapshot that a new primary fetched has ended, successfully or not.
     pub(super) fn handle_fetch_ended(&self, handover: &Handover) {
-        lock(&self.sending).fetched.remove(handover);
+        self.sending.lock().fetched.remove(handover);
     }
 
     /// Measurements of the bytes that this node sends to others that catch up.
     pub(super) fn meters(&self) -> MutexGuard<'_, Meters> {
-        lock(&self.meters)
+        self.meters.lock()
     }
 
     /// Frees the place of a transfer that pauses or has ended. If it was requested again with another header meanwhile,
@@ -238,7 +235,7 @@ impl Transfers {
         header: &StateSnapshotHeader,
         is_retried: bool,
     ) -> Vec<Handover> {
-        let mut sending = lock(&self.sending);
+        let mut sending = self.sending.lock();
         let is_requested_again =
             sending.requested.get(handover).is_some_and(|transfer| transfer.header != *header);
         let mut started = sending.scheduler.handle_ended(now, handover);
@@ -252,7 +249,7 @@ impl Transfers {
 
     /// Removes waiting transfers that are no longer needed.
     pub(super) fn retain(&self, now: Moment, is_wanted: impl Fn(&Handover, &StateSnapshotHeader) -> bool) {
-        let mut sending = lock(&self.sending);
+        let mut sending = self.sending.lock();
         let OutgoingTransfers { scheduler, requested, .. } = &mut *sending;
         let gone = requested.extract_if(.., |handover, transfer| {
             !scheduler.is_running(handover) && !is_wanted(handover, &transfer.header)
@@ -264,14 +261,14 @@ impl Transfers {
     }
 
     /// Returns how many of these bytes may leave now, or the time of the next try.
-    pub(super) fn take_bandwidth(&self, now: Moment, wanted: usize) -> Allowance {
-        lock(&self.bucket).take(now, wanted.min(CHUNK_LEN_MAX) as u64)
+    fn take_bandwidth(&self, now: Moment, wanted: usize) -> Allowance {
+        self.bucket.lock().take(now, wanted.min(CHUNK_LEN_MAX) as u64)
     }
 
     /// Decides whether another node may send a state now.
     pub(super) fn admit(&self, now: Moment, from: NodeName, header: &StateSnapshotHeader) -> Admission {
         let handover = Handover { partition: header.fence.partition, from, to: self.me.clone() };
-        let mut receiving = lock(&self.receiving);
+        let mut receiving = self.receiving.lock();
         let IncomingTransfers { scheduler, reserved } = &mut *receiving;
         let is_expired = |_: &Handover, since: &mut Moment| now.since(*since) >= RESERVED_FOR;
         for (expired, _) in reserved.extract_if(.., is_expired).collect::<Vec<_>>() {
@@ -293,7 +290,7 @@ impl Transfers {
 
     /// A state begins to arrive. If it wasn't admitted, this node requested it to become primary.
     pub(super) fn handle_receive_started(&self, now: Moment, handover: &Handover) {
-        let mut receiving = lock(&self.receiving);
+        let mut receiving = self.receiving.lock();
         if receiving.reserved.remove(handover).is_none() {
             receiving.scheduler.handle_requested(now, handover.clone());
         }
@@ -301,24 +298,24 @@ impl Transfers {
 
     /// Records the progress of an incoming transfer.
     pub(super) fn handle_receive_progress(&self, handover: &Handover, done: u64, total: u64) {
-        lock(&self.receiving).scheduler.handle_progress(handover, done, Some(total));
+        self.receiving.lock().scheduler.handle_progress(handover, done, Some(total));
     }
 
     /// An incoming transfer has ended, successfully or not.
     pub(super) fn handle_receive_ended(&self, now: Moment, handover: &Handover) {
-        lock(&self.receiving).scheduler.handle_ended(now, handover);
+        self.receiving.lock().scheduler.handle_ended(now, handover);
     }
 
     /// Returns whether a state snapshot from this node is arriving or being installed.
     pub(super) fn is_receiving_from(&self, node: &NodeName) -> bool {
-        let receiving = lock(&self.receiving);
+        let receiving = self.receiving.lock();
         let mut handovers = receiving.scheduler.progress().map(|progress| progress.handover);
         handovers.any(|handover| handover.from == *node && !receiving.reserved.contains_key(&handover))
     }
 
     /// Returns whether a state arrives, or is about to.
     pub(super) fn is_expecting_any(&self, now: Moment) -> bool {
-        let receiving = lock(&self.receiving);
+        let receiving = self.receiving.lock();
         let mut handovers = receiving.scheduler.progress().map(|progress| progress.handover);
         handovers.any(|handover| {
             receiving.reserved.get(&handover).is_none_or(|since| now.since(*since) < RESERVED_FOR)
@@ -328,7 +325,7 @@ impl Transfers {
     /// All transfers from and to this node, for operators.
     pub(super) fn list(&self, now: Moment) -> Vec<Shown> {
         let mut transfers = Vec::new();
-        let sending = lock(&self.sending);
+        let sending = self.sending.lock();
         let running: BTreeMap<_, _> = (sending.scheduler.progress())
             .filter(|progress| progress.started_at.is_some())
             .map(|progress| (progress.handover.clone(), progress))
@@ -352,9 +349,20 @@ impl Transfers {
         };
         transfers.extend(sending.fetched.values().cloned().map(show));
         drop(sending);
-        let receiving = lock(&self.receiving);
+        let receiving = self.receiving.lock();
         transfers.extend(receiving.scheduler.progress().map(show).filter(|shown| !shown.waits));
         transfers
+    }
+
+    /// Waits until the bandwidth limit allows further bytes. Returns how many of `wanted` may leave.
+    pub(super) async fn wait_for_bandwidth(&self, clock: Clock, wanted: usize) -> usize {
+        loop {
+            let now = clock.now();
+            match self.take_bandwidth(now, wanted) {
+                Allowance::Now(bytes) => return usize::try_from(bytes).unwrap_or(wanted).max(1),
+                Allowance::At(at) => tokio::time::sleep(at.since(now)).await,
+            }
+        }
     }
 }
 

@@ -12,9 +12,9 @@ use bytes::{BufMut, Bytes};
 use tokio::time::Instant;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapshotHeader};
+use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, RowsHeader};
 use tumen_core::partitions::transfers::window::BurstWindow;
-use tumen_core::partitions::transfers::{Allowance, Handover};
 
 use super::kept::Leaving;
 use super::schedule::TransferEvent;
@@ -89,17 +89,6 @@ impl Replication {
         }
         sent
     }
-
-    /// Waits until the bandwidth limit allows further bytes. Returns how many of `wanted` may leave.
-    async fn wait_for_bandwidth(&self, wanted: usize) -> usize {
-        loop {
-            let now = self.now();
-            match self.shared.transfers.take_bandwidth(now, wanted) {
-                Allowance::Now(bytes) => return usize::try_from(bytes).unwrap_or(wanted).max(1),
-                Allowance::At(at) => tokio::time::sleep(at.since(now)).await,
-            }
-        }
-    }
 }
 
 impl Sender<'_> {
@@ -127,7 +116,7 @@ impl Sender<'_> {
             return Err(TransferError::OlderReceiver);
         }
         let held =
-            match this.request_replica(to, ReplicaRequest::HeldRows(fence.partition), ADMIT_WITHIN).await {
+            match this.shared.peers.ask(to, ReplicaRequest::HeldRows(fence.partition), ADMIT_WITHIN).await {
                 Ok(ReplicaRequestReply::Held(held)) => held,
                 other => {
                     kept.into_iter().for_each(|it| {
@@ -231,19 +220,22 @@ impl Sender<'_> {
         let to = &self.handover.to;
         while !bytes.is_empty() {
             if self.burst_left == 0 {
-                this.finish_burst(to, &mut self.window).await;
+                this.shared.peers.finish_burst(to, &mut self.window).await;
                 self.burst_left = self.window.burst_len();
             }
             let mut chunk_len = bytes.len().min(CHUNK_LEN_MAX).min(self.burst_left);
             if self.purpose == Purpose::CatchUp {
-                chunk_len = chunk_len.min(this.wait_for_bandwidth(chunk_len).await);
+                chunk_len = chunk_len
+                    .min(this.shared.transfers.wait_for_bandwidth(this.shared.clock, chunk_len).await);
             }
             self.purpose.check_needed(self.replica, &self.header.fence, to)?;
             let share = progress * chunk_len / bytes.len();
             sink.send(bytes.split_to(chunk_len)).await?;
-            (self.burst_left, progress) = (self.burst_left - chunk_len, progress - share);
+            self.burst_left -= chunk_len;
+            progress -= share;
             let counted = (share as u64).min(self.len - self.done);
-            (self.sent, self.done) = (self.sent + chunk_len as u64, self.done + counted);
+            self.sent += chunk_len as u64;
+            self.done += counted;
             this.shared.transfers.handle_send_progress(self.handover, self.done, self.len);
             this.shared.transfers.meters().handle_sent(this.now(), to, counted);
         }

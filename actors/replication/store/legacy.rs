@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use super::backlog::Unsynced;
 use super::journal::legacy::JournalRotation;
+use super::lag::Unsynced;
 use super::{Disk, SyncedWrites, records};
 use crate::replication::shared::Replication;
 use crate::store::{Batch, StoreError};
-use crate::task;
 
 /// A batch on its way into the store.
 pub(super) struct PendingCopy {
@@ -66,14 +65,14 @@ impl Replication {
         let written = disk.store.submit(batch).await;
         let this = self.clone();
         let disk = Arc::clone(disk);
-        task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(async move {
+        self.spawn(async move {
             let result = written.done().await;
             drop(permit);
             match result {
                 Ok(()) => this.handle_written(disk.finish_copy(copy)),
                 Err(error) => this.handle_disk_failed(&disk, &error),
             }
-        }));
+        });
         Ok(())
     }
 }

@@ -21,12 +21,12 @@ pub(super) type Unsynced = Arc<Instant>;
 
 /// The batches that the disk lacks.
 #[derive(Default)]
-pub(super) struct Backlog {
+pub(super) struct DiskLag {
     batches: Mutex<VecDeque<Weak<Instant>>>,
     is_too_old: AtomicBool,
 }
 
-impl Backlog {
+impl DiskLag {
     /// A batch receives its first change.
     pub(super) fn begin_batch(&self) -> Unsynced {
         let since = Arc::new(Instant::now());

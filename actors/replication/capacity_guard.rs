@@ -1,0 +1,106 @@
+//! Says what this node has room for, by its last measurement.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tumen_core::cluster::capacity::{Budget, Level, MemoryBudget, Resource};
+use tumen_core::ids::GroupId;
+use tumen_core::partitions::replication::wire::Request;
+
+use crate::capacity::{Usage, WriteGate};
+
+/// Bounds of the write buffer of an arriving table, in bytes.
+const BUFFER_LEN_MIN: u64 = 256 << 10;
+const BUFFER_LEN_MAX: u64 = 16 << 20;
+
+/// The room on this node's disk and in its memory.
+pub(super) struct CapacityGuard {
+    budget: MemoryBudget,
+    usage: ArcSwap<Usage>,
+    /// Signals a measurement that shows too little room.
+    shortage: Notify,
+    write_gate: WriteGate,
+}
+
+impl CapacityGuard {
+    pub(super) fn new(budget: MemoryBudget) -> Self {
+        Self { budget, usage: ArcSwap::default(), shortage: Notify::new(), write_gate: WriteGate::default() }
+    }
+
+    pub(super) const fn budget(&self) -> MemoryBudget {
+        self.budget
+    }
+
+    pub(super) fn usage(&self) -> Arc<Usage> {
+        self.usage.load_full()
+    }
+
+    pub(super) const fn write_gate(&self) -> &WriteGate {
+        &self.write_gate
+    }
+
+    /// Records a measurement.
+    pub(super) fn handle_usage(&self, usage: Usage) {
+        let is_short = usage.budgets.iter().any(|it| it.are_logs_too_long || it.level > Level::Enough);
+        // The task that wakes must find this measurement.
+        self.usage.store(Arc::new(usage));
+        if is_short {
+            self.shortage.notify_one();
+        }
+    }
+
+    pub(super) async fn wait_for_shortage(&self) {
+        self.shortage.notified().await;
+    }
+
+    /// Returns whether the node is full, and so accepts no replica that it doesn't have yet.
+    pub(super) fn is_full(&self) -> bool {
+        self.usage.load().budgets.iter().any(|budget| budget.level == Level::Full)
+    }
+
+    /// Returns whether a request has entries that must wait, for the checkpoints or for room.
+    pub(super) fn lacks_room_for(&self, request: &Request<Bytes>) -> bool {
+        let Request::Append { fence, entries, in_sync_store_id, .. } = request else { return false };
+        // Nothing paces the writes for a replica that doesn't count.
+        let would_overflow = || in_sync_store_id.is_none() && !self.has_room_for_copy();
+        !entries.is_empty()
+            && fence.partition.group == GroupId::Users
+            && (self.write_gate.is_critical() || would_overflow())
+    }
+
+    /// The sizes of the write buffer with which a table gets its first files, in bytes.
+    pub(super) fn lens_for_first_files(&self, replica_count: usize) -> RangeInclusive<u64> {
+        self.budget.small_table_len(replica_count)..=self.room_for_files()
+    }
+
+    /// Returns whether a table may continue to arrive. It may take the reserve, because it can replace a larger one.
+    pub(super) fn has_room_for_copy(&self) -> bool {
+        self.usage
+            .load()
+            .budgets
+            .iter()
+            .all(|budget| budget.room_for_files() > budget.limit.min(1 << 30) / 32)
+    }
+
+    /// Number of bytes that new files may take without endangering the journal.
+    pub(super) fn room_for_files(&self) -> u64 {
+        let usage = self.usage.load();
+        let on_disk = usage.budgets.iter().find(|budget| budget.resource == Resource::Disk);
+        on_disk.map_or(u64::MAX, Budget::room_for_files)
+    }
+
+    pub(super) fn is_disk_short(&self) -> bool {
+        self.usage()
+            .budgets
+            .iter()
+            .any(|budget| budget.resource == Resource::Disk && budget.level > Level::Enough)
+    }
+
+    /// Memory in bytes at which the rows from another replica are written to files.
+    pub(super) fn arriving_buffer_len(&self) -> usize {
+        (self.budget.unsaved() / 8).clamp(BUFFER_LEN_MIN, BUFFER_LEN_MAX) as usize
+    }
+}
