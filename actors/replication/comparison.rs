@@ -150,14 +150,9 @@ impl Replication {
         // A partition without any usable replica must appear in the report too.
         let at = pick_position(positions.into_iter().flatten().chain(own)).unwrap_or(LogPosition::ZERO);
         // This sends them the commit index immediately.
-        let mut out = ReplicaActions::default();
-        self.run_replica_timers(
-            self.now(),
-            &replica,
-            self.shared.disk.as_deref().is_some_and(Disk::check_lag),
-            &mut out,
-        );
-        self.perform(&replica, out);
+        let now = self.now();
+        let disk_lags = self.shared.disk.as_deref().is_some_and(Disk::check_lag);
+        self.drive(&replica, |out| self.run_replica_timers(now, &replica, disk_lags, out));
         let within = time_to_hash(&replica);
         let hash_requests = nodes.iter().map(|node| async move {
             if !self.shared.peers.is_connected(node) {

@@ -86,6 +86,7 @@ impl ReplicaTable {
 
     pub(super) fn all(&self) -> Vec<Arc<LocalReplica>> {
         let mut all: Vec<_> = self.replicas.read().values().cloned().collect();
+        // The order of the map differs between runs, and callers search this list.
         all.sort_unstable_by_key(|replica| replica.partition);
         all
     }

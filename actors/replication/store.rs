@@ -477,6 +477,7 @@ impl Replication {
         tokio::task::spawn_blocking(move || store.copy_to(&to)).await.unwrap_or(Err(StoreError::Closed))?;
         let tables = disk.named_files.all();
         let to = dir.to_owned();
+        // Table files never change, and `tables` keeps them, so writes may continue.
         drop((permits, trimming));
         let copying =
             tokio::task::spawn_blocking(move || tables.iter().try_for_each(|stored| stored.copy_to(&to)));

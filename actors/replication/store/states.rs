@@ -215,7 +215,7 @@ impl Replication {
         if has_files || disk.may_use_files(&self.shared.replicas) {
             let share = self.shared.capacity.budget().kept_logs() / self.shared.replicas.len().max(1) as u64;
             self.drive(replica, |out| {
-                replica.drop_saved_entries(self.now(), share.min(replica.state_len()) as usize, out)
+                replica.drop_saved_entries(self.now(), share.min(replica.state_len()) as usize, out);
             });
             disk.checkpoint_wake.notify_one();
             disk.merge_wake.notify_waiters();

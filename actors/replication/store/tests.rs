@@ -18,7 +18,7 @@ use super::*;
 use crate::calls::{ClusterKinds, Kinds, KindsByGroup};
 use crate::clock::{self, Clock};
 use crate::replication::leadership::kinds::ReplicatedKindsByGroup;
-use crate::replication::replica::acks_of;
+use crate::replication::replica::{ReplicaActions, acks_of};
 use crate::store::{SimulatedDisk, Space};
 
 const PARTITIONS: u32 = 4;

@@ -7,11 +7,11 @@
 //! The migration at the switch of formats is the same: it rewrites each log that is in no segment yet, and its manifest
 //! commits together with the deletion of the logs in `copies.redb`.
 
-use tokio_util::sync::CancellationToken;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
 
 use super::journal::legacy;
 use super::journal::segments::Manifest;

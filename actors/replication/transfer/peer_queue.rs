@@ -274,6 +274,7 @@ impl Replication {
                 }
             }
         }
+        // Entries reach the journal before they leave, so no peer has one that this node forgets when it is killed.
         if !requests.is_empty() && self.write_journal(&sent) {
             self.send_frame(queue, &requests, SentFrame { sent_at: now, len }, permit);
         }

@@ -101,6 +101,7 @@ impl Source<'_> {
         let len = header.get_u32_le();
         let uncompressed_len = header.get_u32_le();
         let len_max = if kind == STATE { STATE_LEN_MAX } else { FRAME_LEN_MAX };
+        // The sender chose these lengths, and memory is reserved for them.
         if ![ROWS, STATE].contains(&kind) || len.max(uncompressed_len) as usize > len_max {
             return Err(ReceiveError::MalformedBlock);
         }
@@ -121,6 +122,7 @@ impl Source<'_> {
 impl Replication {
     /// Receives a state snapshot and answers the sender.
     async fn receive_state_snapshot(&self, mut stream: BulkStream) -> Result<(), ReceiveError> {
+        // Only its header tells a stream of rows from a state in one piece.
         let rows_header = codec::decode::<RowsHeader>(stream.header(), CHUNK_LEN_MAX).ok();
         let (header, len, uncompressed_len): TransferHeader = match &rows_header {
             Some(rows) => (rows.snapshot, rows.len, None),

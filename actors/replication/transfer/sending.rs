@@ -64,7 +64,6 @@ impl Replication {
         purpose.check_needed(replica, &header.fence, &handover.to)?;
         let window = BurstWindow::default();
         let burst_left = window.burst_len();
-        let started_at = None;
         let mut sender = Sender {
             replication: self,
             replica,
@@ -73,7 +72,7 @@ impl Replication {
             purpose,
             window,
             burst_left,
-            started_at,
+            started_at: None,
             sent: 0,
             done: 0,
             len: 0,
@@ -158,7 +157,7 @@ impl Sender<'_> {
         let (parts, uncompressed_len) =
             compress::pack_parts(state, transfers.layout(), &transfers.compression).await;
         let header: TransferHeader = (self.header, parts.len() as u64, uncompressed_len);
-        let mut sink = self.open(codec::encode(&header), header.1).await?;
+        let mut sink = self.open(codec::encode(&header), parts.len() as u64).await?;
         for bytes in parts.0 {
             self.send(&mut sink, bytes.len(), bytes).await?;
         }
