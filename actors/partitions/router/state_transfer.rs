@@ -268,7 +268,7 @@ impl Router {
         if bytes.len() as u64 != len {
             return Err(unreadable(format!("only {} of {len} bytes arrived", bytes.len())));
         }
-        let state = compress::unpack(bytes.freeze(), uncompressed_len).await.map_err(unreadable)?;
+        let state = compress::unpack(bytes.freeze(), uncompressed_len).await.map_err(|why| unreadable(why.to_string()))?;
         self.merge_local(fence, &kind, state).await
     }
 }
