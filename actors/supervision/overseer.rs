@@ -122,6 +122,13 @@ impl Overseer {
         self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
     }
 
+    /// Records that a handler outlasted the deadline of its call. Such calls fail long before the handler counts as stuck.
+    #[cold]
+    pub(crate) fn record_late_reply(&self, actor: &ActorName) {
+        let why = "its handlers end after the deadlines of their calls";
+        self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
+    }
+
     /// Counts an event.
     pub fn count(&self, actor: &ActorName, count: Count) {
         self.count_many(actor, count, 1);

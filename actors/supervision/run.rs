@@ -77,6 +77,7 @@ struct Guard<'a> {
     limit: Option<Duration>,
     stuck_limit: Duration,
     needs_lease: bool,
+    call_deadline: Option<Instant>,
     content: u64,
     /// Its key among the instance's waiters.
     waiter: Option<usize>,
@@ -101,6 +102,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             limit: limit_of(activity, watched.policy()),
             stuck_limit: watched.policy().stuck_limit(),
             needs_lease: activity != Activity::Stop,
+            call_deadline: None,
             content: 0,
             waiter: None,
             timer: None,
@@ -129,6 +131,13 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
     #[inline]
     pub fn within(mut self, limit: Duration) -> Self {
         self.guard.limit = Some(limit);
+        self
+    }
+
+    /// Sets the deadline of its call. Health reports handlers that keep missing it.
+    #[inline]
+    pub fn answering_by(mut self, deadline: Instant) -> Self {
+        self.guard.call_deadline = Some(deadline);
         self
     }
 
@@ -324,6 +333,11 @@ impl Guard<'_> {
     fn end(&mut self) {
         if let Some(key) = self.waiter.take() {
             self.watched.instance().remove_waiter(key);
+            if self.call_deadline.is_some_and(|deadline| Instant::now() > deadline)
+                && !self.watched.is_replaced()
+            {
+                self.watched.overseer().record_late_reply(self.watched.actor());
+            }
         }
     }
 }

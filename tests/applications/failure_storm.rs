@@ -26,8 +26,9 @@ const PARTITIONS: u32 = 3;
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const KINDS: [&str; 6] = ["cache", "ledger", "account", "job", "clock", "DeskMsg"];
 const HOOKS: [Hook; 5] = [Hook::Start, Hook::Message, Hook::Timer, Hook::HandOver, Hook::Stop];
-/// Longest time for which all calls of a client may fail without a reason in health.
-const EXPLAINED_WITHIN: Duration = Duration::from_secs(20);
+/// Longest time for which all calls of a client may fail without a reason in health. That takes three late replies,
+/// each of a handler that is almost stuck.
+const EXPLAINED_WITHIN: Duration = Duration::from_secs(30);
 
 messages! {
     Add(u64) -> ();
@@ -70,8 +71,35 @@ fn health_explains_failing_calls_and_everything_runs_once_afterwards() {
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 }
 
+#[tokio::test]
+async fn health_names_handlers_that_are_too_slow_for_their_calls_and_not_stuck() {
+    let storm = Storm::<false>::start(0).await;
+    storm.cluster.inject(Injection::slow(6 * SECOND).hook(Hook::Message));
+    let node = storm.cluster.node(0);
+    let client = async |kind: &'static str| {
+        for _ in 0..3 {
+            // No call waits behind another.
+            sleep(2 * SECOND).await;
+            let result = match kind {
+                "job" => node.call_name("a", Add(0)).await,
+                "DeskMsg" => node.call_name("desk", Add(0)).await,
+                _ => storm.call(kind, "a", 0).await,
+            };
+            assert!(result.is_err(), "{kind}");
+        }
+        sleep(3 * SECOND).await;
+        let troubled = node.admin().troubled_actors();
+        assert!(troubled.iter().any(|actor| actor.kind == kind), "{kind}: {troubled:?}");
+    };
+    tokio::select! {
+        biased;
+        _ = join_all(["cache", "ledger", "account", "job", "DeskMsg"].map(|kind| client(kind))) => {}
+        () = application::supervise_desk(&storm.cluster, false) => {}
+    }
+}
+
 impl<const LIMITED: bool> Storm<LIMITED> {
-    async fn run(seed: u64) {
+    async fn start(seed: u64) -> Self {
         HANDLED.take();
         let builder = TestCluster::new(3).seed(seed);
         let builder = if seed % 5 < 2 { builder } else { builder.disks() };
@@ -88,6 +116,11 @@ impl<const LIMITED: bool> Storm<LIMITED> {
             let spec = ChildSpec::new().restart(Restart::Transient);
             storm.cluster.node(0).start_child_with::<Job<LIMITED, false>>(name, (), spec).await.unwrap();
         }
+        storm
+    }
+
+    async fn run(seed: u64) {
+        let storm = Self::start(seed).await;
         let mut clients = vec![storm.client("clock", "clock"), storm.client("DeskMsg", "desk")];
         for kind in &KINDS[..4] {
             clients.extend(KEYS.map(|key| storm.client(kind, key)));

@@ -20,6 +20,7 @@ use ractor::message::SerializedMessage;
 use ractor::{ActorCell, ActorStatus};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 use tumen_core::names::Name;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
@@ -62,6 +63,7 @@ struct Hosted {
 /// A message whose handler has not returned.
 struct Followed {
     message: MessageId,
+    deadline: Instant,
     place: Option<Place>,
     /// Set while the message is held back for an injected failure.
     held: Option<Box<Held>>,
@@ -104,6 +106,7 @@ impl HostedMailbox {
         }
         let mut message = Followed {
             message: delivery.message,
+            deadline: delivery.deadline,
             place: delivery.place.take(),
             held: None,
             marker: None,
@@ -151,7 +154,9 @@ impl Hosted {
             let outcome = if self.cell.get_status() >= ActorStatus::Stopping {
                 Ok(())
             } else {
-                watched.run(activity, pin!(self.wait_until_handled(&mut message))).without_lease().await
+                let deadline = message.deadline;
+                let handled = pin!(self.wait_until_handled(&mut message));
+                watched.run(activity, handled).answering_by(deadline).without_lease().await
             };
             drop(message.place.take());
             match outcome {

@@ -93,7 +93,11 @@ impl PartitionWorker {
             let callers = std::mem::take(&mut group[at].callers);
             let content = self.content_of(&body);
             let handler = pin!(async { call_chain::called_by(&callers, worker.handle(message, body)).await });
-            let mut handler = self.watched.run(Activity::Message(message), handler).content(content);
+            let mut handler = self
+                .watched
+                .run(Activity::Message(message), handler)
+                .content(content)
+                .answering_by(group[at].deadline);
             let handled = match futures_util::poll!(&mut handler) {
                 Poll::Ready(handled) => handled,
                 Poll::Pending => {
@@ -207,7 +211,11 @@ impl PartitionWorker {
                 let content = self.content_of(&body);
                 let handler =
                     pin!(async { call_chain::called_by(callers, worker.handle(message, body)).await });
-                let mut handler = self.watched.run(Activity::Message(message), handler).content(content);
+                let mut handler = self
+                    .watched
+                    .run(Activity::Message(message), handler)
+                    .content(content)
+                    .answering_by(delivery.deadline);
                 match futures_util::poll!(&mut handler) {
                     Poll::Ready(handled) => handled,
                     Poll::Pending => {
