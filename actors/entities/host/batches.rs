@@ -227,6 +227,9 @@ impl EntityHost {
         let mut request = None;
         match (activation.running.take_if(|cause| matches!(cause, Cause::Call(_))), reply) {
             (Some(Cause::Call(mut delivery)), reply) => {
+                if self.now.0 > delivery.deadline {
+                    self.services.watched.overseer().record_late_reply(&ActorName::entity(&activation.id));
+                }
                 delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
                 (request, activation.running) = (Some((*delivery, reply)), Some(Cause::Logging));
             }

@@ -244,7 +244,8 @@ impl ChildActor {
         let body = delivery.take_body();
         let content = if watched.overseer().crashes().is_alert() { fingerprint(&body) } else { 0 };
         let handler = call_chain::called_by(&delivery.callers, state.host.handle(message, body));
-        let reply = match watched.run(Activity::Message(message), handler).content(content).await {
+        let handler = watched.run(Activity::Message(message), handler).content(content);
+        let reply = match handler.answering_by(delivery.deadline).await {
             Ok(reply) => reply,
             Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
             Err(why) => {
