@@ -292,8 +292,10 @@ mod twins {
 
 #[tokio::test]
 async fn types_that_differ_only_in_their_modules_are_never_confused() {
-    let cluster = TestCluster::new(2).seed(6).start(first::register).await;
-    cluster.deploy(|node| first::register(node).worker::<twins::Doubler>(|w| w.handles::<twins::Add>()));
+    // With a second replica, all primaries would move to the node that has both kinds.
+    let setup = |node| first::register(node).replication(1);
+    let cluster = TestCluster::new(2).seed(6).disks().start(setup).await;
+    cluster.deploy(move |node| setup(node).worker::<twins::Doubler>(|w| w.handles::<twins::Add>()));
     cluster.restart(1).await;
     cluster.settle().await;
     let key_at = |number| (0..99).map(|key| key.to_string()).find(|key| cluster.primary_of(key) == number);
