@@ -54,7 +54,8 @@ impl Alarm {
     /// The actor has received the message. It must set the alarm again if it needs another one.
     pub(crate) fn handle_received(&mut self) {
         self.sender.is_sent.swap(false, Ordering::AcqRel);
-        (self.sleep, self.upkeep) = (None, None);
+        self.sleep = None;
+        self.upkeep = None;
     }
 
     /// Sends the message now, behind those that are in the mailbox.

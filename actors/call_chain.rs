@@ -11,8 +11,7 @@ use tumen_core::call_chain::{ActorLabel, CallChain};
 use tumen_core::partitions::request::Reply;
 use tumen_core::trace_context::TraceContext;
 
-use crate::calls::call_durations::Outcome;
-use crate::trace::{self, Step};
+use crate::trace::{self, Outcome, Step};
 
 tokio::task_local! {
     /// The actor whose handler is running, if any, and the chain of the call that it handles.

@@ -4,6 +4,7 @@ pub mod call_durations;
 pub mod cluster_kinds;
 pub mod delivery;
 pub mod invariant_monitor;
+pub(crate) mod mailbox;
 pub mod merging;
 pub mod request_counters;
 pub mod state_machine;

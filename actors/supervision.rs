@@ -18,6 +18,7 @@ mod watched;
 pub use self::ledger::{Count, KindCount};
 pub use self::overseer::{Fault, Injector, KindMailboxes, Overseer};
 pub use self::reported::Reported;
+pub(crate) use self::run::panic_text;
 pub use self::run::{Interrupted, Run, catch_panic};
 pub use self::stop_signal::StopSignal;
 pub use self::watchdog::Watchdog;

@@ -11,9 +11,9 @@ use std::sync::OnceLock;
 use tracing::field::Empty;
 use tracing::{Level, Span};
 use tumen_core::ids::NodeName;
+use tumen_core::partitions::request::CallError;
 use tumen_core::trace_context::TraceContext;
 
-use crate::calls::call_durations::Outcome;
 use crate::clock::random_u64;
 
 /// Gives a new span its parent in another process, if it has one, and returns the ids under which it is exported.
@@ -23,6 +23,48 @@ pub type Exporter = fn(&Span, Option<&TraceContext>) -> Option<TraceContext>;
 pub static EXPORTER: OnceLock<Exporter> = OnceLock::new();
 /// Name of the node that this process has on the network.
 pub(crate) static NODE: OnceLock<NodeName> = OnceLock::new();
+
+/// The end of a call or of an HTTP request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It succeeded.
+    Ok,
+    /// The application or a check refused it.
+    Rejected,
+    /// No node could serve it, or a queue was full.
+    Unavailable,
+    /// No reply arrived.
+    Timeout,
+    /// The handler failed.
+    Failed,
+}
+
+impl Outcome {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Ok, Self::Rejected, Self::Unavailable, Self::Timeout, Self::Failed];
+
+    /// The outcome of a call with this error, or without one.
+    pub const fn of(error: Option<&CallError>) -> Self {
+        match error {
+            None => Self::Ok,
+            Some(CallError::Rejected(_)) => Self::Rejected,
+            Some(CallError::Timeout { .. }) => Self::Timeout,
+            Some(CallError::WorkerFailed(_)) => Self::Failed,
+            Some(_) => Self::Unavailable,
+        }
+    }
+
+    /// Its label in metrics and spans.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Rejected => "rejected",
+            Self::Unavailable => "unavailable",
+            Self::Timeout => "timeout",
+            Self::Failed => "failed",
+        }
+    }
+}
 
 /// The work that a span covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

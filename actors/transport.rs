@@ -310,7 +310,7 @@ impl Transport {
         done: ReplyHandler,
     ) {
         match self.relay.as_ref().and_then(|relay| relay.link(to)) {
-            Some(link) => link.request(&*self.backend, (service, deadline), encode, done),
+            Some(link) => link.request(&*self.backend, service, deadline, encode, done),
             None => self.backend.request(to, service, deadline, encode, done),
         }
     }

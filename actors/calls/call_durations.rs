@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::partitions::request::CallError;
 
 pub use crate::histogram::BUCKET_BOUNDS_US;
 use crate::histogram::{Histogram, HistogramCounts};
+pub use crate::trace::Outcome;
 use crate::transport::Deadline;
 
 /// Calls whose deadlines are this close to that of a measured one belong to its burst.
@@ -20,47 +20,6 @@ thread_local! {
     static BURST_DEADLINES: Cell<Option<(Instant, Instant)>> = const { Cell::new(None) };
     /// Number of calls in bursts that no sample stands for yet.
     static UNCOUNTED: Cell<u64> = const { Cell::new(0) };
-}
-
-/// The end of a call or of an HTTP request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// It succeeded.
-    Ok,
-    /// The application or a check refused it.
-    Rejected,
-    /// No node could serve it, or a queue was full.
-    Unavailable,
-    /// No reply arrived.
-    Timeout,
-    /// The handler failed.
-    Failed,
-}
-
-impl Outcome {
-    const ALL: [Self; 5] = [Self::Ok, Self::Rejected, Self::Unavailable, Self::Timeout, Self::Failed];
-
-    /// The outcome of a call with this error, or without one.
-    pub const fn of(error: Option<&CallError>) -> Self {
-        match error {
-            None => Self::Ok,
-            Some(CallError::Rejected(_)) => Self::Rejected,
-            Some(CallError::Timeout { .. }) => Self::Timeout,
-            Some(CallError::WorkerFailed(_)) => Self::Failed,
-            Some(_) => Self::Unavailable,
-        }
-    }
-
-    /// Its label in metrics and spans.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Rejected => "rejected",
-            Self::Unavailable => "unavailable",
-            Self::Timeout => "timeout",
-            Self::Failed => "failed",
-        }
-    }
 }
 
 /// One histogram for each outcome.

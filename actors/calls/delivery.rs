@@ -22,9 +22,9 @@ use tumen_core::partitions::session::RequestVerdict;
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::keys::{KeyNote, WITH_NOTE};
 
+use super::mailbox::Place;
 use super::request_counters::PartitionCounters;
 use crate::codec;
-use crate::names::mailbox::Place;
 use crate::transport::Responder;
 
 /// A cast has no deadline. This one, 30 years away, is within the range of every system's clock.
@@ -261,7 +261,8 @@ impl Delivery {
         if self.message == WITH_NOTE
             && let Some((message, note)) = KeyNote::unwrap(&mut self.body)
         {
-            (self.message, self.key_note) = (message, Some(Box::new(note)));
+            self.message = message;
+            self.key_note = Some(Box::new(note));
         }
     }
 

@@ -21,6 +21,7 @@ pub use self::guarded_machine::GuardedMachine;
 use super::merging;
 use super::state_machine::{ChangeBuffer, StateMachineFactory};
 use crate::supervision::StopSignal;
+pub(crate) use crate::supervision::panic_text;
 
 /// The node and the partition where a worker runs, with its fencing token.
 #[derive(Clone, Debug)]
@@ -308,10 +309,4 @@ impl KindsByGroup {
             GroupId::Names => &self.names,
         }
     }
-}
-
-/// The message of a panic.
-pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "(no message)".to_owned())
 }

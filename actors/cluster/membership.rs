@@ -30,7 +30,7 @@ use tumen_core::ids::NodeName;
 use tumen_core::wire::stable_hash;
 
 pub use self::seeds::{ALONE_WAIT_MAX, AloneCheck, SEEDS_MAX, SeedDiscovery, Seeds};
-pub use self::sessions::Sessions;
+pub use self::sessions::PeerSessions;
 use crate::actor_port::ActorPort;
 use crate::clock::Clock;
 use crate::task;
@@ -49,7 +49,7 @@ pub struct Members {
     seeds: Arc<watch::Sender<Seeds>>,
     /// Addresses that the transport was requested to dial.
     dialled: Arc<Mutex<BTreeSet<String>>>,
-    sessions: Sessions,
+    sessions: PeerSessions,
     port: ActorPort<MembershipMsg>,
 }
 
@@ -63,7 +63,7 @@ impl Members {
             view: Arc::new(watch::Sender::new(view)),
             seeds: Arc::new(watch::Sender::new(seeds)),
             dialled: Arc::default(),
-            sessions: Sessions::default(),
+            sessions: PeerSessions::default(),
             port: ActorPort::default(),
         }
     }
@@ -84,7 +84,7 @@ impl Members {
     }
 
     /// Returns the sessions that are up, with a subscription to their events.
-    pub fn sessions(&self) -> &Sessions {
+    pub fn sessions(&self) -> &PeerSessions {
         &self.sessions
     }
 

@@ -30,7 +30,7 @@ impl Resolver {
         match decided {
             Ok(winner) => Some(winner),
             Err(panic) => {
-                let why = crate::partitions::partition_worker::panic_text(&*panic);
+                let why = crate::supervision::panic_text(&*panic);
                 tracing::error!(name = %conflict.name, error = why, "conflict resolver panicked, name released");
                 None
             }

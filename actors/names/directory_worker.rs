@@ -142,8 +142,9 @@ impl StateMachine for DirectoryWorker {
         let events = self.directory.apply(&change);
         if step.changes.is_empty() {
             // Most steps have one change. A `Vec` would begin with room for four.
-            (step.changes, step.claims, step.events) =
-                (Vec::with_capacity(1), Vec::with_capacity(touched.len()), events);
+            step.changes = Vec::with_capacity(1);
+            step.claims = Vec::with_capacity(touched.len());
+            step.events = events;
         } else {
             step.events.extend(events);
         }

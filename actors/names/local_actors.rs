@@ -21,8 +21,8 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::ActorName;
 
 use super::conflicts::NameLost;
-use super::mailbox::{Mailbox, Place};
 use crate::calls::delivery::Delivery;
+use crate::calls::mailbox::{Mailbox, Place};
 use crate::cluster::LeaseGuard;
 use crate::supervision::Watched;
 use crate::watch;

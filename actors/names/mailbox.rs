@@ -1,93 +1,15 @@
-//! The limit of the messages that wait for a child or a hosted actor. Each message carries its [`Place`], so the count is right
-//! wherever the message waits and however it ends.
+//! The mailboxes of children and hosted actors.
 
 pub mod hosted;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::time::Instant;
 pub use tumen_core::names::queue::outbox::MAILBOX_LEN_MAX;
-use tumen_core::supervision::ActorName;
 
 use crate::cluster::LeaseGuard;
-use crate::supervision::{Overseer, Watched};
 
 /// Interval at which a cast checks whether its node has a lease again.
 const LEASE_CHECK_EVERY: Duration = Duration::from_millis(50);
-
-/// Counts the messages that wait for one actor.
-#[derive(Debug, Default)]
-pub(super) struct Mailbox {
-    len: AtomicUsize,
-    /// Deadline of one call that waits behind other messages. Casts don't expire, so the actor may reach that call only long
-    /// after its caller has given up.
-    sampled_deadline: Mutex<Option<Instant>>,
-    owner: Mutex<Option<ActorName>>,
-}
-
-/// The place of one message in a mailbox. Dropping it frees the place.
-#[derive(Debug)]
-pub(crate) struct Place {
-    pub(super) mailbox: Arc<Mailbox>,
-    is_sampled: bool,
-}
-
-impl Mailbox {
-    /// Shows the length in the metrics of this actor, and an overload in its health.
-    pub(super) fn report_to(self: &Arc<Self>, watched: &Watched) {
-        *self.owner.lock() = Some(watched.actor().clone());
-        let mailbox = Arc::clone(self);
-        watched.set_mailbox(move || mailbox.len.load(Ordering::Relaxed));
-    }
-
-    /// Takes a place for a call with this deadline, or for a cast. `None`: the mailbox is full.
-    pub(super) fn reserve(self: Arc<Self>, deadline: Option<Instant>, overseer: &Overseer) -> Option<Place> {
-        let grow = |len| (len < MAILBOX_LEN_MAX).then_some(len + 1);
-        let Ok(ahead) = self.len.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow) else {
-            self.record_overload(overseer);
-            return None;
-        };
-        let is_sampled = ahead > 0 && deadline.is_some_and(|deadline| self.sample(deadline, overseer));
-        Some(Place { mailbox: self, is_sampled })
-    }
-
-    /// The actor, if it is watched.
-    pub(super) fn owner(&self) -> Option<ActorName> {
-        self.owner.lock().clone()
-    }
-
-    /// Returns true if this call becomes the sample. Otherwise it checks whether the sample has expired.
-    fn sample(&self, deadline: Instant, overseer: &Overseer) -> bool {
-        let mut sampled = self.sampled_deadline.lock();
-        let Some(earlier) = *sampled else {
-            *sampled = Some(deadline);
-            return true;
-        };
-        drop(sampled);
-        if Instant::now() >= earlier {
-            self.record_overload(overseer);
-        }
-        false
-    }
-
-    fn record_overload(&self, overseer: &Overseer) {
-        if let Some(owner) = self.owner() {
-            overseer.record_overload(&owner);
-        }
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        if self.is_sampled {
-            *self.mailbox.sampled_deadline.lock() = None;
-        }
-        self.mailbox.len.fetch_sub(1, Ordering::Relaxed);
-    }
-}
 
 /// Waits until the node has a lease, and no restore blocks handlers. A cast waits so, because later messages in the mailbox could
 /// overtake one that was returned.

@@ -188,8 +188,16 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     if let Some(stored) = replication.stored_snapshot() {
         identity.switch_stage.handle_snapshot(&stored);
     }
-    let router =
-        Router::new(id.clone(), worker_table.clone(), kinds.clone(), lease_guard.clone(), transport.clone());
+    let entities = crate::entities::worker_kind(crate::entities::EntityKinds::default());
+    let built_in = Kinds::new(vec![entities]).expect("one built-in kind");
+    let router = Router::new(
+        id.clone(),
+        worker_table.clone(),
+        kinds.clone(),
+        lease_guard.clone(),
+        transport.clone(),
+        built_in,
+    );
     let replica_reads = ReplicaReads::new(replication.clone(), snapshots.clone(), transport.clone());
     let applied_snapshot = AppliedSnapshot::default();
     let on_applied: AppliedCallback = {

@@ -202,7 +202,8 @@ impl ClusterConfig {
                 ConfigReply::Written(Err(Refused::Outdated { version })) if !may_be_applied => {
                     // The refusal is final, so the old id will never take effect. The write is repeated under a new id.
                     drop(tokio::time::timeout_at(deadline, store.reached(version)).await);
-                    (write.id, write.known) = (clock::random_u64(), version);
+                    write.id = clock::random_u64();
+                    write.known = version;
                 }
                 ConfigReply::Written(Err(refused))
                     if !may_be_applied || is_final(&refused, write.expected) =>

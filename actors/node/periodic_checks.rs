@@ -85,7 +85,8 @@ pub(super) async fn check_invariants(parts: Arc<NodeParts>, rebalance: Rebalance
         let Some(snapshot) = parts.view.snapshots.newest() else { continue };
         let now = parts.clock.now();
         if snapshot.version != known {
-            (known, since) = (snapshot.version, now);
+            known = snapshot.version;
+            since = now;
         } else if rebalance == RebalancePolicy::Auto && now.since(since) >= AT_REST_AFTER {
             parts
                 .runtime

@@ -216,7 +216,8 @@ async fn keep_voters(parts: Arc<NodeParts>, consensus: consensus::Handle) {
         }
         let snapshot = snapshots.borrow_and_update().clone();
         if parts.clock.now().since(refreshed_at) >= STORE_IDS_VALID_FOR {
-            (store_ids, refreshed_at) = (StoreIds::default(), parts.clock.now());
+            store_ids = StoreIds::default();
+            refreshed_at = parts.clock.now();
         }
         let (present, is_committed) = {
             let metrics = consensus.metrics();

@@ -80,8 +80,8 @@ pub(super) fn handle_peer_side(
         "met the other side of a split cluster, leaving this side and joining the other one with the present names \
          and states"
     );
-    let (parts, left_cluster) = (Arc::clone(parts), begin_moving(parts, theirs));
-    if let Some(cluster) = left_cluster {
+    if let Some(cluster) = begin_moving(parts, theirs) {
+        let parts = Arc::clone(parts);
         let lifecycle = Arc::clone(&parts.lifecycle);
         lifecycle.spawn(async move { founding::leave_cluster(&parts, cluster).await });
     }
@@ -197,7 +197,8 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
         let ours = parts.identity.cluster_summary().map(|ours| (ours.id, ours.stranded, ours.members));
         checks += 1;
         if announced != ours || checks >= ANNOUNCE_AGAIN_CHECKS {
-            (announced, checks) = (ours, 0);
+            announced = ours;
+            checks = 0;
             parts.sides.announce();
         }
         parts.sides.update_candidates();

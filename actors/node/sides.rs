@@ -69,7 +69,8 @@ impl Sides {
                 snapshot.groups.iter().map(|group| (group.id, group.spec.clone())).collect();
         }
         if let Some(configuration) = configuration {
-            (inner.former.configuration, inner.must_compare) = (configuration, true);
+            inner.former.configuration = configuration;
+            inner.must_compare = true;
         }
     }
 

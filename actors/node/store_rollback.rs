@@ -126,23 +126,24 @@ impl RollbackDetector {
         let mut next = upkeep::now();
         loop {
             tokio::select! {
-                biased;
-                () = upkeep::sleep_until(next) => {
-                    let members = self.snapshots.newest().map_or(0, |snapshot| snapshot.members.len());
-                    next = upkeep::now() + ANNOUNCE_EVERY + ANNOUNCE_LATER_BY * u32::try_from(members).unwrap_or(0);
-                    self.announce_marks(&mut last);
-                    if is_new && saved.elapsed() >= SAVE_EVERY {
-                        (saved, is_new) = (Instant::now(), false);
-                        self.save_marks().await;
-                    }
-                }
-                event = announcements.recv() => match event {
-                    Some(TopicEvent::Message(message)) => is_new |= self.handle_announcement(&message),
-                    // The next announcement of that node includes the missed ones.
-                    Some(TopicEvent::Missed { .. } | TopicEvent::Overflowed { .. }) => {}
-                    None => return,
-                },
-            }
+                            biased;
+                            () = upkeep::sleep_until(next) => {
+                                let members = self.snapshots.newest().map_or(0, |snapshot| snapshot.members.len());
+                                next = upkeep::now() + ANNOUNCE_EVERY + ANNOUNCE_LATER_BY * u32::try_from(members).unwrap_or(0);
+                                self.announce_marks(&mut last);
+                                if is_new && saved.elapsed() >= SAVE_EVERY {
+            saved = Instant::now();
+            is_new = false;
+                                    self.save_marks().await;
+                                }
+                            }
+                            event = announcements.recv() => match event {
+                                Some(TopicEvent::Message(message)) => is_new |= self.handle_announcement(&message),
+                                // The next announcement of that node includes the missed ones.
+                                Some(TopicEvent::Missed { .. } | TopicEvent::Overflowed { .. }) => {}
+                                None => return,
+                            },
+                        }
         }
     }
 

@@ -20,6 +20,7 @@ use crate::cluster::health_monitor::{ChangeListener, HealthMonitor, HealthSource
 use crate::cluster::lease_keeper::{GrantorFilter, LeaseKeeper, LeaseKeeperMsg};
 use crate::cluster::membership::Membership;
 use crate::cluster::pubsub::PubSub;
+use crate::entities::EntityWorker;
 use crate::names::distributed_supervisor::DistributedSupervisor;
 use crate::names::registry::RegistryActor;
 use crate::node_supervisor::{ChildSpec, NodeSupervisor, StartError, SupervisorSpec};
@@ -169,21 +170,29 @@ async fn start_manager(
     actors: Arc<ActorSettings>,
     supervisor: ActorCell,
 ) -> StartResult {
-    let id = parts.id.clone();
-    let kinds = actors.kinds.clone();
-    let environment = Arc::new(NodeEnvironment::new(&parts));
-    let worker_table = parts.runtime.worker_table.clone();
-    let lease_guard = parts.runtime.lease_guard.clone();
-    let progress = parts.runtime.progress.clone();
-    let manager = PartitionManager::new(
-        id,
-        kinds,
-        worker_table,
-        lease_guard,
-        environment,
-        progress,
-        (parts.runtime.replication.clone(), parts.runtime.router.clone()),
-    );
+    let runtime = &parts.runtime;
+    let lease_guard = runtime.lease_guard.clone();
+    let replication = runtime.replication.clone();
+    let router = runtime.router.clone();
+    let manager = PartitionManager {
+        me: parts.id.clone(),
+        kinds: actors.kinds.clone(),
+        worker_table: runtime.worker_table.clone(),
+        lease_guard: lease_guard.clone(),
+        listener: Arc::new(NodeEnvironment::new(&parts)),
+        progress: runtime.progress.clone(),
+        replication: replication.clone(),
+        spawn_entity_worker: Box::new(move |info, kind_index, waiting, manager| {
+            let worker = EntityWorker {
+                waiting,
+                lease_guard: lease_guard.clone(),
+                replication: replication.clone(),
+                router: router.clone(),
+                kind_index,
+            };
+            ractor::ActorRuntime::spawn_linked_instant(None, worker, info, manager)
+        }),
+    };
     let (manager, _) = PartitionManager::spawn_linked(None, manager, (), supervisor).await?;
     parts.runtime.ports.manager.attach(manager.clone());
     if let Some(snapshot) = parts.view.snapshots.newest() {

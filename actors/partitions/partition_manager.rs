@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -32,14 +32,12 @@ pub use self::progress::Progress;
 use super::held_worker::HeldWorker;
 use super::partition_worker::{PartitionWorker, PartitionWorkerMsg};
 use super::promotions::Promotions;
-use super::router::Router;
 use super::stop_hooks;
 use super::worker_table::{Mailbox, WorkerSlot, WorkerTable};
 use crate::calls::merging;
 use crate::calls::worker::{KindsByGroup, WorkerInfo, WorkerKind};
 use crate::clock::random_u64;
 use crate::cluster::lease_guard::LeaseGuard;
-use crate::entities::EntityWorker;
 use crate::replication::Replication;
 use crate::supervision::Watched;
 use crate::task;
@@ -47,6 +45,18 @@ use crate::watch;
 
 /// The task that starts a worker.
 type WorkerStart = JoinHandle<Result<JoinHandle<()>, SpawnErr>>;
+
+/// Spawns the worker that runs a partition's entities. It receives the length of its mailbox, and its supervisor.
+type SpawnEntityWorker = Box<
+    dyn Fn(
+            WorkerInfo,
+            KindIndex,
+            Arc<AtomicUsize>,
+            ActorCell,
+        ) -> Result<(ActorRef<PartitionWorkerMsg>, WorkerStart), SpawnErr>
+        + Send
+        + Sync,
+>;
 
 /// Reason for stopping a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,14 +131,14 @@ impl ractor::Message for PartitionManagerMsg {}
 
 /// Runs the workers of all partitions on one node, and supervises them.
 pub struct PartitionManager {
-    me: NodeBoot,
-    kinds: KindsByGroup,
-    worker_table: WorkerTable,
-    lease_guard: LeaseGuard,
-    listener: Arc<dyn ManagerListener>,
-    progress: watch::Sender<Progress>,
-    replication: Replication,
-    router: Router,
+    pub(crate) me: NodeBoot,
+    pub(crate) kinds: KindsByGroup,
+    pub(crate) worker_table: WorkerTable,
+    pub(crate) lease_guard: LeaseGuard,
+    pub(crate) listener: Arc<dyn ManagerListener>,
+    pub(crate) progress: watch::Sender<Progress>,
+    pub(crate) replication: Replication,
+    pub(crate) spawn_entity_worker: SpawnEntityWorker,
 }
 
 /// The state of one worker's start.
@@ -212,19 +222,6 @@ impl PartitionManagerState {
 }
 
 impl PartitionManager {
-    /// Creates the manager of this boot. It publishes its workers in `worker_table` and its progress in `progress`.
-    pub fn new(
-        me: NodeBoot,
-        kinds: KindsByGroup,
-        worker_table: WorkerTable,
-        lease_guard: LeaseGuard,
-        listener: Arc<dyn ManagerListener>,
-        progress: watch::Sender<Progress>,
-        (replication, router): (Replication, Router),
-    ) -> Self {
-        Self { me, kinds, worker_table, lease_guard, listener, progress, replication, router }
-    }
-
     fn apply_effects(
         &self,
         myself: &ActorRef<PartitionManagerMsg>,
@@ -278,7 +275,8 @@ impl PartitionManager {
             let spawned = match held(kind) {
                 None => self.spawn_worker(
                     myself,
-                    (kind, index),
+                    kind,
+                    index,
                     worker_info.clone(),
                     Arc::clone(&waiting),
                     &watched,
@@ -360,18 +358,17 @@ impl PartitionManager {
     fn spawn_worker(
         &self,
         myself: &ActorRef<PartitionManagerMsg>,
-        (kind, kind_index): (&WorkerKind, KindIndex),
+        kind: &WorkerKind,
+        kind_index: KindIndex,
         info: WorkerInfo,
         waiting: Arc<AtomicUsize>,
         watched: &Watched,
     ) -> Result<(ActorRef<PartitionWorkerMsg>, WorkerStart), SpawnErr> {
+        if kind.runs_entities() {
+            return (self.spawn_entity_worker)(info, kind_index, waiting, myself.get_cell());
+        }
         let lease_guard = self.lease_guard.clone();
         let replication = self.replication.clone();
-        if kind.runs_entities() {
-            let worker =
-                EntityWorker { waiting, lease_guard, replication, router: self.router.clone(), kind_index };
-            return ractor::ActorRuntime::spawn_linked_instant(None, worker, info, myself.get_cell());
-        }
         let merge_counters = self.worker_table.merge_counters().clone();
         let worker = PartitionWorker {
             kind: kind.clone(),
@@ -635,7 +632,8 @@ impl Actor for PartitionManager {
                 let effects = state.reconciler.handle_snapshot(&snapshot);
                 if state.snapshot.as_ref().is_none_or(|known| known.version < snapshot.version) {
                     Promotions::log_promotions(&self.me, state.snapshot.as_deref(), &snapshot);
-                    (state.snapshot, state.snapshot_received_at) = (Some(Arc::clone(&snapshot)), received_at);
+                    state.snapshot = Some(Arc::clone(&snapshot));
+                    state.snapshot_received_at = received_at;
                     self.handle_kinds(&myself, state, &snapshot);
                 }
                 self.apply_effects(&myself, state, effects, StopReason::Reassigned);
@@ -645,7 +643,8 @@ impl Actor for PartitionManager {
             PartitionManagerMsg::LeaveCluster(done) => {
                 self.replication.handle_left();
                 let effects = state.reconciler.handle_cluster_left();
-                (state.snapshot, state.idle_waiter) = (None, Some(done));
+                state.snapshot = None;
+                state.idle_waiter = Some(done);
                 self.close_overtaken(state);
                 self.apply_effects(&myself, state, effects, StopReason::Reassigned);
                 state.notify_if_idle();

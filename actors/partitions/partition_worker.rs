@@ -27,10 +27,10 @@ use crate::call_chain;
 use crate::calls::delivery::Delivery;
 use crate::calls::merging::MergeCounters;
 use crate::calls::state_machine::ChangeBuffer;
-pub(crate) use crate::calls::worker::panic_text;
 use crate::calls::worker::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::replication::{Replication, WorkerLog};
+use crate::supervision::panic_text;
 use crate::supervision::{Interrupted, StopSignal, Watched};
 
 /// Interval at which a due timer that must not run is checked again.

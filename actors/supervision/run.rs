@@ -23,7 +23,6 @@ use tumen_core::supervision::{Activity, Supervision, shortened};
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
 use super::watched::{Waiter, Watched};
-use crate::calls::worker::panic_text;
 
 /// Why a handler or hook did not return.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -342,6 +341,12 @@ impl Drop for Guard<'_> {
 #[inline]
 pub fn catch_panic<T>(function: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(function)).map_err(|panic| panic_text(&*panic))
+}
+
+/// The message of a panic.
+pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
+    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "(no message)".to_owned())
 }
 
 #[inline]

@@ -145,7 +145,8 @@ impl Credentials {
             let dialler = dialler.dangerous().with_custom_certificate_verifier(Arc::new(acceptors));
             let mut dialler = dialler.with_client_auth_cert(chain.clone(), key)?;
             // A resumed connection would skip the check of the certificates.
-            (acceptor.send_tls13_tickets, dialler.resumption) = (0, Resumption::disabled());
+            acceptor.send_tls13_tickets = 0;
+            dialler.resumption = Resumption::disabled();
             let dialler = Arc::new(dialler);
             let acceptor = Arc::new(acceptor);
             Ok(Self { authorities, http, expiry, chain, dialler, acceptor })

@@ -13,7 +13,7 @@ use crate::transport::{Event, Subscriber, Transport};
 /// The sessions that are up, and the subscribers to their events. It belongs to the node, so a restarted actor receives all
 /// sessions again. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Sessions {
+pub struct PeerSessions {
     inner: Arc<Mutex<Inner>>,
 }
 
@@ -23,7 +23,7 @@ struct Inner {
     listeners: BTreeMap<&'static str, Subscriber>,
 }
 
-impl Sessions {
+impl PeerSessions {
     /// Subscribes to the transport's sessions. Those that are up arrive first.
     pub fn follow(&self, transport: &Transport) {
         let sessions = self.clone();
@@ -75,7 +75,7 @@ impl Sessions {
     }
 }
 
-impl fmt::Debug for Sessions {
+impl fmt::Debug for PeerSessions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.lock().up.keys()).finish()
     }

@@ -24,8 +24,8 @@ use tumen_core::names::Name;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
 
-use super::{Mailbox, Place};
 use crate::calls::delivery::Delivery;
+use crate::calls::mailbox::{Mailbox, Place};
 use crate::names::messenger::dropped::DropReason;
 use crate::supervision::{Interrupted, Overseer, Watched};
 use crate::task;

@@ -48,7 +48,7 @@ impl PartitionWorker {
             prefetch.await;
             context.now = self.lease_guard.now();
         }
-        let handled = self.handle_replicated(&mut state.worker, (slot, log), batch, &mut context).await;
+        let handled = self.handle_replicated(&mut state.worker, slot, log, batch, &mut context).await;
         log.flush();
         handled
     }
@@ -172,7 +172,8 @@ impl PartitionWorker {
     async fn handle_replicated(
         &self,
         worker: &mut Box<dyn RunningWorker>,
-        (slot, log): (&WorkerSlot, &WorkerLog),
+        slot: &WorkerSlot,
+        log: &WorkerLog,
         batch: Vec<Delivery>,
         context: &mut BatchContext,
     ) -> Result<(), Interrupted> {
@@ -189,7 +190,7 @@ impl PartitionWorker {
                 continue;
             }
             if delivery.message == self.merge_message {
-                let merged = Box::pin(self.merge(worker, (slot, log), delivery)).await;
+                let merged = Box::pin(self.merge(worker, slot, log, delivery)).await;
                 context.failure = merged.err().map(Interrupted::Failed);
                 context.now = self.lease_guard.now();
                 continue;

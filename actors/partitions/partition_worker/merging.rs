@@ -46,7 +46,8 @@ impl PartitionWorker {
     pub(super) async fn merge(
         &self,
         worker: &mut Box<dyn RunningWorker>,
-        (slot, log): (&WorkerSlot, &WorkerLog),
+        slot: &WorkerSlot,
+        log: &WorkerLog,
         mut delivery: Delivery,
     ) -> Result<(), String> {
         if let Err(outcome) = self.wait_for_room(log).await {
@@ -178,7 +179,8 @@ fn apply_changes(
     while let Some(change) =
         changes.next_if(|next| count == 0 || (count < ENTRY_CHANGES_MAX && len + next.len() <= ENTRY_LEN_MAX))
     {
-        (count, len) = (count + 1, len + change.len());
+        count += 1;
+        len += change.len();
         let applied = catch_unwind(AssertUnwindSafe(|| worker.apply_change(change)));
         applied.map_err(|panic| format!("a change panicked: {}", panic_text(&*panic)))??;
     }

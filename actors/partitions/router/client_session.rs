@@ -35,8 +35,9 @@ use tumen_core::partitions::session::client::{
 };
 use tumen_core::partitions::session::control::SessionControl;
 
+use super::call::{Call, EndedAttempt};
 use super::retry::{RetryBackoff, RetryPolicy, final_error};
-use super::{Call, CallOptions, EndedAttempt, Router, Target};
+use super::{CallOptions, Router, Target};
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::worker::DuplicateHandling;
 use crate::task;
@@ -552,7 +553,9 @@ impl ClientSession {
 impl Inner {
     /// A caller has taken the next ticket.
     const fn add_caller(&mut self, now: Moment) {
-        (self.next_ticket, self.callers, self.last_used_at) = (self.next_ticket + 1, self.callers + 1, now);
+        self.next_ticket += 1;
+        self.callers += 1;
+        self.last_used_at = now;
     }
 
     fn end(&mut self) -> Vec<Effect> {

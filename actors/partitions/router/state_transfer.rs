@@ -20,7 +20,8 @@ use tumen_core::ids::{Kind, NodeName, PartitionId, Version};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::CallError;
 
-use super::{Router, call_error_of, deliver};
+use super::receiving::deliver;
+use super::{Router, call_error_of};
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::merging;
 use crate::codec::{self, STATE_LEN_MAX};
@@ -268,7 +269,9 @@ impl Router {
         if bytes.len() as u64 != len {
             return Err(unreadable(format!("only {} of {len} bytes arrived", bytes.len())));
         }
-        let state = compress::unpack(bytes.freeze(), uncompressed_len).await.map_err(|why| unreadable(why.to_string()))?;
+        let state = compress::unpack(bytes.freeze(), uncompressed_len)
+            .await
+            .map_err(|why| unreadable(why.to_string()))?;
         self.merge_local(fence, &kind, state).await
     }
 }

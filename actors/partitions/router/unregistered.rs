@@ -17,10 +17,10 @@ use tumen_core::ids::{GroupId, Kind};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::wire::StableHasher;
 
-use super::{Call, CallOptions, LIST_WORKERS, Router, Target, no_deduplication_error};
+use super::call::{Call, no_deduplication_error};
+use super::{CallOptions, LIST_WORKERS, Router, Target};
 use crate::calls::worker::{DuplicateHandling, Kinds};
 use crate::codec;
-use crate::entities::{self, EntityKinds};
 use crate::transport::Deadline;
 
 /// Asks a primary for the [`Description`] of the message type in the body.
@@ -54,9 +54,7 @@ pub(super) struct Unregistered {
 }
 
 impl Unregistered {
-    pub(super) fn new() -> Self {
-        let built_in =
-            Kinds::new(vec![entities::worker_kind(EntityKinds::default())]).expect("one built-in kind");
+    pub(super) fn new(built_in: Kinds) -> Self {
         Self { built_in, learned: ArcSwap::default(), boots: AtomicU64::new(0) }
     }
 

@@ -104,7 +104,8 @@ impl RelayedLink {
     pub(in crate::transport) fn request(
         self: Arc<Self>,
         backend: &dyn Backend,
-        (service, deadline): (Service, Deadline),
+        service: Service,
+        deadline: Deadline,
         encode: &mut dyn FnMut(&mut BytesMut),
         done: ReplyHandler,
     ) {

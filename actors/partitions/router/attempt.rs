@@ -1,0 +1,167 @@
+//! One attempt of a call: it gets the fence from the routing table, and goes to a local mailbox or over the data lane.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tokio::sync::oneshot;
+use tokio::time::{Sleep, sleep_until};
+use tumen_core::call_chain::{CHAINED, CallChain, worker_label};
+use tumen_core::ids::{GroupId, NodeName, Version};
+use tumen_core::partitions::identity::RequestIdentity;
+use tumen_core::partitions::request::{CallError, Header};
+use tumen_core::partitions::routing::RouteError;
+use tumen_core::partitions::session::control::SessionControl;
+use tumen_core::partitions::session::keys::WITH_NOTE;
+
+use super::Router;
+use super::call::{Call, Target};
+use super::receiving::deliver;
+use crate::call_chain;
+use crate::calls::delivery::{self, AttemptOutcome, Delivery};
+use crate::transport::{Deadline, LaneError, Service};
+
+impl Router {
+    /// Sends the call to the current primary of its target and returns the version of the routing table that it used.
+    /// The reply is awaited without the table, because a guard of it is cheap only if it is dropped soon.
+    #[inline(always)]
+    pub(super) fn send_attempt(
+        &self,
+        call: &Call<'_>,
+        identity: Option<RequestIdentity>,
+        deadline: Deadline,
+    ) -> (Version, Result<PendingReply, CallError>) {
+        let table = self.shared.routing_table.load();
+        let partition = match call.target {
+            Target::Key(key) => table.partition_of(GroupId::Users, key),
+            Target::Partition(partition) => Ok(partition),
+        };
+        let (fence, primary) =
+            match partition.and_then(|p| Ok((table.fence_of(p)?, table.primary_of(p)?.primary))) {
+                Ok(found) => found,
+                // A snapshot or a primary may still appear before the deadline.
+                Err(RouteError::NoPlan | RouteError::NoPrimary(_)) => {
+                    return (table.version(), Err(CallError::NotReady));
+                }
+                Err(error) => return (table.version(), Err(CallError::NoPartition(error.to_string()))),
+            };
+        if call.began_without_old_nodes && !table.reads_key_notes(primary) && call.is_from_application() {
+            // The cluster goes back to an older version, which would reject the message and store that under its
+            // idempotency key. The caller's next try encodes the message again.
+            return (table.version(), Err(CallError::Overloaded));
+        }
+        let header = Header { fence, message: call.message, identity };
+        let callers =
+            if fence.partition.group == GroupId::Users { call_chain::current() } else { CallChain::EMPTY };
+        if let Err(cycle) = self.check_cycle(&callers, &header) {
+            return (table.version(), Err(cycle));
+        }
+        let with_note = call.key_details.filter(|_| table.reads_key_notes(primary));
+        let with_note = with_note.map(|details| details.note.wrap(call.message, &call.body));
+        let (header, body) = with_note
+            .as_ref()
+            .map_or((header, &call.body), |body| (Header { message: WITH_NOTE, ..header }, body));
+        let pending = if primary.boot == self.shared.me.boot && primary.node == self.shared.me.node {
+            self.send_local(header, body.clone(), callers, deadline)
+        } else if callers.is_empty() || !table.all_read_call_chains() {
+            self.send_remote(&primary.node, header, body, deadline)
+        } else {
+            let body = callers.wrap(header.message, body);
+            self.send_remote(&primary.node, Header { message: CHAINED, ..header }, &body, deadline)
+        };
+        (table.version(), Ok(pending))
+    }
+
+    /// Rejects a call to a worker that waits for it. The entity worker checks the calls to its entities itself.
+    fn check_cycle(&self, callers: &CallChain, header: &Header) -> Result<(), CallError> {
+        if callers.is_empty() || header.message == SessionControl::message() {
+            return Ok(());
+        }
+        let kinds = &self.shared.kinds.users;
+        let kind = kinds.index_for(header.message).and_then(|at| kinds.iter().nth(at));
+        kind.map_or(Ok(()), |kind| callers.check(&worker_label(&kind.name, header.fence.partition)))
+    }
+
+    fn send_local(
+        &self,
+        header: Header,
+        body: Bytes,
+        callers: CallChain,
+        deadline: Deadline,
+    ) -> PendingReply {
+        let (to, reply) = oneshot::channel();
+        let mut delivery = Delivery::local(header.message, body, deadline.instant(), header.identity, to);
+        delivery.callers = callers;
+        delivery.unwrap_key_note();
+        let Some(delivery) = self.serve_for_slot(header.fence, delivery) else {
+            return PendingReply::Local(reply, None);
+        };
+        let kind = self.kind_for(header.fence.partition.group, delivery.message);
+        match kind.and_then(|kind| Ok((self.admit_slot(header.fence, self.now())?, kind))) {
+            Ok((slot, kind)) => deliver(&slot, kind, vec![delivery]),
+            Err(failure) => delivery.reply(Err(failure)),
+        }
+        PendingReply::Local(reply, None)
+    }
+
+    #[inline(always)]
+    fn send_remote(&self, node: &NodeName, header: Header, body: &Bytes, deadline: Deadline) -> PendingReply {
+        let encode = |buffer: &mut bytes::BytesMut| {
+            header.encode(buffer);
+            buffer.extend_from_slice(body);
+        };
+        PendingReply::Remote(self.shared.transport.send_request(node, Service::Partition, deadline, encode))
+    }
+}
+
+/// A call that was sent, with the channel that receives its reply.
+pub(super) enum PendingReply {
+    /// A timer is large and would enlarge the future of every call, so it is boxed.
+    Local(oneshot::Receiver<AttemptOutcome>, Option<Pin<Box<Sleep>>>),
+    /// The data lane enforces the deadline for all its callers together.
+    Remote(oneshot::Receiver<Result<Bytes, LaneError>>),
+}
+
+impl PendingReply {
+    pub(super) fn wait(mut self, deadline: Deadline) -> impl Future<Output = AttemptOutcome> {
+        poll_fn(move |cx| self.poll(deadline, cx))
+    }
+
+    #[inline(always)]
+    pub(super) fn poll(&mut self, deadline: Deadline, cx: &mut Context<'_>) -> Poll<AttemptOutcome> {
+        let failure = match self {
+            Self::Local(reply, timer) => match reply.poll_unpin(cx) {
+                Poll::Ready(Ok(outcome)) => return Poll::Ready(outcome),
+                Poll::Ready(Err(_)) => CallError::NotReady,
+                Poll::Pending => {
+                    ready!(
+                        timer.get_or_insert_with(|| Box::pin(sleep_until(deadline.instant()))).poll_unpin(cx)
+                    );
+                    CallError::Timeout { maybe_applied: true }
+                }
+            },
+            Self::Remote(reply) => {
+                match ready!(reply.poll_unpin(cx)).unwrap_or(Err(LaneError::Lost { maybe_delivered: true })) {
+                    Ok(reply) => return Poll::Ready(delivery::decode(reply)),
+                    Err(error) => call_error_of(&error),
+                }
+            }
+        };
+        Poll::Ready(AttemptOutcome::Reply(Err(failure)))
+    }
+}
+
+pub(crate) fn call_error_of(error: &LaneError) -> CallError {
+    match error {
+        LaneError::PeerOverloaded | LaneError::NotSent(crate::transport::SendError::Overloaded) => {
+            CallError::Overloaded
+        }
+        LaneError::NotSent(crate::transport::SendError::TooLong { .. }) => {
+            CallError::Rejected(error.to_string())
+        }
+        error if error.maybe_delivered() => CallError::Timeout { maybe_applied: true },
+        _ => CallError::NotReady,
+    }
+}

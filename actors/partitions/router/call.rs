@@ -1,0 +1,247 @@
+//! One call from its first attempt to its reply.
+
+use std::future::poll_fn;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tumen_core::cluster::restore;
+use tumen_core::entities::events::WATCH;
+use tumen_core::entities::mail::requests::DELIVER;
+use tumen_core::ids::{GroupId, PartitionId, Version};
+use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
+use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
+use tumen_core::partitions::session::control::SessionControl;
+
+use super::Router;
+use super::attempt::PendingReply;
+use super::client_session::NumberedSlot;
+use super::keyed_call::KeyDetails;
+use super::options::CallOptions;
+use super::retry::RetryPolicy;
+use super::unregistered::DESCRIBE;
+use crate::call_chain;
+use crate::calls::delivery::AttemptOutcome;
+use crate::calls::worker::DuplicateHandling;
+use crate::trace::{self, Outcome, Step};
+use crate::transport::Deadline;
+
+/// One call, as its sender requested it.
+pub(super) struct Call<'a> {
+    pub(super) target: Target<'a>,
+    pub(super) message: MessageId,
+    pub(super) body: Bytes,
+    pub(super) options: CallOptions,
+    /// Receives the position on which the reply depends, if the caller asked for it.
+    pub(super) position: Option<&'a Mutex<LogPosition>>,
+    pub(super) key_details: Option<&'a KeyDetails>,
+    /// True if the message may have an id that nodes before 0.1.2 don't know.
+    pub(super) began_without_old_nodes: bool,
+}
+
+impl Call<'_> {
+    pub(super) const fn group(&self) -> GroupId {
+        match self.target {
+            Target::Key(_) => GroupId::Users,
+            Target::Partition(partition) => partition.group,
+        }
+    }
+
+    pub(super) fn is_from_application(&self) -> bool {
+        match self.target {
+            Target::Key(_) => self.message != DESCRIBE,
+            Target::Partition(partition) => {
+                partition.group == GroupId::Users
+                    && ![SessionControl::message(), restore::CONFIRM, DELIVER, WATCH, DESCRIBE]
+                        .contains(&self.message)
+            }
+        }
+    }
+
+    pub(super) fn record_position(&self, outcome: &AttemptOutcome) {
+        if let Some((position, newest)) = self.position.zip(outcome.position()) {
+            *position.lock() = newest;
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn finish(&self, outcome: AttemptOutcome) -> Reply {
+        self.record_position(&outcome);
+        outcome.into_reply()
+    }
+}
+
+/// Receiver of a call.
+#[derive(Clone, Copy, Debug)]
+pub enum Target<'a> {
+    /// The worker that serves this key in the users' group.
+    Key(&'a [u8]),
+    /// The worker of this partition.
+    Partition(PartitionId),
+}
+
+/// Progress of a call. Most calls end with their first try, which needs no future of its own.
+enum CallProgress<'a> {
+    FirstTry { version: Version, pending: PendingReply, numbered: Option<NumberedSlot<'a>> },
+    Other(BoxFuture<'a, Reply>),
+}
+
+/// Outcome of a try, and the version of the routing table that it used.
+pub(super) type EndedAttempt = (Version, AttemptOutcome);
+
+impl Router {
+    #[inline]
+    pub(super) fn execute<'a>(&'a self, call: Call<'a>) -> impl Future<Output = Reply> + Send + use<'a> {
+        let needs_span = trace::is_enabled() && call.is_from_application();
+        self.run_call(call, needs_span)
+    }
+
+    fn run_call_in_span<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Reply> {
+        let partition = self.partition_of_target(&call.target).map(|id| id.to_string()).unwrap_or_default();
+        let outcome = |reply: &Reply| Outcome::of(reply.as_ref().err());
+        call_chain::traced((Step::Call, &partition), None, self.run_call(call, false), outcome)
+    }
+
+    /// Sends a call until it ends. A thousand concurrent calls must fit into a core's cache, so their future is kept
+    /// small: this is no `async fn`, which would store its arguments twice, and the rare paths are boxed.
+    #[expect(clippy::manual_async_fn, reason = "see above: it makes the future smaller")]
+    #[inline]
+    fn run_call<'a>(
+        &'a self,
+        call: Call<'a>,
+        needs_span: bool,
+    ) -> impl Future<Output = Reply> + Send + use<'a> {
+        async move {
+            if needs_span {
+                return self.run_call_in_span(call).await;
+            }
+            let deadline = Deadline::after(call.options.within);
+            let mut progress = self.begin_call(&call, deadline);
+            poll_fn(|cx| self.poll_call(&call, deadline, &mut progress, cx)).await
+        }
+    }
+
+    /// Sends the first try, unless the call has to wait for something.
+    fn begin_call<'a>(&'a self, call: &'a Call<'a>, deadline: Deadline) -> CallProgress<'a> {
+        let rejected = |error| CallProgress::Other(Box::pin(std::future::ready(Err(error))));
+        let len = call.body.len();
+        if len > BODY_LEN_MAX {
+            return rejected(CallError::Rejected(format!(
+                "a message has at most {BODY_LEN_MAX} bytes, this one has {len}"
+            )));
+        }
+        let Some(duplicates) = self.shared.kinds.of(call.group()).known_handling(call.message) else {
+            return CallProgress::Other(self.execute_unregistered(call, deadline));
+        };
+        let numbered = match duplicates {
+            DuplicateHandling::AppliedOnce => match self.try_acquire_slot(call) {
+                None => return CallProgress::Other(self.execute_exactly_once(call, deadline, None)),
+                numbered => numbered,
+            },
+            _ if call.options.idempotency_key.is_some() => return rejected(no_deduplication_error()),
+            DuplicateHandling::AppliedTwice | DuplicateHandling::ReadOnly => None,
+        };
+        let identity = numbered.as_ref().map(|(_, numbered)| RequestIdentity::Numbered(*numbered));
+        match self.send_attempt(call, identity, deadline) {
+            (version, Ok(pending)) => CallProgress::FirstTry { version, pending, numbered },
+            (version, Err(failure)) => {
+                self.continue_call(call, deadline, numbered, (version, AttemptOutcome::Reply(Err(failure))))
+            }
+        }
+    }
+
+    fn poll_call<'a>(
+        &'a self,
+        call: &'a Call<'a>,
+        deadline: Deadline,
+        progress: &mut CallProgress<'a>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Reply> {
+        let reply = loop {
+            match progress {
+                CallProgress::Other(rest) => break ready!(rest.as_mut().poll(cx)),
+                CallProgress::FirstTry { version, pending, numbered } => {
+                    let outcome = ready!(pending.poll(deadline, cx));
+                    if let AttemptOutcome::Reply(Ok(body)) | AttemptOutcome::ReplyWithPosition { body, .. } =
+                        &outcome
+                        && numbered.as_mut().is_none_or(|(slot, _)| slot.try_finish(body.len()))
+                    {
+                        break call.finish(outcome);
+                    }
+                    *progress = self.continue_call(call, deadline, numbered.take(), (*version, outcome));
+                }
+            }
+        };
+        if call.is_from_application() {
+            self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
+        }
+        Poll::Ready(reply)
+    }
+
+    /// The first try did not end the call.
+    #[cold]
+    fn continue_call<'a>(
+        &'a self,
+        call: &'a Call<'a>,
+        deadline: Deadline,
+        numbered: Option<NumberedSlot<'a>>,
+        (version, outcome): EndedAttempt,
+    ) -> CallProgress<'a> {
+        CallProgress::Other(match numbered {
+            Some(numbered) => self.execute_exactly_once(call, deadline, Some((numbered, (version, outcome)))),
+            None => Box::pin(async move {
+                match call.finish(outcome) {
+                    Ok(reply) => Ok(reply),
+                    Err(failure) => {
+                        let known = self.shared.kinds.of(call.group()).known_handling(call.message);
+                        let duplicates = known.unwrap_or(DuplicateHandling::AppliedTwice);
+                        self.retry(call, duplicates, deadline.instant(), version, failure).await
+                    }
+                }
+            }),
+        })
+    }
+
+    /// The first try failed: repeats the call if that is safe and may help, and otherwise returns the failure.
+    pub(super) async fn retry(
+        &self,
+        call: &Call<'_>,
+        duplicates: DuplicateHandling,
+        deadline: Instant,
+        mut version: Version,
+        mut failure: CallError,
+    ) -> Reply {
+        let mut retry_policy = RetryPolicy::new(duplicates, call.options.idempotent, deadline);
+        loop {
+            failure = retry_policy.check(&self.shared.lease_guard, version, failure)?;
+            let partition = self.partition_of_target(&call.target);
+            let remaining = retry_policy.wait(self.versions(), partition, version, failure).await?;
+            let (known, pending) = self.send_attempt(call, None, remaining);
+            version = known;
+            failure = match pending {
+                Ok(pending) => match call.finish(pending.wait(remaining).await) {
+                    Ok(reply) => return Ok(reply),
+                    Err(failure) => failure,
+                },
+                Err(failure) => failure,
+            };
+        }
+    }
+
+    /// Returns the partition of a target, if this node has a snapshot.
+    pub(super) fn partition_of_target(&self, target: &Target<'_>) -> Option<PartitionId> {
+        match target {
+            Target::Key(key) => self.shared.routing_table.load().partition_of(GroupId::Users, key).ok(),
+            Target::Partition(partition) => Some(*partition),
+        }
+    }
+}
+
+/// The caller passed an idempotency key, but the worker of this message keeps no state.
+pub(super) fn no_deduplication_error() -> CallError {
+    let why = "the worker of this message has no replicated state, so it cannot detect duplicates by an \
+               idempotency key; nothing changed";
+    CallError::Rejected(why.into())
+}

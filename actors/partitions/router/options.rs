@@ -1,0 +1,46 @@
+//! The options of one call.
+
+use std::time::Duration;
+
+use tumen_core::partitions::identity::{KeyDigest, KeyLenError};
+
+/// Options of a call.
+#[derive(Clone, Copy, Debug)]
+pub struct CallOptions {
+    /// Maximum wait of the caller, over all tries together. Default 5 s.
+    pub within: Duration,
+    /// True if the message may be handled twice without harm. Then the router also sends it again after a try that may
+    /// have been handled, for example if the node died. The router always repeats messages to replicated workers,
+    /// because these recognise a repetition and apply it once.
+    pub idempotent: bool,
+    /// Key by which a replicated worker detects duplicates, from whichever node they come. Without a key it still
+    /// detects the repetitions that this node's router sends.
+    pub idempotency_key: Option<IdempotencyKey>,
+}
+
+impl Default for CallOptions {
+    fn default() -> Self {
+        Self { within: Duration::from_secs(5), idempotent: false, idempotency_key: None }
+    }
+}
+
+/// A name that the sender chooses for one message. The worker applies messages with the same key once and returns the
+/// first reply to each of them. It remembers a key for at least an hour. A different message with the same key is
+/// refused. A key belongs to one entity, or to one kind of worker and one key of a call: others may use it too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// Stored as bytes, because the alignment of a `u128` would enlarge the future of every call.
+pub struct IdempotencyKey([u8; 16]);
+
+impl IdempotencyKey {
+    /// Creates a key from 1 to 255 bytes.
+    ///
+    /// # Errors
+    /// The key is empty or longer than 255 bytes.
+    pub fn new(key: impl AsRef<[u8]>) -> Result<Self, KeyLenError> {
+        Ok(Self(KeyDigest::of(key.as_ref())?.0.to_le_bytes()))
+    }
+
+    pub(super) const fn digest(self) -> KeyDigest {
+        KeyDigest(u128::from_le_bytes(self.0))
+    }
+}

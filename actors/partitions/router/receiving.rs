@@ -1,0 +1,175 @@
+//! The receiver's side of a call: it checks fence and lease, and delivers the message to its worker.
+
+use std::sync::Arc;
+
+use foldhash::HashMapExt;
+use tumen_core::Moment;
+use tumen_core::cluster::restore;
+use tumen_core::ids::GroupId;
+use tumen_core::partitions::fence::Fence;
+use tumen_core::partitions::request::{CallError, Header, MessageId};
+
+use super::unregistered::DESCRIBE;
+use super::{LIST_WORKERS, Router, RunningWorkers, restores};
+use crate::calls::delivery::{self, AttemptOutcome, Delivery};
+use crate::calls::request_counters::BatchCounters;
+use crate::codec;
+use crate::partitions::worker_table::WorkerSlot;
+use crate::transport::{IncomingRequest, Serve};
+
+/// Number of workers for which the lists of one read are sized at first.
+const WORKERS_USUAL: usize = 64;
+
+/// The messages of one read from the connection that go to one worker.
+struct WorkerBatch {
+    fence: Fence,
+    kind: usize,
+    slot: Result<Arc<WorkerSlot>, CallError>,
+    deliveries: Vec<Delivery>,
+}
+
+impl Serve for Router {
+    /// Delivers all calls of one read, those for one worker together and in order. The mailbox is the most expensive
+    /// step, and the fence check has the same result for all of them. The worker checks lease and slot again after the
+    /// handler.
+    fn serve(&self, batch: &mut Vec<IncomingRequest>) {
+        let expected = batch.len().min(WORKERS_USUAL);
+        let mut groups = Vec::<WorkerBatch>::with_capacity(expected);
+        let share = batch.len() / WORKERS_USUAL;
+        let mut positions = foldhash::HashMap::with_capacity(expected);
+        let now = self.now();
+        for IncomingRequest { mut body, deadline, reply } in batch.drain(..) {
+            let reject = |to, failure| delivery::send_remote(to, &AttemptOutcome::Reply(Err(failure)));
+            let Some(Header { fence, message, identity }) = Header::decode(&mut body) else {
+                reject(reply, CallError::Rejected("the request is malformed".into()));
+                continue;
+            };
+            let mut delivery = Delivery::remote(message, body, deadline, identity, reply);
+            delivery.unwrap_chain();
+            delivery.unwrap_key_note();
+            if is_for_slot(&delivery) {
+                let Some(for_worker) = self.serve_for_slot(fence, delivery) else { continue };
+                delivery = for_worker;
+            }
+            let kind = match self.kind_for(fence.partition.group, delivery.message) {
+                Ok(kind) => kind,
+                Err(failure) => {
+                    delivery.reply(Err(failure));
+                    continue;
+                }
+            };
+            // One number hashes fastest. Another fence of the same worker begins another group.
+            let worker =
+                u64::from(fence.partition.index) << 32 | (kind as u64) << 8 | fence.partition.group as u64;
+            let at = positions.entry(worker).or_insert(groups.len());
+            if groups.get(*at).is_none_or(|group| group.fence != fence) {
+                *at = groups.len();
+                let deliveries =
+                    Vec::with_capacity(if *at < WORKERS_USUAL { 1 + share + share / 2 } else { 1 });
+                groups.push(WorkerBatch { fence, kind, slot: self.admit_slot(fence, now), deliveries });
+            }
+            let batch_of_worker = &mut groups[*at];
+            match &batch_of_worker.slot {
+                Ok(_) => batch_of_worker.deliveries.push(delivery),
+                Err(failure) => delivery.reply(Err(failure.clone())),
+            }
+        }
+        for WorkerBatch { slot, kind, deliveries, .. } in groups {
+            if let Ok(slot) = slot {
+                deliver(&slot, kind, deliveries);
+            }
+        }
+    }
+}
+
+impl Router {
+    /// Returns the worker slot for a call if its fence is current and the lease is valid.
+    pub(super) fn admit_slot(&self, fence: Fence, now: Moment) -> Result<Arc<WorkerSlot>, CallError> {
+        let slot = self.shared.worker_table.slot(fence.partition).filter(|slot| slot.is_open());
+        let Some(slot) = slot.filter(|slot| slot.fence() == fence) else {
+            // The sender must update its table (`Stale`) if its fence is older than the one that this node knows, or if
+            // another node is the primary of that fence. Otherwise this node has not applied the snapshot or started
+            // the workers yet (`NotReady`).
+            let table = self.shared.routing_table.load();
+            let known = table.fence_of(fence.partition).ok();
+            let is_elsewhere =
+                table.primary_of(fence.partition).is_ok_and(|route| *route.primary != self.shared.me);
+            let is_sender_stale =
+                known.is_some_and(|known| known.supersedes(&fence) || (is_elsewhere && known == fence));
+            return Err(if is_sender_stale {
+                CallError::Stale { version: table.version() }
+            } else {
+                CallError::NotReady
+            });
+        };
+        if !self.shared.lease_guard.is_open_at(now) {
+            return Err(self.shared.lease_guard.refusal());
+        }
+        Ok(slot)
+    }
+
+    /// Index of the kind on this node that handles messages of this type.
+    pub(super) fn kind_for(&self, group: GroupId, message: MessageId) -> Result<usize, CallError> {
+        self.shared.kinds.of(group).index_for(message).ok_or_else(|| {
+            CallError::Rejected(format!("this node has no worker for messages of type {message}"))
+        })
+    }
+
+    /// Answers a request that concerns a whole partition, and returns any other. Such a request must not wait in a mailbox,
+    /// because the running handler may be the one that sent it.
+    #[inline]
+    pub(super) fn serve_for_slot(&self, fence: Fence, mut delivery: Delivery) -> Option<Delivery> {
+        if !is_for_slot(&delivery) {
+            return Some(delivery);
+        }
+        let slot = match self.admit_slot(fence, self.now()) {
+            Ok(slot) => slot,
+            Err(failure) => {
+                delivery.reply(Err(failure));
+                return None;
+            }
+        };
+        if delivery.message == LIST_WORKERS {
+            let kinds = slot.workers().iter().map(|worker| worker.kind.clone()).collect();
+            let workers = RunningWorkers { node: self.shared.me.clone(), epoch: fence.epoch, kinds };
+            delivery.reply(if slot.has_started() {
+                Ok(codec::encode(&workers))
+            } else {
+                Err(CallError::NotReady)
+            });
+            return None;
+        }
+        if delivery.message == DESCRIBE {
+            let reply = self.answer_describe(&delivery.body);
+            delivery.reply(reply);
+            return None;
+        }
+        if delivery.message == restore::UNREGISTERED {
+            delivery.reply(restores::list_unregistered(&slot));
+            return None;
+        }
+        if delivery.message == restore::CONFIRM {
+            let reply = self.confirm_restore(&slot, &delivery.body);
+            delivery.reply(reply);
+            return None;
+        }
+        // Until the partition is open, a request about a session waits for the first replicated worker.
+        let Some(log) = slot.log() else { return Some(delivery) };
+        delivery.count_with(BatchCounters::accept(Arc::clone(slot.counters()), 1).detach_request());
+        log.handle_session_request(delivery);
+        None
+    }
+}
+
+fn is_for_slot(delivery: &Delivery) -> bool {
+    matches!(delivery.message, LIST_WORKERS | DESCRIBE | restore::CONFIRM | restore::UNREGISTERED)
+        || delivery.is_session_request()
+}
+
+/// Sends messages to the worker of a kind. If the slot has none, the dropped deliveries answer `NotReady`.
+pub(super) fn deliver(slot: &WorkerSlot, kind: usize, deliveries: Vec<Delivery>) {
+    let Some(mailbox) = slot.workers().get(kind) else { return };
+    for refused in mailbox.deliver(deliveries) {
+        refused.reply(Err(CallError::Overloaded));
+    }
+}
