@@ -67,6 +67,7 @@ pub mod power_cuts;
 pub mod programs;
 pub mod proposed_snapshot;
 pub mod recovery;
+pub mod release;
 pub mod requests;
 pub mod reserved_keys;
 pub mod restore;

@@ -25,6 +25,7 @@ compile_error!(
 );
 
 pub mod assignment;
+pub mod backoff;
 pub mod call_chain;
 pub mod cluster;
 pub mod crashes;

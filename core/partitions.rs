@@ -5,6 +5,7 @@
 //! routing        key → partition, primary, epoch: the table that every node reads
 //! reconcile      snapshot → workers to start and stop on this node
 //! request        contents of a call, and its possible errors
+//! refusal        the runtime's own refusals, read from their texts
 //! replica_set    replica set: the committed list of replicas that count for quorums
 //! replication    the replicated log
 //! identity       ids by which a repeated request is recognised
@@ -26,6 +27,7 @@ pub mod identity;
 pub mod invariants;
 pub mod message_names;
 pub mod reconcile;
+pub mod refusal;
 pub mod replica_check;
 pub mod replica_set;
 pub mod replication;

@@ -122,6 +122,7 @@ impl Snapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::release::Release;
     use crate::ids::{Boot, NodeBoot, NodeName};
 
     fn node(services: &[&str]) -> NodeInfo {
@@ -133,6 +134,21 @@ mod tests {
             weight: 1,
             services: services.iter().map(|service| (*service).to_owned()).collect(),
             protocol: 1,
+        }
+    }
+
+    #[test]
+    fn features_tell_the_release() {
+        let services = Feature::ALL.map(Feature::service);
+        for count in 0..=services.len() {
+            let expected = match count {
+                0..7 => Release::V0_1_0,
+                7..15 => Release::V0_1_1,
+                15 => Release::V0_1_2,
+                16 => Release::V0_1_3,
+                _ => Release::V0_1_4,
+            };
+            assert_eq!(NodeInfo { services: services[..count].to_vec(), ..node(&[]) }.release(), expected);
         }
     }
 

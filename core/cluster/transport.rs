@@ -11,33 +11,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::backoff::Backoff;
 use crate::ids::NodeName;
-
-/// Wait between attempts. It doubles after each failure up to a limit. A random part is subtracted, so that many nodes that
-/// lost the same peer do not all return together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backoff {
-    /// The wait after the first failure. Default 10 ms.
-    pub first: Duration,
-    /// The longest wait. Default 1 s.
-    pub longest: Duration,
-}
-
-impl Default for Backoff {
-    fn default() -> Self {
-        Self { first: Duration::from_millis(10), longest: Duration::from_secs(1) }
-    }
-}
-
-impl Backoff {
-    /// Returns the wait after `failures` consecutive failures. `random` shortens it by up to a quarter.
-    pub fn delay(&self, failures: u32, random: u64) -> Duration {
-        let doublings = failures.saturating_sub(1).min(31);
-        let full = self.first.saturating_mul(1 << doublings).min(self.longest);
-        let quarter = u64::try_from(full.as_nanos() / 4).unwrap_or(u64::MAX);
-        full - Duration::from_nanos(random % quarter.saturating_add(1))
-    }
-}
 
 /// Limits the number of bytes in flight to a peer that confirms what it has received.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ pub(super) enum Stage {
 
 /// Committed entries that a replica lacked when it began to receive the log, and those that were committed since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Backlog {
+pub(super) struct MissingEntries {
     /// Sequence number of its last entry. It follows the commit index until all entries up to it are sent.
     pub(super) end: u64,
     pub(super) since: Moment,
@@ -54,7 +54,7 @@ pub(super) struct Peer {
     /// Time of the latest message of any kind.
     pub(super) last_sent: Option<Moment>,
     /// Set until the replica has acknowledged its backlog.
-    pub(super) backlog: Option<Backlog>,
+    pub(super) missing: Option<MissingEntries>,
     /// Maximum number of bytes that the log keeps for the replica beyond the usual ones.
     pub(super) keep_len_max: usize,
 }
@@ -74,7 +74,7 @@ impl Peer {
             sent_commit_index: 0,
             retry_timer: None,
             last_sent: None,
-            backlog: None,
+            missing: None,
             keep_len_max: 0,
         }
     }

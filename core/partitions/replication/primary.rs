@@ -446,7 +446,7 @@ impl<E: Payload> Primary<E> {
             peer.find_backlog(now, &self.own.log, self.quorum_index);
             return peer.record_answer(self.config.catch_up_bytes);
         }
-        (peer.backlog, peer.keep_len_max) = (None, 0);
+        (peer.missing, peer.keep_len_max) = (None, 0);
         let (position, Some(id)) = (self.own.snapshot_position(), &peer.id) else { return };
         if position <= peer.commit_position {
             effects.push(Effect::SaveStateSnapshot);

@@ -19,6 +19,7 @@ use super::{KEY_REUSED, KeyRecord, RecordedResult, Sessions};
 use crate::partitions::content::Digest;
 use crate::partitions::entry::{Changes, Entry};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition, RequestIdentity};
+use crate::partitions::refusal::{Refusal, UNDECIDED};
 use crate::partitions::request::{CallError, MessageId, Reply};
 use crate::wire::stable_hash;
 
@@ -31,19 +32,6 @@ pub(super) const NOTE: Fingerprint = Fingerprint(0x7475_6d65_6e2e_6e6f);
 /// Error text for a new key in a partition that has no room for it.
 pub const KEYS_FULL: &str = "the partition stores as many idempotency keys as it may: 256 MiB with their replies, or 65,536 keys and 64 MiB before \
     `tumen cluster upgrade`";
-
-const UNDECIDED: &str = "this idempotency key was used for another request, or for this one with other bytes; a release \
-    before 0.1.2 took part in the first call and stored too little to tell; nothing changed now; check whether the first call \
-    took effect before you choose another key; fingerprint ";
-
-/// Parts of the runtime's own refusals, which releases before 0.1.2 store as replies.
-const FORMER_REFUSALS: [&str; 5] = [
-    " does not accept messages of type ",
-    "\" cannot be read: ",
-    "the entities of this partition have reached ",
-    "the state cannot be encoded: ",
-    " bytes, and an entity has at most ",
-];
 
 /// The owner of a key, and the content of its request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,10 +136,10 @@ pub enum KeyConflict {
 impl KeyConflict {
     /// Returns the conflict that a reply reports.
     pub fn of(reply: &Reply) -> Option<Self> {
-        let Err(CallError::Rejected(why)) = reply else { return None };
-        match why.strip_prefix(UNDECIDED) {
-            Some(digits) => u64::from_str_radix(digits, 16).ok().map(Fingerprint).map(Self::Undecided),
-            None => (why == KEY_REUSED).then_some(Self::OtherRequest),
+        match Refusal::of(reply.as_ref().err()?)? {
+            Refusal::KeyReused => Some(Self::OtherRequest),
+            Refusal::KeyUndecided(fingerprint) => Some(Self::Undecided(fingerprint)),
+            _ => None,
         }
     }
 }
@@ -171,7 +159,9 @@ impl Sessions {
         let note = self.keys.get(&note_key(key, record.first_seen)).and_then(KeyRecord::reply);
         Some(match note.and_then(|note| KeyNote::decode(&mut note.ok()?)) {
             Some(note) => FirstUse::Noted(record.fingerprint, note),
-            None if record.reply().is_some_and(|reply| is_former_refusal(&reply)) => FirstUse::Refused,
+            None if record.reply().is_some_and(|reply| reply.as_ref().is_err_and(Refusal::is_former)) => {
+                FirstUse::Refused
+            }
             None => FirstUse::WithoutNote(record.fingerprint),
         })
     }
@@ -184,10 +174,6 @@ impl KeyRecord {
             RecordedResult::InDoubt => None,
         }
     }
-}
-
-fn is_former_refusal(reply: &Reply) -> bool {
-    matches!(reply, Err(CallError::Rejected(why)) if FORMER_REFUSALS.iter().any(|part| why.contains(part)))
 }
 
 fn note_key(key: KeyDigest, LogPosition { epoch, sequence }: LogPosition) -> KeyDigest {

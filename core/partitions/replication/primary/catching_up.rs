@@ -11,7 +11,7 @@ use super::Primary;
 use crate::ids::NodeName;
 use crate::partitions::replication::LogPosition;
 use crate::partitions::replication::log::{Log, Payload};
-use crate::partitions::replication::peer::{Backlog, Peer, Stage};
+use crate::partitions::replication::peer::{MissingEntries, Peer, Stage};
 use crate::time::Moment;
 
 /// A replica that lacks at most this many committed bytes has no backlog.
@@ -62,7 +62,7 @@ impl<E: Payload> Primary<E> {
     /// Progress of the replicas that receive a backlog.
     pub fn backlogs(&self) -> impl Iterator<Item = BacklogProgress> {
         self.peers.iter().filter(|peer| peer.sends_backlog()).filter_map(|peer| {
-            let Backlog { since, sent_len, .. } = peer.backlog?;
+            let MissingEntries { since, sent_len, .. } = peer.missing?;
             let unsent_len = self.own.log.lens(peer.next - 1, self.quorum_index).sum::<usize>() as u64;
             Some(BacklogProgress { node: peer.node.clone(), since, sent_len, unsent_len })
         })
@@ -91,27 +91,27 @@ impl<E: Payload> Primary<E> {
 impl Peer {
     /// The replica continues after its last acknowledged entry. If it lacks many committed ones, they are its backlog.
     pub(super) fn find_backlog<E: Payload>(&mut self, now: Moment, log: &Log<E>, commit_index: u64) {
-        self.backlog = log.exceeds(self.acked, commit_index, BACKLOG_LEN_MIN).then(|| {
-            let new = Backlog { end: commit_index, since: now, sent_len: 0 };
-            Backlog { end: commit_index, ..self.backlog.unwrap_or(new) }
+        self.missing = log.exceeds(self.acked, commit_index, BACKLOG_LEN_MIN).then(|| {
+            let new = MissingEntries { end: commit_index, since: now, sent_len: 0 };
+            MissingEntries { end: commit_index, ..self.missing.unwrap_or(new) }
         });
     }
 
     /// The replica has answered. The log is kept for it until it has acknowledged its backlog.
     pub(super) fn record_answer(&mut self, keep_len: usize) {
-        self.backlog.take_if(|backlog| backlog.end <= self.acked);
-        self.keep_len_max = if self.backlog.is_some() { self.keep_len_max.max(keep_len) } else { 0 };
+        self.missing.take_if(|missing| missing.end <= self.acked);
+        self.keep_len_max = if self.missing.is_some() { self.keep_len_max.max(keep_len) } else { 0 };
     }
 
     /// A batch that began at `first` was sent.
     pub(super) fn record_batch<E: Payload>(&mut self, first: u64, log: &Log<E>, commit_index: u64) {
-        if let Some(backlog) = self.backlog.as_mut().filter(|backlog| first <= backlog.end) {
-            backlog.end = commit_index;
-            backlog.sent_len += log.lens(first - 1, self.next - 1).sum::<usize>() as u64;
+        if let Some(missing) = self.missing.as_mut().filter(|missing| first <= missing.end) {
+            missing.end = commit_index;
+            missing.sent_len += log.lens(first - 1, self.next - 1).sum::<usize>() as u64;
         }
     }
 
     fn sends_backlog(&self) -> bool {
-        self.stage == Stage::Streaming && self.backlog.is_some_and(|backlog| self.next <= backlog.end)
+        self.stage == Stage::Streaming && self.missing.is_some_and(|missing| self.next <= missing.end)
     }
 }

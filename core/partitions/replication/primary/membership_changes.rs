@@ -199,7 +199,7 @@ impl<E: Payload> Primary<E> {
         let required =
             self.quorum_index.max(self.opening_sequence).saturating_sub(self.config.join_lag_entries);
         let is_ready = move |peer: &&Peer| {
-            peer.stage == Stage::Streaming && peer.backlog.is_none() && peer.acked >= required.max(1)
+            peer.stage == Stage::Streaming && peer.missing.is_none() && peer.acked >= required.max(1)
         };
         let peers = self.peers.iter().filter(is_ready).filter_map(|peer| peer.id.as_ref());
         let is_new = |replica: &&ReplicaId| self.may_join(&replica.node) && !self.record.contains(replica);

@@ -1,0 +1,158 @@
+//! The runtime's own refusals of a call.
+//!
+//! [`CallError`] is public, exhaustive and stored in logs, so it can't gain a variant. A refusal travels as the text of
+//! [`CallError::Rejected`]. Other releases parse these texts, so they never change.
+
+use super::identity::Fingerprint;
+use super::request::CallError;
+use super::session::KEY_REUSED;
+use super::session::keys::KEYS_FULL;
+use crate::cluster::capacity::NODE_FULL;
+use crate::entities::mail::BACKLOG_FULL;
+use crate::entities::mail::requests::{CUT_LOST, NEEDS_CUT, NO_SUCH_LETTER};
+
+/// Start of the text of [`Refusal::NotRunning`].
+pub const NOT_RUNNING: &str = "a worker does not run";
+/// Precedes the id of a message type that the receiver doesn't know.
+pub const BEFORE_ID: &str = "messages of type ";
+
+pub(super) const UNDECIDED: &str = "this idempotency key was used for another request, or for this one with other bytes; a release \
+    before 0.1.2 took part in the first call and stored too little to tell; nothing changed now; check whether the first call \
+    took effect before you choose another key; fingerprint ";
+
+/// Parts of the runtime's own refusals, which releases before 0.1.2 store as replies.
+const FORMER_REFUSALS: [&str; 5] = [
+    " does not accept messages of type ",
+    "\" cannot be read: ",
+    "the entities of this partition have reached ",
+    "the state cannot be encoded: ",
+    " bytes, and an entity has at most ",
+];
+
+/// Reason why the runtime refused a call. Nothing changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// A node with a replica of the partition has no room for further data.
+    NodeFull,
+    /// Too many sent messages wait.
+    BacklogFull,
+    /// The partition's worker waits for its restart.
+    NotRunning,
+    /// The partition has no room for a new idempotency key.
+    KeysFull,
+    /// The idempotency key belongs to another request.
+    KeyReused,
+    /// The idempotency key belongs to a request with this fingerprint, which may be the same request.
+    KeyUndecided(Fingerprint),
+    /// An operator's order applies to no message.
+    NoSuchLetter,
+    /// The receiver knows the message's type, but can't decode it.
+    UnreadableMessage,
+    /// A backup of entities that send messages was requested without a cut.
+    NeedsCut,
+    /// The partition no longer has the requested cut.
+    CutLost,
+}
+
+impl Refusal {
+    /// Returns the refusal that an error carries.
+    pub fn of(error: &CallError) -> Option<Self> {
+        let CallError::Rejected(text) = error else { return None };
+        Self::parse(text)
+    }
+
+    /// Reads the text of a rejection.
+    pub fn parse(text: &str) -> Option<Self> {
+        Some(match text {
+            KEYS_FULL => Self::KeysFull,
+            KEY_REUSED => Self::KeyReused,
+            NO_SUCH_LETTER => Self::NoSuchLetter,
+            NEEDS_CUT => Self::NeedsCut,
+            CUT_LOST => Self::CutLost,
+            _ if text.starts_with(NODE_FULL) => Self::NodeFull,
+            _ if text.starts_with(BACKLOG_FULL) => Self::BacklogFull,
+            _ if text.starts_with(NOT_RUNNING) => Self::NotRunning,
+            _ if text.starts_with("the message ") => Self::UnreadableMessage,
+            _ => {
+                Self::KeyUndecided(Fingerprint(u64::from_str_radix(text.strip_prefix(UNDECIDED)?, 16).ok()?))
+            }
+        })
+    }
+
+    /// Returns whether the message of an HTTP error ends in [`Self::NeedsCut`] or [`Self::CutLost`].
+    pub fn asks_for_cut(message: &str) -> bool {
+        message.ends_with(CUT_LOST) || message.ends_with(NEEDS_CUT)
+    }
+
+    /// If the text refuses an unknown message type, returns its parts before [`BEFORE_ID`] and after the id.
+    pub fn split_at_unknown_id(text: &str) -> Option<(&str, &str)> {
+        let (before, rest) = text.split_once(BEFORE_ID)?;
+        let (id, after) = rest.split_at_checked(16)?;
+        id.bytes().all(|digit| digit.is_ascii_hexdigit()).then_some((before, after))
+    }
+
+    /// Returns whether a stored reply is a refusal by a release before 0.1.2.
+    pub(super) fn is_former(error: &CallError) -> bool {
+        matches!(error, CallError::Rejected(text) if FORMER_REFUSALS.iter().any(|part| text.contains(part)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_texts_keep_their_meaning() {
+        let texts = [
+            ("a node is full: a has a replica", Refusal::NodeFull),
+            ("a backlog of sent messages is full: too many wait", Refusal::BacklogFull),
+            ("a worker does not run: kv on a", Refusal::NotRunning),
+            ("the message \"Add\" cannot be read: it is truncated", Refusal::UnreadableMessage),
+            (
+                "the partition stores as many idempotency keys as it may: 256 MiB with their replies, or \
+                 65,536 keys and 64 MiB before `tumen cluster upgrade`",
+                Refusal::KeysFull,
+            ),
+            (
+                "this idempotency key was used for another request: nothing changed, choose another key",
+                Refusal::KeyReused,
+            ),
+            (
+                "this idempotency key was used for another request, or for this one with other bytes; a \
+                 release before 0.1.2 took part in the first call and stored too little to tell; nothing \
+                 changed now; check whether the first call took effect before you choose another key; \
+                 fingerprint 00000000000000ff",
+                Refusal::KeyUndecided(Fingerprint(255)),
+            ),
+            (
+                "there is no such message, or this order doesn't apply to it; nothing changed",
+                Refusal::NoSuchLetter,
+            ),
+            (
+                "entities send messages, so their backup needs a cut; nothing changed; use `tumen backup` \
+                 of version 0.1.2 or later",
+                Refusal::NeedsCut,
+            ),
+            (
+                "a partition moved or was too slow while a consistent copy of the entities was read; \
+                 nothing changed; repeat the command",
+                Refusal::CutLost,
+            ),
+        ];
+        for (text, refusal) in texts {
+            assert_eq!(Refusal::of(&CallError::Rejected(text.into())), Some(refusal));
+            let quoted = format!("rejected: {text}");
+            assert_eq!(Refusal::parse(&quoted), None);
+            assert_eq!(
+                Refusal::asks_for_cut(&quoted),
+                matches!(refusal, Refusal::NeedsCut | Refusal::CutLost)
+            );
+        }
+        let unknown = "cart does not accept messages of type 0123456789abcdef; nothing changed";
+        assert_eq!(
+            Refusal::split_at_unknown_id(unknown),
+            Some(("cart does not accept ", "; nothing changed"))
+        );
+        assert!(Refusal::is_former(&CallError::Rejected(unknown.into())));
+    }
+}
