@@ -15,6 +15,7 @@
 //! assignment    balanced · rotation · consistent hash · rendezvous · certificate
 //! partitioner   key → partition, by hash or by range
 //! encoding      users' values as bytes, with the names of their fields
+//! backoff       waits that double
 //! time · ids    newtypes
 //! ```
 

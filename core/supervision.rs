@@ -29,6 +29,7 @@ pub use self::actor::{Activity, ActorName, Role};
 pub use self::policy::Supervision;
 pub use self::streak::Streak;
 pub use self::troubles::{Case, Finding, Trouble, TroubleReport, TroubledKind, shortened};
+use crate::backoff::Backoff;
 use crate::time::Moment;
 
 /// Condition for the restart of a child that stopped.
@@ -135,8 +136,7 @@ impl RestartPolicy {
     }
 
     fn backoff(&self, failures: u32) -> Duration {
-        let doublings = failures.saturating_sub(1).min(31);
-        self.backoff_first.saturating_mul(1 << doublings).min(self.backoff_longest)
+        Backoff::new(self.backoff_first, self.backoff_longest).after(failures)
     }
 }
 

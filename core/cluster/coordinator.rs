@@ -582,7 +582,8 @@ impl Coordinator {
     /// Makes the first snapshot as soon as one node is present, whatever the configuration requires. Used for a cluster that
     /// continues a former one, which had these partitions already.
     pub fn create_with_one_node(&mut self) {
-        (self.config.min_nodes, self.config.create) = (1, CreatePolicy::Auto);
+        self.config.min_nodes = 1;
+        self.config.create = CreatePolicy::Auto;
     }
 
     fn create_partitions(&mut self, now: Now, leading: LeaderTerm) -> Vec<Effect> {

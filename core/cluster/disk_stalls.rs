@@ -75,7 +75,8 @@ impl DiskWatch {
                 let former = if self.working_for < FORGOTTEN_AFTER { self.recovery } else { 0 };
                 self.recovery = (2 * former).clamp(RECOVERY_MIN, RECOVERY_MAX);
             }
-            (self.stall, self.working_for) = (Some(Stall::Hung), 0);
+            self.stall = Some(Stall::Hung);
+            self.working_for = 0;
         } else {
             self.working_for = self.working_for.saturating_add(1);
             let is_recovering = self.working_for < self.recovery || self.is_slow();

@@ -24,6 +24,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::backoff::Backoff;
 use crate::ids::Life;
 use crate::time::Moment;
 
@@ -223,7 +224,7 @@ impl Election {
         };
         // If answers take longer than the pause, each would arrive after the next question, without end. So the pause grows.
         let longer = self.rounds_without_leader.saturating_sub(QUICK_ROUNDS).min(8);
-        let pause = (pause * (1 << longer)).min(self.timing.lease.max(pause));
+        let pause = Backoff::new(pause, self.timing.lease.max(pause)).after(longer + 1);
         let pause = pause.max(self.round_trip.min(self.timing.lease * 4));
         self.rounds_without_leader = self.rounds_without_leader.saturating_add(1);
         self.next_attempt = now + pause + self.random_below(pause);

@@ -4,9 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::feature::Feature;
 use crate::cluster::lease;
 use crate::cluster::member::NodeInfo;
+use crate::cluster::release::Release;
 use crate::cluster::sides::SplitPolicy;
 use crate::cluster::snapshot::{GroupSpec, Mode};
 use crate::ids::{ClusterId, ClusterName, Generation, Kind, NodeName, Version};
@@ -237,7 +237,7 @@ impl Greeting {
             compare(setting, numbering.to_string(), theirs.replicated_kinds().to_string());
         }
         // An older leader would make a caller a voter.
-        if self.info.is_caller() && !theirs.info.has(Feature::Supervision) {
+        if self.info.is_caller() && theirs.info.release() < Release::V0_1_4 {
             let setting =
                 "the version of tumen, which must be 0.1.4 or later on all nodes before a caller joins,";
             compare(setting, "that of a caller".to_owned(), "older".to_owned());

@@ -277,7 +277,8 @@ impl Monitor {
                 flaps: false,
             };
             let finding = self.findings.entry(reason.key()).or_insert_with(new);
-            (finding.reason, finding.last_found) = (reason, now);
+            finding.reason = reason;
+            finding.last_found = now;
             if !finding.is_raised {
                 finding.is_raised =
                     now.since(finding.first_found) >= finding.reason.raised_after(&config, cut_off);

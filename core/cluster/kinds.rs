@@ -258,7 +258,8 @@ impl KnownKinds {
 
     /// This node left its cluster and deleted its replicas.
     pub fn handle_left(&mut self) {
-        (self.stored, self.adopted) = (None, None);
+        self.stored = None;
+        self.adopted = None;
     }
 
     /// The cluster and the numbering with which this node reads its replicas.

@@ -43,7 +43,8 @@ impl LeaseWatch {
             *self = Self { cluster, ..Self::default() };
         }
         if leased {
-            (self.had_lease, self.unleased_since) = (true, None);
+            self.had_lease = true;
+            self.unleased_since = None;
             return false;
         }
         let since = *self.unleased_since.get_or_insert(now);

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use super::feature::Feature;
 use super::kinds::CHILD_PREFIX;
 use super::mark::Mark;
 use super::member::{Member, NodeInfo};
+use super::release::Release;
 use super::snapshot::{Mode, Snapshot};
 use crate::entities::WORKER_KIND;
 
@@ -56,7 +56,7 @@ impl NodeInfo {
 
     /// Returns whether the node has no entities and could still become their primary, as versions before 0.1.4 decide.
     pub fn blocks_entities(&self) -> bool {
-        self.weight > 0 && !self.has(Feature::Supervision) && !self.runs(PartitionKind::Worker(WORKER_KIND))
+        self.weight > 0 && self.release() < Release::V0_1_4 && !self.runs(PartitionKind::Worker(WORKER_KIND))
     }
 
     fn partition_kinds(&self) -> impl Iterator<Item = PartitionKind<'_>> {

@@ -198,7 +198,8 @@ impl<'de> Reader<'de> {
         while more && shift < 63 {
             let byte = self.byte()?;
             reference |= usize::from(byte & 0x7f) << shift;
-            (more, shift) = (byte & 0x80 != 0, shift + 7);
+            more = byte & 0x80 != 0;
+            shift += 7;
         }
         self.names.get(reference.wrapping_sub(1)).ok_or_else(|| Error::new("it refers to an undefined name"))
     }
@@ -309,7 +310,8 @@ impl<'de> Reader<'de> {
                 true
             }
             None if self.input.first() == Some(&tag::END) => {
-                (self.input, *left) = (&self.input[1..], Some(0));
+                self.input = &self.input[1..];
+                *left = Some(0);
                 false
             }
             None => true,

@@ -200,7 +200,8 @@ impl Elements<'_> {
         while from < out.len() {
             from += usize::from(out[from] == tag::U8);
             out[to] = out[from];
-            (from, to) = (from + 1, to + 1);
+            from += 1;
+            to += 1;
         }
         out.truncate(to);
         out[self.at] = tag::BYTE_SEQ;

@@ -218,7 +218,8 @@ impl Exchange {
             }
             if let Some(mut peer) = self.peers.remove(&from.node) {
                 self.forget_announced(&mut peer);
-                (peer.incoming_stream, peer.next_batch) = (stream, 0);
+                peer.incoming_stream = stream;
+                peer.next_batch = 0;
                 self.peers.insert(from.node.clone(), peer);
             }
         }

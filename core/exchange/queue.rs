@@ -178,14 +178,17 @@ impl MessageQueue {
     /// The result of the batch is unknown. After a delay a new stream announces everything again, and repeats the
     /// messages of the batch. Receivers detect duplicates by their numbers.
     pub(super) fn restart_stream(&mut self, stream: u64, announcements: BTreeSet<AnnouncementKey>) {
-        (self.waits_for_retry, self.must_start_stream) = (true, true);
+        self.waits_for_retry = true;
+        self.must_start_stream = true;
         if let Some((batch, _)) = self.in_flight.take() {
             for message in batch.messages.iter().rev() {
                 self.messages_len += message.bytes.len();
                 self.messages.push_front(message.clone());
             }
         }
-        (self.stream, self.number, self.announcements) = (stream, 0, announcements);
+        self.stream = stream;
+        self.number = 0;
+        self.announcements = announcements;
     }
 
     /// True if this batch is under way.

@@ -2,7 +2,7 @@
 //!
 //! Each table is built from one snapshot and replaced as a whole, so a reader never sees parts of two snapshots.
 
-use crate::cluster::feature::Feature;
+use crate::cluster::release::Release;
 use crate::cluster::snapshot::{GroupPlan, Snapshot};
 use crate::entities;
 use crate::ids::{Epoch, Generation, GroupId, NodeBoot, PartitionId, Version};
@@ -108,10 +108,10 @@ impl RoutingTable {
             nodes: snapshot.members.iter().map(|member| member.id().clone()).collect(),
             users: snapshot.group(GroupId::Users).map(routes),
             names: snapshot.group(GroupId::Names).map(routes),
-            all_read_call_chains: snapshot.all_have(Feature::CallChains),
-            all_know_movable_ids: snapshot.all_have(Feature::MovableIds),
+            all_read_call_chains: snapshot.oldest_release() >= Release::V0_1_1,
+            all_know_movable_ids: snapshot.oldest_release() >= Release::V0_1_2,
             without_key_notes: (snapshot.members.iter())
-                .filter(|member| !member.info.has(Feature::KeyNotes))
+                .filter(|member| member.info.release() < Release::V0_1_2)
                 .map(|member| member.id().clone())
                 .collect(),
             entity_obstacle: entities::obstacle(snapshot),

@@ -322,9 +322,11 @@ impl TokenBucket {
         let grown = elapsed * u128::from(rate) + u128::from(self.fraction);
         let tokens = u128::from(self.tokens) + grown / NANOS;
         if tokens >= u128::from(self.burst) {
-            (self.tokens, self.fraction) = (self.burst, 0);
+            self.tokens = self.burst;
+            self.fraction = 0;
         } else {
-            (self.tokens, self.fraction) = (tokens as u64, (grown % NANOS) as u64);
+            self.tokens = tokens as u64;
+            self.fraction = (grown % NANOS) as u64;
         }
     }
 }

@@ -246,7 +246,8 @@ impl<'b> PrimaryFlow<'b> {
                 }
                 *place += 1;
             }
-            (*index, *place) = (*index + 1, 0);
+            *index += 1;
+            *place = 0;
         }
         None
     }

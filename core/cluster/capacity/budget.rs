@@ -101,7 +101,8 @@ impl MemoryWatch {
     pub fn budget(&mut self, usage: &MemoryUsage, former: Level) -> Budget {
         let MemoryUsage { limit, resident, states, logs, largest } = *usage;
         let held = states + logs;
-        (self.resident_peak, self.held_peak) = (self.resident_peak.max(resident), self.held_peak.max(held));
+        self.resident_peak = self.resident_peak.max(resident);
+        self.held_peak = self.held_peak.max(held);
         let used = resident.min(self.resident_peak.saturating_sub(self.held_peak - held));
         let reserve = (limit / 4).clamp(RESERVE_MIN, MEMORY_RESERVE_MAX);
         // A state snapshot takes two copies, and a transfer may run beside it.

@@ -55,7 +55,8 @@ impl Failures {
             Phase::Paused => self.pause,
             Phase::Stable => self.pause.max(FORGOTTEN_AFTER),
         };
-        (self.phase, self.phase_ends_at) = (phase, now + length);
+        self.phase = phase;
+        self.phase_ends_at = now + length;
     }
 
     /// The snapshot that admits a node is made while the node is still absent.

@@ -13,8 +13,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Coordinator, Effect, Now};
-use crate::cluster::feature::Feature;
 use crate::cluster::member::Member;
+use crate::cluster::release::Release;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{NodeBoot, PartitionId};
 use crate::partitions::replica_set::ReplicaId;
@@ -53,8 +53,11 @@ impl Coordinator {
         let nothing = BTreeSet::new();
         let serving: BTreeMap<_, _> = (members.iter().filter(|member| member.status.may_serve()))
             .map(|member| {
-                let lagging =
-                    if member.info.has(Feature::CatchUp) { reports.get(member.id()) } else { Some(&nothing) };
+                let lagging = if member.info.release() >= Release::V0_1_2 {
+                    reports.get(member.id())
+                } else {
+                    Some(&nothing)
+                };
                 (member.name(), (member.id(), lagging))
             })
             .collect();
@@ -80,7 +83,7 @@ impl Coordinator {
         let Some(reports) = &self.lagging else { return false };
         let lags = |member: &Member| match reports.get(member.id()) {
             Some(lagging) => !lagging.is_empty(),
-            None => member.info.has(Feature::CatchUp),
+            None => member.info.release() >= Release::V0_1_2,
         };
         members.iter().any(|member| member.status.may_serve() && lags(member))
     }

@@ -38,7 +38,8 @@ impl LateReleases {
         let is_repeated = late.iter().any(|handover| self.moves.get(&handover.partition) == Some(handover));
         self.pause = if is_repeated { (self.pause * 2).min(RETRY_PAUSE_MAX) } else { PLANNING_PAUSE };
         self.moves = late.iter().map(|handover| (handover.partition, handover.clone())).collect();
-        (self.retry_at, self.balances) = (Some(now + self.pause), balances);
+        self.retry_at = Some(now + self.pause);
+        self.balances = balances;
     }
 
     /// Time of the next attempt.

@@ -19,9 +19,9 @@ use std::sync::Arc;
 
 use super::{AskError, Coordinator, Effect, Now};
 use crate::cluster::draft::{Draft, Handover};
-use crate::cluster::feature::Feature;
 use crate::cluster::lease::SnapshotId;
 use crate::cluster::member::Member;
+use crate::cluster::release::Release;
 use crate::cluster::settings::ClusterSetting;
 use crate::cluster::snapshot::{GroupPlan, Mode, Snapshot};
 
@@ -56,7 +56,8 @@ impl SettingChange {
     pub(super) fn abandon(&mut self, why: AskError) -> bool {
         let abandoned = matches!(self.stage, Some(Stage::Commit(_)));
         if abandoned {
-            (self.stage, self.failure) = (None, Some(why));
+            self.stage = None;
+            self.failure = Some(why);
         }
         abandoned
     }
@@ -101,7 +102,8 @@ impl SettingChange {
                 self.stage = Some(Stage::Apply { snapshot: Arc::clone(snapshot), then_renew });
             }
             Some(Stage::RenewEpochs { snapshot: plan }) if is_renewed(plan, snapshot) => {
-                (self.stage, self.epochs_renewed) = (None, true);
+                self.stage = None;
+                self.epochs_renewed = true;
             }
             Some(Stage::Commit(_) | Stage::Apply { .. } | Stage::RenewEpochs { .. }) | None => {}
         }
@@ -122,7 +124,7 @@ impl Coordinator {
         self.check_is_leader()?;
         let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
         setting.validate()?;
-        let older = snapshot.members_without(Feature::ClusterSettings);
+        let older = snapshot.members_before(Release::V0_1_1);
         if !older.is_empty() {
             return Err(AskError::OlderNodes(older));
         }

@@ -25,7 +25,8 @@ impl Coordinator {
         if self.unreadable == unreadable {
             return Vec::new();
         }
-        (self.unreadable, self.checked_for_unreadable) = (unreadable, None);
+        self.unreadable = unreadable;
+        self.checked_for_unreadable = None;
         self.decide(now)
     }
 

@@ -151,7 +151,8 @@ impl Membership {
         self.apply_swim_changes(now, Cause::Packet { from: from.as_str() });
         // The node is dialled until it is forgotten, because it may know no other node when it is started again.
         if let Some(known) = self.known_nodes.get_mut(from) {
-            (known.state, known.source) = (State::Left, Source::Itself);
+            known.state = State::Left;
+            known.source = Source::Itself;
         }
         self.update_view(from);
         Ok(())

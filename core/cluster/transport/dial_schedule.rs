@@ -148,7 +148,8 @@ impl DialSchedule {
         // Seed addresses of this node have done their part, because the node itself is known now.
         self.entries.retain(|_, entry| entry.found_node.as_ref() != Some(node));
         if let Some(entry) = self.entries.get_mut(&Target::Node(node.clone())) {
-            (entry.state, entry.failures) = (State::Connected, 0);
+            entry.state = State::Connected;
+            entry.failures = 0;
             entry.attempts = DialAttempts::default();
         }
     }

@@ -21,9 +21,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::SilenceDetector;
-use crate::cluster::feature::Feature;
+use crate::backoff::Backoff;
 use crate::cluster::greeting::Greeting;
 use crate::cluster::member::NodeInfo;
+use crate::cluster::release::Release;
 use crate::ids::{NodeBoot, NodeName};
 use crate::time::Moment;
 
@@ -237,7 +238,7 @@ impl Relays {
 
     /// A direct session begins. Carry out the effects before it is announced.
     pub fn handle_direct_up(&mut self, now: Moment, peer: &NodeInfo) -> Vec<Effect> {
-        self.direct.insert(peer.name().clone(), peer.has(Feature::Relays).then(|| peer.id.clone()));
+        self.direct.insert(peer.name().clone(), (peer.release() >= Release::V0_1_2).then(|| peer.id.clone()));
         self.searches.remove(peer.name());
         self.end(now, peer.name(), End::Replaced)
     }
@@ -347,8 +348,9 @@ impl Relays {
         let relays: Vec<&NodeName> = self.direct.values().flatten().map(|relay| &relay.node).collect();
         let mut effects = Vec::new();
         for (node, search) in self.searches.iter_mut().filter(|(_, search)| search.next_at <= now) {
-            (search.next_at, search.opening) = (now + search.wait, None);
-            search.wait = (search.wait * 2).min(FIND_EVERY_MAX);
+            search.next_at = now + search.wait;
+            search.opening = None;
+            search.wait = Backoff::new(HEARTBEAT_EVERY, FIND_EVERY_MAX).next(search.wait);
             search.sighting.take_if(|seen| now.since(seen.last) > SILENT_AFTER * 2);
             self.search_count += 1;
             let first = self.search_count * ASKED_MAX % relays.len().max(1);
@@ -371,7 +373,8 @@ impl Relays {
         let first = search.sighting.take().filter(|seen| seen.peer == peer).map_or(now, |seen| seen.first);
         search.sighting = Some(Sighting { peer: peer.clone(), via: via.clone(), first, last: now });
         if now >= search.urgent_until && now.since(first) < DIRECT_WITHIN {
-            (search.next_at, search.wait) = (now + HEARTBEAT_EVERY, HEARTBEAT_EVERY);
+            search.next_at = now + HEARTBEAT_EVERY;
+            search.wait = HEARTBEAT_EVERY;
             return None;
         }
         self.last_session += 1;
@@ -414,7 +417,8 @@ impl Relays {
         let search = self.searches.get_mut(&node).filter(|search| search.opening.as_ref() == Some(&route));
         let was_opening = search.is_some();
         if let Some(search) = search {
-            (search.next_at, search.opening) = (now + search.wait, None);
+            search.next_at = now + search.wait;
+            search.opening = None;
         }
         // Another boot keeps its name until its own session has ended.
         let is_replaceable = |it: &Relayed| it.route.peer == route.peer && it.route.session < route.session;

@@ -34,7 +34,8 @@ impl Content {
                 if is_wanted(&bytes) {
                     return true;
                 }
-                (tries, encoded) = (tries + 1, encoded + bytes.len());
+                tries += 1;
+                encoded += bytes.len();
                 if tries >= TRIES_MAX || encoded >= ENCODED_MAX {
                     return false;
                 }

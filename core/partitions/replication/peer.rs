@@ -93,7 +93,8 @@ impl Peer {
         }
         self.former_store_ids = former_store_ids;
         self.sealed = true;
-        (self.last, self.commit_position) = (last, commit_position);
+        self.last = last;
+        self.commit_position = commit_position;
     }
 
     /// True if this replica is the member itself, or continues its data.
@@ -144,7 +145,9 @@ impl Peer {
             Stage::StateSnapshot(position) => prev >= position,
         };
         if is_current {
-            (self.stage, self.last, self.commit_position) = (Stage::Probing, last, commit_position);
+            self.stage = Stage::Probing;
+            self.last = last;
+            self.commit_position = commit_position;
         }
         is_current
     }

@@ -334,7 +334,8 @@ impl<E: Payload> Primary<E> {
     ) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         if !self.has_ended() {
-            (self.wanted_nodes, self.gone_nodes) = (wanted_nodes, gone_nodes);
+            self.wanted_nodes = wanted_nodes;
+            self.gone_nodes = gone_nodes;
             self.update_peers();
             self.send_seal_requests(now, &mut effects);
             // A node that returned may have another store than before, and reports it in its answer.
@@ -446,7 +447,8 @@ impl<E: Payload> Primary<E> {
             peer.find_backlog(now, &self.own.log, self.quorum_index);
             return peer.record_answer(self.config.catch_up_bytes);
         }
-        (peer.missing, peer.keep_len_max) = (None, 0);
+        peer.missing = None;
+        peer.keep_len_max = 0;
         let (position, Some(id)) = (self.own.snapshot_position(), &peer.id) else { return };
         if position <= peer.commit_position {
             effects.push(Effect::SaveStateSnapshot);
@@ -454,7 +456,8 @@ impl<E: Payload> Primary<E> {
         }
         let in_sync_store_id = self.record.life_on(&peer.node);
         let header = StateSnapshotHeader { fence: self.fence, store_id: id.life, in_sync_store_id, position };
-        (peer.stage, peer.retry_timer) = (Stage::StateSnapshot(position), Some(now));
+        peer.stage = Stage::StateSnapshot(position);
+        peer.retry_timer = Some(now);
         effects.push(Effect::SendStateSnapshot { to: peer.node.clone(), header });
     }
 

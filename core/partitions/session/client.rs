@@ -173,7 +173,9 @@ impl SessionClient {
         let lowest = self.sent.iter().find(|sent| sent.session == session)?.number;
         let sent = &mut self.sent[at];
         sent.maybe_applied |= sent.is_in_flight;
-        (sent.at, sent.is_in_flight, sent.attempt) = (now, true, Attempt(sent.attempt.0.saturating_add(1)));
+        sent.at = now;
+        sent.is_in_flight = true;
+        sent.attempt = Attempt(sent.attempt.0.saturating_add(1));
         if let Some(open) = self.open.as_mut().filter(|open| open.id == session) {
             open.acknowledged = open.acknowledged.max(lowest);
         }
@@ -262,7 +264,8 @@ impl SessionClient {
     /// end without an effect, so their callers may repeat them in the next session.
     pub fn handle_lost(&mut self, now: Moment, session: SessionId) -> Vec<Effect> {
         for sent in self.sent.iter_mut().filter(|sent| sent.session == session) {
-            (sent.maybe_applied, sent.is_in_flight) = (false, false);
+            sent.maybe_applied = false;
+            sent.is_in_flight = false;
         }
         self.handle_expired(now, session)
     }
@@ -348,7 +351,8 @@ impl SessionClient {
         let mut effects = Vec::new();
         effects.extend(self.end_if_stale(now));
         if self.is_held_back() && !self.waiting.is_empty() {
-            (self.open, self.former_len) = (None, self.sent.len());
+            self.open = None;
+            self.former_len = self.sent.len();
         }
         while let Some(ticket) = self.waiting.front().copied() {
             if self.open.is_none() {
@@ -369,7 +373,8 @@ impl SessionClient {
         let open =
             self.open.as_mut().filter(|open| !is_left && open.next_number - lowest < self.limits.window)?;
         let number = open.next_number;
-        (open.next_number, open.acknowledged) = (number + 1, lowest);
+        open.next_number = number + 1;
+        open.acknowledged = lowest;
         self.sent.push_back(SentRequest {
             ticket,
             session: open.id,

@@ -1,6 +1,7 @@
 use std::collections::VecDeque;
 
 use super::*;
+use crate::cluster::feature::Feature;
 use crate::cluster::lease;
 use crate::cluster::sides::SplitPolicy;
 use crate::ids::{Boot, ClusterName};
@@ -11,8 +12,11 @@ fn name(text: &str) -> NodeName {
 
 /// Nodes whose name begins with `old` have no relays. The node `z` belongs to another cluster.
 fn greeting(node: &NodeName) -> Greeting {
-    let services =
-        if node.as_str().starts_with("old") { Vec::new() } else { vec![Feature::Relays.service()] };
+    let services = if node.as_str().starts_with("old") {
+        Vec::new()
+    } else {
+        Feature::ALL.map(Feature::service).to_vec()
+    };
     let id = NodeBoot::new(node.clone(), Boot(1));
     let address = format!("{node}:1");
     Greeting {

@@ -99,7 +99,8 @@ impl<E: Payload> ReplicaLog<E> {
 
     /// Makes the next write contain the whole log, so that the disk no longer needs the earlier writes.
     pub const fn request_whole_write(&mut self) {
-        (self.writes.collected, self.writes.dirty) = (0, true);
+        self.writes.collected = 0;
+        self.writes.dirty = true;
     }
 
     /// Makes sure that there is a next write, because the state snapshot was saved again at the same position.
