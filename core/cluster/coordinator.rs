@@ -49,7 +49,7 @@ pub use self::lagging::LaggingReplicas;
 use self::late_releases::LateReleases;
 pub use self::losses::LossOutcome;
 use self::losses::PendingLosses;
-use self::probing::LastProbe;
+use self::probing::Probes;
 pub use self::requests::AskError;
 use self::setting_change::SettingChange;
 pub use self::unreadable::UnreadableReplicas;
@@ -197,7 +197,7 @@ pub struct Coordinator {
     /// Nothing is proposed until then, after a proposal failed. Without this pause, a Raft node that rejects proposals
     /// immediately would receive them in an endless loop.
     proposals_paused_until: Moment,
-    last_probes: BTreeMap<NodeBoot, LastProbe>,
+    probes: Probes,
     last_error: Option<String>,
     /// Last failure of a strategy, until it is logged.
     strategy_failure: Option<AskError>,
@@ -250,7 +250,7 @@ impl Coordinator {
             without_children: None,
             planning_paused_until: Moment::ZERO,
             proposals_paused_until: Moment::ZERO,
-            last_probes: BTreeMap::new(),
+            probes: Probes::default(),
             last_error: None,
             strategy_failure: None,
         }
@@ -286,7 +286,7 @@ impl Coordinator {
         if let Some(seen) = self.known_nodes.current(id) {
             seen.connected = false;
         }
-        self.last_probes.remove(id);
+        self.probes.reset(id);
         self.decide(now)
     }
 
@@ -304,32 +304,18 @@ impl Coordinator {
         if !is_leader {
             self.grantor.handle_not_leading(leader);
             self.leading = None;
-            self.pending_draft = None;
-            self.proposed_snapshot = None;
             self.creation_requested = false;
-            self.in_sync_updates.clear();
-            self.in_sync_updates_proposed = false;
-            self.departures.start_term();
-            self.losses.clear();
-            self.setting_change.clear();
-            self.format_switch.forget_request();
+            self.abandon_term();
             return Vec::new();
         }
         if self.leading.is_none_or(|leading| leading.term != term) {
             self.leading = Some(LeaderTerm { term, since: now.moment, is_ready: false });
-            self.pending_draft = None;
-            self.proposed_snapshot = None;
-            self.in_sync_updates.clear();
-            self.in_sync_updates_proposed = false;
-            self.departures.start_term();
-            self.losses.clear();
-            self.setting_change.clear();
-            self.format_switch.forget_request();
+            self.abandon_term();
             self.follow_up.handle_elected(now.moment, self.config.rebalance == RebalancePolicy::Auto);
             self.late_releases = LateReleases::default();
             self.last_quorum_ack = None;
             self.reconnected_at = None;
-            self.last_probes.clear();
+            self.probes = Probes::default();
             self.known_nodes.start_term();
             if let Some(snapshot) = &self.control.snapshot {
                 self.known_nodes.record_statuses(now.moment, &snapshot.members);
@@ -343,6 +329,18 @@ impl Coordinator {
             self.grantor.handle_first_entry_applied(term, newest);
         }
         self.decide(now)
+    }
+
+    /// Forgets the work that this node began as leader of an earlier term.
+    fn abandon_term(&mut self) {
+        self.pending_draft = None;
+        self.proposed_snapshot = None;
+        self.in_sync_updates.clear();
+        self.in_sync_updates_proposed = false;
+        self.departures.start_term();
+        self.losses.clear();
+        self.setting_change.clear();
+        self.format_switch.forget_request();
     }
 
     /// A majority of the voters confirmed this leader at some time after `stamp`.
@@ -401,7 +399,7 @@ impl Coordinator {
     /// because it is accepted only after the version that it was made for.
     pub fn handle_snapshot_outcome(&mut self, now: Now, outcome: Option<&Outcome>) -> Vec<Effect> {
         let proposed = self.proposed_snapshot;
-        self.handle_loss_outcome(outcome);
+        self.losses.handle_outcome(outcome);
         match outcome {
             Some(Outcome::Published { .. }) => {}
             Some(Outcome::Conflict { .. } | Outcome::Invalid(_)) => {
@@ -643,14 +641,6 @@ impl Coordinator {
         self.repair_primaries(now, leading, snapshot, snapshot.members.clone())
     }
 
-    /// Returns whether every serving member has applied the snapshot `id` or a later one.
-    fn all_applied(&self, snapshot: &Snapshot, id: SnapshotId) -> bool {
-        snapshot.members.iter().filter(|member| member.status.may_serve()).all(|member| {
-            let seen = self.known_nodes.get(member.name()).filter(|seen| seen.info.id == *member.id());
-            seen.is_some_and(|seen| seen.applied_snapshot >= id)
-        })
-    }
-
     fn has_quorum(&self, now: Moment) -> bool {
         self.last_quorum_ack.is_some_and(|ack| now < ack + self.config.lease.length)
     }
@@ -680,7 +670,7 @@ impl Coordinator {
         let expiries = members.iter().filter_map(|member| self.expiry(member));
         let silent =
             self.control.snapshot.as_deref().into_iter().flat_map(|snapshot| self.silent_members(snapshot));
-        let probes = silent.filter_map(|member| Some(self.last_probes.get(member.id())?.next_at()));
+        let probes = silent.filter_map(|member| self.probes.due_at(member.id()));
         let draft_deadline = self.pending_draft.as_ref().map(|planned| planned.deadline);
         let pauses = [self.proposals_paused_until, self.planning_paused_until];
         (lease_ends

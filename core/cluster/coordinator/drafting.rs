@@ -153,7 +153,7 @@ impl Coordinator {
         {
             self.follow_up.end_once_settled(snapshot);
         }
-        self.advance_setting_change(snapshot);
+        self.setting_change.advance(snapshot, &self.known_nodes);
         let joining = self.joining_nodes(now.moment, snapshot);
         let ids: Vec<NodeBoot> = joining.iter().map(|info| info.id.clone()).collect();
         let closes_at = self.window.observe(now.moment, ids, &self.config.window);
@@ -310,7 +310,7 @@ impl Coordinator {
         let late = std::mem::take(&mut pending.unreleased);
         self.late_releases.record(now.moment, &late, self.follow_up.balances());
         if !late.is_empty() {
-            self.abandon_setting(&mut pending.draft, snapshot, &late);
+            self.setting_change.abandon_unreleased(&mut pending.draft, snapshot, &late);
             late.iter().for_each(|handover| pending.draft.keep_partition(snapshot, handover.partition));
             self.planning_paused_until = now.moment + PLANNING_PAUSE;
             let still_blocked = self.still_serving(now.moment, pending.draft.handovers(snapshot));
@@ -343,7 +343,7 @@ impl Coordinator {
         members: Vec<Member>,
     ) -> Vec<Effect> {
         let mut draft = Draft::new(snapshot, members);
-        self.add_late_moves(&mut draft, snapshot);
+        self.late_releases.add_moves(&mut draft, snapshot, self.released_partitions(snapshot));
         let waits = self.failbacks.waiting_filter(&draft.members);
         let continuing = move |member: &Member| {
             !waits(member) && snapshot.member(member.name().as_str()).is_some_and(|m| m.id() == member.id())

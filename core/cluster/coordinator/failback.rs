@@ -132,18 +132,9 @@ impl Failbacks {
     fn paused(&self) -> impl Iterator<Item = (&NodeName, &Failures)> {
         self.nodes.iter().filter(|(_, failures)| failures.phase == Phase::Paused)
     }
-}
 
-impl Coordinator {
-    /// Returns the members that this leader keeps from becoming primaries. Empty on other nodes.
-    pub fn paused_failbacks(&self, now: Moment) -> Vec<PausedFailback> {
-        let is_deciding = self.failbacks.paused().next().is_some()
-            && self.leading.is_some()
-            && self.config.rebalance == RebalancePolicy::Auto;
-        let Some(snapshot) = self.control.snapshot.as_ref().filter(|_| is_deciding) else {
-            return Vec::new();
-        };
-        let waits = self.failbacks.waiting_filter(&snapshot.members);
+    fn describe_pauses(&self, now: Moment, snapshot: &Snapshot) -> Vec<PausedFailback> {
+        let waits = self.waiting_filter(&snapshot.members);
         let is_waiting = |node: &NodeName| {
             snapshot.member(node.as_str()).is_some_and(|it| it.status.may_lead() && waits(it))
         };
@@ -152,7 +143,16 @@ impl Coordinator {
             failures: failures.count,
             seconds_left: failures.phase_ends_at.since(now).as_secs() + 1,
         };
-        self.failbacks.paused().filter(|(node, _)| is_waiting(node)).map(describe).collect()
+        self.paused().filter(|(node, _)| is_waiting(node)).map(describe).collect()
+    }
+}
+
+impl Coordinator {
+    /// Returns the members that this leader keeps from becoming primaries. Empty on other nodes.
+    pub fn paused_failbacks(&self, now: Moment) -> Vec<PausedFailback> {
+        let is_deciding = self.leading.is_some() && self.config.rebalance == RebalancePolicy::Auto;
+        let snapshot = self.control.snapshot.as_ref().filter(|_| is_deciding);
+        snapshot.map_or_else(Vec::new, |snapshot| self.failbacks.describe_pauses(now, snapshot))
     }
 
     /// Balances the primaries again once a pause has ended.

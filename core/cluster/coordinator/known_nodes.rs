@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::lease::SnapshotId;
 use crate::cluster::member::{Member, NodeInfo, Status};
+use crate::cluster::snapshot::Snapshot;
 use crate::ids::{Boot, NodeBoot, NodeName};
 use crate::time::Moment;
 
@@ -124,6 +125,14 @@ impl KnownNodes {
     /// Connected nodes that are not marked as dead, sorted by name.
     pub(super) fn present(&self) -> impl Iterator<Item = &KnownNode> {
         self.nodes.values().filter(|seen| seen.connected && !seen.is_dead(seen.info.boot()))
+    }
+
+    /// Returns whether every serving member has applied the snapshot `id` or a later one.
+    pub(super) fn all_applied(&self, snapshot: &Snapshot, id: SnapshotId) -> bool {
+        snapshot.members.iter().filter(|member| member.status.may_serve()).all(|member| {
+            let seen = self.get(member.name()).filter(|seen| seen.info.id == *member.id());
+            seen.is_some_and(|seen| seen.applied_snapshot >= id)
+        })
     }
 
     /// Forgets how long nodes have been gone, because a new leader starts its own count.

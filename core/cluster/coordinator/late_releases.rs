@@ -5,10 +5,12 @@
 //!        └─ it doesn't ──────────▶ the leader plans again, after pauses that double
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::follow_up::RebalanceFollowUp;
 use super::{Coordinator, PLANNING_PAUSE, PendingDraft};
+use crate::backoff::Backoff;
 use crate::cluster::draft::{Draft, Handover};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::PartitionId;
@@ -16,8 +18,8 @@ use crate::time::Moment;
 
 /// If no further release arrives for this long, the remaining partitions are busy.
 const RELEASES_GAP: Duration = Duration::from_millis(50);
-/// Longest pause between two attempts. Each attempt delays joins, so attempts become rarer.
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Pause between two attempts. Each attempt delays joins, so attempts become rarer.
+const RETRY_PAUSE: Backoff = Backoff::new(PLANNING_PAUSE, Duration::from_secs(60));
 
 /// The moves that were left out of the last draft.
 #[derive(Debug, Default)]
@@ -36,7 +38,7 @@ impl LateReleases {
             return;
         }
         let is_repeated = late.iter().any(|handover| self.moves.get(&handover.partition) == Some(handover));
-        self.pause = if is_repeated { (self.pause * 2).min(RETRY_PAUSE_MAX) } else { PLANNING_PAUSE };
+        self.pause = if is_repeated { RETRY_PAUSE.next(self.pause) } else { RETRY_PAUSE.first };
         self.moves = late.iter().map(|handover| (handover.partition, handover.clone())).collect();
         self.retry_at = Some(now + self.pause);
         self.balances = balances;
@@ -45,6 +47,35 @@ impl LateReleases {
     /// Time of the next attempt.
     pub(super) const fn due_at(&self) -> Option<Moment> {
         self.retry_at
+    }
+
+    /// Makes the next attempt due if all late partitions have a new epoch. Returns whether it did.
+    fn end_pause_if_arrived(&mut self, now: Moment, snapshot: &Snapshot) -> bool {
+        let have_arrived = self.retry_at.is_some()
+            && self.moves.values().all(|late| snapshot.epoch_of(late.partition) != Some(late.epoch));
+        if have_arrived {
+            self.retry_at = Some(now);
+        }
+        have_arrived
+    }
+
+    fn repeat_if_due(&mut self, now: Moment, follow_up: &mut RebalanceFollowUp) {
+        if self.retry_at.take_if(|at| *at <= now).is_some() {
+            follow_up.repeat(now, self.balances);
+        }
+    }
+
+    /// Adds the moves whose releases have arrived since. Without this, a primary that always needs too long would get its
+    /// partition back each time.
+    pub(super) fn add_moves(&self, draft: &mut Draft, snapshot: &Snapshot, released: BTreeSet<PartitionId>) {
+        for partition in released {
+            let late = self.moves.get(&partition);
+            if let Some(Handover { to: Some(to), epoch, .. }) = late
+                && snapshot.epoch_of(partition) == Some(*epoch)
+            {
+                draft.prefer_primary(snapshot, partition, to);
+            }
+        }
     }
 }
 
@@ -74,33 +105,10 @@ impl Coordinator {
 
     /// Plans again if an attempt is due.
     pub(super) fn retry_late_releases(&mut self, now: Moment) {
-        if self.late_releases.retry_at.is_some()
-            && let Some(snapshot) = &self.control.snapshot
-            && self
-                .late_releases
-                .moves
-                .values()
-                .all(|late| snapshot.epoch_of(late.partition) != Some(late.epoch))
-        {
+        if self.control.snapshot.as_ref().is_some_and(|it| self.late_releases.end_pause_if_arrived(now, it)) {
             // All have arrived, so the next join or departure need not wait.
-            self.late_releases.retry_at = Some(now);
             self.planning_paused_until = now;
         }
-        if self.late_releases.retry_at.take_if(|at| *at <= now).is_some() {
-            self.follow_up.repeat(now, self.late_releases.balances);
-        }
-    }
-
-    /// Adds the moves whose releases have arrived since. Without this, a primary that always needs too long would get its
-    /// partition back each time.
-    pub(super) fn add_late_moves(&self, draft: &mut Draft, snapshot: &Snapshot) {
-        for partition in self.released_partitions(snapshot) {
-            let late = self.late_releases.moves.get(&partition);
-            if let Some(Handover { to: Some(to), epoch, .. }) = late
-                && snapshot.epoch_of(partition) == Some(*epoch)
-            {
-                draft.prefer_primary(snapshot, partition, to);
-            }
-        }
+        self.late_releases.repeat_if_due(now, &mut self.follow_up);
     }
 }

@@ -21,6 +21,7 @@ use super::{AskError, Coordinator, Effect, LeaderTerm, Now, PROPOSE_RETRY_DELAY}
 use crate::cluster::accepted_losses::AcceptedLosses;
 use crate::cluster::control::{Command, Outcome};
 use crate::cluster::draft::Draft;
+use crate::cluster::lease::Grantor;
 use crate::cluster::mark::Mark;
 use crate::cluster::proposed_snapshot::ProposedSnapshot;
 use crate::cluster::requests::AcceptLossOutcome;
@@ -50,9 +51,15 @@ pub enum LossOutcome {
 #[derive(Debug, Default)]
 pub(super) struct PendingLosses {
     pending: BTreeMap<PartitionId, PendingLoss>,
-    /// The partition whose loss was proposed, with the version of its snapshot.
-    proposed: Option<(PartitionId, Version)>,
+    proposed: Option<ProposedLoss>,
     finished: Vec<(PartitionId, LossOutcome)>,
+}
+
+/// The partition whose loss was proposed, with the version of its snapshot.
+#[derive(Clone, Copy, Debug)]
+struct ProposedLoss {
+    partition: PartitionId,
+    version: Version,
 }
 
 #[derive(Debug)]
@@ -89,13 +96,13 @@ impl PendingLosses {
     fn refuse(&mut self, partition: PartitionId, why: AskError) {
         self.finish(partition, LossOutcome::Refused(why));
     }
-}
 
-impl Coordinator {
-    /// An operator accepts that a partition is lost. [`Self::take_loss_outcomes`] returns the outcome.
-    pub fn handle_loss_request(&mut self, now: Now, partition: PartitionId) -> Result<Vec<Effect>, AskError> {
-        self.check_is_leader()?;
-        let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
+    fn begin(
+        &mut self,
+        now: Moment,
+        snapshot: &Snapshot,
+        partition: PartitionId,
+    ) -> Result<Vec<Effect>, AskError> {
         let (Some(group), Some(assignment)) =
             (snapshot.group(partition.group), snapshot.assignment(partition))
         else {
@@ -106,15 +113,15 @@ impl Coordinator {
             return Err(AskError::NotLost { partition, why });
         }
         let Some(primary) = snapshot.primary(assignment) else { return Err(AskError::Unserved(partition)) };
-        if self.losses.contains(partition, assignment.epoch) {
+        if self.contains(partition, assignment.epoch) {
             return Ok(Vec::new());
         }
-        if self.losses.pending.len() >= LOSSES_MAX {
+        if self.pending.len() >= LOSSES_MAX {
             return Err(AskError::TooManyLosses(LOSSES_MAX));
         }
         let from = primary.id().clone();
         let epoch = assignment.epoch;
-        let deadline = now.moment + ACCEPT_WITHIN;
+        let deadline = now + ACCEPT_WITHIN;
         let loss = PendingLoss {
             primary: from.clone(),
             epoch,
@@ -122,25 +129,21 @@ impl Coordinator {
             in_sync: assignment.members.clone(),
             remaining: None,
         };
-        self.losses.pending.insert(partition, loss);
+        self.pending.insert(partition, loss);
         Ok(vec![Effect::RequestLostRelease { to: from, partition, epoch }])
     }
 
-    /// The partition's primary released the epoch of a lost partition, or reported why not. `None` means that it did not
-    /// answer.
-    pub fn handle_lost_release(
+    /// The primary has answered. `changing` is true while a snapshot is being made.
+    fn handle_release(
         &mut self,
-        now: Now,
         partition: PartitionId,
-        epoch: Epoch,
         answer: Option<Result<SealProgress, LossNotAccepted>>,
-    ) -> Vec<Effect> {
-        // A snapshot that is being made may have caused the primary to release its epoch just before.
-        let changing = self.pending_draft.is_some() || self.proposed_snapshot.is_some();
-        let Some(loss) = self.losses.pending.get_mut(&partition).filter(|loss| loss.epoch == epoch) else {
-            return Vec::new();
+        snapshot: Option<&Snapshot>,
+        changing: bool,
+    ) {
+        let Some(loss) = self.pending.get_mut(&partition) else {
+            return;
         };
-        let snapshot = self.control.snapshot.as_deref();
         // The primary decided by the members that it knows. This node decides by the committed members.
         let alive = |node: &NodeName| {
             let member = snapshot.and_then(|snapshot| snapshot.member(node.as_str()));
@@ -158,8 +161,94 @@ impl Coordinator {
         };
         match checked {
             Ok(standing) => loss.remaining = Some(standing),
-            Err(why) => self.losses.refuse(partition, why),
+            Err(why) => self.refuse(partition, why),
         }
+    }
+
+    /// Returns the next loss to propose, with the replicas that are left.
+    fn next_released(&self, now: Moment, grantor: &Grantor) -> Option<(PartitionId, &SealProgress)> {
+        // A snapshot may be applied before the answer to its proposal arrives. Losses are proposed one by one, so that each
+        // answer can be matched to its proposal.
+        if self.proposed.is_some() {
+            return None;
+        }
+        self.pending.iter().find_map(|(partition, loss)| {
+            let remaining = loss.remaining.as_ref()?;
+            grantor
+                .allows_new_epoch(now, &loss.primary, *partition, loss.epoch)
+                .then_some((*partition, remaining))
+        })
+    }
+
+    /// Raft answered the proposal that accepts a loss.
+    pub(super) fn handle_outcome(&mut self, outcome: Option<&Outcome>) {
+        // This answer belongs to an earlier snapshot, which was current when this one was proposed.
+        let earlier =
+            |version: Version| matches!(outcome, Some(Outcome::Published { version: v }) if *v < version);
+        let Some(ProposedLoss { partition, version }) = self.proposed.take_if(|it| !earlier(it.version))
+        else {
+            return;
+        };
+        match outcome {
+            Some(Outcome::Published { .. }) => {
+                let Some(loss) = self.pending.get(&partition) else { return };
+                let standing = loss.remaining.clone().unwrap_or_default();
+                let heirs = standing.best_survivors();
+                let epoch = loss.epoch.next();
+                let given_up =
+                    loss.in_sync.iter().filter(|replica| !heirs.contains(replica)).cloned().collect();
+                let survivors = standing.survivors.into_iter().filter(|(replica, _)| heirs.contains(replica));
+                let survivors = survivors.collect();
+                let accepted = AcceptLossOutcome { version, partition, epoch, survivors, given_up };
+                self.finish(partition, LossOutcome::Accepted(accepted));
+            }
+            // The loss is proposed again, on top of the change that was committed first.
+            Some(_) => {}
+            None => self.finish(partition, LossOutcome::Unknown),
+        }
+    }
+
+    fn drop_old(&mut self, now: Moment, snapshot: &Snapshot) {
+        let proposed = self.proposed.map(|it| it.partition);
+        let old = |(partition, loss): (&PartitionId, &PendingLoss)| {
+            let same = snapshot.epoch_of(*partition) == Some(loss.epoch);
+            let why = match (same, now < loss.deadline) {
+                (true, true) => return None,
+                (true, false) => {
+                    AskError::Unanswered { partition: *partition, node: loss.primary.node.clone() }
+                }
+                (false, _) => AskError::Overtaken(*partition),
+            };
+            (proposed != Some(*partition)).then_some((*partition, why))
+        };
+        let old: Vec<(PartitionId, AskError)> = self.pending.iter().filter_map(old).collect();
+        old.into_iter().for_each(|(partition, why)| self.refuse(partition, why));
+    }
+}
+
+impl Coordinator {
+    /// An operator accepts that a partition is lost. [`Self::take_loss_outcomes`] returns the outcome.
+    pub fn handle_loss_request(&mut self, now: Now, partition: PartitionId) -> Result<Vec<Effect>, AskError> {
+        self.check_is_leader()?;
+        let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
+        self.losses.begin(now.moment, &snapshot, partition)
+    }
+
+    /// The partition's primary released the epoch of a lost partition, or reported why not. `None` means that it did not
+    /// answer.
+    pub fn handle_lost_release(
+        &mut self,
+        now: Now,
+        partition: PartitionId,
+        epoch: Epoch,
+        answer: Option<Result<SealProgress, LossNotAccepted>>,
+    ) -> Vec<Effect> {
+        // A snapshot that is being made may have caused the primary to release its epoch just before.
+        let changing = self.pending_draft.is_some() || self.proposed_snapshot.is_some();
+        if !self.losses.contains(partition, epoch) {
+            return Vec::new();
+        }
+        self.losses.handle_release(partition, answer, self.control.snapshot.as_deref(), changing);
         self.decide(now)
     }
 
@@ -170,28 +259,18 @@ impl Coordinator {
 
     /// Proposes the snapshot that accepts the next loss, if its primary released the partition.
     pub(super) fn propose_loss(&mut self, now: Now, leading: LeaderTerm, snapshot: &Snapshot) -> Vec<Effect> {
-        self.drop_old_losses(now.moment, snapshot);
-        // A snapshot may be applied before the answer to its proposal arrives. Losses are proposed one by one, so that each
-        // answer can be matched to its proposal.
-        if self.losses.proposed.is_some() {
-            return Vec::new();
-        }
-        let ready = |(partition, loss): &(&PartitionId, &PendingLoss)| {
-            loss.remaining.is_some()
-                && self.grantor.allows_new_epoch(now.moment, &loss.primary, **partition, loss.epoch)
-        };
-        let Some(partition) = self.losses.pending.iter().find(ready).map(|(partition, _)| *partition) else {
+        self.losses.drop_old(now.moment, snapshot);
+        let Some((partition, remaining)) = self.losses.next_released(now.moment, &self.grantor) else {
             return Vec::new();
         };
-        let standing = self.losses.pending.get(&partition).and_then(|loss| loss.remaining.as_ref());
-        let survivors = standing.map(SealProgress::best_survivors).unwrap_or_default();
-        let Some(next) = self.draft_loss(now, leading, snapshot, partition, &survivors) else {
+        let survivors = remaining.best_survivors();
+        let Some(next) = self.draft_loss(now, leading, snapshot, partition, remaining, &survivors) else {
             self.losses.refuse(partition, AskError::Overtaken(partition));
             return Vec::new();
         };
         match self.grantor.approve_proposal(now.moment, snapshot, &next) {
             Ok(proposal) => {
-                self.losses.proposed = Some((partition, next.version));
+                self.losses.proposed = Some(ProposedLoss { partition, version: next.version });
                 self.proposed_snapshot = Some(((&next).into(), Some(proposal)));
                 let based_on = self.control.version();
                 let outline = ProposedSnapshot::of(next);
@@ -211,6 +290,7 @@ impl Coordinator {
         leading: LeaderTerm,
         snapshot: &Snapshot,
         partition: PartitionId,
+        remaining: &SealProgress,
         survivors: &[ReplicaId],
     ) -> Option<Snapshot> {
         let after_loss = snapshot.with_loss_accepted(partition, survivors).ok()?;
@@ -227,56 +307,10 @@ impl Coordinator {
         };
         // Without disks no replica can be set aside.
         if !snapshot.servers().all(|member| member.info.shows(Mark::InMemory)) {
-            let remaining = self.losses.pending.get(&partition)?.remaining.as_ref()?;
             let mut losses = AcceptedLosses::recorded_in(snapshot);
             losses.add(partition, remaining.newest_entry(), next.epoch_of(partition)?);
             losses.record_in(&mut next.members);
         }
         Some(next.sealed())
-    }
-
-    /// Raft answered the proposal that accepts a loss.
-    pub(super) fn handle_loss_outcome(&mut self, outcome: Option<&Outcome>) {
-        // This answer belongs to an earlier snapshot, which was current when this one was proposed.
-        let earlier =
-            |version: Version| matches!(outcome, Some(Outcome::Published { version: v }) if *v < version);
-        let Some((partition, version)) = self.losses.proposed.take_if(|(_, version)| !earlier(*version))
-        else {
-            return;
-        };
-        match outcome {
-            Some(Outcome::Published { .. }) => {
-                let Some(loss) = self.losses.pending.get(&partition) else { return };
-                let standing = loss.remaining.clone().unwrap_or_default();
-                let heirs = standing.best_survivors();
-                let epoch = loss.epoch.next();
-                let given_up =
-                    loss.in_sync.iter().filter(|replica| !heirs.contains(replica)).cloned().collect();
-                let survivors = standing.survivors.into_iter().filter(|(replica, _)| heirs.contains(replica));
-                let survivors = survivors.collect();
-                let accepted = AcceptLossOutcome { version, partition, epoch, survivors, given_up };
-                self.losses.finish(partition, LossOutcome::Accepted(accepted));
-            }
-            // The loss is proposed again, on top of the change that was committed first.
-            Some(_) => {}
-            None => self.losses.finish(partition, LossOutcome::Unknown),
-        }
-    }
-
-    fn drop_old_losses(&mut self, now: Moment, snapshot: &Snapshot) {
-        let proposed = self.losses.proposed.map(|(partition, _)| partition);
-        let old = |(partition, loss): (&PartitionId, &PendingLoss)| {
-            let same = snapshot.epoch_of(*partition) == Some(loss.epoch);
-            let why = match (same, now < loss.deadline) {
-                (true, true) => return None,
-                (true, false) => {
-                    AskError::Unanswered { partition: *partition, node: loss.primary.node.clone() }
-                }
-                (false, _) => AskError::Overtaken(*partition),
-            };
-            (proposed != Some(*partition)).then_some((*partition, why))
-        };
-        let old: Vec<(PartitionId, AskError)> = self.losses.pending.iter().filter_map(old).collect();
-        old.into_iter().for_each(|(partition, why)| self.losses.refuse(partition, why));
     }
 }

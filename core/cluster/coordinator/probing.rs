@@ -6,9 +6,11 @@
 //!  session with the same boot again ────▶ it lives: it returns once it has applied the snapshot that deposed it
 //! ```
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Coordinator, Effect, Now};
+use crate::backoff::Backoff;
 use crate::cluster::member::{Member, NodeInfo, Status};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::NodeBoot;
@@ -19,16 +21,39 @@ use crate::time::Moment;
 /// third of the lease.
 const PROBE_RETRY_DELAY: Duration = Duration::from_micros(500);
 
+/// The schedule of dials to silent members.
+#[derive(Debug, Default)]
+pub(super) struct Probes {
+    last: BTreeMap<NodeBoot, LastProbe>,
+}
+
 /// Time of the last dial of a silent member, and the delay before the next one.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LastProbe {
+struct LastProbe {
     at: Moment,
     wait: Duration,
 }
 
-impl LastProbe {
-    pub(super) fn next_at(self) -> Moment {
-        self.at + self.wait
+impl Probes {
+    /// Dials a silent member, if that is due.
+    pub(super) fn dial(&mut self, now: Moment, member: &Member, lease: Duration) -> Option<Effect> {
+        if self.due_at(member.id()).is_some_and(|due| now < due) {
+            return None;
+        }
+        let backoff = Backoff::new(PROBE_RETRY_DELAY, lease / 3);
+        let wait = self.last.get(member.id()).map_or(backoff.after(1), |last| backoff.next(last.wait));
+        self.last.insert(member.id().clone(), LastProbe { at: now, wait });
+        Some(Effect::Probe { node: member.id().clone(), address: member.info.address.clone() })
+    }
+
+    /// Time of the next dial of a node that was dialled before.
+    pub(super) fn due_at(&self, node: &NodeBoot) -> Option<Moment> {
+        self.last.get(node).map(|last| last.at + last.wait)
+    }
+
+    /// Makes the next dial of this node due at once.
+    pub(super) fn reset(&mut self, node: &NodeBoot) {
+        self.last.remove(node);
     }
 }
 
@@ -72,18 +97,7 @@ impl Coordinator {
     pub(super) fn probe_silent_members(&mut self, now: Moment) -> Vec<Effect> {
         let Some(snapshot) = self.control.snapshot.clone() else { return Vec::new() };
         let silent: Vec<Member> = self.silent_members(&snapshot).cloned().collect();
-        let mut effects = Vec::new();
-        for member in silent {
-            let last = self.last_probes.get(member.id());
-            if last.is_some_and(|last| now < last.next_at()) {
-                continue;
-            }
-            let longest = self.config.lease.length / 3;
-            let wait = last.map_or(PROBE_RETRY_DELAY, |last| last.wait * 2).min(longest);
-            self.last_probes.insert(member.id().clone(), LastProbe { at: now, wait });
-            effects.push(Effect::Probe { node: member.id().clone(), address: member.info.address.clone() });
-        }
-        effects
+        silent.iter().filter_map(|member| self.probes.dial(now, member, self.config.lease.length)).collect()
     }
 
     /// Returns the members that may be gone and whose death a refused dial would prove.

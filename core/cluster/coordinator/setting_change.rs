@@ -17,6 +17,7 @@
 
 use std::sync::Arc;
 
+use super::known_nodes::KnownNodes;
 use super::{AskError, Coordinator, Effect, Now};
 use crate::cluster::draft::{Draft, Handover};
 use crate::cluster::lease::SnapshotId;
@@ -108,6 +109,46 @@ impl SettingChange {
             Some(Stage::Commit(_) | Stage::Apply { .. } | Stage::RenewEpochs { .. }) | None => {}
         }
     }
+
+    /// Begins a change. Returns whether it has to be committed, which it need not if the snapshot has the setting.
+    fn begin(&mut self, setting: ClusterSetting, snapshot: &Arc<Snapshot>) -> Result<bool, AskError> {
+        setting.validate()?;
+        let older = snapshot.members_before(Release::V0_1_1);
+        if !older.is_empty() {
+            return Err(AskError::OlderNodes(older));
+        }
+        if self.stage.is_some() {
+            return Err(AskError::SettingChanging);
+        }
+        if is_in_force(&setting, snapshot) {
+            let then_renew = is_strong(&setting, snapshot) && !self.epochs_renewed;
+            self.stage = Some(Stage::Apply { snapshot: Arc::clone(snapshot), then_renew });
+            return Ok(false);
+        }
+        self.stage = Some(Stage::Commit(setting));
+        Ok(true)
+    }
+
+    /// Advances the change of a setting once every serving member has applied the snapshot that has it.
+    pub(super) fn advance(&mut self, snapshot: &Snapshot, nodes: &KnownNodes) {
+        let Some(Stage::Apply { snapshot: plan, then_renew }) = &self.stage else { return };
+        if nodes.all_applied(snapshot, SnapshotId::from(&**plan)) {
+            self.stage = then_renew.then(|| Stage::RenewEpochs { snapshot: Arc::clone(plan) });
+        }
+    }
+
+    /// These partitions were not released in time for a snapshot that changes a setting. The snapshot continues without the
+    /// change, because a partition that kept its epoch would keep the former mode.
+    pub(super) fn abandon_unreleased(&mut self, draft: &mut Draft, snapshot: &Snapshot, late: &[Handover]) {
+        let Some(Handover { partition, from, .. }) =
+            late.first().filter(|_| !draft.renewed_groups.is_empty())
+        else {
+            return;
+        };
+        self.abandon(AskError::NotReleased { partition: *partition, node: from.node.clone() });
+        draft.renewed_groups.clear();
+        draft.specs = snapshot.groups.iter().map(|group| group.spec.clone()).collect();
+    }
 }
 
 impl Coordinator {
@@ -123,20 +164,9 @@ impl Coordinator {
     ) -> Result<Vec<Effect>, AskError> {
         self.check_is_leader()?;
         let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
-        setting.validate()?;
-        let older = snapshot.members_before(Release::V0_1_1);
-        if !older.is_empty() {
-            return Err(AskError::OlderNodes(older));
-        }
-        if self.setting_change.stage.is_some() {
-            return Err(AskError::SettingChanging);
-        }
-        if is_in_force(&setting, &snapshot) {
-            let then_renew = is_strong(&setting, &snapshot) && !self.setting_change.epochs_renewed;
-            self.setting_change.stage = Some(Stage::Apply { snapshot, then_renew });
+        if !self.setting_change.begin(setting, &snapshot)? {
             return Ok(self.decide(now));
         }
-        self.setting_change.stage = Some(Stage::Commit(setting));
         // Tried once here, so that the requester receives the error of a failing strategy.
         if let Err(error) = self.draft_balanced(&snapshot, snapshot.members.clone()) {
             self.setting_change.clear();
@@ -154,27 +184,6 @@ impl Coordinator {
     /// Returns the reason why the last change of a setting was abandoned, once.
     pub fn take_setting_failure(&mut self) -> Option<AskError> {
         self.setting_change.failure.take()
-    }
-
-    /// Advances the change of a setting once every serving member has applied the snapshot that has it.
-    pub(super) fn advance_setting_change(&mut self, snapshot: &Snapshot) {
-        let Some(Stage::Apply { snapshot: plan, then_renew }) = &self.setting_change.stage else { return };
-        if self.all_applied(snapshot, SnapshotId::from(&**plan)) {
-            self.setting_change.stage = then_renew.then(|| Stage::RenewEpochs { snapshot: Arc::clone(plan) });
-        }
-    }
-
-    /// These partitions were not released in time for a snapshot that changes a setting. The snapshot continues without the
-    /// change, because a partition that kept its epoch would keep the former mode.
-    pub(super) fn abandon_setting(&mut self, draft: &mut Draft, snapshot: &Snapshot, late: &[Handover]) {
-        let Some(Handover { partition, from, .. }) =
-            late.first().filter(|_| !draft.renewed_groups.is_empty())
-        else {
-            return;
-        };
-        self.setting_change.abandon(AskError::NotReleased { partition: *partition, node: from.node.clone() });
-        draft.renewed_groups.clear();
-        draft.specs = snapshot.groups.iter().map(|group| group.spec.clone()).collect();
     }
 }
 
