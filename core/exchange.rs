@@ -51,8 +51,21 @@ pub struct Exchange {
     subscription_count: u64,
     /// Number of the latest series. A series starts with the first message of this node on a topic.
     last_series: u64,
-    retained: (usize, usize),
+    retained: Retained,
     counts: Counts,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Retained {
+    topics: usize,
+    bytes: usize,
+}
+
+/// Place of a message among those that one node has published on a topic.
+#[derive(Clone, Copy, Debug, Default)]
+struct Position {
+    series: u64,
+    number: u64,
 }
 
 #[derive(Debug, Default)]
@@ -61,7 +74,7 @@ struct TopicState {
     /// Number of this node's current subscription to the topic.
     subscription: u64,
     /// Series and number of the latest message of this node on the topic.
-    last_published: (u64, u64),
+    last_published: Position,
     /// This node's current value, and the number of its message.
     own_value: Option<(Arc<Message>, u64)>,
     /// The peers that have subscribers.
@@ -76,7 +89,7 @@ struct TopicState {
 #[derive(Debug)]
 struct RemoteValue {
     value: Arc<Message>,
-    position: (u64, u64),
+    position: Position,
 }
 
 #[derive(Debug)]
@@ -116,7 +129,12 @@ impl TopicState {
         let flags = MessageFlags { retained: true, repeated: true, wants_count: false };
         let value = self.own_value.as_ref();
         let repeated = value.map(|(value, number)| {
-            packet::encode_message(topic.as_str(), flags, (self.last_published.0, *number), &value.body)
+            packet::encode_message(
+                topic.as_str(),
+                flags,
+                Position { number: *number, ..self.last_published },
+                &value.body,
+            )
         });
         repeated.into_iter().chain([packet::encode_position(
             topic.as_str(),
@@ -139,7 +157,7 @@ impl Exchange {
             last_stream: 0,
             subscription_count: 0,
             last_series: 0,
-            retained: (0, 0),
+            retained: Retained::default(),
             counts: Counts::default(),
         }
     }
@@ -168,11 +186,11 @@ impl Exchange {
             self.peers.iter().filter(has_unsent).map(|(node, _)| node.clone()).collect();
         nodes.iter().for_each(|node| self.queue_unsent_topics(node));
         let state = self.topics.entry(topic.clone()).or_default();
-        if state.last_published.1 == 0 {
+        if state.last_published.number == 0 {
             self.last_series += 1;
-            state.last_published.0 = self.last_series;
+            state.last_published.series = self.last_series;
         }
-        state.last_published.1 += 1;
+        state.last_published.number += 1;
         let mut report = PublishReport { local: state.subscribers.len(), ..PublishReport::default() };
         let mut effects = Vec::with_capacity(state.subscribers.len() + state.remote_subscribers.len());
         if !state.remote_subscribers.is_empty() {
@@ -215,10 +233,10 @@ impl Exchange {
         }
         self.counts.delivered += state.subscribers.len() as u64;
         if retain {
-            let former = state.own_value.replace((Arc::clone(&message), state.last_published.1));
-            self.retained.0 += usize::from(former.is_none());
-            self.retained.1 += message.body.len();
-            self.retained.1 -= former.map_or(0, |(former, _)| former.body.len());
+            let former = state.own_value.replace((Arc::clone(&message), state.last_published.number));
+            self.retained.topics += usize::from(former.is_none());
+            self.retained.bytes += message.body.len();
+            self.retained.bytes -= former.map_or(0, |(former, _)| former.body.len());
         }
         Ok((report, effects))
     }
@@ -249,8 +267,8 @@ impl Exchange {
         }
         if retain {
             let former = self.topics.get(topic).and_then(|state| state.own_value.as_ref());
-            let topics = self.retained.0 + usize::from(former.is_none());
-            let bytes = self.retained.1 + body.len() - former.map_or(0, |(former, _)| former.body.len());
+            let topics = self.retained.topics + usize::from(former.is_none());
+            let bytes = self.retained.bytes + body.len() - former.map_or(0, |(former, _)| former.body.len());
             let topics_max = self.config.retained_topics_max;
             let bytes_max = self.config.retained_bytes_max;
             if topics > topics_max || bytes > bytes_max {
@@ -265,8 +283,8 @@ impl Exchange {
     pub fn handle_release(&mut self, topic: &Topic) -> Vec<Effect> {
         let Some(state) = self.topics.get_mut(topic) else { return Vec::new() };
         let Some((former, _)) = state.own_value.take() else { return Vec::new() };
-        self.retained.0 -= 1;
-        self.retained.1 -= former.body.len();
+        self.retained.topics -= 1;
+        self.retained.bytes -= former.body.len();
         let nodes: Vec<NodeName> = state.remote_subscribers.keys().cloned().collect();
         self.schedule_topic(topic, &nodes)
     }
@@ -348,7 +366,7 @@ impl Exchange {
             state.remote_values.clear();
             state.last_received.clear();
         }
-        if state.is_idle() && state.last_published.1 == 0 {
+        if state.is_idle() && state.last_published.number == 0 {
             self.topics.remove(&topic);
         }
         self.announce(&AnnouncementKey::Topic(topic), &mut effects);

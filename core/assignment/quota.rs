@@ -105,6 +105,13 @@ struct Distribution<'a> {
     quota: Quota,
 }
 
+/// The share for each unit of weight, as an exact fraction.
+#[derive(Clone, Copy)]
+struct Level {
+    numerator: u64,
+    denominator: u64,
+}
+
 impl Distribution<'_> {
     /// Raises a common level for all `active` nodes. Zones and nodes that reach their caps are removed. The level only
     /// rises, so a node that exceeds its cap now also exceeds it at the end. Zones are checked first: a full zone
@@ -118,7 +125,7 @@ impl Distribution<'_> {
                     *sum += self.capped_share(*at, level);
                 }
             }
-            let full = |zone: usize| sums[zone] > u128::from(zone_left[zone]) * u128::from(level.1);
+            let full = |zone: usize| sums[zone] > u128::from(zone_left[zone]) * u128::from(level.denominator);
             let full: Vec<bool> = (0..zone_left.len()).map(full).collect();
             if full.contains(&true) {
                 for zone in (0..full.len()).filter(|zone| full[*zone]) {
@@ -153,22 +160,22 @@ impl Distribution<'_> {
     }
 
     /// Replicas per unit of weight, as a fraction.
-    fn level(&self, active: &[usize], total: u64) -> (u64, u64) {
+    fn level(&self, active: &[usize], total: u64) -> Level {
         let weight: u64 = active.iter().map(|at| u64::from(self.claims[*at].weight)).sum();
-        (total, weight.max(1))
+        Level { numerator: total, denominator: weight.max(1) }
     }
 
     /// Share of a node at a level, multiplied by the level's denominator.
-    fn share(&self, at: usize, level: (u64, u64)) -> u128 {
-        u128::from(level.0) * u128::from(self.claims[at].weight)
+    fn share(&self, at: usize, level: Level) -> u128 {
+        u128::from(level.numerator) * u128::from(self.claims[at].weight)
     }
 
-    fn capped_share(&self, at: usize, level: (u64, u64)) -> u128 {
-        self.share(at, level).min(u128::from(self.claims[at].cap) * u128::from(level.1))
+    fn capped_share(&self, at: usize, level: Level) -> u128 {
+        self.share(at, level).min(u128::from(self.claims[at].cap) * u128::from(level.denominator))
     }
 
-    fn exceeds_cap(&self, at: usize, level: (u64, u64)) -> bool {
-        self.share(at, level) > u128::from(self.claims[at].cap) * u128::from(level.1)
+    fn exceeds_cap(&self, at: usize, level: Level) -> bool {
+        self.share(at, level) > u128::from(self.claims[at].cap) * u128::from(level.denominator)
     }
 
     fn set_exact_share(&mut self, at: usize, share: u32) {
@@ -176,16 +183,16 @@ impl Distribution<'_> {
         self.quota.ceil[at] = share;
     }
 
-    fn set_shares(&mut self, active: &[usize], level: (u64, u64)) {
+    fn set_shares(&mut self, active: &[usize], level: Level) {
         for at in active {
             let share = self.share(*at, level);
-            let denominator = u128::from(level.1);
+            let denominator = u128::from(level.denominator);
             // No share here exceeds its node's cap, so both numbers fit.
             let floor = u32::try_from(share / denominator).unwrap_or(u32::MAX);
             let remainder = u64::try_from(share % denominator).unwrap_or(0);
             self.quota.floor[*at] = floor;
             self.quota.ceil[*at] = floor + u32::from(remainder > 0);
-            self.quota.remainders[*at] = (remainder, level.1);
+            self.quota.remainders[*at] = (remainder, level.denominator);
         }
     }
 }

@@ -139,6 +139,13 @@ struct PendingDraft {
     deadline: Moment,
 }
 
+/// A proposed snapshot, with the grantor's approval if it needed one.
+#[derive(Clone, Copy, Debug)]
+struct Proposal {
+    snapshot: SnapshotId,
+    approval: Option<ProposalId>,
+}
+
 /// Decision logic of the leader. Other nodes run it too, so that they know all nodes when they are elected.
 pub struct Coordinator {
     me: NodeInfo,
@@ -155,7 +162,7 @@ pub struct Coordinator {
     window: Window,
     pending_draft: Option<PendingDraft>,
     /// The proposed snapshot whose outcome is not known yet.
-    proposed_snapshot: Option<(SnapshotId, Option<ProposalId>)>,
+    proposed_snapshot: Option<Proposal>,
     /// The latest time at which a majority is known to have confirmed this leader.
     last_quorum_ack: Option<Moment>,
     /// Time since which a majority confirms this leader again, if it was cut off from it in this term.
@@ -381,7 +388,7 @@ impl Coordinator {
         if self.departures.handle_configuration(&control.configuration) {
             self.weights = Weights::of(&control.configuration);
         }
-        if self.proposed_snapshot.is_some_and(|(plan, _)| control.version() >= plan.version) {
+        if self.proposed_snapshot.is_some_and(|it| control.version() >= it.snapshot.version) {
             self.proposed_snapshot = None;
         }
         if let Some(snapshot) = self.control.snapshot.clone() {
@@ -406,7 +413,7 @@ impl Coordinator {
                 self.proposed_snapshot = None;
                 self.last_error =
                     outcome.map(|outcome| format!("the voters rejected the proposed snapshot: {outcome:?}"));
-                if let Some(proposal) = proposed.and_then(|(_, proposal)| proposal) {
+                if let Some(proposal) = proposed.and_then(|it| it.approval) {
                     self.grantor.handle_proposal_failed(proposal);
                 }
                 self.proposals_paused_until = now.moment + PROPOSE_RETRY_DELAY;
@@ -452,7 +459,7 @@ impl Coordinator {
     /// after a pause, because members may have left by then. Also returns the error for the requester.
     pub fn handle_proposal_too_large(&mut self, now: Now, len: usize, max: usize) -> (Vec<Effect>, AskError) {
         let error = AskError::PlanTooLong { len, max };
-        if let Some(proposal) = self.proposed_snapshot.take().and_then(|(_, proposal)| proposal) {
+        if let Some(proposal) = self.proposed_snapshot.take().and_then(|it| it.approval) {
             self.grantor.handle_proposal_failed(proposal);
         }
         self.creation_requested = false;

@@ -75,6 +75,13 @@ pub enum Effect {
     },
 }
 
+/// The sum of the hashes of some nodes, and their number.
+#[derive(Clone, Copy, Debug, Default)]
+struct Digest {
+    hash: u64,
+    count: u32,
+}
+
 /// The membership of one node. Events enter through `handle_*`, which return effects.
 pub struct Membership {
     config: Config,
@@ -96,7 +103,7 @@ pub struct Membership {
     superseded_by: Option<NodeBoot>,
     has_left: bool,
     /// Hash over the identities of the nodes that count as alive, this one included, and their number.
-    digest: (u64, u32),
+    digest: Digest,
     /// Nodes of the next view, this one included.
     nodes: Vec<ObservedNode>,
     view_changed: bool,
@@ -190,13 +197,13 @@ impl Membership {
             requested_wake: None,
             superseded_by: None,
             has_left: false,
-            digest: (0, 1),
+            digest: Digest { hash: 0, count: 1 },
             nodes: view.nodes.clone(),
             view_changed: false,
             view: Arc::new(view),
             effects: Vec::new(),
         };
-        membership.digest.0 = membership.swim.identity().hash();
+        membership.digest.hash = membership.swim.identity().hash();
         membership.schedule_sync(now);
         if let Some(former) = former {
             membership.take_over(now, former);
@@ -266,7 +273,7 @@ impl Membership {
                 }
             }
             Packet::Sync { digest } => {
-                if digest != self.digest.0 {
+                if digest != self.digest.hash {
                     self.send_list(now, from, true);
                 }
             }

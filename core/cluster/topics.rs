@@ -87,12 +87,18 @@ pub struct Topics {
     wake: Option<Moment>,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+struct Position {
+    series: u64,
+    number: u64,
+}
+
 /// State of one topic.
 #[derive(Debug, Default)]
 struct TopicState {
     subscribers: BTreeSet<SubscriberId>,
     /// The series of this node's message numbers on the topic, and the last number.
-    last_published: (u64, u64),
+    last_published: Position,
     /// True if this node retained a value here and released it.
     released: bool,
     /// The current value of each node that has one, this one included.
@@ -133,13 +139,13 @@ impl Topics {
             return Err(PublishError::Full { topics: RETAINED_TOPICS_MAX, bytes: RETAINED_BYTES_MAX });
         }
         let state = self.topics.entry(topic.clone()).or_default();
-        if state.last_published.1 == 0 {
+        if state.last_published.number == 0 {
             self.series += 1;
-            state.last_published.0 = self.series;
+            state.last_published.series = self.series;
         }
-        state.last_published.1 += 1;
-        let message = Message { publisher: self.this.clone(), number: state.last_published.1, body };
-        let packet = packet::message(self.instance, state.last_published.0, topic, retain, &message);
+        state.last_published.number += 1;
+        let message = Message { publisher: self.this.clone(), number: state.last_published.number, body };
+        let packet = packet::message(self.instance, state.last_published.series, topic, retain, &message);
         if retain {
             state.released = false;
             state.values.insert(self.this.node.clone(), message.clone());
@@ -300,7 +306,9 @@ impl Topics {
     /// Packet with the value that this node retains on a topic, or with its release.
     fn packet_of_state(&self, topic: &Topic, state: &TopicState) -> Option<Bytes> {
         match state.values.get(&self.this.node) {
-            Some(value) => Some(packet::message(self.instance, state.last_published.0, topic, true, value)),
+            Some(value) => {
+                Some(packet::message(self.instance, state.last_published.series, topic, true, value))
+            }
             None => state.released.then(|| packet::released(self.instance, topic)),
         }
     }
@@ -390,7 +398,7 @@ impl Topics {
     /// numbers there must not restart.
     fn remove_unused_topics(&mut self) {
         self.topics.retain(|_, state| {
-            !state.subscribers.is_empty() || !state.values.is_empty() || state.last_published.1 > 0
+            !state.subscribers.is_empty() || !state.values.is_empty() || state.last_published.number > 0
         });
     }
 }

@@ -12,6 +12,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::Position;
 use crate::cluster::topics::{MESSAGE_LEN_MAX, TOPIC_LEN_MAX};
 use crate::names::Name;
 
@@ -110,7 +111,7 @@ pub(super) fn put_member(into: &mut BytesMut, group: &Name, actor: u64, present:
 pub(super) fn encode_message(
     topic: &str,
     flags: MessageFlags,
-    (series, number): (u64, u64),
+    Position { series, number }: Position,
     body: &[u8],
 ) -> Bytes {
     let mut entry = BytesMut::with_capacity(23 + topic.len() + body.len());
@@ -129,7 +130,7 @@ pub(super) fn encode_message(
     entry.freeze()
 }
 
-pub(super) fn encode_position(topic: &str, retains: bool, (series, number): (u64, u64)) -> Bytes {
+pub(super) fn encode_position(topic: &str, retains: bool, Position { series, number }: Position) -> Bytes {
     let mut entry = BytesMut::with_capacity(19 + topic.len());
     entry.put_u8(POSITION);
     entry.put_u8(u8::from(retains));
@@ -267,8 +268,8 @@ mod tests {
         put_subscribers(&mut batch, "prices", 3, 2);
         put_member(&mut batch, &Name::new("crew").unwrap(), 5, true);
         let flags = MessageFlags { retained: true, wants_count: true, repeated: false };
-        batch.extend_from_slice(&encode_message("prices", flags, (1, 4), b"tea"));
-        batch.extend_from_slice(&encode_position("prices", true, (1, 4)));
+        batch.extend_from_slice(&encode_message("prices", flags, Position { series: 1, number: 4 }, b"tea"));
+        batch.extend_from_slice(&encode_position("prices", true, Position { series: 1, number: 4 }));
         let mut batch = batch.freeze();
         assert_eq!(read_header(&mut batch), Ok((7, 9)));
         let entries = all(batch.clone()).unwrap();

@@ -9,7 +9,8 @@ use bytes::{Bytes, BytesMut};
 use super::packet::{self, BatchReply, Entry, HEADER_LEN, MessageEntry};
 use super::queue::{AnnouncementKey, Batch, MessageQueue};
 use super::{
-    Effect, Event, Exchange, Message, PacketError, Peer, ReceivedPosition, RemoteSubscribers, RemoteValue,
+    Effect, Event, Exchange, Message, PacketError, Peer, Position, ReceivedPosition, RemoteSubscribers,
+    RemoteValue,
 };
 use crate::cluster::topics::{Presence, Topic};
 use crate::ids::{NodeBoot, NodeName};
@@ -93,7 +94,7 @@ impl Exchange {
     fn remove_remote_subscribers(&mut self, topic: &Topic, node: &NodeName) {
         let Some(state) = self.topics.get_mut(topic) else { return };
         state.remote_subscribers.remove(node);
-        if state.is_idle() && state.last_published.1 == 0 {
+        if state.is_idle() && state.last_published.number == 0 {
             self.topics.remove(topic);
         }
     }
@@ -250,7 +251,7 @@ impl Exchange {
                     counts.extend(wants_count.then(|| u32::try_from(count).unwrap_or(u32::MAX)));
                 }
                 Entry::Position { topic, retains, series, number } => {
-                    self.handle_position(from, &topic, retains, (series, number), &mut effects);
+                    self.handle_position(from, &topic, retains, Position { series, number }, &mut effects);
                 }
             }
         }
@@ -324,9 +325,11 @@ impl Exchange {
         });
         if entry.retained {
             let known = state.remote_values.get(&from.node);
-            let position = (entry.series, entry.number);
+            let position = Position { series: entry.series, number: entry.number };
             if known.is_none_or(|it| {
-                it.value.publisher != *from || it.position.0 != position.0 || it.position.1 < position.1
+                it.value.publisher != *from
+                    || it.position.series != position.series
+                    || it.position.number < position.number
             }) {
                 state
                     .remote_values
@@ -352,7 +355,7 @@ impl Exchange {
         from: &NodeBoot,
         topic: &str,
         retains: bool,
-        (series, number): (u64, u64),
+        Position { series, number }: Position,
         effects: &mut Vec<Effect>,
     ) {
         let Some(state) = self.topics.get_mut(topic).filter(|state| !state.subscribers.is_empty()) else {

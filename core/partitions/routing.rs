@@ -51,7 +51,7 @@ pub struct RoutingTable {
     names: Option<GroupRoutes>,
     all_read_call_chains: bool,
     all_know_movable_ids: bool,
-    /// The nodes that lack [`Feature::KeyNotes`].
+    /// The nodes before 0.1.2, which don't read the notes of idempotency keys.
     without_key_notes: Vec<NodeBoot>,
     entity_obstacle: Option<String>,
 }

@@ -91,7 +91,7 @@ impl DiskUsage {
         let slack = available.saturating_sub(needed + reserve / 2).min(free.saturating_sub(reserve / 4));
         Budget {
             overdraft,
-            ..Budget::new((Resource::Disk, former), (limit, free, reserve), (room, slack, logs))
+            ..Budget::new(Resource::Disk, former, Amounts { limit, free, reserve, room, slack, logs })
         }
     }
 }
@@ -110,16 +110,24 @@ impl MemoryWatch {
         let needed = used + 4 * largest;
         let room = limit.saturating_add(logs).saturating_sub(needed + reserve);
         let slack = limit.saturating_sub(needed + reserve / 2).min(free.saturating_sub(reserve / 4));
-        Budget::new((Resource::Memory, former), (limit, free, reserve), (room, slack, logs))
+        Budget::new(Resource::Memory, former, Amounts { limit, free, reserve, room, slack, logs })
     }
 }
 
+/// The bytes from which a [`Budget`] follows.
+#[derive(Clone, Copy)]
+struct Amounts {
+    limit: u64,
+    free: u64,
+    reserve: u64,
+    room: u64,
+    slack: u64,
+    logs: u64,
+}
+
 impl Budget {
-    fn new(
-        (resource, former): (Resource, Level),
-        (limit, free, reserve): (u64, u64, u64),
-        (room, slack, logs): (u64, u64, u64),
-    ) -> Self {
+    fn new(resource: Resource, former: Level, amounts: Amounts) -> Self {
+        let Amounts { limit, free, reserve, room, slack, logs } = amounts;
         // A level ends only with a margin, so that it doesn't change with each write.
         let margin = |level| if former >= level { reserve / 8 } else { 0 };
         let level = if room <= margin(Level::Full) || slack == 0 {

@@ -21,8 +21,9 @@ const KEPT_AT_LEAST: Duration = Duration::from_secs(10);
 /// Departures, as the leader knows them.
 #[derive(Debug, Default)]
 pub(super) struct DepartureTracker {
-    /// The committed departures, and the version of the configuration that they come from.
-    committed: (ConfigVersion, Departures),
+    /// Version of the configuration that `committed` comes from.
+    version: ConfigVersion,
+    committed: Departures,
     /// Departures that were requested from this leader and are not committed yet.
     requested: BTreeMap<NodeName, RequestedDeparture>,
     /// Keys of writes whose outcome is not known yet.
@@ -61,7 +62,7 @@ impl Coordinator {
             true => {
                 self.is_idle()
                     && member.status != Status::Up
-                    && self.departures.committed.1.may_exit(
+                    && self.departures.committed.may_exit(
                         snapshot,
                         node,
                         &Floor::of(&self.control.configuration),
@@ -77,7 +78,7 @@ impl DepartureTracker {
     /// Returns the departure of this boot, if it is committed or cannot be.
     pub(super) fn get(&self, id: &NodeBoot) -> Option<Departure> {
         let asked = self.requested.get(&id.node).filter(|asked| asked.boot == id.boot && asked.not_stored);
-        asked.map(|asked| asked.departure).or_else(|| self.committed.1.get(id))
+        asked.map(|asked| asked.departure).or_else(|| self.committed.get(id))
     }
 
     /// Returns whether every requested departure can be carried out.
@@ -100,16 +101,17 @@ impl DepartureTracker {
 
     /// Returns whether this node stopped or left, and has not been back for long since.
     pub(super) fn has_gone(&self, node: &NodeName) -> bool {
-        self.committed.1.stops_or_leaves(node)
+        self.committed.stops_or_leaves(node)
     }
 
     /// Applies the configuration. Returns whether it is a new version.
     pub(super) fn handle_configuration(&mut self, configuration: &Configuration) -> bool {
-        if self.committed.0 == configuration.version() {
+        if self.version == configuration.version() {
             return false;
         }
-        self.committed = (configuration.version(), Departures::of(configuration));
-        let committed = &self.committed.1;
+        self.version = configuration.version();
+        self.committed = Departures::of(configuration);
+        let committed = &self.committed;
         self.requested.retain(|node, asked| {
             committed.get(&NodeBoot::new(node.clone(), asked.boot)) != Some(asked.departure)
         });
@@ -178,7 +180,7 @@ impl DepartureTracker {
         roster: &KnownNodes,
     ) {
         let mut remove_at = BTreeMap::new();
-        for (node, boot, _) in self.committed.1.iter() {
+        for (node, boot, _) in self.committed.iter() {
             let member = snapshot.member(node.as_str()).map(|member| member.info.boot());
             let is_running =
                 || roster.get(node).is_some_and(|seen| seen.connected && seen.info.boot() == boot);

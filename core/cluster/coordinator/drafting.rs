@@ -11,7 +11,7 @@ use super::known_nodes::Departure;
 use super::steering::have_same_servers;
 use super::{
     AskError, Coordinator, Effect, LeaderTerm, Now, PLANNING_PAUSE, PROPOSE_RETRY_DELAY, PendingDraft,
-    RebalancePolicy,
+    Proposal, RebalancePolicy,
 };
 use crate::assignment::{self, Candidate, Layout, Problem, Strategy, certificate};
 use crate::cluster::accepted_losses::AcceptedLosses;
@@ -393,7 +393,7 @@ impl Coordinator {
     }
 
     pub(super) fn propose(&mut self, snapshot: Snapshot, proposal: Option<ProposalId>) -> Vec<Effect> {
-        self.proposed_snapshot = Some(((&snapshot).into(), proposal));
+        self.proposed_snapshot = Some(Proposal { snapshot: (&snapshot).into(), approval: proposal });
         let based_on = self.control.version();
         vec![Effect::Propose(Command::Publish { based_on, outline: ProposedSnapshot::of(snapshot) })]
     }
@@ -456,7 +456,7 @@ impl Coordinator {
             let layout =
                 self.compute_layout(group.id, spec, &draft.members, Some(&previous), in_sync.as_ref())?;
             let layout =
-                self.with_drained_replicas(layout, (snapshot, &snapshot.groups[at]), spec, &draft.members);
+                self.with_drained_replicas(layout, snapshot, &snapshot.groups[at], spec, &draft.members);
             draft.rows[at] = rows_of(&layout);
         }
         self.promote(&mut draft, snapshot, |_| true);
@@ -513,7 +513,7 @@ impl Coordinator {
         let users = snapshot.users();
         let previous = layout_of(snapshot, users);
         let layout = self.compute_layout(users.id, &users.spec, &members, Some(&previous), None)?;
-        let layout = self.with_drained_replicas(layout, (snapshot, users), &users.spec, &members);
+        let layout = self.with_drained_replicas(layout, snapshot, users, &users.spec, &members);
         let mut rows = rows_of(&layout);
         self.steer(&mut rows, snapshot, &members);
         let layout = Layout::from_names(&rows);

@@ -16,13 +16,20 @@ use crate::time::Moment;
 /// Shortest time in [`SwitchStage::Closed`]. Nodes report a snapshot as applied before their disks have it.
 const CLOSED_FOR: Duration = Duration::from_millis(500);
 
+#[derive(Clone, Copy, Debug)]
+struct Reached {
+    stage: SwitchStage,
+    first: SnapshotId,
+    at: Moment,
+}
+
 /// The leader's part of the switch.
 #[derive(Debug, Default)]
 pub(super) struct FormatSwitch {
     /// True if an operator asked this leader for the switch, and no snapshot has begun it.
     is_requested: bool,
     /// The present stage, with the first snapshot in which this node saw it.
-    reached: Option<(SwitchStage, SnapshotId, Moment)>,
+    reached: Option<Reached>,
     /// Stage of the cluster that this node was in before. A side of a split continues with it.
     former: SwitchStage,
 }
@@ -36,8 +43,8 @@ impl FormatSwitch {
     /// This snapshot was applied.
     pub(super) fn handle_snapshot(&mut self, now: Moment, snapshot: &Snapshot) {
         let stage = snapshot.switch_stage();
-        if self.reached.is_none_or(|(known, ..)| known != stage) {
-            self.reached = Some((stage, snapshot.into(), now));
+        if self.reached.is_none_or(|it| it.stage != stage) {
+            self.reached = Some(Reached { stage, first: snapshot.into(), at: now });
         }
         self.is_requested &= stage == SwitchStage::Open && snapshot.all_have(Feature::Tables);
     }
@@ -98,7 +105,7 @@ impl Coordinator {
 
     /// Returns the stage of the snapshot that follows `previous` with these members.
     pub(super) fn next_stage(&self, now: Moment, previous: &Snapshot, members: &[Member]) -> SwitchStage {
-        let is_stored = || self.format_switch.reached.is_some_and(|(.., at)| now.since(at) >= CLOSED_FOR);
+        let is_stored = || self.format_switch.reached.is_some_and(|it| now.since(it.at) >= CLOSED_FOR);
         match previous.switch_stage() {
             SwitchStage::Done => SwitchStage::Done,
             SwitchStage::Open if !self.format_switch.is_requested => SwitchStage::Open,
@@ -113,7 +120,7 @@ impl Coordinator {
 
     /// Returns whether every serving member has applied a snapshot with the present stage.
     fn all_applied_stage(&self, snapshot: &Snapshot) -> bool {
-        self.format_switch.reached.is_some_and(|(_, first, _)| self.known_nodes.all_applied(snapshot, first))
+        self.format_switch.reached.is_some_and(|it| self.known_nodes.all_applied(snapshot, it.first))
     }
 }
 

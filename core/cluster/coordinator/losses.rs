@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{AskError, Coordinator, Effect, LeaderTerm, Now, PROPOSE_RETRY_DELAY};
+use super::{AskError, Coordinator, Effect, LeaderTerm, Now, PROPOSE_RETRY_DELAY, Proposal};
 use crate::cluster::accepted_losses::AcceptedLosses;
 use crate::cluster::control::{Command, Outcome};
 use crate::cluster::draft::Draft;
@@ -271,7 +271,8 @@ impl Coordinator {
         match self.grantor.approve_proposal(now.moment, snapshot, &next) {
             Ok(proposal) => {
                 self.losses.proposed = Some(ProposedLoss { partition, version: next.version });
-                self.proposed_snapshot = Some(((&next).into(), Some(proposal)));
+                self.proposed_snapshot =
+                    Some(Proposal { snapshot: (&next).into(), approval: Some(proposal) });
                 let based_on = self.control.version();
                 let outline = ProposedSnapshot::of(next);
                 vec![Effect::Propose(Command::AcceptLoss { based_on, outline, partition, survivors })]

@@ -87,7 +87,8 @@ impl Coordinator {
     pub(super) fn with_drained_replicas(
         &self,
         layout: Layout,
-        (snapshot, group): (&Snapshot, &GroupPlan),
+        snapshot: &Snapshot,
+        group: &GroupPlan,
         spec: &GroupSpec,
         members: &[Member],
     ) -> Layout {

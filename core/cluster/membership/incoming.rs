@@ -64,13 +64,13 @@ impl Membership {
         if is_unknown && hello.known_count <= 1 {
             self.schedule_update(now, from.clone());
         }
-        if hello.known_count <= 1 && hello.digest != self.digest.0 {
+        if hello.known_count <= 1 && hello.digest != self.digest.hash {
             self.send_list(now, from, false);
         }
         // Two clusters met, or the newcomer was introduced a moment ago and will have received the rest by then.
-        let behind = u64::from(hello.known_count) * 2 < u64::from(self.digest.1);
+        let behind = u64::from(hello.known_count) * 2 < u64::from(self.digest.count);
         if hello.known_count > 1
-            && hello.digest != self.digest.0
+            && hello.digest != self.digest.hash
             && (is_unknown || behind)
             && !self.compare_scheduled
         {

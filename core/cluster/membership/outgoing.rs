@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    Cause, Effect, KnownNode, Membership, Moment, NodeName, ObservedNode, Source, State, Timer, View, packet,
+    Cause, Digest, Effect, KnownNode, Membership, Moment, NodeName, ObservedNode, Source, State, Timer, View,
+    packet,
 };
 use crate::cluster::membership::identity::Identity;
 use crate::wire::stable_hash;
@@ -82,7 +83,7 @@ impl Membership {
 
     pub(super) fn compare_lists(&mut self, with: NodeName) {
         if self.sessions.contains_key(&with) {
-            self.effects.push(Effect::Send { to: with, packet: packet::sync(self.digest.0) });
+            self.effects.push(Effect::Send { to: with, packet: packet::sync(self.digest.hash) });
         }
     }
 
@@ -108,8 +109,8 @@ impl Membership {
     }
 
     pub(super) fn send_hello(&mut self, to: NodeName) {
-        let (digest, known) = self.digest;
-        let packet = packet::hello(self.swim.identity(), self.swim.incarnation(), digest, known);
+        let Digest { hash, count } = self.digest;
+        let packet = packet::hello(self.swim.identity(), self.swim.incarnation(), hash, count);
         self.effects.push(Effect::Send { to, packet });
     }
 
@@ -159,7 +160,7 @@ impl Membership {
                 .values()
                 .map(KnownNode::digest_part)
                 .fold(0_u64, |sum, (hash, _)| sum.wrapping_add(hash));
-            self.digest.0 = others.wrapping_add(self.swim.identity().hash());
+            self.digest.hash = others.wrapping_add(self.swim.identity().hash());
             self.sessions.keys().cloned().collect::<Vec<_>>().into_iter().for_each(|to| self.send_hello(to));
         }
         let changed = std::mem::take(&mut self.swim.actions.changed_nodes);
@@ -218,10 +219,10 @@ impl Membership {
         if self.sessions.get(&name).is_some_and(|session| session.boot < known.identity.boot()) {
             self.schedule_update(now, name.clone());
         }
-        let removed = before.as_ref().map_or((0, 0), KnownNode::digest_part);
-        let added = known.digest_part();
-        self.digest.0 = self.digest.0.wrapping_sub(removed.0).wrapping_add(added.0);
-        self.digest.1 = self.digest.1 - removed.1 + added.1;
+        let (removed_hash, removed_count) = before.as_ref().map_or((0, 0), KnownNode::digest_part);
+        let (added_hash, added_count) = known.digest_part();
+        self.digest.hash = self.digest.hash.wrapping_sub(removed_hash).wrapping_add(added_hash);
+        self.digest.count = self.digest.count - removed_count + added_count;
         self.known_nodes.insert(name.clone(), known);
         self.update_view(&name);
         if let Some(known) = self.known_nodes.get_mut(&name)
@@ -259,7 +260,7 @@ impl Membership {
     }
 
     fn publish_view(&mut self) {
-        self.swim.adapt_to_size(&self.config, usize::try_from(self.digest.1).unwrap_or(usize::MAX));
+        self.swim.adapt_to_size(&self.config, usize::try_from(self.digest.count).unwrap_or(usize::MAX));
         let view = View {
             this: self.view.this.clone(),
             number: self.view.number + 1,

@@ -59,6 +59,17 @@ pub(super) struct Peer {
     pub(super) keep_len_max: usize,
 }
 
+/// Limits for the entries of one message.
+#[derive(Clone, Copy)]
+pub(super) struct BatchLimits {
+    pub(super) entries: usize,
+    pub(super) bytes: usize,
+}
+
+impl BatchLimits {
+    pub(super) const NO_ENTRIES: Self = Self { entries: 0, bytes: 0 };
+}
+
 impl Peer {
     pub(super) fn new(node: NodeName) -> Self {
         Self {
@@ -178,14 +189,16 @@ impl Peer {
     /// entry.
     pub(super) fn append<E: Payload>(
         &mut self,
-        (now, fence): (Moment, Fence),
-        (log, commit_index): (&Log<E>, u64),
+        now: Moment,
+        fence: Fence,
+        log: &Log<E>,
+        commit_index: u64,
         record: &Record,
-        (entries_max, bytes_max): (usize, usize),
+        limits: BatchLimits,
     ) -> Option<Request<E>> {
         let store_id = self.id.as_ref()?.life;
         let prev = log.position_at(self.next - 1)?;
-        let entries = log.batch(self.next, u64::MAX, entries_max, bytes_max);
+        let entries = log.batch(self.next, u64::MAX, limits.entries, limits.bytes);
         if self.in_flight() == 0 {
             self.retry_timer = Some(now);
         }

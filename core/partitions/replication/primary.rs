@@ -19,7 +19,7 @@ mod takeover;
 use std::time::Duration;
 
 use super::log::Payload;
-use super::peer::{Peer, Stage};
+use super::peer::{BatchLimits, Peer, Stage};
 use super::replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, WriteNumber};
 use super::wire::{Reply, Request, StateSnapshotHeader};
 use super::{Change, Config, LogPosition, Record, ReplicaId};
@@ -478,7 +478,8 @@ impl<E: Payload> Primary<E> {
         let quorum_index = self.quorum_index;
         let heartbeat_every = self.config.heartbeat_every;
         for peer in self.peers.iter_mut().filter(|peer| peer.is_idle(now, heartbeat_every)) {
-            let request = peer.append((now, fence), (&self.own.log, quorum_index), &self.record, (0, 0));
+            let request =
+                peer.append(now, fence, &self.own.log, quorum_index, &self.record, BatchLimits::NO_ENTRIES);
             let to = || peer.node.clone();
             effects.extend(request.map(|request| Effect::Send { to: to(), request }));
         }

@@ -49,7 +49,7 @@ impl Places {
     ) -> Result<Vec<Replacement>, Error> {
         let mut replaced = self.replaced_by(change, &Keys::default());
         let mut candidates = Vec::new();
-        collect(change, &Keys::default(), (0, 0), &replaced, &mut candidates);
+        collect(change, &Keys::default(), 0, 0, &replaced, &mut candidates);
         let mut changed: Option<Self> = None;
         for Candidate { list, position, mut paths } in candidates {
             paths.retain(|path| self.lists.with_unknown.contains(path));
@@ -96,7 +96,8 @@ impl Places {
 fn collect(
     value: &Arc<Value>,
     keys: &Keys,
-    (position, depth): (u64, usize),
+    position: u64,
+    depth: usize,
     replaced: &[Replacement],
     candidates: &mut Vec<Candidate>,
 ) {
@@ -116,7 +117,7 @@ fn collect(
             Form::Seq => index.min(TUPLE_LEN_MAX),
             _ => child.name_hash(),
         };
-        collect(child, &keys, (mix(position, step), depth + 1), replaced, candidates);
+        collect(child, &keys, mix(position, step), depth + 1, replaced, candidates);
     }
 }
 

@@ -6,7 +6,7 @@ use crate::ids::NodeName;
 use crate::partitions::fence::Fence;
 use crate::partitions::replica_set::MEMBERS_MAX;
 use crate::partitions::replication::log::{Body, Entry, Payload};
-use crate::partitions::replication::peer::{Peer, Stage};
+use crate::partitions::replication::peer::{BatchLimits, Peer, Stage};
 use crate::partitions::replication::replica_log::ReplicaLog;
 use crate::partitions::replication::wire::Request;
 use crate::partitions::replication::{AckPolicy, LogPosition, Record, ReplicaId};
@@ -73,9 +73,9 @@ impl<E: Payload> Primary<E> {
             return None;
         }
         let room = usize::try_from(window - peer.in_flight()).unwrap_or(usize::MAX);
-        let limits = (entries_max.min(room), bytes_max);
+        let limits = BatchLimits { entries: entries_max.min(room), bytes: bytes_max };
         let first = peer.next;
-        let request = peer.append((now, fence), (&self.own.log, commit_index), &self.record, limits)?;
+        let request = peer.append(now, fence, &self.own.log, commit_index, &self.record, limits)?;
         peer.record_batch(first, &self.own.log, commit_index);
         Some(request)
     }
@@ -89,7 +89,7 @@ impl<E: Payload> Primary<E> {
         let peer = self.peers.iter_mut().find(|peer| peer.node == *node)?;
         let needs_commit_index = peer.lacks_commit_index(commit_index) && peer.next > end;
         (peer.stage == Stage::Streaming && needs_commit_index).then_some(())?;
-        peer.append((now, fence), (&self.own.log, commit_index), &self.record, (0, 0))
+        peer.append(now, fence, &self.own.log, commit_index, &self.record, BatchLimits::NO_ENTRIES)
     }
 
     /// Nodes for which [`Self::take_batch`] has entries.
