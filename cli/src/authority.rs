@@ -73,7 +73,8 @@ pub(crate) fn issue(
     params.distinguished_name.push(DnType::CommonName, &name[..name.len().min(64)]);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ServerAuth, ClientAuth];
-    (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.use_authority_key_identifier_extension = true;
     let key = KeyPair::generate()?;
     let certificate =
         params.signed_by(&key, &Issuer::new(authority_params(&authority_key), authority_key))?;
@@ -102,7 +103,8 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
 
 fn valid_for(days: u32, mut params: CertificateParams) -> CertificateParams {
     let now = rcgen::date_time_ymd(1970, 1, 1) + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    (params.not_before, params.not_after) = (now - BACKDATED, now + Duration::from_secs(86_400) * days);
+    params.not_before = now - BACKDATED;
+    params.not_after = now + Duration::from_secs(86_400) * days;
     params
 }
 

@@ -17,6 +17,7 @@ mod client;
 mod cluster;
 mod completions;
 mod configuration;
+mod confirmation;
 mod data;
 mod demo;
 mod doctor;

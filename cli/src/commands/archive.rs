@@ -214,7 +214,9 @@ impl NewFile {
     pub(super) fn clear(&self) -> Result<(), CliError> {
         let state = &mut *self.state.lock();
         state.file.set_len(0).and_then(|()| state.file.rewind()).map_err(file_error(&self.path))?;
-        (state.hash, state.records, state.bytes) = (Sha256::new(), 0, 0);
+        state.hash = Sha256::new();
+        state.records = 0;
+        state.bytes = 0;
         Ok(())
     }
 

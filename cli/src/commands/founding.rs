@@ -1,11 +1,10 @@
 //! `tumen cluster found` and `tumen cluster rejoin`: decisions that a node may not make without an operator.
 
-use std::io::{self, IsTerminal, Write};
-
 use clap::Args;
 use tumen::http::shapes::{Cluster, GivenUp};
 
 use super::client::{CliError, Client, CommonArgs};
+use super::confirmation;
 use super::output::show;
 
 /// Options of `tumen cluster rejoin`.
@@ -39,28 +38,13 @@ pub(super) fn rejoin_cluster(client: &Client, args: &RejoinArgs) -> Result<(), C
 
 /// Asks the user to type the id of the cluster that the node leaves.
 fn confirm(client: &Client) -> Result<(), CliError> {
-    if !io::stdin().is_terminal() {
-        return Err(CliError::Unconfirmed("there is no terminal for the confirmation; use --yes".into()));
-    }
+    confirmation::require_terminal("--yes")?;
     let id = client.get::<Cluster>("/cluster")?.value.id.unwrap_or_else(|| "yes".into());
-    let mut out = io::stderr().lock();
-    writeln!(
-        out,
-        "{}",
-        two_clusters(client)?.unwrap_or_else(|| "The node has detected no other cluster.".into())
-    )?;
-    write!(
-        out,
-        "The contacted node drops its data and moves its files to `set-aside` in its data directory. Type {id} to continue: "
-    )?;
-    out.flush()?;
-    let mut typed = String::new();
-    io::stdin().read_line(&mut typed)?;
-    if typed.trim() == id {
-        Ok(())
-    } else {
-        Err(CliError::Unconfirmed("the typed text does not match".into()))
-    }
+    let found = two_clusters(client)?.unwrap_or_else(|| "The node has detected no other cluster.".into());
+    let prompt = format!(
+        "{found}\nThe contacted node drops its data and moves its files to `set-aside` in its data directory. Type {id} to continue"
+    );
+    confirmation::ask(&prompt, |typed| typed == id)
 }
 
 /// Returns the contacted node's warning about another cluster of the same name, with the remedy. Nodes of older versions do

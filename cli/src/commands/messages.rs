@@ -108,7 +108,8 @@ fn read(
         let path = format!("/cluster/messages/{list}?limit={}&after={}", limit.min(1000), encoded(&after));
         let page = client.get::<UndeliveredMessages>(&path)?.value.messages;
         let Some(last) = page.last() else { break };
-        (after, limit) = (last.id.clone(), limit.saturating_sub(page.len()));
+        after = last.id.clone();
+        limit = limit.saturating_sub(page.len());
         page.into_iter().try_for_each(&mut each)?;
     }
     Ok(())

@@ -2,13 +2,13 @@
 //! node.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal, Write};
 
 use clap::Args;
 use tumen::http::shapes::{Recover, Recovered, Recovery, RemainingPartition};
 use tumen_core::cluster::recovery::Kept;
 
 use super::client::{CliError, Client, CommonArgs};
+use super::confirmation;
 use super::message_check;
 use super::output::{print_line, show, table};
 
@@ -72,20 +72,9 @@ fn confirm(found: &Recovery) -> Result<(), CliError> {
         ),
     };
     let names = names.join(",");
-    if !io::stdin().is_terminal() {
-        let flag = if found.missing.is_empty() { "--yes".into() } else { format!("--stopped {names}") };
-        return Err(CliError::Unconfirmed(format!("there is no terminal for the confirmation; use {flag}")));
-    }
-    let mut out = io::stderr().lock();
-    write!(out, "{what} ({names}): ")?;
-    out.flush()?;
-    let mut typed = String::new();
-    io::stdin().read_line(&mut typed)?;
-    if typed.trim().replace(' ', "") == names {
-        Ok(())
-    } else {
-        Err(CliError::Unconfirmed("the typed text does not match".into()))
-    }
+    let flag = if found.missing.is_empty() { "--yes".into() } else { format!("--stopped {names}") };
+    confirmation::require_terminal(&flag)?;
+    confirmation::ask(&format!("{what} ({names})"), |typed| typed.replace(' ', "") == names)
 }
 
 fn survey_text(found: &Recovery) -> String {

@@ -1,13 +1,13 @@
 //! `tumen set-aside`: the data that nodes stopped using although it had no durable replacement.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal, Write};
 
 use clap::{Args, Subcommand};
 use tumen::http::shapes::{ErrorBody, SetAside, SetAsideList};
 use tumen_core::cluster::capacity::ByteSize;
 
 use super::client::{CliError, Client, CommonArgs, encoded};
+use super::confirmation;
 use super::output::{print_error, print_line, show, table};
 use super::restore::lost_rows::{self, LostRowsArgs};
 
@@ -113,21 +113,10 @@ fn remove(client: &Client, args: &RemoveArgs, mut entries: Vec<SetAside>) -> Res
 }
 
 fn confirm(entries: &[SetAside]) -> Result<(), CliError> {
-    if !io::stdin().is_terminal() {
-        return Err(CliError::Unconfirmed("there is no terminal for the confirmation; use --yes".into()));
-    }
-    write!(
-        io::stderr(),
-        "{}\nThis may be the last copy of some writes. Type remove to delete it: ",
-        list_text(entries)
-    )?;
-    let mut typed = String::new();
-    io::stdin().read_line(&mut typed)?;
-    if typed.trim() == "remove" {
-        Ok(())
-    } else {
-        Err(CliError::Unconfirmed("the typed text does not match".into()))
-    }
+    confirmation::require_terminal("--yes")?;
+    let prompt =
+        format!("{}\nThis may be the last copy of some writes. Type remove to delete it", list_text(entries));
+    confirmation::ask(&prompt, |typed| typed == "remove")
 }
 
 fn summary(entries: &[SetAside]) -> String {

@@ -136,9 +136,13 @@ fn view_of_older(client: &Client) -> Result<NodeView, CliError> {
     let health = client.get::<Health>("/health")?.value;
     let cluster = client.get::<Cluster>("/cluster")?.value;
     let mut view = NodeView::default();
-    (view.name, view.boot) = (health.name, health.boot);
-    (view.cluster_id, view.version, view.leader) = (cluster.id, cluster.version, cluster.leader);
-    (view.not_ready, view.violations) = (not_ready_reason(client)?, violations(client)?.violations);
+    view.name = health.name;
+    view.boot = health.boot;
+    view.cluster_id = cluster.id;
+    view.version = cluster.version;
+    view.leader = cluster.leader;
+    view.not_ready = not_ready_reason(client)?;
+    view.violations = violations(client)?.violations;
     view.reasons = client.get::<ClusterHealth>("/health/cluster")?.value.reasons;
     let unreachable = view.reasons.iter().filter(|reason| reason.code == "node_unreachable");
     view.disconnected = unreachable.filter_map(|reason| reason.node.clone()).collect();

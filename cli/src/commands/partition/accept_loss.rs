@@ -1,7 +1,5 @@
 //! `tumen partition accept-loss`: shows what would be given up, asks for confirmation, and gives it up.
 
-use std::io::{self, IsTerminal, Write};
-
 use clap::Args;
 use serde_json::json;
 use tumen::http::shapes::{
@@ -10,6 +8,7 @@ use tumen::http::shapes::{
 
 use super::partition_path;
 use crate::commands::client::{CliError, Client};
+use crate::commands::confirmation;
 use crate::commands::message_check;
 use crate::commands::output::{print_error, print_line, show};
 
@@ -112,20 +111,9 @@ fn path(id: &str) -> String {
 
 /// Shows what would be given up, and asks the user to type `word`.
 fn confirm(previews: &[LossPreview], word: &str) -> Result<(), CliError> {
-    if !io::stdin().is_terminal() {
-        return Err(CliError::Unconfirmed("there is no terminal for the confirmation; use --yes".into()));
-    }
-    let mut out = io::stderr().lock();
-    previews.iter().try_for_each(|preview| writeln!(out, "{}", preview_text(preview)))?;
-    write!(out, "Type {word} to accept this: ")?;
-    out.flush()?;
-    let mut typed = String::new();
-    io::stdin().read_line(&mut typed)?;
-    if typed.trim() == word {
-        Ok(())
-    } else {
-        Err(CliError::Unconfirmed("the typed text does not match".into()))
-    }
+    confirmation::require_terminal("--yes")?;
+    let losses: String = previews.iter().map(|preview| preview_text(preview) + "\n").collect();
+    confirmation::ask(&format!("{losses}Type {word} to accept this"), |typed| typed == word)
 }
 
 fn dry_run_text(previews: &[LossPreview]) -> String {
