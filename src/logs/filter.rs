@@ -5,6 +5,23 @@ use std::fmt;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
+/// Former and present paths of modules. A directive for a former path, or for a prefix of it, applies to the present one too.
+const MOVED: &[(&str, &str)] = &[
+    ("tumen_actors::platform", "tumen_base::platform"),
+    ("tumen_actors::private_files", "tumen_base::private_files"),
+    ("tumen_actors::store", "tumen_storage::store"),
+    ("tumen_actors::table", "tumen_storage::table"),
+    ("tumen_actors::partitions", "tumen_actors::calls"),
+    ("tumen_actors::partitions::lease_guard", "tumen_actors::cluster::lease_guard"),
+    ("tumen_actors::partitions::serving_log", "tumen_actors::cluster::serving_log"),
+    ("tumen_actors::partitions::replication", "tumen_actors::replication"),
+    (
+        "tumen_actors::partitions::replication::leadership::local_replica",
+        "tumen_actors::replication::replica",
+    ),
+    ("tumen_actors::partitions::replication::store::journal", "tumen_storage::journal"),
+];
+
 /// Directives in the syntax of `RUST_LOG`, at most one per target.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Directives(Vec<Directive>);
@@ -53,7 +70,33 @@ impl Directives {
 
     pub(super) fn parse(&self) -> Result<EnvFilter, String> {
         let text = self.to_string();
-        EnvFilter::builder().parse(&text).map_err(|why| format!("{text:?} is not a valid log filter: {why}"))
+        EnvFilter::builder()
+            .parse(self.with_moved_modules().to_string())
+            .map_err(|why| format!("{text:?} is not a valid log filter: {why}"))
+    }
+
+    fn with_moved_modules(&self) -> Self {
+        let mut all = self.clone();
+        // The most specific directive comes last, and so replaces the others.
+        let mut sorted: Vec<&Directive> = self.0.iter().collect();
+        sorted.sort_by_key(|directive| directive.target.len());
+        for Directive { target, text } in sorted {
+            for (former, present) in MOVED {
+                let Some(rest) =
+                    target.strip_prefix(former).or_else(|| former.starts_with(target).then_some(""))
+                else {
+                    continue;
+                };
+                let moved = format!("{present}{rest}");
+                // A directive that names only the present path takes precedence over one that is derived.
+                let is_named =
+                    self.0.iter().any(|it| moved.starts_with(&it.target) && !former.starts_with(&it.target));
+                if !is_named && !moved.starts_with(target) {
+                    all.put(Directive { text: text.replacen(target, &moved, 1), target: moved });
+                }
+            }
+        }
+        all
     }
 }
 
@@ -95,6 +138,19 @@ mod tests {
         assert!(one.parse().is_ok());
         let span = started.with("tumen[request{key=\"a\"}]=debug").unwrap();
         assert!(span.parse().is_ok(), "{span}");
+    }
+
+    #[test]
+    fn former_paths_reach_the_modules_that_have_moved() {
+        let applied = |text| Directives::read(text).with_moved_modules().to_string();
+        assert_eq!(applied("info,tumen=debug"), "info,tumen=debug");
+        assert!(applied("tumen_actors::table::merge=trace").ends_with(",tumen_storage::table::merge=trace"));
+        let both = applied("tumen_actors::partitions=trace,tumen_actors=debug");
+        assert!(
+            both.contains("tumen_storage::store=debug") && both.contains("tumen_storage::journal=trace"),
+            "{both}"
+        );
+        assert!(!applied("tumen_actors=debug,tumen_storage=off").contains("tumen_storage::"));
     }
 
     #[test]

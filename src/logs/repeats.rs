@@ -123,7 +123,8 @@ impl TrackedFailures {
             let ended = now.duration_since(failure.last) >= ENDED_AFTER;
             if failure.count > 0 && (ended || now.duration_since(failure.since) >= REPORT_EVERY) {
                 due.push(failure.clone());
-                (failure.since, failure.count) = (now, 0);
+                failure.since = now;
+                failure.count = 0;
             }
             !ended
         });
