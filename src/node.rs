@@ -43,6 +43,7 @@ mod name_events;
 mod names;
 mod old_methods;
 mod partition;
+mod partition_client;
 mod partitions;
 mod recovery;
 mod replica_reads;

@@ -304,7 +304,7 @@ impl Node {
         after: Bytes,
         gaps: &mut Gaps,
     ) -> Result<KvState> {
-        let page = self.read_parts(&self.kv_kind()?, partition, after, PAGE_LEN_MAX as u32).await?;
+        let page = self.backups().read_parts(&self.kv_kind()?, partition, after, PAGE_LEN_MAX as u32).await?;
         gaps.missing.extend(page.missing.into_iter().map(|rows| MissingData::new(partition, rows)));
         let mut entries = Vec::with_capacity(page.parts.len());
         for part in page.parts {

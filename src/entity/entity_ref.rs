@@ -101,7 +101,7 @@ impl<E: Entity> EntityRef<E> {
     where
         E: EntityAsyncQuery<M>,
     {
-        self.node.check_not_restoring()?;
+        self.node.partition_client().check_not_restoring()?;
         let (body, moved) = self.envelope(&message)?;
         let node = &self.node;
         let read = |body| {
@@ -110,8 +110,12 @@ impl<E: Entity> EntityRef<E> {
         let read = match moved {
             None => read(body).await,
             Some(name) => {
-                let read = |_, id| read(readdressed((QUERY, &body), id).1);
-                Box::pin(node.try_paths((name, Encoding::Named), read, |reply| reply.as_ref().err())).await
+                let read = |_, id| read(readdressed(QUERY, &body, id).1);
+                Box::pin(
+                    node.message_sender()
+                        .try_paths(name, Encoding::Named, read, |reply| reply.as_ref().err()),
+                )
+                .await
             }
         };
         let read = read.map_err(|failure| with_message_name(failure, M::name()))?;
@@ -136,22 +140,23 @@ impl<E: Entity> EntityRef<E> {
             let node = &self.node;
             let key = &*self.key;
             let (body, forms) = prepared.map_err(|error| *error)?;
-            node.check_served(|| node.partition_of(key))?;
+            node.partition_client().check_served(|| node.partition_client().partition_of(key))?;
             let reply = match forms {
                 Some(forms) => {
-                    node.call_in_forms(
-                        Target::Key(key),
-                        (request, body, Encoding::Named),
-                        forms,
-                        options,
-                        None,
-                    )
-                    .await
-                    .0
+                    node.message_sender()
+                        .call_in_forms(
+                            Target::Key(key),
+                            (request, body, Encoding::Named),
+                            forms,
+                            options,
+                            None,
+                        )
+                        .await
+                        .0
                 }
                 None => node.runtime().router().call(key, request, body, options).await,
             };
-            node.check_cause(&reply, || node.partition_of(key))?;
+            node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
             EncodedMessage::reply(Encoding::Named, reply).decode::<M>()
         }
     }
@@ -159,8 +164,8 @@ impl<E: Entity> EntityRef<E> {
     /// Also returns [`Address::moved`].
     pub(super) fn envelope<M: Message>(&self, message: &M) -> Result<(Bytes, Option<&'static str>)> {
         let key = self.key();
-        self.node.check_entity(E::KIND, key)?;
-        let Address { id, moved } = self.node.message_address(M::name(), Encoding::Named);
+        self.node.entity_client().check_entity(E::KIND, key)?;
+        let Address { id, moved } = self.node.message_sender().message_address(M::name(), Encoding::Named);
         encode_named_after(|buffer| Envelope::begin(E::KIND, key, id, buffer), message)
             .map(|body| (body, moved))
             .map_err(|why| Error::rejected(format!("the message {:?} cannot be encoded: {why}", M::name())))

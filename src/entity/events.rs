@@ -66,14 +66,16 @@ impl<E: EntityEvents> EntityRef<E> {
         &self,
         after: EventId,
     ) -> impl Stream<Item = Result<Watched<E::Event>>> + Send + Unpin + use<E> {
-        self.node.watch_entity(E::KIND, self.key(), Some(after)).map(|watched| match watched? {
-            Watched::Missed { id } => Ok(Watched::Missed { id }),
-            Watched::Event { id, event } => {
-                decode(&event, Encoding::Named).map(|event| Watched::Event { id, event }).map_err(|why| {
-                    Error::rejected(format!("the event {id} of {} cannot be read: {why}", E::KIND))
-                })
-            }
-        })
+        self.node.event_requests().watch_entity(E::KIND, self.key(), Some(after)).map(
+            |watched| match watched? {
+                Watched::Missed { id } => Ok(Watched::Missed { id }),
+                Watched::Event { id, event } => {
+                    decode(&event, Encoding::Named).map(|event| Watched::Event { id, event }).map_err(|why| {
+                        Error::rejected(format!("the event {id} of {} cannot be read: {why}", E::KIND))
+                    })
+                }
+            },
+        )
     }
 
     /// Returns the id of the entity's last event, to watch from now on.
@@ -81,7 +83,7 @@ impl<E: EntityEvents> EntityRef<E> {
     /// # Errors
     /// As [`Self::query`].
     pub async fn last_event(&self) -> Result<EventId> {
-        self.node.last_event(E::KIND, self.key()).await
+        self.node.event_requests().last_event(E::KIND, self.key()).await
     }
 
     /// As [`Self::query`]. Also returns the id of the last event whose change the reply contains, to watch from exactly there.
@@ -96,9 +98,9 @@ impl<E: EntityEvents> EntityRef<E> {
         let node = &self.node;
         let key = self.key().as_bytes();
         drop(message);
-        node.check_served(|| node.partition_of(key))?;
+        node.partition_client().check_served(|| node.partition_client().partition_of(key))?;
         let mut reply = node.runtime().router().call(key, QUERY_FOR_WATCH, body, node.call_options()).await;
-        node.check_cause(&reply, || node.partition_of(key))?;
+        node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
         let last = reply.as_mut().ok().and_then(EventId::take_from).unwrap_or_default();
         Ok((EncodedMessage::reply(Encoding::Named, reply).decode::<M>()?, last))
     }

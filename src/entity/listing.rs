@@ -44,7 +44,7 @@ impl<E: Entity> Entities<E> {
     /// # Errors
     /// As [`EntityRef::query`](super::EntityRef::query).
     pub async fn get(&self, key: &str) -> Result<Option<E>> {
-        let copy = self.node.entity_copy(E::KIND, key, usize::MAX).await?;
+        let copy = self.node.entity_client().entity_copy(E::KIND, key, usize::MAX).await?;
         copy.map(|copy| Ok(state::read_copy(copy)?)).transpose()
     }
 
@@ -55,8 +55,8 @@ impl<E: Entity> Entities<E> {
     /// As [`EntityRef::call`](super::EntityRef::call). [`CallError::Overloaded`](crate::CallError::Overloaded): a handler
     /// of the entity is running.
     pub async fn delete(&self, key: &str) -> Result<()> {
-        self.node.check_entity(E::KIND, key)?;
-        self.node.delete_entity(E::KIND, key).await
+        self.node.entity_client().check_entity(E::KIND, key)?;
+        self.node.entity_client().delete_entity(E::KIND, key).await
     }
 
     /// Counts the entities whose keys begin with `prefix`.
@@ -64,7 +64,7 @@ impl<E: Entity> Entities<E> {
     /// # Errors
     /// A partition did not answer: see [`Node::call`].
     pub async fn count(&self, prefix: &str) -> Result<u64> {
-        self.node.count_entities(E::KIND, prefix).await
+        self.node.entity_client().count_entities(E::KIND, prefix).await
     }
 
     /// Returns the first `limit` keys that begin with `prefix` and are greater than `after`, in order. Pass `""` for the
@@ -73,14 +73,14 @@ impl<E: Entity> Entities<E> {
     /// # Errors
     /// As [`Self::count`].
     pub async fn keys(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
-        self.node.entity_keys(E::KIND, prefix, after, limit).await
+        self.node.entity_client().entity_keys(E::KIND, prefix, after, limit).await
     }
 
     /// Returns key and state of each entity whose key begins with `prefix`, one partition after the other. The stream
     /// holds about 256 KiB at a time, or one entity with its collections. It yields an error for each unreadable state and each partition that doesn't answer,
     /// and then continues.
     pub fn export(&self, prefix: &str) -> impl Stream<Item = Result<(String, E)>> + Send + Unpin + use<E> {
-        self.node.entity_records(E::KIND, prefix).map(|copy| {
+        self.node.entity_client().entity_records(E::KIND, prefix).map(|copy| {
             let copy = copy?;
             Ok((copy.record.kind_and_key().1.to_owned(), state::read_copy(copy)?))
         })

@@ -54,7 +54,7 @@ impl<E: Entity> EntityContext<E> {
         let node = self.node.get();
         let key = key.as_ref();
         let outgoing = Outgoing::of(node, O::KIND, key, message)?;
-        let target = node.partition_of(key.as_bytes())?;
+        let target = node.partition_client().partition_of(key.as_bytes())?;
         self.scope.send(target.index, &outgoing.posted(delay)).map_err(Error::from_refusal)
     }
 }
@@ -93,7 +93,7 @@ impl<E: Entity> EntityRef<E> {
     {
         let keyed = options.idempotency_key.map(|_| KeyedContent::for_entity(&message)).transpose()?;
         let outgoing = Outgoing::of(&self.node, E::KIND, self.key(), message)?;
-        self.node.post(&outgoing.posted(delay), keyed, options).await
+        self.node.letters().post(&outgoing.posted(delay), keyed, options).await
     }
 }
 
@@ -111,10 +111,10 @@ impl Outgoing {
         reason = "a message need not be `Sync`, so no future may borrow it"
     )]
     fn of<M: Message>(node: &Node, kind: &str, key: &str, message: M) -> Result<Self> {
-        node.check_entity(kind, key)?;
+        node.entity_client().check_entity(kind, key)?;
         let name = M::name();
-        let id = node.message_address(M::name(), Encoding::Named).id;
-        if node.entity_kinds().get(kind).is_ok_and(|own| !own.code.handles(id)) {
+        let id = node.message_sender().message_address(M::name(), Encoding::Named).id;
+        if node.entity_client().entity_kinds().get(kind).is_ok_and(|own| !own.code.handles(id)) {
             return Err(Error::rejected(format!(
                 "{kind} has no registered handler for {name}; nothing changed; register it with `.handles()`"
             )));

@@ -99,7 +99,7 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
              nothing changed; use another node",
         ));
     }
-    let kinds = app.node.replicated_kinds().iter();
+    let kinds = app.node.backups().replicated_kinds().iter();
     let kinds =
         kinds.map(|(kind, backs_up)| shapes::BackupKind { kind: kind.to_string(), backs_up: *backs_up });
     let contents = shapes::BackupContents {
@@ -111,7 +111,7 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
         mode: snapshot.users().spec.mode.to_string(),
         kinds: kinds.collect(),
     };
-    let unregistered = app.node.unregistered_kinds().await;
+    let unregistered = app.node.backups().unregistered_kinds().await;
     let unregistered = unregistered.iter().map(ToString::to_string).collect();
     let support = shapes::RestoreSupport { can_replace: can_replace(&app) };
     Ok(Json(Contents { contents, unregistered: shapes::UnregisteredKinds { unregistered }, support }))
@@ -141,10 +141,10 @@ pub(super) async fn stored_example(
     let Path(kind) = kind.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
     let kind = find_kind(&app, &kind)?;
     let partitions = Selection::of(&app.node, &uri)?.of_users(&app.node);
-    let found = app.node.any_part(&kind, &partitions).await?;
+    let found = app.node.backups().any_part(&kind, &partitions).await?;
     let mut example = found.map(|part| text_of(&part.key));
     if example.is_none() && kind.as_str() == WORKER_KIND {
-        let backlogs = app.node.backlogs_when_served(&partitions).await?;
+        let backlogs = app.node.cuts().backlogs_when_served(&partitions).await?;
         example = backlogs
             .iter()
             .any(|it| it.waiting + it.delayed + it.dead > 0)
@@ -157,20 +157,20 @@ pub(super) async fn take_cut(
     State(app): State<AppState>,
     uri: Uri,
 ) -> Result<Json<BackupCut>, ErrorResponse> {
-    app.node.check_not_restoring()?;
+    app.node.partition_client().check_not_restoring()?;
     let without = parse_partitions(&app.node, parameter(&uri, "without").unwrap_or_default())?;
     let mut partitions = Selection::All.of_users(&app.node);
     partitions.retain(|partition| !without.contains(partition));
-    Ok(Json(BackupCut { cut: app.node.take_cut(&partitions).await? }))
+    Ok(Json(BackupCut { cut: app.node.cuts().take_cut(&partitions).await? }))
 }
 
 pub(super) async fn keep_cut(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
-    app.node.keep_cut(cut_id(&segment(&uri, 2)?)?).await;
+    app.node.cuts().keep_cut(cut_id(&segment(&uri, 2)?)?).await;
     Ok(StatusCode::NO_CONTENT)
 }
 
 pub(super) async fn end_cut(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
-    app.node.end_cut(cut_id(&segment(&uri, 2)?)?).await;
+    app.node.cuts().end_cut(cut_id(&segment(&uri, 2)?)?).await;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -186,6 +186,7 @@ pub(super) async fn drop_messages(
     restore::require_writing(&app, &uri)?;
     let partitions = Selection::of(&app.node, &uri)?.of_users(&app.node);
     app.node
+        .cuts()
         .drop_messages(partitions)
         .await
         .map_err(|why| ErrorResponse::from(why).after_partial_change())?;
@@ -205,7 +206,7 @@ pub(super) async fn read_kind(
         Some(cut) if kind.as_str() == WORKER_KIND => Subject::Cut(cut, partition.id),
         Some(_) => return Err(ErrorResponse::bad_request("only entities are read from a cut")),
     };
-    app.node.check_not_restoring()?;
+    app.node.partition_client().check_not_restoring()?;
     stream_records(app, subject, flag(&uri, "gaps")?).await
 }
 
@@ -217,7 +218,7 @@ pub(super) async fn read_subject(
     let subject = find_subject(subject)?;
     // A restore reads these records to find those that its backup lacks.
     if restore::requested(&app, &uri)?.is_none() {
-        app.node.check_not_restoring()?;
+        app.node.partition_client().check_not_restoring()?;
     }
     stream_records(app, subject, flag(&uri, "gaps")?).await
 }
@@ -282,7 +283,7 @@ pub(super) async fn clear_kind(
         let message = "deleting data for a restore needs 0.1.3 on all nodes, and the present data format; upgrade first";
         return Err(ErrorResponse::new(StatusCode::CONFLICT, "older_nodes", message));
     }
-    let last = app.node.clear_parts(&kind, partition, &clear).await?;
+    let last = app.node.backups().clear_parts(&kind, partition, &clear).await?;
     Ok(Json(Cleared { after: (!last.is_empty()).then_some(Octets(last)) }))
 }
 
@@ -327,7 +328,7 @@ pub(super) async fn restore_subject(
 }
 
 fn find_kind(app: &AppState, name: &str) -> Result<Kind, ErrorResponse> {
-    match app.node.replicated_kinds().iter().find(|(kind, _)| kind.as_str() == name) {
+    match app.node.backups().replicated_kinds().iter().find(|(kind, _)| kind.as_str() == name) {
         Some((kind, true)) => Ok(kind.clone()),
         Some((kind, false)) => {
             let message = format!(

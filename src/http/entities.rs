@@ -38,7 +38,7 @@ pub(super) async fn kinds(State(app): State<AppState>, uri: Uri) -> Result<Json<
     let PrefixQuery { prefix } = query(&uri)?;
     let mut kinds = Vec::new();
     for kind in app.node.json().states.keys() {
-        let count = app.node.count_entities(kind, &prefix).await?;
+        let count = app.node.entity_client().count_entities(kind, &prefix).await?;
         kinds.push(json!({ "kind": kind, "count": count }));
     }
     Ok(Json(json!({ "kinds": kinds })))
@@ -53,7 +53,7 @@ pub(super) async fn keys(State(app): State<AppState>, uri: Uri) -> Result<Json<V
             "limit must be a whole number from 1 to {LIMIT_MAX}"
         )));
     }
-    let mut keys = app.node.entity_keys(&kind, &prefix, &after, limit + 1).await?;
+    let mut keys = app.node.entity_client().entity_keys(&kind, &prefix, &after, limit + 1).await?;
     let more = keys.len() > limit;
     keys.truncate(limit);
     Ok(Json(json!({ "keys": keys, "more": more })))
@@ -62,7 +62,7 @@ pub(super) async fn keys(State(app): State<AppState>, uri: Uri) -> Result<Json<V
 pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Response, ErrorResponse> {
     let (kind, write_state) = find_kind(&app, &uri, 1)?;
     let key = segment(&uri, 2)?;
-    let copy = app.node.entity_copy(&kind, &key, READ_LEN_MAX).await?;
+    let copy = app.node.entity_client().entity_copy(&kind, &key, READ_LEN_MAX).await?;
     let copy = copy.ok_or_else(|| ErrorResponse::not_found(format!("no {kind} is stored under this key")))?;
     let last = app.node.json().events.contains_key(&*kind).then(|| copy.last_event());
     Ok(with_event_id(json_response(write_state(copy)?), last))
@@ -74,7 +74,7 @@ pub(super) async fn export(State(app): State<AppState>, uri: Uri) -> Result<Resp
     let (kind, write_state) = find_kind(&app, &uri, 2)?;
     let PrefixQuery { prefix } = query(&uri)?;
     let lines = stream::unfold(
-        Some((app.node.entity_records(&kind, &prefix), 0_u64, 0_u64)),
+        Some((app.node.entity_client().entity_records(&kind, &prefix), 0_u64, 0_u64)),
         move |next| async move {
             let (mut records, count, skipped) = next?;
             let (line, next) = match records.next().await {

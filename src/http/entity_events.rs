@@ -63,7 +63,7 @@ pub(super) async fn watch(
             "entities of the kind {kind:?} offer no events over HTTP; register them with events_http"
         ))
     })?;
-    app.node.check_entity(&kind, &key)?;
+    app.node.entity_client().check_entity(&kind, &key)?;
     let resumed = headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
     let after = resumed.filter(|id| !id.is_empty()).or(query::<WatchQuery>(&uri)?.after);
     let after: Option<EventId> =
@@ -75,7 +75,7 @@ pub(super) async fn watch(
         );
         ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message)
     })?;
-    let watched = app.node.watch_entity(&kind, &key, after);
+    let watched = app.node.event_requests().watch_entity(&kind, &key, after);
     let events = stream::unfold(Some((watched, after.is_none(), slot)), move |next| async move {
         let (mut watched, is_first, slot) = next?;
         let event = watched.next().await?.and_then(|watched| match watched {

@@ -51,11 +51,13 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
     if let Some(keyed) = &mut keyed {
         keyed.source = Some(json.into());
     }
-    let Address { id: message, moved } = app.node.message_address(route.message_name, encoding);
+    let Address { id: message, moved } =
+        app.node.message_sender().message_address(route.message_name, encoding);
     if let Some(delay) = delay {
-        app.node.check_entity(route.kind, &key)?;
+        app.node.entity_client().check_entity(route.kind, &key)?;
         let to = &format!("{}/{key}", route.kind);
         app.node
+            .letters()
             .post(&Posted { to, message, name: route.message_name, delay, body: &body }, keyed, options)
             .await?;
         return Ok(StatusCode::ACCEPTED.into_response());
@@ -64,7 +66,7 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
         check_key(key.as_bytes())?;
         (message, body)
     } else {
-        app.node.check_entity(route.kind, &key)?;
+        app.node.entity_client().check_entity(route.kind, &key)?;
         let mut envelope = Vec::new();
         Envelope::begin(route.kind, &key, message, &mut envelope);
         envelope.extend_from_slice(&body);
@@ -72,7 +74,7 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
     };
     let key = key.as_bytes();
     let node = &app.node;
-    node.check_served(|| node.partition_of(key))?;
+    node.partition_client().check_served(|| node.partition_client().partition_of(key))?;
     let mut last_event = None;
     let (reply, encoding) = match Forms::of(keyed, moved) {
         None if message == QUERY && node.json().events.contains_key(route.kind) => {
@@ -87,10 +89,12 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
         }
         None => (node.runtime().router().call(key, message, body, options).await, encoding),
         Some(forms) => {
-            node.call_in_forms(Target::Key(key), (message, body, encoding), forms, options, None).await
+            node.message_sender()
+                .call_in_forms(Target::Key(key), (message, body, encoding), forms, options, None)
+                .await
         }
     };
-    node.check_cause(&reply, || node.partition_of(key))?;
+    node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
     let reply = reply.map_err(|failure| Error::from(with_message_name(failure, route.message_name)))?;
     let json = (route.write_reply)(&reply, encoding);
     let json = json.map_err(|why| Error::failed(format!("the reply has no JSON form: {why}")))?;

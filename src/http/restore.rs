@@ -23,7 +23,7 @@ use super::shapes::{BeginRestore, RestoreStatus, UnfinishedRestore};
 const JSON_LEN_MAX: usize = 16 << 10;
 
 pub(super) async fn show(State(app): State<AppState>) -> Json<RestoreStatus> {
-    Json(RestoreStatus { unfinished: app.node.restore().map(shape) })
+    Json(RestoreStatus { unfinished: app.node.restores().restore().map(shape) })
 }
 
 pub(super) async fn begin(
@@ -41,7 +41,7 @@ pub(super) async fn begin(
     if let Some(lost) = app.node.admin().lost_partitions().into_iter().next() {
         return Err(crate::error::Error::Lost(lost.name).into());
     }
-    let former = app.node.restore();
+    let former = app.node.restores().restore();
     let overwrite = match &former {
         // The application may have changed the data since, so no record is written again.
         Some(former) if former.is_of(&backup) && former.stage == Stage::Children => {
@@ -78,9 +78,9 @@ pub(super) async fn begin_children(
 
 /// Ends a restore. Without an id it abandons whichever one is unfinished.
 pub(super) async fn end(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
-    let restore = requested(&app, &uri)?.or_else(|| app.node.restore());
+    let restore = requested(&app, &uri)?.or_else(|| app.node.restores().restore());
     let restore = restore.ok_or_else(|| ErrorResponse::not_found("no restore is unfinished"))?;
-    app.node.end_restore(restore.id).await?;
+    app.node.restores().end_restore(restore.id).await?;
     if restore.stage == Stage::Data {
         tracing::warn!(
             backup = restore.backup,
@@ -114,7 +114,12 @@ pub(super) fn requested(app: &AppState, uri: &Uri) -> Result<Option<Restore>, Er
     let id = id
         .parse()
         .map_err(|_| ErrorResponse::bad_request("restore must be the id that POST /restore returned"))?;
-    app.node.restore().filter(|restore| restore.id == ConfigVersion(id)).map(Some).ok_or_else(superseded)
+    app.node
+        .restores()
+        .restore()
+        .filter(|restore| restore.id == ConfigVersion(id))
+        .map(Some)
+        .ok_or_else(superseded)
 }
 
 fn superseded() -> ErrorResponse {
@@ -143,8 +148,8 @@ async fn commit(
     former: Option<ConfigVersion>,
     next: Restore,
 ) -> Result<Json<UnfinishedRestore>, ErrorResponse> {
-    let restore = app.node.write_restore(former, next).await?;
-    let confirmed = app.node.confirm_everywhere(restore.id).await;
+    let restore = app.node.restores().write_restore(former, next).await?;
+    let confirmed = app.node.restores().confirm_everywhere(restore.id).await;
     confirmed.map_err(|why| ErrorResponse::from(why).after_partial_change())?;
     Ok(Json(shape(restore)))
 }

@@ -32,11 +32,11 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
         "key": key,
         "partition": partition.as_ref().map(|partition| &partition.name),
         "node": partition.as_ref().map(|partition| &partition.primary_node),
-        "waiting_messages": app.node.backlog_of(kind, key).await.ok(),
+        "waiting_messages": app.node.letters().backlog_of(kind, key).await.ok(),
         "state_bytes": record.state().len(),
         "item_bytes": item_bytes(&app, &record).await,
         "state_version": record.version(),
-        "unreadable": app.node.check_readable(&record).err(),
+        "unreadable": app.node.entity_client().check_readable(&record).err(),
         "reminders": reminders,
     });
     match untyped::to_json(record.state()) {
@@ -49,26 +49,26 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
 pub(super) async fn delete(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
     let DeleteQuery { force } = query(&uri)?;
     let record = find(&app, &uri).await?;
-    if !force && app.node.check_readable(&record).is_ok() {
+    if !force && app.node.entity_client().check_readable(&record).is_ok() {
         let message = "this entity can be read, so the application may need it; to delete it all the same, use --force \
                        or force=true";
         return Err(ErrorResponse::new(StatusCode::CONFLICT, "readable", message));
     }
     let (kind, key) = record.kind_and_key();
-    app.node.delete_entity(kind, key).await?;
+    app.node.entity_client().delete_entity(kind, key).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Returns the size of an entity's collections and events, unless they are too large to read at once.
 async fn item_bytes(app: &AppState, record: &EntityRecord) -> Option<usize> {
-    let copy = app.node.copy_entity(record.clone(), READ_LEN_MAX).await.ok()??;
+    let copy = app.node.entity_copies().copy_entity(record.clone(), READ_LEN_MAX).await.ok()??;
     Some(copy.items.values().flatten().map(|item| item.as_bytes().len()).sum())
 }
 
 async fn find(app: &AppState, uri: &Uri) -> Result<EntityRecord, ErrorResponse> {
     let kind = segment(uri, 2)?;
     let key = segment(uri, 3)?;
-    let record = app.node.stored_entity(&kind, &key).await?;
+    let record = app.node.entity_client().stored_entity(&kind, &key).await?;
     record.ok_or_else(|| {
         ErrorResponse::not_found(format!("no entity of the kind {kind:?} is stored under this key"))
     })

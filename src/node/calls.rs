@@ -60,13 +60,15 @@ impl Node {
                 Ok(ref mut encoded) => encoded,
                 Err(error) => return Err(*error),
             };
-            self.check_served(|| self.partition_of(key.as_ref()))?;
+            self.partition_client().check_served(|| self.partition_client().partition_of(key.as_ref()))?;
             // `EncodedMessage::send` does the same with a larger future.
             let reply = if let Some(forms) = encoded.forms.take() {
                 let message = (encoded.id, std::mem::take(&mut encoded.body), encoded.encoding);
                 let reply;
-                (reply, encoded.encoding) =
-                    self.call_in_forms(Target::Key(key.as_ref()), message, forms, options, None).await;
+                (reply, encoded.encoding) = self
+                    .message_sender()
+                    .call_in_forms(Target::Key(key.as_ref()), message, forms, options, None)
+                    .await;
                 reply
             } else {
                 self.runtime()
@@ -74,7 +76,8 @@ impl Node {
                     .call(key.as_ref(), encoded.id, std::mem::take(&mut encoded.body), options)
                     .await
             };
-            self.check_cause(&reply, || self.partition_of(key.as_ref()))?;
+            self.partition_client()
+                .check_cause(&reply, || self.partition_client().partition_of(key.as_ref()))?;
             EncodedReply { body: reply, encoding: encoded.encoding }.decode::<M>()
         }
     }
@@ -84,39 +87,13 @@ impl Node {
     /// # Errors
     /// As [`Node::call`]. [`Error::NotFound`]: the partition does not exist.
     pub async fn call_partition<M: Message>(&self, partition: PartitionId, message: M) -> Result<M::Reply> {
-        self.check_partition(partition)?;
+        self.partition_client().check_partition(partition)?;
         let options = with_idempotence::<M>(self.call_options());
         let encoded = EncodedMessage::of(self, &message, &options)?;
-        self.check_served(|| Ok(partition))?;
+        self.partition_client().check_served(|| Ok(partition))?;
         let reply = encoded.send(self, Target::Partition(partition), options, &Mutex::default()).await;
-        self.check_cause(&reply.body, || Ok(partition))?;
+        self.partition_client().check_cause(&reply.body, || Ok(partition))?;
         reply.decode::<M>()
-    }
-
-    /// Calls the worker of a key with an encoded message.
-    pub(crate) async fn call_encoded(
-        &self,
-        key: &[u8],
-        message: MessageId,
-        body: Bytes,
-        options: CallOptions,
-    ) -> Result<Bytes> {
-        self.check_served(|| self.partition_of(key))?;
-        let reply = self.runtime().router().call(key, message, body, options).await;
-        self.check_cause(&reply, || self.partition_of(key))?;
-        Ok(reply?)
-    }
-
-    /// Rejects a partition that the known snapshot does not contain.
-    pub(super) fn check_partition(&self, partition: PartitionId) -> Result<()> {
-        if self.snapshot().is_some_and(|snapshot| snapshot.assignment(partition).is_none()) {
-            return Err(Error::NotFound(format!("there is no partition {partition}")));
-        }
-        Ok(())
-    }
-
-    pub(crate) fn partition_of(&self, key: &[u8]) -> Result<PartitionId> {
-        Ok(self.partition_for_key(key)?.id)
     }
 }
 
@@ -154,7 +131,7 @@ impl EncodedMessage {
             (Encoding::Positional, Address { id: MessageId::of(name), moved: None })
         } else {
             let encoding = node.runtime().encoding();
-            (encoding, node.message_address(name, encoding))
+            (encoding, node.message_sender().message_address(name, encoding))
         };
         let body = encode(message, encoding)
             .map_err(|why| Error::rejected(format!("the message {name:?} {why}")))?;
@@ -162,7 +139,8 @@ impl EncodedMessage {
         Ok(Self { id, body, encoding, forms: Forms::of(keyed, moved) })
     }
 
-    /// Sends the message without an idempotency key, under each id that a member may know. See [`Node::try_paths`].
+    /// Sends the message without an idempotency key, under each id that a member may know. See
+    /// [`try_paths`](super::message_names::MessageSender::try_paths).
     pub(crate) async fn send_with<T, F: Future<Output = T>>(
         self,
         node: &Node,
@@ -173,7 +151,13 @@ impl EncodedMessage {
         match forms.and_then(|forms| forms.moved) {
             None => send(id, body).await,
             Some(name) => {
-                Box::pin(node.try_paths((name, encoding), |_, id| send(id, body.clone()), refusal)).await
+                Box::pin(node.message_sender().try_paths(
+                    name,
+                    encoding,
+                    |_, id| send(id, body.clone()),
+                    refusal,
+                ))
+                .await
             }
         }
     }
@@ -195,7 +179,9 @@ impl EncodedMessage {
         let router = node.runtime().router();
         let (body, encoding) = match (forms, target) {
             (Some(forms), _) => {
-                node.call_in_forms(target, (id, body, encoding), forms, options, Some(position)).await
+                node.message_sender()
+                    .call_in_forms(target, (id, body, encoding), forms, options, Some(position))
+                    .await
             }
             (None, Target::Key(key)) => {
                 (router.call_with_position(key, id, body, options, position).await, encoding)

@@ -68,7 +68,7 @@ impl Node {
     }
 
     fn cast_encoded<M: Message>(&self, name: &Name, id: MessageId, body: Bytes) -> Result<()> {
-        self.check_not_restoring()?;
+        self.partition_client().check_not_restoring()?;
         self.names().cast(name, id, body, with_idempotence::<M>(self.call_options())).map_err(call_error)
     }
 }

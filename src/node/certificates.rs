@@ -112,7 +112,8 @@ impl Reloader {
                 if self.tls.replace(credentials) {
                     tracing::info!(expiry, "changed certificate files reloaded");
                 }
-                (self.loaded, self.logged) = (Some((fingerprint, self.tls.credentials())), None);
+                self.loaded = Some((fingerprint, self.tls.credentials()));
+                self.logged = None;
             }
             Err(why) if self.logged.as_ref() == Some(&why) => {}
             Err(why) => {

@@ -13,13 +13,24 @@ use tumen_core::entities::mail::requests::{BACKLOG, Backlog, CUT, CutPage, CutSt
 use tumen_core::{Kind, PartitionId};
 
 use super::entity_copies::entity_parts;
-use super::handle::Node;
+use super::entity_records::EntityClient;
 use super::letters::CONCURRENCY;
+use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
 use crate::worker::backup::Parts;
 use crate::worker::{decode, encode};
 
-impl Node {
+/// The part of a node that takes cuts.
+pub(crate) struct Cuts {
+    partitions: PartitionClient,
+    entities: EntityClient,
+}
+
+impl Cuts {
+    pub(super) const fn new(partitions: PartitionClient, entities: EntityClient) -> Self {
+        Self { partitions, entities }
+    }
+
     /// Takes a cut of these partitions, and returns its id. `None`: no entity has sent a message, so a backup needs none.
     pub(crate) async fn take_cut(&self, partitions: &[PartitionId]) -> Result<Option<u64>> {
         // This also waits for partitions without a primary, while no message is held up yet.
@@ -41,14 +52,16 @@ impl Node {
             return Ok(Vec::new());
         }
         let backlog = |partition| async move {
-            let (reply, _) = self.call_until_served(WORKER_KIND, partition, BACKLOG, Bytes::new()).await?;
+            let (reply, _) =
+                self.partitions.call_until_served(WORKER_KIND, partition, BACKLOG, Bytes::new()).await?;
             decode::<Backlog>(&reply, Encoding::Positional).map_err(Error::rejected)
         };
         stream::iter(partitions.to_vec()).map(backlog).buffered(CONCURRENCY).try_collect().await
     }
 
     fn can_have_messages(&self) -> bool {
-        !self.entity_kinds().0.is_empty() && self.snapshot().is_some_and(|snapshot| snapshot.has_tables())
+        !self.entities.entity_kinds().0.is_empty()
+            && self.partitions.snapshot().is_some_and(|snapshot| snapshot.has_tables())
     }
 
     async fn copy_while_held(&self, cut: u64, partitions: &[PartitionId]) -> Result<()> {
@@ -78,7 +91,7 @@ impl Node {
         self.tell_everywhere(cut, &CutStep::End).await;
     }
 
-    /// As [`Node::read_parts`], for the entities and messages of a cut.
+    /// As [`Backups::read_parts`](super::backup::Backups::read_parts), for the entities and messages of a cut.
     pub(crate) async fn read_cut(&self, cut: u64, partition: PartitionId, after: &[u8]) -> Result<Parts> {
         let from = after.try_into().map_or(0, u64::from_le_bytes);
         let reply = self.step(cut, partition, CutStep::Read { from }).await?;
@@ -93,7 +106,7 @@ impl Node {
             return Ok(());
         }
         let kind = &Kind::new(WORKER_KIND).map_err(Error::rejected)?;
-        let drop_all = |partition| self.write_durably(kind, partition, DROP_ALL, Bytes::new());
+        let drop_all = |partition| self.partitions.write_durably(kind, partition, DROP_ALL, Bytes::new());
         stream::iter(partitions).map(drop_all).buffer_unordered(CONCURRENCY).map_ok(drop).try_collect().await
     }
 
@@ -114,17 +127,22 @@ impl Node {
 
     async fn step(&self, cut: u64, partition: PartitionId, step: CutStep) -> Result<Bytes> {
         let body = encode(&(cut, step), Encoding::Positional).map_err(Error::rejected)?;
-        Ok(self.call_until_served(WORKER_KIND, partition, CUT, body).await?.0)
+        Ok(self.partitions.call_until_served(WORKER_KIND, partition, CUT, body).await?.0)
     }
 
     async fn tell_everywhere(&self, cut: u64, step: &CutStep) {
         let (Ok(partitions), Ok(body)) =
-            (self.partitions_with_entities(), encode(&(cut, step), Encoding::Positional))
+            (self.entities.partitions_with_entities(), encode(&(cut, step), Encoding::Positional))
         else {
             return;
         };
         let tell = |partition| {
-            self.runtime().router().call_partition(partition, CUT, body.clone(), self.call_options())
+            self.partitions.runtime().router().call_partition(
+                partition,
+                CUT,
+                body.clone(),
+                self.partitions.call_options(),
+            )
         };
         stream::iter(partitions).map(tell).buffer_unordered(CONCURRENCY).count().await;
     }

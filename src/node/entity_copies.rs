@@ -10,7 +10,7 @@ use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::table::collections;
 
 use super::entity_records::{UNREADABLE, read_record};
-use super::handle::Node;
+use super::partition_client::PartitionClient;
 use crate::collections::binding::CopiedItems;
 use crate::error::{Error, Result};
 use crate::worker::backup::{Part, Parts};
@@ -30,7 +30,17 @@ impl EntityCopy {
     }
 }
 
-impl Node {
+/// The part of a node that reads whole entities. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct EntityCopies {
+    partitions: PartitionClient,
+}
+
+impl EntityCopies {
+    pub(super) const fn new(partitions: PartitionClient) -> Self {
+        Self { partitions }
+    }
+
     /// Adds the items to a record that was just read. `None`: the entity has been deleted since.
     ///
     /// # Errors
@@ -43,7 +53,7 @@ impl Node {
         if !record.has_collections() {
             return Ok(Some(EntityCopy { record, items: CopiedItems::new() }));
         }
-        let partition = self.partition_of(record.kind_and_key().1.as_bytes())?;
+        let partition = self.partitions.partition_of(record.kind_and_key().1.as_bytes())?;
         let mut next = Some(Cursor::default());
         let mut found = None;
         let mut items = CopiedItems::new();
@@ -109,12 +119,13 @@ impl Node {
         after: &Cursor,
         len_max: u32,
     ) -> Result<Option<ExportPage>> {
-        if after.within.is_some() || self.snapshot().is_some_and(|snapshot| snapshot.has_tables()) {
+        if after.within.is_some() || self.partitions.snapshot().is_some_and(|snapshot| snapshot.has_tables())
+        {
             return Ok(None);
         }
         let scan = Scan { prefix: String::new(), after: after.id.clone(), len_max, with_records: true };
         let body = encode(&scan, Encoding::Positional).map_err(Error::rejected)?;
-        let (reply, _) = self.call_until_served(WORKER_KIND, partition, SCAN, body).await?;
+        let (reply, _) = self.partitions.call_until_served(WORKER_KIND, partition, SCAN, body).await?;
         let Page { items, more } = decode(&reply, Encoding::Positional).map_err(Error::rejected)?;
         let records: Vec<_> = items.iter().map(|item| read_record(item)).collect::<Result<_>>()?;
         let next =
@@ -124,7 +135,7 @@ impl Node {
 
     async fn export_page(&self, partition: PartitionId, export: &Export) -> Result<ExportPage> {
         let body = encode(export, Encoding::Positional).map_err(Error::rejected)?;
-        let (reply, _) = self.call_until_served(WORKER_KIND, partition, EXPORT, body).await?;
+        let (reply, _) = self.partitions.call_until_served(WORKER_KIND, partition, EXPORT, body).await?;
         decode(&reply, Encoding::Positional).map_err(Error::rejected)
     }
 }

@@ -10,15 +10,17 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::events::{EventId, EventPage, WATCH, Watch};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::request::CallError;
 
-use super::handle::Node;
+use super::entity_records::EntityClient;
+use super::partition_client::PartitionClient;
 use crate::entity::Watched;
 use crate::error::{Error, Result};
 use crate::worker::{decode, encode};
@@ -35,32 +37,45 @@ const SILENT_MAX: Duration = Duration::from_secs(30);
 
 type PageFuture = BoxFuture<'static, Result<Arc<EventPage>, CallError>>;
 
-/// The requests for events that are under way, by entity and last event.
-#[derive(Default)]
-pub(super) struct EventRequests(Mutex<foldhash::HashMap<(String, EventId), WeakShared<PageFuture>>>);
-
-impl EventRequests {
-    fn lock(&self) -> MutexGuard<'_, foldhash::HashMap<(String, EventId), WeakShared<PageFuture>>> {
-        self.0.lock()
-    }
-}
+/// The requests that are under way, by entity and last event.
+type UnderWay = foldhash::HashMap<(String, EventId), WeakShared<PageFuture>>;
 
 /// Removes a request when it has ended, or has no reader left.
-struct Listed(Node, (String, EventId));
+struct Listed {
+    requests: EventRequests,
+    key: (String, EventId),
+}
 
 impl Drop for Listed {
     fn drop(&mut self) {
-        self.0.inner.event_requests.lock().remove(&self.1);
+        self.requests.under_way.lock().remove(&self.key);
     }
 }
 
-impl Node {
+/// The part of a node that reads events. Its clones share their requests.
+#[derive(Clone)]
+pub(crate) struct EventRequests {
+    partitions: PartitionClient,
+    entities: EntityClient,
+    stopping: CancellationToken,
+    under_way: Arc<Mutex<UnderWay>>,
+}
+
+impl EventRequests {
+    pub(super) fn new(
+        partitions: PartitionClient,
+        entities: EntityClient,
+        stopping: CancellationToken,
+    ) -> Self {
+        Self { partitions, entities, stopping, under_way: Arc::default() }
+    }
+
     /// Returns the id of an entity's last event.
     pub(crate) async fn last_event(&self, kind: &str, key: &str) -> Result<EventId> {
-        self.check_entity(kind, key)?;
-        self.check_served(|| self.partition_of(key.as_bytes()))?;
+        self.entities.check_entity(kind, key)?;
+        self.partitions.check_served(|| self.partitions.partition_of(key.as_bytes()))?;
         let watch = Watch { id: format!("{kind}/{key}"), after: None, waits: false };
-        Ok(self.request_events(&watch, self.call_options()).await?.after)
+        Ok(self.request_events(&watch, self.partitions.call_options()).await?.after)
     }
 
     /// See [`EntityRef::watch`](crate::EntityRef::watch). Without `after`, the first item is `Missed` with the id of the
@@ -71,21 +86,21 @@ impl Node {
         key: &str,
         after: Option<EventId>,
     ) -> BoxStream<'static, Result<Watched<Bytes>>> {
-        if let Err(why) = self.check_entity(kind, key) {
+        if let Err(why) = self.entities.check_entity(kind, key) {
             return stream::iter([Err(why)]).boxed();
         }
         let pages = stream::unfold(Some((self.clone(), format!("{kind}/{key}"), after)), |next| async move {
-            let (node, id, after) = next?;
-            let page = match node.inner.stopping.run_until_cancelled(node.next_page(&id, after)).await {
+            let (requests, id, after) = next?;
+            let page = match requests.stopping.run_until_cancelled(requests.next_page(&id, after)).await {
                 None => return Some((vec![Err(Error::Stopped)], None)),
-                Some(Err(why)) => return Some((vec![Err(why)], Some((node, id, after)))),
+                Some(Err(why)) => return Some((vec![Err(why)], Some((requests, id, after)))),
                 Some(Ok(page)) => page,
             };
             let missed = (Some(page.after) != after).then_some(Watched::Missed { id: page.after });
             let events =
                 page.events.iter().map(|(id, event)| Watched::Event { id: *id, event: event.clone() });
             let last = page.events.last().map_or(page.after, |(id, _)| *id);
-            Some((missed.into_iter().chain(events).map(Ok).collect(), Some((node, id, Some(last)))))
+            Some((missed.into_iter().chain(events).map(Ok).collect(), Some((requests, id, Some(last)))))
         });
         pages.flat_map(stream::iter).boxed()
     }
@@ -97,14 +112,19 @@ impl Node {
             let page = match after {
                 Some(after) => self.shared_request(id, after).await,
                 None => {
-                    self.request_events(&Watch { id: id.into(), after, waits: false }, self.call_options())
-                        .await
+                    self.request_events(
+                        &Watch { id: id.into(), after, waits: false },
+                        self.partitions.call_options(),
+                    )
+                    .await
                 }
             };
             match page {
                 Ok(page) => return Ok(page),
                 Err(why) if begun.elapsed() >= SILENT_MAX => {
-                    self.check_served(|| self.partition_of(split_id(id).unwrap_or_default().1.as_bytes()))?;
+                    self.partitions.check_served(|| {
+                        self.partitions.partition_of(split_id(id).unwrap_or_default().1.as_bytes())
+                    })?;
                     return Err(why.into());
                 }
                 Err(_) => sleep(PAUSE).await,
@@ -114,15 +134,16 @@ impl Node {
 
     fn shared_request(&self, id: &str, after: EventId) -> Shared<PageFuture> {
         let key = (id.to_owned(), after);
-        let mut requests = self.inner.event_requests.lock();
+        let mut requests = self.under_way.lock();
         if let Some(request) = requests.get(&key).and_then(WeakShared::upgrade) {
             return request;
         }
         let watch = Watch { id: id.to_owned(), after: Some(after), waits: requests.len() < WAITING_MAX };
-        let listed = Listed(self.clone(), key.clone());
+        let listed = Listed { requests: self.clone(), key: key.clone() };
         let request = async move {
-            let Listed(node, _) = &listed;
-            let page = node
+            // The whole guard moves into the request, so that it ends with it.
+            let Listed { requests, .. } = &listed;
+            let page = requests
                 .request_events(&watch, CallOptions { within: REQUEST_WITHIN, ..CallOptions::default() })
                 .await?;
             if !watch.waits && page.events.is_empty() {
@@ -137,9 +158,11 @@ impl Node {
 
     async fn request_events(&self, watch: &Watch, options: CallOptions) -> Result<Arc<EventPage>, CallError> {
         let key = split_id(&watch.id).unwrap_or_default().1;
-        let router = self.runtime().router();
-        let partition =
-            self.partition_of(key.as_bytes()).map_err(|why| CallError::NoPartition(why.to_string()))?;
+        let router = self.partitions.runtime().router();
+        let partition = self
+            .partitions
+            .partition_of(key.as_bytes())
+            .map_err(|why| CallError::NoPartition(why.to_string()))?;
         let body = encode(watch, Encoding::Positional).map_err(CallError::Rejected)?;
         let reply = router.call_partition(partition, WATCH, body, options).await?;
         decode(&reply, Encoding::Positional).map(Arc::new).map_err(|why| CallError::Rejected(why.to_string()))

@@ -18,8 +18,8 @@ use tumen_core::entities::{EntityRecord, KEY_LEN_MAX, split_id};
 use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
 
-use super::entity_copies::EntityCopy;
-use super::handle::Node;
+use super::entity_copies::{EntityCopies, EntityCopy};
+use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
 use crate::worker::{decode, encode};
 
@@ -30,15 +30,29 @@ const PAGE_LEN: usize = 256 << 10;
 pub(super) const UNREADABLE: &str =
     "an entity's record is damaged, or a newer version of tumen wrote it; nothing changed";
 
-impl Node {
+/// The part of a node that knows its kinds of entities, and reads their records. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct EntityClient {
+    partitions: PartitionClient,
+    copies: EntityCopies,
+    kinds: EntityKinds,
+}
+
+impl EntityClient {
+    pub(super) const fn new(partitions: PartitionClient, copies: EntityCopies, kinds: EntityKinds) -> Self {
+        Self { partitions, copies, kinds }
+    }
+
     pub(crate) fn entity_kinds(&self) -> &EntityKinds {
-        &self.inner.entity_kinds
+        &self.kinds
     }
 
     /// Checks a key, and that this node or its cluster has the kind. Before the first snapshot, the primary checks the kind.
     pub(crate) fn check_entity(&self, kind: &str, key: &str) -> Result<()> {
         let is_own = self.entity_kinds().0.iter().any(|own| own.name == kind);
-        if !is_own && self.snapshot().is_some_and(|snapshot| !snapshot.runs(PartitionKind::Entity(kind))) {
+        if !is_own
+            && self.partitions.snapshot().is_some_and(|snapshot| !snapshot.runs(PartitionKind::Entity(kind)))
+        {
             self.entity_kinds().get(kind)?;
         }
         if (1..=KEY_LEN_MAX).contains(&key.len()) { Ok(()) } else { Err(Error::EntityKey { len: key.len() }) }
@@ -54,7 +68,7 @@ impl Node {
         Box::pin(async move {
             self.check_entity(kind, key)?;
             let Some(record) = self.stored_entity(kind, key).await? else { return Ok(None) };
-            self.copy_entity(record, len_max).await
+            self.copies.copy_entity(record, len_max).await
         })
     }
 
@@ -64,7 +78,10 @@ impl Node {
         if self.entity_kinds().0.is_empty() || split_id(&id) != Some((kind, key)) {
             return Ok(None);
         }
-        let bytes = self.call_encoded(key.as_bytes(), GET, id.into(), self.call_options()).await?;
+        let bytes = self
+            .partitions
+            .call_encoded(key.as_bytes(), GET, id.into(), self.partitions.call_options())
+            .await?;
         (!bytes.is_empty()).then(|| read_record(&bytes)).transpose()
     }
 
@@ -80,7 +97,10 @@ impl Node {
     pub(crate) async fn delete_entity(&self, kind: &str, key: &str) -> Result<()> {
         let deletion = Bytes::copy_from_slice(EntityRecord::deletion(&format!("{kind}/{key}")).as_bytes());
         let body = encode(&vec![deletion], Encoding::Positional).map_err(Error::rejected)?;
-        self.call_encoded(key.as_bytes(), RESTORE, body, self.call_options()).await.map(drop)
+        self.partitions
+            .call_encoded(key.as_bytes(), RESTORE, body, self.partitions.call_options())
+            .await
+            .map(drop)
     }
 
     pub(crate) fn count_entities<'a>(&'a self, kind: &'a str, prefix: &'a str) -> BoxFuture<'a, Result<u64>> {
@@ -129,16 +149,16 @@ impl Node {
     }
 
     pub(crate) fn entity_records(&self, kind: &str, prefix: &str) -> BoxStream<'static, Result<EntityCopy>> {
-        let node = self.clone();
+        let client = self.clone();
         let reader = self.clone();
         let prefix = format!("{kind}/{prefix}");
         let scan = Scan { prefix, after: String::new(), len_max: PAGE_LEN as u32, with_records: true };
         match self.entity_partitions(kind) {
             Ok(partitions) => stream::iter(partitions)
-                .flat_map(move |partition| node.scan_entities(partition, scan.clone()))
+                .flat_map(move |partition| client.scan_entities(partition, scan.clone()))
                 .try_filter_map(move |bytes| {
-                    let node = reader.clone();
-                    async move { node.copy_entity(read_record(&bytes)?, usize::MAX).await }
+                    let client = reader.clone();
+                    async move { client.copies.copy_entity(read_record(&bytes)?, usize::MAX).await }
                 })
                 .boxed(),
             Err(why) => stream::iter([Err(why)]).boxed(),
@@ -148,22 +168,28 @@ impl Node {
     /// The items of all pages of one partition.
     fn scan_entities(&self, partition: PartitionId, scan: Scan) -> BoxStream<'static, Result<Bytes>> {
         let pages = stream::try_unfold(Some((self.clone(), scan)), move |next| async move {
-            let Some((node, mut scan)) = next else { return Ok::<_, Error>(None) };
+            let Some((client, mut scan)) = next else { return Ok::<_, Error>(None) };
             let request = encode(&scan, Encoding::Positional).map_err(Error::rejected)?;
-            let Page { items, more } = node.read_entities(partition, SCAN, request).await?;
+            let Page { items, more } = client.read_entities(partition, SCAN, request).await?;
             scan.after = match items.last() {
                 Some(last) if scan.with_records => read_record(last)?.id().to_owned(),
                 Some(last) => String::from_utf8_lossy(last).into_owned(),
                 None => return Ok(None),
             };
-            Ok(Some((stream::iter(items).map(Ok), more.then_some((node, scan)))))
+            Ok(Some((stream::iter(items).map(Ok), more.then_some((client, scan)))))
         });
         pages.try_flatten().boxed()
     }
 
+    /// The users' partitions, if this node has entities.
+    pub(super) fn partitions_with_entities(&self) -> Result<Vec<PartitionId>> {
+        let count = self.partitions.snapshot().ok_or(RouteError::NoPlan)?.users().spec.partitions;
+        Ok((0..count).filter(|_| !self.entity_kinds().0.is_empty()).map(PartitionId::user).collect())
+    }
+
     fn entity_partitions(&self, kind: &str) -> Result<Vec<PartitionId>> {
         self.entity_kinds().get(kind)?;
-        let count = self.snapshot().ok_or(RouteError::NoPlan)?.users().spec.partitions;
+        let count = self.partitions.snapshot().ok_or(RouteError::NoPlan)?.users().spec.partitions;
         Ok((0..count).map(PartitionId::user).collect())
     }
 
@@ -173,9 +199,13 @@ impl Node {
         request: MessageId,
         body: Bytes,
     ) -> Result<R> {
-        self.check_served(|| Ok(partition))?;
-        let reply =
-            self.runtime().router().call_partition(partition, request, body, self.call_options()).await?;
+        self.partitions.check_served(|| Ok(partition))?;
+        let reply = self
+            .partitions
+            .runtime()
+            .router()
+            .call_partition(partition, request, body, self.partitions.call_options())
+            .await?;
         decode(&reply, Encoding::Positional)
             .map_err(|why| Error::rejected(format!("the reply of {partition} cannot be read: {why}")))
     }

@@ -147,8 +147,10 @@ impl<M: Message> Group<M> {
         for (member, mut reply) in replies {
             if let Some(name) = moved.filter(|_| reply.as_ref().is_err_and(is_unknown_type)) {
                 let call = |_, id| self.node.names().call_actor(&member, id, body.clone(), deadline);
-                reply =
-                    Box::pin(self.node.try_paths((name, encoding), call, |reply| reply.as_ref().err())).await;
+                reply = Box::pin(
+                    self.node.message_sender().try_paths(name, encoding, call, |reply| reply.as_ref().err()),
+                )
+                .await;
             }
             let member = RemoteRef::of(member);
             match EncodedMessage::reply(encoding, reply).decode::<M>() {

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tumen_actors::cluster::membership::ALONE_WAIT_MAX;
-use tumen_actors::entities::EntityKinds;
 use tumen_actors::node::{NotReady, Runtime};
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::cluster::coordinator::CreatePolicy;
@@ -20,11 +19,18 @@ use tumen_core::cluster::transport::reachability::{UnreachableAddress, list_addr
 use tumen_core::{Kind, NodeBoot, NodeName};
 
 use super::admin::Admin;
+use super::backup::Backups;
+use super::cuts::Cuts;
+use super::entity_copies::EntityCopies;
 use super::entity_events::EventRequests;
+use super::entity_records::EntityClient;
 use super::events::EventLog;
 use super::http_discovery::HttpDiscovery;
-use super::message_names::MessageNames;
+use super::letters::Letters;
+use super::message_names::MessageSender;
+use super::partition_client::PartitionClient;
 use super::resources::Resources;
+use super::restores::Restores;
 use super::secrets::{Secrets, SecretsReloaded};
 use crate::config::{Config, Reading};
 use crate::error::{Error, Result};
@@ -56,13 +62,17 @@ pub(super) struct Inner {
     pub(super) http_seeds: Option<HttpDiscovery>,
     /// Functions that read the arguments of each kind of child that this node can start.
     pub(super) read_args: BTreeMap<Kind, ReadArgs>,
-    /// Replicated kinds of worker. The value is `true` if the kind can be backed up.
-    pub(super) replicated_kinds: BTreeMap<Kind, bool>,
-    pub(super) entity_kinds: EntityKinds,
+    pub(super) partition_client: PartitionClient,
+    pub(super) entity_copies: EntityCopies,
+    pub(super) entity_client: EntityClient,
     pub(super) event_requests: EventRequests,
+    pub(super) letters: Letters,
+    pub(super) backups: Backups,
+    pub(super) cuts: Cuts,
+    pub(super) restores: Restores,
+    pub(super) message_sender: Arc<MessageSender>,
     pub(super) json: JsonInterface,
     pub(super) own_routes: OwnRoutes,
-    pub(super) message_names: MessageNames,
     pub(super) resources: Resources,
     pub(super) secrets: Secrets,
     /// The last round trip to each connected node. Only a node with an HTTP port measures them.
@@ -76,6 +86,54 @@ pub(super) struct Inner {
     pub(super) http: OnceLock<Server>,
     /// The node's numbered events.
     pub(super) event_log: EventLog,
+}
+
+/// The parts of a node. None of them knows the node.
+impl Node {
+    #[inline]
+    pub(crate) fn partition_client(&self) -> &PartitionClient {
+        &self.inner.partition_client
+    }
+
+    #[inline]
+    pub(crate) fn entity_copies(&self) -> &EntityCopies {
+        &self.inner.entity_copies
+    }
+
+    #[inline]
+    pub(crate) fn entity_client(&self) -> &EntityClient {
+        &self.inner.entity_client
+    }
+
+    #[inline]
+    pub(crate) fn event_requests(&self) -> &EventRequests {
+        &self.inner.event_requests
+    }
+
+    #[inline]
+    pub(crate) fn letters(&self) -> &Letters {
+        &self.inner.letters
+    }
+
+    #[inline]
+    pub(crate) fn backups(&self) -> &Backups {
+        &self.inner.backups
+    }
+
+    #[inline]
+    pub(crate) fn cuts(&self) -> &Cuts {
+        &self.inner.cuts
+    }
+
+    #[inline]
+    pub(crate) fn restores(&self) -> &Restores {
+        &self.inner.restores
+    }
+
+    #[inline]
+    pub(crate) fn message_sender(&self) -> &MessageSender {
+        &self.inner.message_sender
+    }
 }
 
 impl Node {

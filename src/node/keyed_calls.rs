@@ -15,8 +15,7 @@ use tumen_core::partitions::message_names::enclosing_names;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::keys::KeyConflict;
 
-use super::handle::Node;
-use super::message_names::is_unknown_type;
+use super::message_names::{MessageSender, is_unknown_type};
 use crate::error::{Error, Result};
 use crate::worker::{Message, encode};
 
@@ -89,14 +88,15 @@ impl KeyedContent {
     }
 }
 
-impl Node {
+impl MessageSender {
     /// Sends a message with an idempotency key. `path` is the name that `id` stands for, if it may differ from the message's
     /// own. Returns the reply with its encoding.
     pub(super) async fn call_keyed(
         &self,
         target: Target<'_>,
         (id, body, encoding): (MessageId, Bytes, Encoding),
-        (keyed, path): (&KeyedContent, Option<&str>),
+        keyed: &KeyedContent,
+        path: Option<&str>,
         options: CallOptions,
         position: &Mutex<LogPosition>,
     ) -> (Reply, Encoding) {

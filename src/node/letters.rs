@@ -1,5 +1,8 @@
 //! Stores messages from outside a handler, and lets operators look after those that fail or are dead.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::de::DeserializeOwned;
@@ -13,12 +16,12 @@ use tumen_core::entities::mail::requests::{
 use tumen_core::entities::mail::{Letter, Number};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::request::{CallError, MessageId};
-use tumen_core::partitions::routing::RouteError;
 
 use super::admin::Admin;
-use super::handle::Node;
+use super::entity_records::EntityClient;
 use super::keyed_calls::KeyedContent;
-use super::message_names::{Forms, is_unknown_type};
+use super::message_names::{Forms, MessageSender, is_unknown_type};
+use super::partition_client::PartitionClient;
 use crate::error::{Error, Result, TypedError};
 use crate::json::untyped;
 use crate::worker::{decode, encode};
@@ -79,9 +82,9 @@ impl Admin<'_> {
     /// Counts the messages that entities have [sent](crate::EntityContext::send) and that are not handled yet.
     ///
     /// # Errors
-    /// A partition did not answer: see [`Node::call`].
+    /// A partition did not answer: see [`Node::call`](crate::Node::call).
     pub async fn message_backlog(&self) -> Result<MessageBacklog> {
-        let all: Backlog = self.node.backlogs().await?.into_iter().sum();
+        let all: Backlog = self.node.letters().backlogs().await?.into_iter().sum();
         let age = all.age(self.node.runtime().lease_guard().clock().unix());
         let Backlog { waiting, waiting_len: waiting_bytes, failing, full, delayed, dead, is_used, .. } = all;
         let oldest_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
@@ -94,7 +97,7 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::message_backlog`], or `after` is no id.
     pub async fn failing_messages(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
-        self.node.list_letters(false, after, limit).await
+        self.node.letters().list_letters(false, after, limit).await
     }
 
     /// As [`Self::failing_messages`], for the messages that nobody took.
@@ -102,15 +105,15 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::failing_messages`].
     pub async fn dead_letters(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
-        self.node.list_letters(true, after, limit).await
+        self.node.letters().list_letters(true, after, limit).await
     }
 
     /// Delivers a dead letter again, after the messages that wait for its receiver. For a failing message it ends the pause.
     ///
     /// # Errors
-    /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`].
+    /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`](crate::Node::call).
     pub async fn retry_message(&self, id: &str) -> Result<()> {
-        self.node.order_letter(id, Order::Retry).await
+        self.node.letters().order_letter(id, Order::Retry).await
     }
 
     /// Makes a failing message a dead letter, so that its receiver goes on with the next.
@@ -118,7 +121,7 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::retry_message`].
     pub async fn skip_message(&self, id: &str) -> Result<()> {
-        self.node.order_letter(id, Order::Skip).await
+        self.node.letters().order_letter(id, Order::Skip).await
     }
 
     /// Deletes a dead letter for good.
@@ -126,11 +129,26 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::retry_message`].
     pub async fn drop_message(&self, id: &str) -> Result<()> {
-        self.node.order_letter(id, Order::Discard).await
+        self.node.letters().order_letter(id, Order::Discard).await
     }
 }
 
-impl Node {
+/// The part of a node that posts and lists sent messages.
+pub(crate) struct Letters {
+    partitions: PartitionClient,
+    entities: EntityClient,
+    sender: Arc<MessageSender>,
+}
+
+impl Letters {
+    pub(super) const fn new(
+        partitions: PartitionClient,
+        entities: EntityClient,
+        sender: Arc<MessageSender>,
+    ) -> Self {
+        Self { partitions, entities, sender }
+    }
+
     /// Stores a message in the inbox of its receiver, whose key the caller has checked.
     pub(crate) async fn post(
         &self,
@@ -141,16 +159,17 @@ impl Node {
         let key = split_id(posted.to).unwrap_or_default().1.as_bytes();
         let body = encode(posted, Encoding::Positional)
             .map_err(|why| Error::rejected(format!("the message {why}")))?;
-        self.check_served(|| self.partition_of(key))?;
+        self.partitions.check_served(|| self.partitions.partition_of(key))?;
         let reply = match Forms::of(keyed, None) {
-            None => self.runtime().router().call(key, SEND, body, options).await,
+            None => self.partitions.runtime().router().call(key, SEND, body, options).await,
             Some(forms) => {
-                self.call_in_forms(Target::Key(key), (SEND, body, Encoding::Named), forms, options, None)
+                self.sender
+                    .call_in_forms(Target::Key(key), (SEND, body, Encoding::Named), forms, options, None)
                     .await
                     .0
             }
         };
-        self.check_cause(&reply, || self.partition_of(key))?;
+        self.partitions.check_cause(&reply, || self.partitions.partition_of(key))?;
         match reply {
             Err(why) if is_unknown_type(&why) => Err(Error::rejected(
                 "the entity's primary runs a version of tumen without sent messages; nothing changed; retry after the deploy",
@@ -162,17 +181,11 @@ impl Node {
     /// Number of messages that wait in an entity's inbox.
     pub(crate) async fn backlog_of(&self, kind: &str, key: &str) -> Result<u64> {
         let count = self.ask_about_letters(
-            self.partition_of(key.as_bytes())?,
+            self.partitions.partition_of(key.as_bytes())?,
             BACKLOG,
             format!("{kind}/{key}").into(),
         );
         Ok(count.await?.unwrap_or(0))
-    }
-
-    /// The users' partitions, if this node has entities.
-    pub(super) fn partitions_with_entities(&self) -> Result<Vec<PartitionId>> {
-        let count = self.snapshot().ok_or(RouteError::NoPlan)?.users().spec.partitions;
-        Ok((0..count).filter(|_| !self.entity_kinds().0.is_empty()).map(PartitionId::user).collect())
     }
 
     /// The backlog of each partition.
@@ -180,18 +193,45 @@ impl Node {
         let ask = |partition| async move {
             Ok(self.ask_about_letters::<Backlog>(partition, BACKLOG, Bytes::new()).await?.unwrap_or_default())
         };
-        stream::iter(self.partitions_with_entities()?).map(ask).buffered(CONCURRENCY).try_collect().await
+        stream::iter(self.entities.partitions_with_entities()?)
+            .map(ask)
+            .buffered(CONCURRENCY)
+            .try_collect()
+            .await
+    }
+
+    /// Sends each partition its request, and returns the replies of those that answer.
+    pub(super) async fn ask_each<R: DeserializeOwned>(
+        &self,
+        request: MessageId,
+        bodies: BTreeMap<u32, Bytes>,
+    ) -> BTreeMap<u32, R> {
+        let ask = |(index, body)| async move {
+            let partition = PartitionId::user(index);
+            let reply = self.ask_about_letters::<R>(partition, request, body).await;
+            let reply =
+                reply.inspect_err(|error| tracing::debug!(%partition, %error, "messages not counted"));
+            Some((index, reply.ok()??))
+        };
+        let replies: Vec<_> = stream::iter(bodies).map(ask).buffer_unordered(CONCURRENCY).collect().await;
+        replies.into_iter().flatten().collect()
     }
 
     /// `None`: the primary has an older version, which has no letters.
-    pub(super) async fn ask_about_letters<R: DeserializeOwned>(
+    async fn ask_about_letters<R: DeserializeOwned>(
         &self,
         partition: PartitionId,
         request: MessageId,
         body: Bytes,
     ) -> Result<Option<R>> {
-        self.check_served(|| Ok(partition))?;
-        match self.runtime().router().call_partition(partition, request, body, self.call_options()).await {
+        self.partitions.check_served(|| Ok(partition))?;
+        match self
+            .partitions
+            .runtime()
+            .router()
+            .call_partition(partition, request, body, self.partitions.call_options())
+            .await
+        {
             Err(why) if is_unknown_type(&why) => Ok(None),
             reply => decode(&reply?, Encoding::Positional).map(Some).map_err(Error::rejected),
         }
@@ -230,11 +270,20 @@ impl Node {
 
     async fn order_letter(&self, id: &str, order: Order) -> Result<()> {
         let (index, number) = parse_id(id)?;
-        let partition =
-            *self.partitions_with_entities()?.get(index as usize).ok_or_else(|| no_such_letter(id))?;
-        self.check_served(|| Ok(partition))?;
+        let partition = *self
+            .entities
+            .partitions_with_entities()?
+            .get(index as usize)
+            .ok_or_else(|| no_such_letter(id))?;
+        self.partitions.check_served(|| Ok(partition))?;
         let body = encode(&(number, order), Encoding::Positional).map_err(Error::rejected)?;
-        match self.runtime().router().call_partition(partition, ORDER, body, self.call_options()).await {
+        match self
+            .partitions
+            .runtime()
+            .router()
+            .call_partition(partition, ORDER, body, self.partitions.call_options())
+            .await
+        {
             Err(CallError::Rejected(why)) if why == NO_SUCH_LETTER => Err(no_such_letter(id)),
             reply => Ok(reply.map(drop)?),
         }

@@ -3,17 +3,12 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_actors::partitions::partition_worker::NOT_RUNNING;
-use tumen_core::cluster::capacity::NODE_FULL;
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::requests::{AcceptLossOutcome, ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::entities::mail::BACKLOG_FULL;
 use tumen_core::partitions::damage::RowsNotGivenUp;
 use tumen_core::partitions::replication::{LogPosition, Report};
-use tumen_core::partitions::request::{CallError, Reply};
-use tumen_core::partitions::session::keys::KEYS_FULL;
 use tumen_core::{GroupId, PartitionId};
 
 use super::admin::Admin;
@@ -158,47 +153,5 @@ impl Node {
     /// replicated, or the primary did not answer in time.
     pub(crate) async fn report(&self, partition: PartitionId) -> Option<Report> {
         self.runtime().partition_report(partition, REPORT_WITHIN).await
-    }
-
-    /// Returns an error if the partition is lost, or if a restore is writing its records.
-    #[inline]
-    pub(crate) fn check_served(&self, partition: impl FnOnce() -> Result<PartitionId>) -> Result<()> {
-        self.check_not_restoring()?;
-        self.check_not_lost(partition)
-    }
-
-    /// Returns an error if the partition is lost.
-    pub(super) fn check_not_lost(&self, partition: impl FnOnce() -> Result<PartitionId>) -> Result<()> {
-        if !self.runtime().has_lost_partitions() {
-            return Ok(());
-        }
-        match partition() {
-            Ok(partition) if self.runtime().lost_partitions().contains_key(&partition) => {
-                let name = self.snapshot().and_then(|snapshot| Partition::of(&*snapshot, partition.index));
-                Err(Error::Lost(name.map_or_else(|| partition.to_string(), |partition| partition.name)))
-            }
-            // The lookup of the key reports its own errors.
-            Ok(_) | Err(_) => Ok(()),
-        }
-    }
-
-    /// Returns the cause of a failed call that changed nothing, if it has an error of its own.
-    pub(crate) fn check_cause(
-        &self,
-        reply: &Reply,
-        partition: impl FnOnce() -> Result<PartitionId>,
-    ) -> Result<()> {
-        match reply {
-            Err(CallError::Rejected(why)) if why == KEYS_FULL => Err(Error::KeysFull),
-            Err(CallError::Rejected(why)) if why.starts_with(BACKLOG_FULL) => {
-                Err(Error::BacklogFull(why.clone()))
-            }
-            Err(CallError::Rejected(why)) if why.starts_with(NODE_FULL) => Err(Error::NodeFull(why.clone())),
-            Err(CallError::Rejected(why)) if why.starts_with(NOT_RUNNING) => {
-                Err(Error::NotRunning(why.clone()))
-            }
-            Err(failure) if !failure.maybe_changed() => self.check_served(partition),
-            Ok(_) | Err(_) => Ok(()),
-        }
     }
 }

@@ -3,19 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::mail::requests::{COUNT_RECEIVED, COUNT_SENT};
 use tumen_core::entities::mail::{Gap, Number, Received, Sent};
-use tumen_core::partitions::request::MessageId;
 use tumen_core::partitions::routing::RouteError;
 
 use super::admin::Admin;
-use super::handle::Node;
-use super::letters::CONCURRENCY;
 use crate::error::{Error, Result};
 use crate::worker::encode;
 
@@ -57,12 +52,18 @@ impl Admin<'_> {
         let node = self.node;
         let snapshot = node.snapshot().ok_or(RouteError::NoPlan)?;
         let name = |index: u32| snapshot.name_of(PartitionId::user(index));
-        let all: Vec<u32> =
-            node.partitions_with_entities()?.iter().map(|partition| partition.index).collect();
-        let before: BTreeMap<u32, Received> = node.ask_each(COUNT_RECEIVED, without_body(&all)).await;
+        let all: Vec<u32> = node
+            .entity_client()
+            .partitions_with_entities()?
+            .iter()
+            .map(|partition| partition.index)
+            .collect();
+        let before: BTreeMap<u32, Received> =
+            node.letters().ask_each(COUNT_RECEIVED, without_body(&all)).await;
         let sent: BTreeMap<u32, BTreeMap<u32, Sent>> =
-            node.ask_each(COUNT_SENT, marks_by_sender(&before)?).await;
-        let after: BTreeMap<u32, Received> = node.ask_each(COUNT_RECEIVED, without_body(sent.keys())).await;
+            node.letters().ask_each(COUNT_SENT, marks_by_sender(&before)?).await;
+        let after: BTreeMap<u32, Received> =
+            node.letters().ask_each(COUNT_RECEIVED, without_body(sent.keys())).await;
         let unanswered: BTreeSet<u32> = all.into_iter().filter(|index| !after.contains_key(index)).collect();
         let mut check = MessageCheck {
             unanswered: unanswered.iter().copied().map(name).collect(),
@@ -88,25 +89,6 @@ impl Admin<'_> {
             }
         }
         Ok(check)
-    }
-}
-
-impl Node {
-    /// Sends each partition its request, and returns the replies of those that answer.
-    async fn ask_each<R: DeserializeOwned>(
-        &self,
-        request: MessageId,
-        bodies: BTreeMap<u32, Bytes>,
-    ) -> BTreeMap<u32, R> {
-        let ask = |(index, body)| async move {
-            let partition = PartitionId::user(index);
-            let reply = self.ask_about_letters::<R>(partition, request, body).await;
-            let reply =
-                reply.inspect_err(|error| tracing::debug!(%partition, %error, "messages not counted"));
-            Some((index, reply.ok()??))
-        };
-        let replies: Vec<_> = stream::iter(bodies).map(ask).buffer_unordered(CONCURRENCY).collect().await;
-        replies.into_iter().flatten().collect()
     }
 }
 

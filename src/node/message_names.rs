@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
+use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::GroupId;
 use tumen_core::encoding::Encoding;
@@ -18,7 +19,6 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::message_names::{enclosing_names, short_name};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
-use super::handle::Node;
 use super::keyed_calls::KeyedContent;
 use crate::error::{Error, Result};
 
@@ -94,11 +94,25 @@ impl Forms {
     }
 }
 
-impl Node {
+/// The part of a node that sends a message in the form that its receiver knows.
+pub(crate) struct MessageSender {
+    runtime: Runtime,
+    names: MessageNames,
+}
+
+impl MessageSender {
+    pub(super) const fn new(runtime: Runtime, names: MessageNames) -> Self {
+        Self { runtime, names }
+    }
+
+    pub(super) const fn runtime(&self) -> &Runtime {
+        &self.runtime
+    }
+
     /// Returns the id of the message type with this name that all members know.
     #[inline]
     pub(crate) fn message_address(&self, name: &'static str, encoding: Encoding) -> Address {
-        let names = &self.inner.message_names;
+        let names = &self.names;
         if names.always_sends_paths || !self.runtime().router().routing_table().all_know_movable_ids() {
             return self.path_address(name, encoding);
         }
@@ -108,7 +122,7 @@ impl Node {
 
     #[cold]
     fn path_address(&self, name: &'static str, encoding: Encoding) -> Address {
-        let names = &self.inner.message_names;
+        let names = &self.names;
         let id = MessageId::of(names.former().get(name).map_or(name, String::as_str)).in_encoding(encoding);
         let may_have_moved = name.matches("::").count() > 1 && !names.ambiguous.contains(name);
         Address { id, moved: may_have_moved.then_some(name) }
@@ -118,11 +132,12 @@ impl Node {
     /// `send` receives the path and its id. `refusal` finds the error in a result.
     pub(crate) async fn try_paths<T, F: Future<Output = T>>(
         &self,
-        (name, encoding): (&'static str, Encoding),
+        name: &'static str,
+        encoding: Encoding,
         send: impl Fn(String, MessageId) -> F,
         refusal: fn(&T) -> Option<&CallError>,
     ) -> T {
-        let names = &self.inner.message_names;
+        let names = &self.names;
         let first = names.former().get(name).cloned().unwrap_or_else(|| name.to_owned());
         let send = |path: &str| send(path.to_owned(), MessageId::of(path).in_encoding(encoding));
         let result = send(&first).await;
@@ -159,7 +174,7 @@ impl Node {
                     (Some(keyed), _) => {
                         let message = (id, body, encoding);
                         return self
-                            .call_keyed(target, message, (keyed, path.as_deref()), options, position)
+                            .call_keyed(target, message, keyed, path.as_deref(), options, position)
                             .await;
                     }
                     (None, Target::Key(key)) => {
@@ -175,8 +190,8 @@ impl Node {
             if let (Some(_), CALL, Target::Key(key)) = (keyed, id, target) {
                 self.find_path_for_entity(name, key, &body, options).await;
             }
-            let send = |path, message| send(Some(path), readdressed((id, &body), message));
-            self.try_paths((name, encoding), send, |(reply, _)| reply.as_ref().err()).await
+            let send = |path, message| send(Some(path), readdressed(id, &body, message));
+            self.try_paths(name, encoding, send, |(reply, _)| reply.as_ref().err()).await
         })
     }
 
@@ -189,7 +204,7 @@ impl Node {
         envelope: &[u8],
         options: CallOptions,
     ) {
-        let names = &self.inner.message_names;
+        let names = &self.names;
         let router = self.runtime().router();
         let has_old_primary = {
             let table = router.routing_table();
@@ -203,8 +218,8 @@ impl Node {
         };
         let probe = Bytes::from([&envelope[..envelope.len() - body.len()], &[NO_VALUE]].concat());
         let options = CallOptions { idempotency_key: None, ..options };
-        let send = |_, message| router.call(key, CALL, readdressed((CALL, &probe), message).1, options);
-        let reply = self.try_paths((name, Encoding::Named), send, |reply| reply.as_ref().err()).await;
+        let send = |_, message| router.call(key, CALL, readdressed(CALL, &probe, message).1, options);
+        let reply = self.try_paths(name, Encoding::Named, send, |reply| reply.as_ref().err()).await;
         if matches!(&reply, Err(CallError::Rejected(why)) if why.starts_with("the message ")) {
             names.former().entry(name).or_insert_with(|| name.to_owned());
         }
@@ -212,7 +227,7 @@ impl Node {
 }
 
 /// Returns a request with another id for its message.
-pub(crate) fn readdressed((request, body): (MessageId, &Bytes), message: MessageId) -> (MessageId, Bytes) {
+pub(crate) fn readdressed(request: MessageId, body: &Bytes, message: MessageId) -> (MessageId, Bytes) {
     let Some(envelope) = Envelope::decode(body).filter(|_| matches!(request, CALL | QUERY)) else {
         return (message, body.clone());
     };

@@ -299,7 +299,7 @@ impl Node {
         drop(message);
         let options = with_idempotence::<M>(self.call_options());
         let encoding = encoded.encoding();
-        let call = |id, body| self.call_name_encoded(name, (id, body), options);
+        let call = |id, body| self.call_name_encoded(name, id, body, options);
         let reply = encoded.send_with(self, call, |result| result.as_ref().ok()?.as_ref().err()).await?;
         EncodedMessage::reply(encoding, reply).decode::<M>()
     }
@@ -307,7 +307,8 @@ impl Node {
     fn call_name_encoded<'a>(
         &'a self,
         name: &'a Name,
-        message: (MessageId, Bytes),
+        id: MessageId,
+        body: Bytes,
         options: CallOptions,
     ) -> BoxFuture<'a, Result<Reply>> {
         fn outcome(result: &Result<Reply>) -> Outcome {
@@ -319,8 +320,8 @@ impl Node {
         }
         let call = async move {
             let begun = Instant::now();
-            self.check_not_restoring()?;
-            let (id, body) = self.with_call_chain(name, message)?;
+            self.partition_client().check_not_restoring()?;
+            let (id, body) = self.with_call_chain(name, id, body)?;
             let result = match self.names().call_with(name, id, body, options).await {
                 Ok(body) => Ok(Ok(body)),
                 Err(NameFailure::Call(failure)) if !matches!(failure, CallError::NoPartition(_)) => {
@@ -338,7 +339,7 @@ impl Node {
     }
 
     /// Rejects a call to a child that waits for it. Any other call from a handler gets its chain, if there is room for it.
-    fn with_call_chain(&self, name: &Name, (id, body): (MessageId, Bytes)) -> Result<(MessageId, Bytes)> {
+    fn with_call_chain(&self, name: &Name, id: MessageId, body: Bytes) -> Result<(MessageId, Bytes)> {
         let callers = call_chain::current();
         if !callers.is_empty() {
             callers.check(&child_label(name))?;

@@ -58,11 +58,11 @@ impl Node {
         check_key(key)?;
         let encoded = EncodedMessage::of(self, &message, &options)?;
         drop(message);
-        self.check_served(|| self.partition_of(key))?;
+        self.partition_client().check_served(|| self.partition_client().partition_of(key))?;
         let position = Mutex::new(LogPosition::ZERO);
         let options = with_idempotence::<M>(options);
         let reply = encoded.send(self, Target::Key(key), options, &position).await;
-        self.check_cause(&reply.body, || self.partition_of(key))?;
+        self.partition_client().check_cause(&reply.body, || self.partition_client().partition_of(key))?;
         let LogPosition { epoch, sequence } = *position.lock();
         Ok(WithPosition { value: reply.decode::<M>()?, epoch, sequence })
     }
@@ -77,14 +77,14 @@ impl Node {
         message: M,
         options: CallOptions,
     ) -> Result<WithPosition<M::Reply>> {
-        self.check_partition(partition)?;
+        self.partition_client().check_partition(partition)?;
         let encoded = EncodedMessage::of(self, &message, &options)?;
         drop(message);
-        self.check_served(|| Ok(partition))?;
+        self.partition_client().check_served(|| Ok(partition))?;
         let position = Mutex::new(LogPosition::ZERO);
         let options = with_idempotence::<M>(options);
         let reply = encoded.send(self, Target::Partition(partition), options, &position).await;
-        self.check_cause(&reply.body, || Ok(partition))?;
+        self.partition_client().check_cause(&reply.body, || Ok(partition))?;
         let LogPosition { epoch, sequence } = *position.lock();
         Ok(WithPosition { value: reply.decode::<M>()?, epoch, sequence })
     }
@@ -129,7 +129,7 @@ impl Node {
     ) -> Result<ReplicaRead<M::Reply>> {
         let key = key.as_ref();
         check_key(key)?;
-        self.check_not_restoring()?;
+        self.partition_client().check_not_restoring()?;
         let encoded = EncodedMessage::new(self, &message)?;
         let within = self.config().call_deadline;
         let encoding = encoded.encoding();

@@ -3,33 +3,31 @@
 use std::time::Duration;
 
 use futures_util::{TryStreamExt, stream};
-use tumen_core::cluster::restore::{CONFIRM, Confirm, Restore};
-use tumen_core::encoding::Encoding;
+use tumen_core::cluster::restore::{Confirm, Restore};
 use tumen_core::{ConfigVersion, Epoch, PartitionId};
 
-use super::handle::Node;
-use crate::error::{Error, Result};
-use crate::worker::{decode, encode};
+use super::partition::Partition;
+use super::partition_client::PartitionClient;
+use crate::error::Result;
 
 /// Number of partitions that are asked concurrently.
 const CONCURRENCY: usize = 64;
 /// Maximum wait until all primaries know that a restore has ended. Calls wait for a slower one by themselves.
 const ENDED_WITHIN: Duration = Duration::from_secs(2);
 
-impl Node {
-    /// Returns the unfinished restore, as far as this node knows it.
-    pub(crate) fn restore(&self) -> Option<Restore> {
-        self.runtime().lease_guard().restore_pause().restore()
+/// The part of a node that begins and ends restores.
+pub(crate) struct Restores {
+    partitions: PartitionClient,
+}
+
+impl Restores {
+    pub(super) const fn new(partitions: PartitionClient) -> Self {
+        Self { partitions }
     }
 
-    /// Returns an error if a restore is writing its records.
-    #[inline]
-    pub(crate) fn check_not_restoring(&self) -> Result<()> {
-        if self.runtime().lease_guard().restore_pause().blocks_calls() {
-            Err(Error::Restoring)
-        } else {
-            Ok(())
-        }
+    /// Returns the unfinished restore, as far as this node knows it.
+    pub(crate) fn restore(&self) -> Option<Restore> {
+        self.partitions.runtime().lease_guard().restore_pause().restore()
     }
 
     /// Commits the record of a restore in place of the one with the id `former`. Returns it with its new id.
@@ -38,13 +36,21 @@ impl Node {
         former: Option<ConfigVersion>,
         next: Restore,
     ) -> Result<Restore> {
-        let id = self.runtime().write_restore(former, Some(&next), self.config().call_deadline).await?;
+        let id = self
+            .partitions
+            .runtime()
+            .write_restore(former, Some(&next), self.partitions.call_options().within)
+            .await?;
         Ok(Restore { id, ..next })
     }
 
     /// Removes the record with this id, so that the application continues.
     pub(crate) async fn end_restore(&self, id: ConfigVersion) -> Result<()> {
-        let version = self.runtime().write_restore(Some(id), None, self.config().call_deadline).await?;
+        let version = self
+            .partitions
+            .runtime()
+            .write_restore(Some(id), None, self.partitions.call_options().within)
+            .await?;
         drop(tokio::time::timeout(ENDED_WITHIN, self.confirm_everywhere(version)).await);
         Ok(())
     }
@@ -52,17 +58,13 @@ impl Node {
     /// Waits until the primaries of all partitions follow this version of the configuration.
     pub(crate) async fn confirm_everywhere(&self, version: ConfigVersion) -> Result<()> {
         let confirm = |partition| async move {
-            self.confirm(partition, Confirm { version, epoch: Epoch::ZERO, sequence: 0 }).await.map(drop)
+            self.partitions
+                .confirm(partition, Confirm { version, epoch: Epoch::ZERO, sequence: 0 })
+                .await
+                .map(drop)
         };
-        let partitions: Vec<Result<PartitionId>> =
-            self.admin().list_partitions().iter().map(|partition| Ok(partition.id)).collect();
+        let known = self.partitions.snapshot().map(|snapshot| Partition::all(&*snapshot)).unwrap_or_default();
+        let partitions: Vec<Result<PartitionId>> = known.iter().map(|partition| Ok(partition.id)).collect();
         stream::iter(partitions).try_for_each_concurrent(CONCURRENCY, confirm).await
-    }
-
-    /// Waits for the confirmation of a partition's primary, and returns its epoch.
-    pub(super) async fn confirm(&self, partition: PartitionId, request: Confirm) -> Result<Epoch> {
-        let body = encode(&request, Encoding::Positional).map_err(Error::rejected)?;
-        let (reply, _) = self.call_until_served("a restore", partition, CONFIRM, body).await?;
-        decode(&reply, Encoding::Positional).map(Epoch).map_err(Error::failed)
     }
 }

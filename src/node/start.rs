@@ -19,14 +19,20 @@ use tumen_core::cluster::loopback::is_served_by;
 use tumen_core::names::placement_registry::PlacementRegistry;
 
 use super::application::Application;
-use super::backup;
+use super::backup::{self, Backups};
 use super::certificates;
 use super::cluster_settings;
+use super::cuts::Cuts;
+use super::entity_copies::EntityCopies;
 use super::entity_events::EventRequests;
+use super::entity_records::EntityClient;
 use super::events::{EventLog, delivery};
 use super::handle::{Inner, Node};
 use super::http_discovery::{self, HttpDiscovery};
-use super::message_names::MessageNames;
+use super::letters::Letters;
+use super::message_names::{MessageNames, MessageSender};
+use super::partition_client::PartitionClient;
+use super::restores::Restores;
 use super::round_trips;
 use super::secrets::Secrets;
 use super::settings::{
@@ -126,17 +132,26 @@ async fn start_node(
     overseer.name_messages(application.message_names.iter().flatten().copied());
     callback_guard.report_to(overseer);
     let stopping = CancellationToken::new();
+    let partitions = PartitionClient::new(runtime.clone(), config.call_deadline);
+    let entity_copies = EntityCopies::new(partitions.clone());
+    let entities = EntityClient::new(partitions.clone(), entity_copies.clone(), entity_kinds);
+    let message_sender = Arc::new(MessageSender::new(runtime.clone(), message_names));
     let inner = Inner {
         config,
         runtime,
         http_seeds,
         read_args,
-        replicated_kinds,
-        entity_kinds,
-        event_requests: EventRequests::default(),
+        event_requests: EventRequests::new(partitions.clone(), entities.clone(), stopping.clone()),
+        letters: Letters::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
+        backups: Backups::new(partitions.clone(), entity_copies.clone(), replicated_kinds),
+        cuts: Cuts::new(partitions.clone(), entities.clone()),
+        restores: Restores::new(partitions.clone()),
+        partition_client: partitions,
+        entity_copies,
+        entity_client: entities,
         json: application.json,
         own_routes: application.own_routes,
-        message_names,
+        message_sender,
         resources,
         secrets,
         round_trips: Mutex::default(),

@@ -56,7 +56,7 @@ impl Admin<'_> {
     /// # Errors
     /// The partition doesn't exist, or its primary doesn't answer or runs an older version of tumen. Nothing changed.
     pub async fn registered_workers(self, partition: PartitionId) -> Result<Vec<WorkerRegistration>> {
-        self.node.check_partition(partition)?;
+        self.node.partition_client().check_partition(partition)?;
         match self.node.runtime().router().running_workers(partition, LOOKUP_WITHIN).await {
             Ok(RunningWorkers { node, epoch, kinds }) => Ok(kinds
                 .into_iter()

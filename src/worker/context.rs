@@ -150,7 +150,8 @@ pub(super) fn run_handler<'a, W: Handle<M>, M: Message>(
         let timers = cx.timers.checkpoint();
         let message = decode_message::<M>(&body, encoding)?;
         drop(body);
-        (cx.has_committed, cx.has_handler_begun) = (false, true);
+        cx.has_committed = false;
+        cx.has_handler_begun = true;
         let result = worker.handle(message, cx).await;
         if result.is_err() && !cx.has_committed {
             cx.timers.roll_back(timers);

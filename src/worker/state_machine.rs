@@ -217,7 +217,8 @@ struct PrimaryWorker<W> {
 
 impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
-        (self.running.cx.has_handler_begun, self.running.cx.is_handling_message) = (false, true);
+        self.running.cx.has_handler_begun = false;
+        self.running.cx.is_handling_message = true;
         self.running.handle(message, body)
     }
 

@@ -156,10 +156,13 @@ impl Page {
         }
         match subject {
             Subject::Worker(kind, partition) => {
-                page.push_parts(*partition, node.read_parts(kind, *partition, after, PAGE_LEN).await?)?;
+                page.push_parts(
+                    *partition,
+                    node.backups().read_parts(kind, *partition, after, PAGE_LEN).await?,
+                )?;
             }
             Subject::Cut(cut, partition) => {
-                page.push_parts(*partition, node.read_cut(*cut, *partition, &after).await?)?;
+                page.push_parts(*partition, node.cuts().read_cut(*cut, *partition, &after).await?)?;
             }
             // The whole configuration has at most 4 MiB.
             Subject::Config => {

@@ -59,7 +59,7 @@ impl Target<'_> {
     async fn write(&self, parts: Vec<Part>) -> Result<u64> {
         let mut selected = Vec::with_capacity(parts.len());
         for part in parts {
-            if self.selection.has(self.node.partition_of_part(&self.kind, &part)?) {
+            if self.selection.has(self.node.backups().partition_of_part(&self.kind, &part)?) {
                 selected.push(part);
             }
         }
@@ -67,7 +67,7 @@ impl Target<'_> {
             return self.check(selected).map(|()| 0);
         }
         let written = selected.len() as u64;
-        self.node.write_parts(&self.kind, selected).await.map(|()| written)
+        self.node.backups().write_parts(&self.kind, selected).await.map(|()| written)
     }
 
     /// Applies the parts to a state that is then dropped.

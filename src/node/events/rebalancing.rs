@@ -37,7 +37,8 @@ impl RebalanceTracker {
     ) -> Option<EventKind> {
         if let Some(rebalance) = &mut self.0 {
             rebalance.moves += moves.count;
-            (rebalance.version, rebalance.complete_since) = (version, None);
+            rebalance.version = version;
+            rebalance.complete_since = None;
             return None;
         }
         if moves.count == 0 {

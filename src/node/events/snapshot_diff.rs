@@ -158,7 +158,8 @@ pub(super) fn differences(
         (RebalanceTrigger::NodeUp, arrived),
     ];
     if let Some((trigger, nodes)) = triggers.into_iter().find(|(_, nodes)| !nodes.is_empty()) {
-        (moves.trigger, moves.nodes) = (trigger, nodes);
+        moves.trigger = trigger;
+        moves.nodes = nodes;
     }
     (events, moves)
 }

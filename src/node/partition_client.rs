@@ -1,0 +1,221 @@
+//! Sends encoded requests to the users' partitions, and turns their refusals into the errors of the API.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tumen_actors::node::Runtime;
+use tumen_actors::partitions::partition_worker::NOT_RUNNING;
+use tumen_actors::partitions::router::CallOptions;
+use tumen_core::cluster::capacity::NODE_FULL;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::restore::{CONFIRM, Clear, Confirm};
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::mail::BACKLOG_FULL;
+use tumen_core::entities::mail::requests::DROP_ALL;
+use tumen_core::entities::requests::RESTORE;
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::partitions::routing::RouteError;
+use tumen_core::partitions::session::keys::KEYS_FULL;
+use tumen_core::{ConfigVersion, Epoch, Kind, PartitionId};
+
+use super::partition::Partition;
+use crate::error::{Error, Result};
+use crate::worker::backup::write_id;
+use crate::worker::{check_key, decode, encode};
+
+/// Maximum time to wait for a partition that is not served. It is longer than a cluster needs to replace a primary.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Delay between two attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The part of a node through which the others reach partitions. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct PartitionClient {
+    runtime: Runtime,
+    call_deadline: Duration,
+}
+
+impl PartitionClient {
+    pub(super) const fn new(runtime: Runtime, call_deadline: Duration) -> Self {
+        Self { runtime, call_deadline }
+    }
+
+    pub(super) const fn runtime(&self) -> &Runtime {
+        &self.runtime
+    }
+
+    pub(super) fn snapshot(&self) -> Option<Arc<Snapshot>> {
+        self.runtime.snapshots().newest()
+    }
+
+    pub(super) fn call_options(&self) -> CallOptions {
+        CallOptions { within: self.call_deadline, ..CallOptions::default() }
+    }
+
+    pub(crate) fn partition_of(&self, key: &[u8]) -> Result<PartitionId> {
+        check_key(key)?;
+        let snapshot = self.snapshot().ok_or(RouteError::NoPlan)?;
+        Ok(Partition::for_key(&*snapshot, key)?.id)
+    }
+
+    /// Rejects a partition that the known snapshot does not contain.
+    pub(super) fn check_partition(&self, partition: PartitionId) -> Result<()> {
+        if self.snapshot().is_some_and(|snapshot| snapshot.assignment(partition).is_none()) {
+            return Err(Error::NotFound(format!("there is no partition {partition}")));
+        }
+        Ok(())
+    }
+
+    /// Calls the worker of a key with an encoded message.
+    pub(crate) async fn call_encoded(
+        &self,
+        key: &[u8],
+        message: MessageId,
+        body: Bytes,
+        options: CallOptions,
+    ) -> Result<Bytes> {
+        self.check_served(|| self.partition_of(key))?;
+        let reply = self.runtime.router().call(key, message, body, options).await;
+        self.check_cause(&reply, || self.partition_of(key))?;
+        Ok(reply?)
+    }
+
+    /// Repeats a request until the partition has a primary that answers. The request must do no harm if it is repeated.
+    /// Returns the reply with its position.
+    pub(super) async fn call_until_served(
+        &self,
+        kind: &str,
+        partition: PartitionId,
+        message: MessageId,
+        body: Bytes,
+    ) -> Result<(Bytes, LogPosition)> {
+        let begun = Instant::now();
+        let position = Mutex::default();
+        loop {
+            self.check_not_lost(|| Ok(partition))?;
+            if ![RESTORE, DROP_ALL, CONFIRM, write_id(kind)].contains(&message) && !Clear::is_id(message) {
+                self.check_not_restoring()?;
+            }
+            let options = CallOptions { idempotent: true, ..self.call_options() };
+            let reply = self
+                .runtime
+                .router()
+                .call_partition_with_position(partition, message, body.clone(), options, &position)
+                .await;
+            match reply {
+                Ok(reply) => {
+                    return Ok((reply, position.into_inner()));
+                }
+                Err(CallError::Rejected(why)) if why.contains(&message.to_string()) => {
+                    let name =
+                        self.snapshot().and_then(|snapshot| Partition::of(&*snapshot, partition.index));
+                    let name = name.map_or_else(|| partition.to_string(), |partition| partition.name);
+                    return Err(Error::rejected(format!(
+                        "the node that serves {name} runs a program that cannot back up {kind}; update all nodes, then retry"
+                    )));
+                }
+                Err(failure) if is_transient(&failure) && begun.elapsed() < RETRY_TIMEOUT => {
+                    tracing::debug!(%kind, %partition, %failure, "partition did not answer, retrying");
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Err(failure) => return Err(failure.into()),
+            }
+        }
+    }
+
+    /// Repeats a write until a write quorum has it. In the mode `async` a failover could otherwise lose it.
+    pub(super) async fn write_durably(
+        &self,
+        kind: &Kind,
+        partition: PartitionId,
+        message: MessageId,
+        body: Bytes,
+    ) -> Result<Bytes> {
+        let can_confirm = self.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::RestorePause));
+        let begun = Instant::now();
+        while begun.elapsed() < 2 * RETRY_TIMEOUT {
+            let (reply, LogPosition { epoch, sequence }) =
+                self.call_until_served(kind.as_str(), partition, message, body.clone()).await?;
+            if !can_confirm
+                || self.confirm(partition, Confirm { version: ConfigVersion::ZERO, epoch, sequence }).await?
+                    == epoch
+            {
+                return Ok(reply);
+            }
+        }
+        Err(CallError::Timeout { maybe_applied: true }.into())
+    }
+
+    /// Waits for the confirmation of a partition's primary, and returns its epoch.
+    pub(super) async fn confirm(&self, partition: PartitionId, request: Confirm) -> Result<Epoch> {
+        let body = encode(&request, Encoding::Positional).map_err(Error::rejected)?;
+        let (reply, _) = self.call_until_served("a restore", partition, CONFIRM, body).await?;
+        decode(&reply, Encoding::Positional).map(Epoch).map_err(Error::failed)
+    }
+
+    /// Returns an error if the partition is lost, or if a restore is writing its records.
+    #[inline]
+    pub(crate) fn check_served(&self, partition: impl FnOnce() -> Result<PartitionId>) -> Result<()> {
+        self.check_not_restoring()?;
+        self.check_not_lost(partition)
+    }
+
+    /// Returns an error if a restore is writing its records.
+    #[inline]
+    pub(crate) fn check_not_restoring(&self) -> Result<()> {
+        if self.runtime.lease_guard().restore_pause().blocks_calls() { Err(Error::Restoring) } else { Ok(()) }
+    }
+
+    /// Returns an error if the partition is lost.
+    fn check_not_lost(&self, partition: impl FnOnce() -> Result<PartitionId>) -> Result<()> {
+        if !self.runtime.has_lost_partitions() {
+            return Ok(());
+        }
+        match partition() {
+            Ok(partition) if self.runtime.lost_partitions().contains_key(&partition) => {
+                let name = self.snapshot().and_then(|snapshot| Partition::of(&*snapshot, partition.index));
+                Err(Error::Lost(name.map_or_else(|| partition.to_string(), |partition| partition.name)))
+            }
+            // The lookup of the key reports its own errors.
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns the cause of a failed call that changed nothing, if it has an error of its own.
+    pub(crate) fn check_cause(
+        &self,
+        reply: &Reply,
+        partition: impl FnOnce() -> Result<PartitionId>,
+    ) -> Result<()> {
+        match reply {
+            Err(CallError::Rejected(why)) if why == KEYS_FULL => Err(Error::KeysFull),
+            Err(CallError::Rejected(why)) if why.starts_with(BACKLOG_FULL) => {
+                Err(Error::BacklogFull(why.clone()))
+            }
+            Err(CallError::Rejected(why)) if why.starts_with(NODE_FULL) => Err(Error::NodeFull(why.clone())),
+            Err(CallError::Rejected(why)) if why.starts_with(NOT_RUNNING) => {
+                Err(Error::NotRunning(why.clone()))
+            }
+            Err(failure) if !failure.maybe_changed() => self.check_served(partition),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}
+
+/// Returns whether the same call may succeed a little later.
+const fn is_transient(failure: &CallError) -> bool {
+    match failure {
+        CallError::Stale { .. }
+        | CallError::NotReady
+        | CallError::NoQuorum
+        | CallError::Fenced { .. }
+        | CallError::Overloaded
+        | CallError::Timeout { .. } => true,
+        CallError::NoPartition(_) | CallError::Rejected(_) | CallError::WorkerFailed(_) => false,
+    }
+}
