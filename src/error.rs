@@ -9,7 +9,6 @@ use tumen_actors::calls::worker::KindsError;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::child::ChildTwice;
 use tumen_actors::node::{ConfigFailure, LeaderRequestError, NotRecovered, StartError};
-use tumen_core::cluster::capacity::NODE_FULL;
 use tumen_core::cluster::configuration::{Invalid, Refused as NotWritten};
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::restore;
@@ -18,6 +17,7 @@ use tumen_core::ids::NameError;
 use tumen_core::names::NameLenError;
 use tumen_core::names::directory::Refused;
 use tumen_core::names::placement_registry::NameTaken;
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::{KEY_LEN_MAX, RouteError};
 use tumen_core::partitions::session::keys::KEYS_FULL;
@@ -371,7 +371,9 @@ impl Error {
             CallError::Rejected(why) if why.starts_with(entities::mail::BACKLOG_FULL) => {
                 Self::BacklogFull(why)
             }
-            CallError::Rejected(why) if why.starts_with(NODE_FULL) => Self::NodeFull(why),
+            CallError::Rejected(why) if Refusal::parse(&why) == Some(Refusal::NodeFull) => {
+                Self::NodeFull(why)
+            }
             other => other.into(),
         }
     }

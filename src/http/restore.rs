@@ -9,8 +9,8 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use tumen_core::ConfigVersion;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::health::Reason;
+use tumen_core::cluster::release::Release;
 use tumen_core::cluster::restore::{Restore, Stage};
 
 use super::app::{AppState, no_snapshot};
@@ -130,7 +130,7 @@ fn superseded() -> ErrorResponse {
 
 fn check_members(app: &AppState) -> Result<(), ErrorResponse> {
     let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
-    let older = snapshot.members.iter().filter(|member| !member.info.has(Feature::RestorePause));
+    let older = snapshot.members.iter().filter(|member| member.info.release() < Release::V0_1_2);
     let older: Vec<&str> = older.map(|member| member.name().as_str()).collect();
     if older.is_empty() {
         return Ok(());

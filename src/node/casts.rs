@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_actors::names::NameFailure;
+use tumen_core::backoff::Backoff;
 use tumen_core::names::Name;
 use tumen_core::partitions::request::{CallError, MessageId};
 
@@ -14,9 +15,8 @@ use super::names::call_error;
 use crate::error::{Error, Result};
 use crate::worker::Message;
 
-/// First pause of a sender without room. Each further one is twice as long. The receiver has a full mailbox to work on meanwhile.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(32);
+/// Pauses of a sender without room. The receiver has a full mailbox to work on meanwhile.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
 
 impl Node {
     /// Sends a message to the holder of a name, on whichever node it runs, and does not wait for a reply. The order is the same
@@ -78,7 +78,7 @@ pub(crate) async fn wait_for_room(within: Duration, cast: impl Fn() -> Result<()
     // A loop of casts would otherwise keep its thread from the tasks that carry them.
     tokio::task::coop::consume_budget().await;
     let begun = Instant::now();
-    let mut pause = PAUSE_MIN;
+    let mut pause = PAUSES.first;
     loop {
         match cast() {
             Err(Error::Call(CallError::Overloaded) | Error::Name(NameFailure::QueueFull(_)))
@@ -86,6 +86,6 @@ pub(crate) async fn wait_for_room(within: Duration, cast: impl Fn() -> Result<()
             result => return result,
         }
         tokio::time::sleep(pause.min(within.saturating_sub(begun.elapsed()))).await;
-        pause = (2 * pause).min(PAUSE_MAX);
+        pause = PAUSES.next(pause);
     }
 }

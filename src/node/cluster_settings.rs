@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use tumen_actors::node::{ConfigFailure, NotReady};
 use tumen_core::cluster::configuration::{Json, Key};
 use tumen_core::cluster::coordinator::AskError;
-use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::release::Release;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::settings::{ClusterSetting, Difference, DifferenceKind, Lowered};
 use tumen_core::cluster::snapshot::{GroupPlan, Snapshot};
@@ -77,7 +77,7 @@ impl Node {
         setting.validate().map_err(AskError::from)?;
         if let Some(snapshot) = self.snapshot() {
             // A leader with an older version cannot read the request and would never answer it.
-            let older = snapshot.members_without(Feature::ClusterSettings);
+            let older = snapshot.members_before(Release::V0_1_1);
             if !older.is_empty() {
                 return Err(AskError::OlderNodes(older).into());
             }

@@ -14,8 +14,8 @@ use tumen_actors::node::ConfigFailure;
 use tumen_core::cluster::configuration::{Configuration, Refused};
 use tumen_core::cluster::coordinator::{AskError, Departure};
 use tumen_core::cluster::drains::{self, NodeOrder, NodeOrderError, Progress, Stage};
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::Status;
+use tumen_core::cluster::release::Release;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::weights;
@@ -272,13 +272,13 @@ impl Node {
     fn supports_node_orders(&self, node: &NodeName) -> bool {
         let snapshot = self.snapshot();
         snapshot.is_some_and(|snapshot| {
-            snapshot.member(node.as_str()).is_some() && snapshot.all_have(Feature::NodeOrders)
+            snapshot.member(node.as_str()).is_some() && snapshot.oldest_release() >= Release::V0_1_1
         })
     }
 
     fn check_node_orders_supported(&self) -> Result<()> {
         let snapshot = self.newest_snapshot()?;
-        let older = snapshot.members.iter().filter(|member| !member.info.has(Feature::NodeOrders));
+        let older = snapshot.members.iter().filter(|member| member.info.release() < Release::V0_1_1);
         let older: Vec<NodeName> = older.map(|member| member.name().clone()).collect();
         if older.is_empty() { Ok(()) } else { Err(AskError::OlderNodes(older).into()) }
     }

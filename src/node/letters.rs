@@ -11,11 +11,12 @@ use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::mail::requests::{
-    BACKLOG, Backlog, LIST, List, Listed, NO_SUCH_LETTER, ORDER, Order, Posted, SEND,
+    BACKLOG, Backlog, LIST, List, Listed, ORDER, Order, Posted, SEND,
 };
 use tumen_core::entities::mail::{Letter, Number};
 use tumen_core::entities::split_id;
-use tumen_core::partitions::request::{CallError, MessageId};
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::MessageId;
 
 use super::admin::Admin;
 use super::entity_records::EntityClient;
@@ -284,7 +285,7 @@ impl Letters {
             .call_partition(partition, ORDER, body, self.partitions.call_options())
             .await
         {
-            Err(CallError::Rejected(why)) if why == NO_SUCH_LETTER => Err(no_such_letter(id)),
+            Err(why) if Refusal::of(&why) == Some(Refusal::NoSuchLetter) => Err(no_such_letter(id)),
             reply => Ok(reply.map(drop)?),
         }
     }

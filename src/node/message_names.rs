@@ -17,13 +17,12 @@ use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::message_names::{enclosing_names, short_name};
+use tumen_core::partitions::refusal::{BEFORE_ID, Refusal};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::keyed_calls::KeyedContent;
 use crate::error::{Error, Result};
 
-/// Precedes the id in each refusal of an unknown message type.
-const BEFORE_ID: &str = "messages of type ";
 /// A byte with which no value begins.
 const NO_VALUE: u8 = 0xff;
 
@@ -220,7 +219,7 @@ impl MessageSender {
         let options = CallOptions { idempotency_key: None, ..options };
         let send = |_, message| router.call(key, CALL, readdressed(CALL, &probe, message).1, options);
         let reply = self.try_paths(name, Encoding::Named, send, |reply| reply.as_ref().err()).await;
-        if matches!(&reply, Err(CallError::Rejected(why)) if why.starts_with("the message ")) {
+        if reply.is_err_and(|why| Refusal::of(&why) == Some(Refusal::UnreadableMessage)) {
             names.former().entry(name).or_insert_with(|| name.to_owned());
         }
     }
@@ -239,22 +238,16 @@ pub(crate) fn readdressed(request: MessageId, body: &Bytes, message: MessageId) 
 
 /// True if the receiver doesn't know the message's type. Nothing changed.
 pub(crate) fn is_unknown_type(error: &CallError) -> bool {
-    matches!(error, CallError::Rejected(why) if split_at_id(why).is_some())
+    matches!(error, CallError::Rejected(why) if Refusal::split_at_unknown_id(why).is_some())
 }
 
 /// Puts the message's name into the refusal of an unknown type. The receiver knows only its id.
 #[cold]
 pub(crate) fn with_message_name(error: CallError, name: &str) -> CallError {
     let CallError::Rejected(why) = &error else { return error };
-    let Some((before, after)) = split_at_id(why) else { return error };
+    let Some((before, after)) = Refusal::split_at_unknown_id(why) else { return error };
     CallError::Rejected(format!(
         "{before}{BEFORE_ID}{name}{after}; if the receiver has this type under a former name, return that name from \
          Message::name (docs/guide/new-versions.md)"
     ))
-}
-
-fn split_at_id(text: &str) -> Option<(&str, &str)> {
-    let (before, rest) = text.split_once(BEFORE_ID)?;
-    let (id, after) = rest.split_at_checked(16)?;
-    id.bytes().all(|digit| digit.is_ascii_hexdigit()).then_some((before, after))
 }

@@ -7,20 +7,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_actors::node::Runtime;
-use tumen_actors::partitions::partition_worker::NOT_RUNNING;
 use tumen_actors::partitions::router::CallOptions;
-use tumen_core::cluster::capacity::NODE_FULL;
-use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::release::Release;
 use tumen_core::cluster::restore::{CONFIRM, Clear, Confirm};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::mail::BACKLOG_FULL;
 use tumen_core::entities::mail::requests::DROP_ALL;
 use tumen_core::entities::requests::RESTORE;
 use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::routing::RouteError;
-use tumen_core::partitions::session::keys::KEYS_FULL;
 use tumen_core::{ConfigVersion, Epoch, Kind, PartitionId};
 
 use super::partition::Partition;
@@ -136,7 +133,8 @@ impl PartitionClient {
         message: MessageId,
         body: Bytes,
     ) -> Result<Bytes> {
-        let can_confirm = self.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::RestorePause));
+        let can_confirm =
+            self.snapshot().is_some_and(|snapshot| snapshot.oldest_release() >= Release::V0_1_2);
         let begun = Instant::now();
         while begun.elapsed() < 2 * RETRY_TIMEOUT {
             let (reply, LogPosition { epoch, sequence }) =
@@ -192,18 +190,17 @@ impl PartitionClient {
         reply: &Reply,
         partition: impl FnOnce() -> Result<PartitionId>,
     ) -> Result<()> {
-        match reply {
-            Err(CallError::Rejected(why)) if why == KEYS_FULL => Err(Error::KeysFull),
-            Err(CallError::Rejected(why)) if why.starts_with(BACKLOG_FULL) => {
-                Err(Error::BacklogFull(why.clone()))
+        let Err(failure) = reply else { return Ok(()) };
+        if let CallError::Rejected(why) = failure {
+            match Refusal::parse(why) {
+                Some(Refusal::KeysFull) => return Err(Error::KeysFull),
+                Some(Refusal::BacklogFull) => return Err(Error::BacklogFull(why.clone())),
+                Some(Refusal::NodeFull) => return Err(Error::NodeFull(why.clone())),
+                Some(Refusal::NotRunning) => return Err(Error::NotRunning(why.clone())),
+                _ => {}
             }
-            Err(CallError::Rejected(why)) if why.starts_with(NODE_FULL) => Err(Error::NodeFull(why.clone())),
-            Err(CallError::Rejected(why)) if why.starts_with(NOT_RUNNING) => {
-                Err(Error::NotRunning(why.clone()))
-            }
-            Err(failure) if !failure.maybe_changed() => self.check_served(partition),
-            Ok(_) | Err(_) => Ok(()),
         }
+        if failure.maybe_changed() { Ok(()) } else { self.check_served(partition) }
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tumen_actors::transport::Service;
-use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::release::Release;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, Role};
 use tumen_core::{NodeName, PartitionId};
@@ -101,7 +101,7 @@ impl Admin<'_> {
 impl Node {
     async fn order_restart(&self, actor: &ActorId) -> Result<Vec<NodeName>> {
         let (nodes, older): (Vec<_>, Vec<_>) =
-            self.live_node_infos().into_iter().partition(|node| node.has(Feature::Supervision));
+            self.live_node_infos().into_iter().partition(|node| node.release() >= Release::V0_1_4);
         let request = [ASK_RESTART, serde_json::json!(actor).to_string().as_bytes()].concat();
         let answers: Vec<_> = nodes.iter().map(|node| self.ask_to_restart(node.name(), &request)).collect();
         let answers = join_all(answers).await;

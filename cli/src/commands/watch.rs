@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use tumen::config::Value;
 use tumen::http::shapes::Event;
+use tumen_core::backoff::Backoff;
 
 use super::client::{CliError, Client, Events, encoded};
 use super::output::{print_error, print_line};
@@ -12,8 +13,8 @@ use super::output::{print_error, print_line};
 /// Maximum time to try to reconnect to the node.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Maximum wait between two attempts.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+/// Waits between two attempts.
+const WAITS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// Follows the events until `count` have arrived, or without end. A lost connection is reopened. It is an error if the first
 /// connection fails, or if the node stays unreachable.
@@ -63,7 +64,7 @@ pub(super) fn follow(
 /// Opens a stream again, with growing delays.
 pub(super) fn reconnect(client: &Client, path: &str) -> Result<Events, CliError> {
     let begun = Instant::now();
-    let mut wait = Duration::from_millis(250);
+    let mut wait = WAITS.first;
     loop {
         std::thread::sleep(wait);
         match client.events(path) {
@@ -72,7 +73,7 @@ pub(super) fn reconnect(client: &Client, path: &str) -> Result<Events, CliError>
                 print_error(&format!("giving up after {}", RECONNECT_TIMEOUT.show()));
                 return Err(why);
             }
-            Err(_) => wait = (wait * 2).min(WAIT_MAX),
+            Err(_) => wait = WAITS.next(wait),
         }
     }
 }
