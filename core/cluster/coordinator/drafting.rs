@@ -21,7 +21,7 @@ use crate::cluster::lease::{ProposalId, Release};
 use crate::cluster::member::{Member, NodeInfo, Status};
 use crate::cluster::programs::Programs;
 use crate::cluster::proposed_snapshot::ProposedSnapshot;
-use crate::cluster::release::Release;
+use crate::cluster::release::Release::V0_1_4;
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Revision, Term, Version};
 use crate::partitions::replica_set::ReplicaId;
@@ -141,7 +141,7 @@ impl Coordinator {
         let joining = self.known_nodes.present().filter(should_join).map(|seen| seen.info.clone());
         joining
             .filter(|info| reads_format(snapshot.switch_stage(), info) && self.reads_kinds(snapshot, info))
-            .filter(|info| !info.is_caller() || snapshot.oldest_release() >= Release::V0_1_4)
+            .filter(|info| !info.is_caller() || snapshot.oldest_release() >= V0_1_4)
             .collect()
     }
 

@@ -77,7 +77,7 @@ impl Coordinator {
     pub fn upgrade_outcome(&self) -> Option<Result<(), AskError>> {
         let snapshot = self.control.snapshot.as_deref()?;
         if snapshot.has_tables() {
-            return self.known_nodes.all_applied_stage(snapshot).then_some(Ok(()));
+            return self.all_applied_stage(snapshot).then_some(Ok(()));
         }
         let older = snapshot.members_without(Feature::Tables);
         (!older.is_empty()).then_some(Err(AskError::OlderNodes(older)))
@@ -111,9 +111,7 @@ impl Coordinator {
             SwitchStage::Open if !self.format_switch.is_requested => SwitchStage::Open,
             // An older node joined at the same moment, or led before the nodes had stored that they refuse it.
             _ if !members.iter().all(|member| member.info.has(Feature::Tables)) => SwitchStage::Open,
-            SwitchStage::Closed if is_stored() && self.known_nodes.all_applied_stage(previous) => {
-                SwitchStage::Done
-            }
+            SwitchStage::Closed if is_stored() && self.all_applied_stage(previous) => SwitchStage::Done,
             SwitchStage::Open | SwitchStage::Closed => SwitchStage::Closed,
         }
     }
