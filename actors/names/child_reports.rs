@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::release::Release;
 use tumen_core::ids::{Kind, NodeBoot, PartitionId};
 use tumen_core::names::Name;
 use tumen_core::names::running_children::NodeReport;
@@ -62,7 +62,7 @@ impl ReportSender<'_> {
     fn adapt(&self, reports: Vec<NodeReport>, primary: &NodeBoot) -> Vec<NodeReport> {
         let snapshot = self.context.link.snapshots.newest();
         let member = snapshot.as_ref().and_then(|snapshot| snapshot.member(primary.node.as_str()));
-        if !member.is_some_and(|member| member.info.has(Feature::Supervision)) {
+        if member.is_none_or(|member| member.info.release() < Release::V0_1_4) {
             return reports.into_iter().filter_map(NodeReport::for_older_primary).collect();
         }
         if !reports.iter().any(|it| matches!(it, NodeReport::NotStarted { .. } | NodeReport::Ended { .. })) {

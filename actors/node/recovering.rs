@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::greeting::Greeting;
 use tumen_core::cluster::recovery::{self, HeldReplica, LEAP, Lineage, Remains};
+use tumen_core::cluster::release::Release;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
 use tumen_core::ids::{GroupId, NodeName, Term, Version};
@@ -175,7 +175,7 @@ async fn survey_remains(
     let reachable: BTreeSet<NodeName> = sessions.iter().map(|session| session.peer.node.clone()).collect();
     for node in &reachable {
         let supports_recovery =
-            snapshot.member(node.as_str()).is_none_or(|member| member.info.has(Feature::Recovery));
+            snapshot.member(node.as_str()).is_none_or(|member| member.info.release() >= Release::V0_1_1);
         if !supports_recovery {
             continue;
         }
@@ -199,7 +199,7 @@ async fn survey_remains(
     let mut damaged = BTreeMap::new();
     for member in &snapshot.members {
         let node = member.name();
-        if *node == parts.id.node || reachable.contains(node) && member.info.has(Feature::Supervision) {
+        if *node == parts.id.node || reachable.contains(node) && member.info.release() >= Release::V0_1_4 {
             damaged.insert(node.clone(), parts.runtime.replication.damaged_on(node).await);
         }
     }

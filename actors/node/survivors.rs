@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::Instant;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::member::Member;
+use tumen_core::cluster::release::Release;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::ids::{ClusterId, NodeName, PartitionId};
 use tumen_core::partitions::replication::{LossNotAccepted, SealProgress, State};
@@ -76,7 +76,7 @@ impl LocalAnswers {
         member: &Member,
         partition: PartitionId,
     ) -> Option<NodeName> {
-        if member.info.has(Feature::Recovery) {
+        if member.info.release() >= Release::V0_1_1 {
             let request = (Some(cluster), &ClusterRequest::ListReplicas);
             let reply =
                 send_request(&self.transport, member.name(), request, Instant::now() + LIST_WITHIN).await;

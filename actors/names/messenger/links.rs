@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::release::Release;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 use tumen_core::names::ActorAddress;
@@ -84,7 +84,7 @@ impl Links {
         }
         let mut former = std::mem::take(&mut *members);
         for member in &snapshot.members {
-            if member.status.may_serve() && member.info.has(Feature::Supervision) {
+            if member.status.may_serve() && member.info.release() >= Release::V0_1_4 {
                 members.insert(member.id().clone(), former.remove(member.id()).flatten());
             }
         }

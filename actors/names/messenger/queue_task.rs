@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tumen_core::backoff::Backoff;
 use tumen_core::names::queue::{EnqueueError, NextAction, WaitPolicy};
 use tumen_core::names::{FencingToken, Name};
 
@@ -15,10 +16,8 @@ use crate::names::queue::{CloseReason, InFlight, NameQueue};
 const ORDER_WAIT_MAX: Duration = Duration::from_millis(100);
 /// The same for casts. It is longer, because no sender repeats a cast that was overtaken.
 const CASTS_WAIT_MAX: Duration = Duration::from_secs(2);
-/// The first pause between two tries with a holder that returns messages. Each pause is twice as long as the one before.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
-/// The longest of these pauses.
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
+/// Pauses between messages to an instance that has rejected one.
+const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 /// Interval at which the queue is checked even without a notification.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Number of messages after which other tasks may run.
@@ -28,7 +27,7 @@ const YIELDS_AFTER: u32 = 64;
 pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQueue>) {
     let Shared { table, clock, wakeups, .. } = &*messenger.shared;
     let mut wakeups = wakeups.subscribe();
-    let mut pause = RETRY_PAUSE_MIN;
+    let mut pause = RETRY_PAUSES.first;
     let mut retry_at = Instant::now() + pause;
     let mut instance: Option<FencingToken> = None;
     // Number of sent messages without a result, and since when this number has been the same.
@@ -49,7 +48,7 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
                 if instance != Some(*number) {
                     instance = Some(*number);
                     instance_seen_at = now;
-                    pause = RETRY_PAUSE_MIN;
+                    pause = RETRY_PAUSES.first;
                     blocked = None;
                 }
                 let for_order = blocked.is_none_or(|(since, _)| now - since < ORDER_WAIT_MAX);
@@ -81,7 +80,7 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
                     continue;
                 }
                 if queue.is_rejected_by(number) {
-                    pause = (2 * pause).min(RETRY_PAUSE_MAX);
+                    pause = RETRY_PAUSES.next(pause);
                     retry_at = now + pause;
                 }
                 blocked = None;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tumen_core::backoff::Backoff;
 use tumen_core::ids::{PartitionId, Version};
 use tumen_core::partitions::request::CallError;
 
@@ -11,11 +12,8 @@ use crate::cluster::lease_guard::LeaseGuard;
 use crate::transport::Deadline;
 use crate::watch;
 
-/// The first wait before a call is tried again. It doubles up to [`RETRY_WAIT_MAX`]. A newer snapshot ends a wait
-/// early, and the doubling begins again.
-const RETRY_WAIT: Duration = Duration::from_millis(1);
-/// The longest wait before a call is tried again.
-const RETRY_WAIT_MAX: Duration = Duration::from_millis(50);
+/// Waits between the tries of a call.
+const RETRY_WAITS: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
 /// The retry policy of one call, with what its tries so far may have done.
 pub(super) struct RetryPolicy {
@@ -119,7 +117,7 @@ pub(super) struct RetryBackoff {
 
 impl RetryBackoff {
     pub(super) const fn new(deadline: Instant) -> Self {
-        Self { deadline, next_wait: RETRY_WAIT, attempt: 0 }
+        Self { deadline, next_wait: RETRY_WAITS.first, attempt: 0 }
     }
 
     /// Waits before the next try. A snapshot newer than that of the last try ends the wait early. `None`: the deadline
@@ -133,7 +131,7 @@ impl RetryBackoff {
     ) -> Option<Deadline> {
         // The receiver has a newer snapshot, so it will reach this node soon.
         let (newer, longest) = match failure {
-            CallError::Stale { version: theirs } if *theirs > version => (*theirs, RETRY_WAIT_MAX),
+            CallError::Stale { version: theirs } if *theirs > version => (*theirs, RETRY_WAITS.longest),
             _ => (version.next(), self.next_wait),
         };
         let now = Instant::now();
@@ -146,8 +144,8 @@ impl RetryBackoff {
         let waiting = tokio::time::timeout_at(until, versions.wait_for(|known| *known >= newer));
         self.next_wait = match waiting.await {
             // The new primary applies this snapshot at about the same time, so the next try may be just too early.
-            Ok(Ok(_)) => RETRY_WAIT,
-            _ => (self.next_wait * 2).min(RETRY_WAIT_MAX),
+            Ok(Ok(_)) => RETRY_WAITS.first,
+            _ => RETRY_WAITS.next(self.next_wait),
         };
         let remaining = Deadline::at(self.deadline);
         (!remaining.within().is_zero()).then_some(remaining)

@@ -16,6 +16,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
+use tumen_core::backoff::Backoff;
 use tumen_core::ids::{Kind, NodeName, PartitionId, Version};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::CallError;
@@ -39,11 +40,8 @@ const CHUNK_WITHIN: Duration = Duration::from_secs(10);
 const MAILBOX_WITHIN: Duration = Duration::from_secs(30);
 /// Maximum time that the sender waits for the answer after the last chunk.
 const REPLY_WITHIN: Duration = Duration::from_secs(60);
-/// The first wait before a state is sent again. It doubles up to [`RESEND_WAIT_MAX`], and a newer snapshot ends it
-/// early.
-const RESEND_WAIT: Duration = Duration::from_millis(50);
-/// The longest wait before a state is sent again.
-const RESEND_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Waits before a state is sent again.
+const RESEND_WAITS: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
 /// Header of a transfer: fence and kind of the worker, number of bytes that follow, and, if they are compressed, the
 /// uncompressed length.
@@ -138,7 +136,7 @@ impl Router {
     /// Sends one state until it is merged or refused for good.
     async fn transfer_state(&self, partition: PartitionId, kind: Kind, state: Bytes) -> MergeResult {
         let mut outgoing = OutgoingState { kind, state, compressed: None };
-        let mut wait = RESEND_WAIT;
+        let mut wait = RESEND_WAITS.first;
         loop {
             let (version, result) = self.try_transfer(partition, &mut outgoing).await;
             match result {
@@ -151,17 +149,17 @@ impl Router {
                     | CallError::Timeout { .. }),
                 ) => {
                     let kind = &outgoing.kind;
-                    let retry_in = RESEND_WAIT + wait;
+                    let retry_in = RESEND_WAITS.first + wait;
                     tracing::debug!(%partition, %kind, error = %why, ?retry_in, "state not merged yet, retrying");
                 }
                 result => return result,
             }
             // A newer snapshot may name a primary that accepts the state. The fixed pause limits the tries if many
             // snapshots follow each other.
-            tokio::time::sleep(RESEND_WAIT).await;
+            tokio::time::sleep(RESEND_WAITS.first).await;
             let mut versions = self.versions();
             drop(timeout(wait, versions.wait_for(|known| *known > version)).await);
-            wait = (wait * 2).min(RESEND_WAIT_MAX);
+            wait = RESEND_WAITS.next(wait);
         }
     }
 
