@@ -51,7 +51,7 @@ fn a_change_that_was_not_logged_is_retried_after_a_pause() {
     let mut directory = Directory::default().indexed();
     let name = Name::new("one").unwrap();
     let holder = ActorAddress { node: node(2), actor: 7 };
-    directory.apply(&Change::Claimed { name, holder, value: bytes::Bytes::new() });
+    directory.apply(&Change::Claimed { name, holder, value: Bytes::new() });
     let mut commands = commands(&directory);
     let gone = Change::NodeRemoved { node: node(2) };
     let effects = commands.handle_members(at(1), &directory, Version(1), facts(&[1, 3], None));
@@ -70,13 +70,13 @@ fn a_move_away_from_a_leaving_node_that_was_not_logged_is_retried() {
     let name = Name::new("one").unwrap();
     let spec = Arc::new(Spec {
         kind: Kind::new("echo").unwrap(),
-        args: bytes::Bytes::new(),
+        args: Bytes::new(),
         restart: Restart::Permanent,
         restarts_max: 5,
         window: Duration::from_secs(30),
         placing: PlacementStrategy::Uniform,
     });
-    directory.apply(&Change::ChildAdded { name: name.clone(), spec, value: bytes::Bytes::new() });
+    directory.apply(&Change::ChildAdded { name: name.clone(), spec, value: Bytes::new() });
     directory.apply(&Change::Assigned { name: name.clone(), number: FencingToken(1), node: node(2) });
     let number = FencingToken(2);
     directory.apply(&Change::Started { name: name.clone(), number, actor: 1 });
