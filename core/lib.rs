@@ -15,6 +15,7 @@
 //! assignment    balanced · rotation · consistent hash · rendezvous · certificate
 //! partitioner   key → partition, by hash or by range
 //! encoding      users' values as bytes, with the names of their fields
+//! backoff       waits that double
 //! time · ids    newtypes
 //! ```
 
@@ -25,6 +26,7 @@ compile_error!(
 );
 
 pub mod assignment;
+pub mod backoff;
 pub mod call_chain;
 pub mod cluster;
 pub mod crashes;

@@ -19,7 +19,7 @@ mod takeover;
 use std::time::Duration;
 
 use super::log::Payload;
-use super::peer::{Peer, Stage};
+use super::peer::{BatchLimits, Peer, Stage};
 use super::replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, WriteNumber};
 use super::wire::{Reply, Request, StateSnapshotHeader};
 use super::{Change, Config, LogPosition, Record, ReplicaId};
@@ -334,7 +334,8 @@ impl<E: Payload> Primary<E> {
     ) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         if !self.has_ended() {
-            (self.wanted_nodes, self.gone_nodes) = (wanted_nodes, gone_nodes);
+            self.wanted_nodes = wanted_nodes;
+            self.gone_nodes = gone_nodes;
             self.update_peers();
             self.send_seal_requests(now, &mut effects);
             // A node that returned may have another store than before, and reports it in its answer.
@@ -446,7 +447,8 @@ impl<E: Payload> Primary<E> {
             peer.find_backlog(now, &self.own.log, self.quorum_index);
             return peer.record_answer(self.config.catch_up_bytes);
         }
-        (peer.backlog, peer.keep_len_max) = (None, 0);
+        peer.missing = None;
+        peer.keep_len_max = 0;
         let (position, Some(id)) = (self.own.snapshot_position(), &peer.id) else { return };
         if position <= peer.commit_position {
             effects.push(Effect::SaveStateSnapshot);
@@ -454,7 +456,8 @@ impl<E: Payload> Primary<E> {
         }
         let in_sync_store_id = self.record.life_on(&peer.node);
         let header = StateSnapshotHeader { fence: self.fence, store_id: id.life, in_sync_store_id, position };
-        (peer.stage, peer.retry_timer) = (Stage::StateSnapshot(position), Some(now));
+        peer.stage = Stage::StateSnapshot(position);
+        peer.retry_timer = Some(now);
         effects.push(Effect::SendStateSnapshot { to: peer.node.clone(), header });
     }
 
@@ -475,7 +478,8 @@ impl<E: Payload> Primary<E> {
         let quorum_index = self.quorum_index;
         let heartbeat_every = self.config.heartbeat_every;
         for peer in self.peers.iter_mut().filter(|peer| peer.is_idle(now, heartbeat_every)) {
-            let request = peer.append((now, fence), (&self.own.log, quorum_index), &self.record, (0, 0));
+            let request =
+                peer.append(now, fence, &self.own.log, quorum_index, &self.record, BatchLimits::NO_ENTRIES);
             let to = || peer.node.clone();
             effects.extend(request.map(|request| Effect::Send { to: to(), request }));
         }
