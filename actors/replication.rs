@@ -23,6 +23,7 @@ mod comparison;
 mod completeness;
 mod damage;
 mod leadership;
+mod legacy;
 mod peers;
 pub mod phases;
 mod questions;
@@ -49,7 +50,6 @@ use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::Member;
 use tumen_core::cluster::recovery::{HeldReplica, Lineage};
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::encoding::Encoding;
 use tumen_core::ids::{GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{Config, Phase};
@@ -213,24 +213,14 @@ impl Replication {
     /// Applies a new snapshot to the replicas. This must happen before any other component acts on the snapshot, so
     /// that a deposed primary sends nothing further.
     pub fn handle_snapshot(&self, snapshot: &Arc<Snapshot>) {
-        let all_read_names = snapshot.all_have(Feature::NamedFields);
-        let encoding = if all_read_names { Encoding::Named } else { Encoding::Positional };
-        self.shared.replicas.kinds().common_encoding().set(encoding);
-        self.shared.replicas.kinds().common_encoding().set_has_tables(snapshot.has_tables());
-        let has_streams = snapshot.has_tables() && snapshot.all_have(Feature::TableFiles);
-        self.shared.replicas.kinds().common_encoding().set_has_streams(has_streams);
-        self.shared
-            .replicas
-            .kinds()
-            .common_encoding()
-            .set_counts_letters(snapshot.all_have(Feature::Repairs));
+        self.shared.replicas.kinds().common_encoding().handle_snapshot(snapshot);
         let has_disk = |member: &Member| member.info.weight == 0 || !member.info.shows(Mark::InMemory);
         self.shared
             .disk
             .iter()
             .for_each(|disk| disk.files.set_lifts_limit(snapshot.members.iter().all(has_disk)));
         self.shared.newest_snapshot.store(Some(Arc::clone(snapshot)));
-        self.shared.transfers.set_all_read_frames(snapshot.all_have(Feature::StateFrames));
+        self.shared.transfers.set_all_read_frames(snapshot.oldest_release() >= Release::V0_1_1);
         if !self.has_replicated_kinds() {
             return;
         }

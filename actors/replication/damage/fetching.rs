@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::release::Release;
 use tumen_core::ids::{Generation, NodeName, PartitionId};
 use tumen_core::partitions::damage::RowsReply;
 use tumen_core::partitions::identity::LogPosition;
@@ -88,7 +88,7 @@ impl Replication {
             if gaps.missing.is_empty() || *node == self.shared.me {
                 continue;
             }
-            let outcome = match member.info.has(Feature::Repairs) {
+            let outcome = match member.info.release() >= Release::V0_1_3 {
                 true => self.fetch_from(disk, replica, node, snapshot.generation, &gaps.missing).await?,
                 false => Outcome::Open("runs an older version of tumen"),
             };

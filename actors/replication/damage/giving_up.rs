@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::release::Release;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::damage::{LostRows, RowsNotGivenUp};
@@ -75,7 +75,7 @@ impl Replication {
         let Some(snapshot) = self.shared.newest_snapshot.load_full() else { return Ok(None) };
         let mut members = self.shared.peers.possible_holders(&snapshot, partition);
         members.retain(|it| {
-            it.info.has(Feature::Repairs)
+            it.info.release() >= Release::V0_1_3
                 && (*it.name() == self.shared.me || self.shared.peers.is_connected(it.name()))
         });
         let asking: Vec<_> =
@@ -153,7 +153,7 @@ impl Replication {
         }
         let snapshot = self.shared.newest_snapshot.load_full();
         let snapshot = snapshot.ok_or_else(|| RowsNotGivenUp::Refused(format!("{me} has no snapshot")))?;
-        attempts.may_follow_loss = !snapshot.all_have(Feature::Supervision);
+        attempts.may_follow_loss = snapshot.oldest_release() < Release::V0_1_4;
         obstacles.extend(gaps.has_read_errors.then(|| format!("{me} gets errors from its disk")));
         if !obstacles.is_empty() {
             let why = format!(
@@ -188,7 +188,7 @@ impl Replication {
         others.retain(|member| *member.name() != self.shared.me);
         // A node of 0.1.3 sets only a damaged replica aside, and does that by itself.
         if let Some(older) =
-            others.iter().find(|it| !it.info.has(Feature::Supervision) && laggards.contains(it.name()))
+            others.iter().find(|it| it.info.release() < Release::V0_1_4 && laggards.contains(it.name()))
         {
             let why = format!(
                 "{} has older rows, which its version would overwrite; upgrade it first",
@@ -196,7 +196,7 @@ impl Replication {
             );
             return Err(RowsNotGivenUp::Refused(why));
         }
-        others.retain(|member| member.info.has(Feature::Supervision));
+        others.retain(|member| member.info.release() >= Release::V0_1_4);
         for member in others {
             let node = member.name();
             let why =

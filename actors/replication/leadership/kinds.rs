@@ -1,7 +1,6 @@
 //! The replicated kinds of this node's program, and the encoding and the numbering in which their data is written.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use tumen_core::cluster::kinds::Numbering;
 use tumen_core::cluster::snapshot::Mode;
@@ -13,6 +12,7 @@ use tumen_core::partitions::request::MessageId;
 use crate::calls::ClusterKinds;
 use crate::calls::state_machine::StateMachineFactory;
 use crate::calls::worker::{Kinds, KindsByGroup, WorkerFactory};
+use crate::replication::legacy::CommonEncoding;
 
 /// The replicated kinds of one group in this program.
 #[derive(Clone)]
@@ -30,53 +30,6 @@ pub(crate) struct ReplicatedKindsByGroup {
     names: ReplicatedKinds,
     common_encoding: CommonEncoding,
     cluster_kinds: ClusterKinds,
-}
-
-/// The encoding that every member of the newest snapshot can read. All clones share it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct CommonEncoding {
-    /// True if a member runs version 0.1.0. It is false until the first snapshot arrives.
-    is_positional: Arc<AtomicBool>,
-    /// True after the cluster's switch of formats.
-    has_tables: Arc<AtomicBool>,
-    /// True after the switch while every member reads tables as streams of rows.
-    has_streams: Arc<AtomicBool>,
-    /// True while every member reads the count that follows a batch of letters.
-    counts_letters: Arc<AtomicBool>,
-}
-
-impl CommonEncoding {
-    pub(crate) fn get(&self) -> Encoding {
-        if self.is_positional.load(Ordering::Relaxed) { Encoding::Positional } else { Encoding::Named }
-    }
-
-    pub(crate) fn has_tables(&self) -> bool {
-        self.has_tables.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_has_tables(&self, has_tables: bool) {
-        self.has_tables.store(has_tables, Ordering::Relaxed);
-    }
-
-    pub(crate) fn has_streams(&self) -> bool {
-        self.has_streams.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_has_streams(&self, has_streams: bool) {
-        self.has_streams.store(has_streams, Ordering::Relaxed);
-    }
-
-    pub(crate) fn counts_letters(&self) -> bool {
-        self.counts_letters.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_counts_letters(&self, counts_letters: bool) {
-        self.counts_letters.store(counts_letters, Ordering::Relaxed);
-    }
-
-    pub(crate) fn set(&self, encoding: Encoding) {
-        self.is_positional.store(encoding == Encoding::Positional, Ordering::Relaxed);
-    }
 }
 
 impl ReplicatedKindsByGroup {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::release::Release;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::transfers::Handover;
@@ -70,7 +70,7 @@ impl Replication {
 
     /// Progress of the members that receive replicas. Senders that don't answer or have an older version are left out.
     pub async fn catch_ups(&self, snapshot: &Snapshot) -> Vec<CatchUp> {
-        let senders = snapshot.members.iter().filter(|member| member.info.has(Feature::CatchUp));
+        let senders = snapshot.members.iter().filter(|member| member.info.release() >= Release::V0_1_2);
         let requests = senders.map(|member| async move {
             if *member.name() == self.shared.me {
                 return self.local_outgoing();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use tokio::time::Instant;
-use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::release::Release;
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapshotHeader};
 use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, RowsHeader};
@@ -97,7 +97,7 @@ impl Sender<'_> {
         let to = &self.handover.to;
         let snapshot = this.shared.newest_snapshot.load_full().filter(|snapshot| snapshot.has_tables());
         let receiver = snapshot.as_ref().and_then(|snapshot| snapshot.member(to.as_str()));
-        let has_streams = receiver.is_some_and(|member| member.info.has(Feature::TableFiles));
+        let has_streams = receiver.is_some_and(|member| member.info.release() >= Release::V0_1_2);
         let kept = this.shared.kept_copies.take_leaving(self.handover).filter(|kept| kept.fence == fence);
         // The log may be cut as soon as the state is serialised.
         self.replica.keep_log_for(&fence, to, None);
