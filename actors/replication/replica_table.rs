@@ -44,11 +44,13 @@ pub(super) struct ReplicaTable {
 impl ReplicaTable {
     /// Continues with these replicas of this cluster.
     pub(super) fn new(
-        (me, clock): (NodeName, Clock),
+        me: NodeName,
+        clock: Clock,
         config: Config,
         kinds: ReplicatedKindsByGroup,
         has_disk: bool,
-        (replicas, cluster): (BTreeMap<PartitionId, Arc<LocalReplica>>, Option<ClusterId>),
+        replicas: BTreeMap<PartitionId, Arc<LocalReplica>>,
+        cluster: Option<ClusterId>,
     ) -> Self {
         Self {
             me,
@@ -84,6 +86,7 @@ impl ReplicaTable {
 
     pub(super) fn all(&self) -> Vec<Arc<LocalReplica>> {
         let mut all: Vec<_> = self.replicas.read().values().cloned().collect();
+        // The order of the map differs between runs, and callers search this list.
         all.sort_unstable_by_key(|replica| replica.partition);
         all
     }

@@ -23,7 +23,6 @@ use tumen_core::supervision::{Activity, Supervision, shortened};
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
 use super::watched::{Waiter, Watched};
-use crate::calls::worker::panic_text;
 
 /// Why a handler or hook did not return.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -77,6 +76,7 @@ struct Guard<'a> {
     limit: Option<Duration>,
     stuck_limit: Duration,
     needs_lease: bool,
+    call_deadline: Option<Instant>,
     content: u64,
     /// Its key among the instance's waiters.
     waiter: Option<usize>,
@@ -101,6 +101,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             limit: limit_of(activity, watched.policy()),
             stuck_limit: watched.policy().stuck_limit(),
             needs_lease: activity != Activity::Stop,
+            call_deadline: None,
             content: 0,
             waiter: None,
             timer: None,
@@ -129,6 +130,13 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
     #[inline]
     pub fn within(mut self, limit: Duration) -> Self {
         self.guard.limit = Some(limit);
+        self
+    }
+
+    /// Sets the deadline of its call. Health reports handlers that keep missing it.
+    #[inline]
+    pub fn answering_by(mut self, deadline: Instant) -> Self {
+        self.guard.call_deadline = Some(deadline);
         self
     }
 
@@ -324,6 +332,11 @@ impl Guard<'_> {
     fn end(&mut self) {
         if let Some(key) = self.waiter.take() {
             self.watched.instance().remove_waiter(key);
+            if self.call_deadline.is_some_and(|deadline| Instant::now() > deadline)
+                && !self.watched.is_replaced()
+            {
+                self.watched.overseer().record_late_reply(self.watched.actor());
+            }
         }
     }
 }
@@ -342,6 +355,12 @@ impl Drop for Guard<'_> {
 #[inline]
 pub fn catch_panic<T>(function: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(function)).map_err(|panic| panic_text(&*panic))
+}
+
+/// The message of a panic.
+pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
+    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "(no message)".to_owned())
 }
 
 #[inline]

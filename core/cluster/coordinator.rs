@@ -49,7 +49,7 @@ pub use self::lagging::LaggingReplicas;
 use self::late_releases::LateReleases;
 pub use self::losses::LossOutcome;
 use self::losses::PendingLosses;
-use self::probing::LastProbe;
+use self::probing::Probes;
 pub use self::requests::AskError;
 use self::setting_change::SettingChange;
 pub use self::unreadable::UnreadableReplicas;
@@ -139,6 +139,13 @@ struct PendingDraft {
     deadline: Moment,
 }
 
+/// A proposed snapshot, with the grantor's approval if it needed one.
+#[derive(Clone, Copy, Debug)]
+struct Proposal {
+    snapshot: SnapshotId,
+    approval: Option<ProposalId>,
+}
+
 /// Decision logic of the leader. Other nodes run it too, so that they know all nodes when they are elected.
 pub struct Coordinator {
     me: NodeInfo,
@@ -155,7 +162,7 @@ pub struct Coordinator {
     window: Window,
     pending_draft: Option<PendingDraft>,
     /// The proposed snapshot whose outcome is not known yet.
-    proposed_snapshot: Option<(SnapshotId, Option<ProposalId>)>,
+    proposed_snapshot: Option<Proposal>,
     /// The latest time at which a majority is known to have confirmed this leader.
     last_quorum_ack: Option<Moment>,
     /// Time since which a majority confirms this leader again, if it was cut off from it in this term.
@@ -197,7 +204,7 @@ pub struct Coordinator {
     /// Nothing is proposed until then, after a proposal failed. Without this pause, a Raft node that rejects proposals
     /// immediately would receive them in an endless loop.
     proposals_paused_until: Moment,
-    last_probes: BTreeMap<NodeBoot, LastProbe>,
+    probes: Probes,
     last_error: Option<String>,
     /// Last failure of a strategy, until it is logged.
     strategy_failure: Option<AskError>,
@@ -250,7 +257,7 @@ impl Coordinator {
             without_children: None,
             planning_paused_until: Moment::ZERO,
             proposals_paused_until: Moment::ZERO,
-            last_probes: BTreeMap::new(),
+            probes: Probes::default(),
             last_error: None,
             strategy_failure: None,
         }
@@ -286,7 +293,7 @@ impl Coordinator {
         if let Some(seen) = self.known_nodes.current(id) {
             seen.connected = false;
         }
-        self.last_probes.remove(id);
+        self.probes.reset(id);
         self.decide(now)
     }
 
@@ -304,32 +311,18 @@ impl Coordinator {
         if !is_leader {
             self.grantor.handle_not_leading(leader);
             self.leading = None;
-            self.pending_draft = None;
-            self.proposed_snapshot = None;
             self.creation_requested = false;
-            self.in_sync_updates.clear();
-            self.in_sync_updates_proposed = false;
-            self.departures.start_term();
-            self.losses.clear();
-            self.setting_change.clear();
-            self.format_switch.forget_request();
+            self.abandon_term();
             return Vec::new();
         }
         if self.leading.is_none_or(|leading| leading.term != term) {
             self.leading = Some(LeaderTerm { term, since: now.moment, is_ready: false });
-            self.pending_draft = None;
-            self.proposed_snapshot = None;
-            self.in_sync_updates.clear();
-            self.in_sync_updates_proposed = false;
-            self.departures.start_term();
-            self.losses.clear();
-            self.setting_change.clear();
-            self.format_switch.forget_request();
+            self.abandon_term();
             self.follow_up.handle_elected(now.moment, self.config.rebalance == RebalancePolicy::Auto);
             self.late_releases = LateReleases::default();
             self.last_quorum_ack = None;
             self.reconnected_at = None;
-            self.last_probes.clear();
+            self.probes = Probes::default();
             self.known_nodes.start_term();
             if let Some(snapshot) = &self.control.snapshot {
                 self.known_nodes.record_statuses(now.moment, &snapshot.members);
@@ -343,6 +336,18 @@ impl Coordinator {
             self.grantor.handle_first_entry_applied(term, newest);
         }
         self.decide(now)
+    }
+
+    /// Forgets the work that this node began as leader of an earlier term.
+    fn abandon_term(&mut self) {
+        self.pending_draft = None;
+        self.proposed_snapshot = None;
+        self.in_sync_updates.clear();
+        self.in_sync_updates_proposed = false;
+        self.departures.start_term();
+        self.losses.clear();
+        self.setting_change.clear();
+        self.format_switch.forget_request();
     }
 
     /// A majority of the voters confirmed this leader at some time after `stamp`.
@@ -383,7 +388,7 @@ impl Coordinator {
         if self.departures.handle_configuration(&control.configuration) {
             self.weights = Weights::of(&control.configuration);
         }
-        if self.proposed_snapshot.is_some_and(|(plan, _)| control.version() >= plan.version) {
+        if self.proposed_snapshot.is_some_and(|it| control.version() >= it.snapshot.version) {
             self.proposed_snapshot = None;
         }
         if let Some(snapshot) = self.control.snapshot.clone() {
@@ -401,14 +406,14 @@ impl Coordinator {
     /// because it is accepted only after the version that it was made for.
     pub fn handle_snapshot_outcome(&mut self, now: Now, outcome: Option<&Outcome>) -> Vec<Effect> {
         let proposed = self.proposed_snapshot;
-        self.handle_loss_outcome(outcome);
+        self.losses.handle_outcome(outcome);
         match outcome {
             Some(Outcome::Published { .. }) => {}
             Some(Outcome::Conflict { .. } | Outcome::Invalid(_)) => {
                 self.proposed_snapshot = None;
                 self.last_error =
                     outcome.map(|outcome| format!("the voters rejected the proposed snapshot: {outcome:?}"));
-                if let Some(proposal) = proposed.and_then(|(_, proposal)| proposal) {
+                if let Some(proposal) = proposed.and_then(|it| it.approval) {
                     self.grantor.handle_proposal_failed(proposal);
                 }
                 self.proposals_paused_until = now.moment + PROPOSE_RETRY_DELAY;
@@ -454,7 +459,7 @@ impl Coordinator {
     /// after a pause, because members may have left by then. Also returns the error for the requester.
     pub fn handle_proposal_too_large(&mut self, now: Now, len: usize, max: usize) -> (Vec<Effect>, AskError) {
         let error = AskError::PlanTooLong { len, max };
-        if let Some(proposal) = self.proposed_snapshot.take().and_then(|(_, proposal)| proposal) {
+        if let Some(proposal) = self.proposed_snapshot.take().and_then(|it| it.approval) {
             self.grantor.handle_proposal_failed(proposal);
         }
         self.creation_requested = false;
@@ -582,7 +587,8 @@ impl Coordinator {
     /// Makes the first snapshot as soon as one node is present, whatever the configuration requires. Used for a cluster that
     /// continues a former one, which had these partitions already.
     pub fn create_with_one_node(&mut self) {
-        (self.config.min_nodes, self.config.create) = (1, CreatePolicy::Auto);
+        self.config.min_nodes = 1;
+        self.config.create = CreatePolicy::Auto;
     }
 
     fn create_partitions(&mut self, now: Now, leading: LeaderTerm) -> Vec<Effect> {
@@ -642,14 +648,6 @@ impl Coordinator {
         self.repair_primaries(now, leading, snapshot, snapshot.members.clone())
     }
 
-    /// Returns whether every serving member has applied the snapshot `id` or a later one.
-    fn all_applied(&self, snapshot: &Snapshot, id: SnapshotId) -> bool {
-        snapshot.members.iter().filter(|member| member.status.may_serve()).all(|member| {
-            let seen = self.known_nodes.get(member.name()).filter(|seen| seen.info.id == *member.id());
-            seen.is_some_and(|seen| seen.applied_snapshot >= id)
-        })
-    }
-
     fn has_quorum(&self, now: Moment) -> bool {
         self.last_quorum_ack.is_some_and(|ack| now < ack + self.config.lease.length)
     }
@@ -679,7 +677,7 @@ impl Coordinator {
         let expiries = members.iter().filter_map(|member| self.expiry(member));
         let silent =
             self.control.snapshot.as_deref().into_iter().flat_map(|snapshot| self.silent_members(snapshot));
-        let probes = silent.filter_map(|member| Some(self.last_probes.get(member.id())?.next_at()));
+        let probes = silent.filter_map(|member| self.probes.due_at(member.id()));
         let draft_deadline = self.pending_draft.as_ref().map(|planned| planned.deadline);
         let pauses = [self.proposals_paused_until, self.planning_paused_until];
         (lease_ends

@@ -48,7 +48,7 @@ impl PartitionWorker {
             prefetch.await;
             context.now = self.lease_guard.now();
         }
-        let handled = self.handle_replicated(&mut state.worker, (slot, log), batch, &mut context).await;
+        let handled = self.handle_replicated(&mut state.worker, slot, log, batch, &mut context).await;
         log.flush();
         handled
     }
@@ -94,7 +94,11 @@ impl PartitionWorker {
             let callers = std::mem::take(&mut group[at].callers);
             let content = self.content_of(&body);
             let handler = pin!(async { call_chain::called_by(&callers, worker.handle(message, body)).await });
-            let mut handler = self.watched.run(Activity::Message(message), handler).content(content);
+            let mut handler = self
+                .watched
+                .run(Activity::Message(message), handler)
+                .content(content)
+                .answering_by(group[at].deadline);
             let handled = match futures_util::poll!(&mut handler) {
                 Poll::Ready(handled) => handled,
                 Poll::Pending => {
@@ -172,7 +176,8 @@ impl PartitionWorker {
     async fn handle_replicated(
         &self,
         worker: &mut Box<dyn RunningWorker>,
-        (slot, log): (&WorkerSlot, &WorkerLog),
+        slot: &WorkerSlot,
+        log: &WorkerLog,
         batch: Vec<Delivery>,
         context: &mut BatchContext,
     ) -> Result<(), Interrupted> {
@@ -189,7 +194,7 @@ impl PartitionWorker {
                 continue;
             }
             if delivery.message == self.merge_message {
-                let merged = Box::pin(self.merge(worker, (slot, log), delivery)).await;
+                let merged = Box::pin(self.merge(worker, slot, log, delivery)).await;
                 context.failure = merged.err().map(Interrupted::Failed);
                 context.now = self.lease_guard.now();
                 continue;
@@ -208,7 +213,11 @@ impl PartitionWorker {
                 let content = self.content_of(&body);
                 let handler =
                     pin!(async { call_chain::called_by(callers, worker.handle(message, body)).await });
-                let mut handler = self.watched.run(Activity::Message(message), handler).content(content);
+                let mut handler = self
+                    .watched
+                    .run(Activity::Message(message), handler)
+                    .content(content)
+                    .answering_by(delivery.deadline);
                 match futures_util::poll!(&mut handler) {
                     Poll::Ready(handled) => handled,
                     Poll::Pending => {

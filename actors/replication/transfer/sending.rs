@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use tokio::time::Instant;
-use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::release::Release;
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapshotHeader};
+use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, RowsHeader};
 use tumen_core::partitions::transfers::window::BurstWindow;
-use tumen_core::partitions::transfers::{Allowance, Handover};
 
 use super::kept::Leaving;
 use super::schedule::TransferEvent;
@@ -64,7 +64,6 @@ impl Replication {
         purpose.check_needed(replica, &header.fence, &handover.to)?;
         let window = BurstWindow::default();
         let burst_left = window.burst_len();
-        let started_at = None;
         let mut sender = Sender {
             replication: self,
             replica,
@@ -73,7 +72,7 @@ impl Replication {
             purpose,
             window,
             burst_left,
-            started_at,
+            started_at: None,
             sent: 0,
             done: 0,
             len: 0,
@@ -89,17 +88,6 @@ impl Replication {
         }
         sent
     }
-
-    /// Waits until the bandwidth limit allows further bytes. Returns how many of `wanted` may leave.
-    async fn wait_for_bandwidth(&self, wanted: usize) -> usize {
-        loop {
-            let now = self.now();
-            match self.shared.transfers.take_bandwidth(now, wanted) {
-                Allowance::Now(bytes) => return usize::try_from(bytes).unwrap_or(wanted).max(1),
-                Allowance::At(at) => tokio::time::sleep(at.since(now)).await,
-            }
-        }
-    }
 }
 
 impl Sender<'_> {
@@ -109,7 +97,7 @@ impl Sender<'_> {
         let to = &self.handover.to;
         let snapshot = this.shared.newest_snapshot.load_full().filter(|snapshot| snapshot.has_tables());
         let receiver = snapshot.as_ref().and_then(|snapshot| snapshot.member(to.as_str()));
-        let has_streams = receiver.is_some_and(|member| member.info.has(Feature::TableFiles));
+        let has_streams = receiver.is_some_and(|member| member.info.release() >= Release::V0_1_2);
         let kept = this.shared.kept_copies.take_leaving(self.handover).filter(|kept| kept.fence == fence);
         // The log may be cut as soon as the state is serialised.
         self.replica.keep_log_for(&fence, to, None);
@@ -127,7 +115,7 @@ impl Sender<'_> {
             return Err(TransferError::OlderReceiver);
         }
         let held =
-            match this.request_replica(to, ReplicaRequest::HeldRows(fence.partition), ADMIT_WITHIN).await {
+            match this.shared.peers.ask(to, ReplicaRequest::HeldRows(fence.partition), ADMIT_WITHIN).await {
                 Ok(ReplicaRequestReply::Held(held)) => held,
                 other => {
                     kept.into_iter().for_each(|it| {
@@ -169,7 +157,7 @@ impl Sender<'_> {
         let (parts, uncompressed_len) =
             compress::pack_parts(state, transfers.layout(), &transfers.compression).await;
         let header: TransferHeader = (self.header, parts.len() as u64, uncompressed_len);
-        let mut sink = self.open(codec::encode(&header), header.1).await?;
+        let mut sink = self.open(codec::encode(&header), parts.len() as u64).await?;
         for bytes in parts.0 {
             self.send(&mut sink, bytes.len(), bytes).await?;
         }
@@ -231,19 +219,22 @@ impl Sender<'_> {
         let to = &self.handover.to;
         while !bytes.is_empty() {
             if self.burst_left == 0 {
-                this.finish_burst(to, &mut self.window).await;
+                this.shared.peers.finish_burst(to, &mut self.window).await;
                 self.burst_left = self.window.burst_len();
             }
             let mut chunk_len = bytes.len().min(CHUNK_LEN_MAX).min(self.burst_left);
             if self.purpose == Purpose::CatchUp {
-                chunk_len = chunk_len.min(this.wait_for_bandwidth(chunk_len).await);
+                chunk_len = chunk_len
+                    .min(this.shared.transfers.wait_for_bandwidth(this.shared.clock, chunk_len).await);
             }
             self.purpose.check_needed(self.replica, &self.header.fence, to)?;
             let share = progress * chunk_len / bytes.len();
             sink.send(bytes.split_to(chunk_len)).await?;
-            (self.burst_left, progress) = (self.burst_left - chunk_len, progress - share);
+            self.burst_left -= chunk_len;
+            progress -= share;
             let counted = (share as u64).min(self.len - self.done);
-            (self.sent, self.done) = (self.sent + chunk_len as u64, self.done + counted);
+            self.sent += chunk_len as u64;
+            self.done += counted;
             this.shared.transfers.handle_send_progress(self.handover, self.done, self.len);
             this.shared.transfers.meters().handle_sent(this.now(), to, counted);
         }

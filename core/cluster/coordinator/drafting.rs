@@ -11,17 +11,17 @@ use super::known_nodes::Departure;
 use super::steering::have_same_servers;
 use super::{
     AskError, Coordinator, Effect, LeaderTerm, Now, PLANNING_PAUSE, PROPOSE_RETRY_DELAY, PendingDraft,
-    RebalancePolicy,
+    Proposal, RebalancePolicy,
 };
 use crate::assignment::{self, Candidate, Layout, Problem, Strategy, certificate};
 use crate::cluster::accepted_losses::AcceptedLosses;
 use crate::cluster::control::{Command, Founding};
 use crate::cluster::draft::{Draft, Handover, Row};
-use crate::cluster::feature::Feature;
 use crate::cluster::lease::{ProposalId, Release};
 use crate::cluster::member::{Member, NodeInfo, Status};
 use crate::cluster::programs::Programs;
 use crate::cluster::proposed_snapshot::ProposedSnapshot;
+use crate::cluster::release::Release::V0_1_4;
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Revision, Term, Version};
 use crate::partitions::replica_set::ReplicaId;
@@ -141,7 +141,7 @@ impl Coordinator {
         let joining = self.known_nodes.present().filter(should_join).map(|seen| seen.info.clone());
         joining
             .filter(|info| reads_format(snapshot.switch_stage(), info) && self.reads_kinds(snapshot, info))
-            .filter(|info| !info.is_caller() || snapshot.all_have(Feature::Supervision))
+            .filter(|info| !info.is_caller() || snapshot.oldest_release() >= V0_1_4)
             .collect()
     }
 
@@ -153,7 +153,7 @@ impl Coordinator {
         {
             self.follow_up.end_once_settled(snapshot);
         }
-        self.advance_setting_change(snapshot);
+        self.setting_change.advance(snapshot, &self.known_nodes);
         let joining = self.joining_nodes(now.moment, snapshot);
         let ids: Vec<NodeBoot> = joining.iter().map(|info| info.id.clone()).collect();
         let closes_at = self.window.observe(now.moment, ids, &self.config.window);
@@ -310,7 +310,7 @@ impl Coordinator {
         let late = std::mem::take(&mut pending.unreleased);
         self.late_releases.record(now.moment, &late, self.follow_up.balances());
         if !late.is_empty() {
-            self.abandon_setting(&mut pending.draft, snapshot, &late);
+            self.setting_change.abandon_unreleased(&mut pending.draft, snapshot, &late);
             late.iter().for_each(|handover| pending.draft.keep_partition(snapshot, handover.partition));
             self.planning_paused_until = now.moment + PLANNING_PAUSE;
             let still_blocked = self.still_serving(now.moment, pending.draft.handovers(snapshot));
@@ -343,7 +343,7 @@ impl Coordinator {
         members: Vec<Member>,
     ) -> Vec<Effect> {
         let mut draft = Draft::new(snapshot, members);
-        self.add_late_moves(&mut draft, snapshot);
+        self.late_releases.add_moves(&mut draft, snapshot, self.released_partitions(snapshot));
         let waits = self.failbacks.waiting_filter(&draft.members);
         let continuing = move |member: &Member| {
             !waits(member) && snapshot.member(member.name().as_str()).is_some_and(|m| m.id() == member.id())
@@ -393,7 +393,7 @@ impl Coordinator {
     }
 
     pub(super) fn propose(&mut self, snapshot: Snapshot, proposal: Option<ProposalId>) -> Vec<Effect> {
-        self.proposed_snapshot = Some(((&snapshot).into(), proposal));
+        self.proposed_snapshot = Some(Proposal { snapshot: (&snapshot).into(), approval: proposal });
         let based_on = self.control.version();
         vec![Effect::Propose(Command::Publish { based_on, outline: ProposedSnapshot::of(snapshot) })]
     }
@@ -456,7 +456,7 @@ impl Coordinator {
             let layout =
                 self.compute_layout(group.id, spec, &draft.members, Some(&previous), in_sync.as_ref())?;
             let layout =
-                self.with_drained_replicas(layout, (snapshot, &snapshot.groups[at]), spec, &draft.members);
+                self.with_drained_replicas(layout, snapshot, &snapshot.groups[at], spec, &draft.members);
             draft.rows[at] = rows_of(&layout);
         }
         self.promote(&mut draft, snapshot, |_| true);
@@ -513,7 +513,7 @@ impl Coordinator {
         let users = snapshot.users();
         let previous = layout_of(snapshot, users);
         let layout = self.compute_layout(users.id, &users.spec, &members, Some(&previous), None)?;
-        let layout = self.with_drained_replicas(layout, (snapshot, users), &users.spec, &members);
+        let layout = self.with_drained_replicas(layout, snapshot, users, &users.spec, &members);
         let mut rows = rows_of(&layout);
         self.steer(&mut rows, snapshot, &members);
         let layout = Layout::from_names(&rows);

@@ -22,7 +22,7 @@ pub(super) enum Stage {
 
 /// Committed entries that a replica lacked when it began to receive the log, and those that were committed since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Backlog {
+pub(super) struct MissingEntries {
     /// Sequence number of its last entry. It follows the commit index until all entries up to it are sent.
     pub(super) end: u64,
     pub(super) since: Moment,
@@ -54,9 +54,20 @@ pub(super) struct Peer {
     /// Time of the latest message of any kind.
     pub(super) last_sent: Option<Moment>,
     /// Set until the replica has acknowledged its backlog.
-    pub(super) backlog: Option<Backlog>,
+    pub(super) missing: Option<MissingEntries>,
     /// Maximum number of bytes that the log keeps for the replica beyond the usual ones.
     pub(super) keep_len_max: usize,
+}
+
+/// Limits for the entries of one message.
+#[derive(Clone, Copy)]
+pub(super) struct BatchLimits {
+    pub(super) entries: usize,
+    pub(super) bytes: usize,
+}
+
+impl BatchLimits {
+    pub(super) const NO_ENTRIES: Self = Self { entries: 0, bytes: 0 };
 }
 
 impl Peer {
@@ -74,7 +85,7 @@ impl Peer {
             sent_commit_index: 0,
             retry_timer: None,
             last_sent: None,
-            backlog: None,
+            missing: None,
             keep_len_max: 0,
         }
     }
@@ -93,7 +104,8 @@ impl Peer {
         }
         self.former_store_ids = former_store_ids;
         self.sealed = true;
-        (self.last, self.commit_position) = (last, commit_position);
+        self.last = last;
+        self.commit_position = commit_position;
     }
 
     /// True if this replica is the member itself, or continues its data.
@@ -144,7 +156,9 @@ impl Peer {
             Stage::StateSnapshot(position) => prev >= position,
         };
         if is_current {
-            (self.stage, self.last, self.commit_position) = (Stage::Probing, last, commit_position);
+            self.stage = Stage::Probing;
+            self.last = last;
+            self.commit_position = commit_position;
         }
         is_current
     }
@@ -175,14 +189,16 @@ impl Peer {
     /// entry.
     pub(super) fn append<E: Payload>(
         &mut self,
-        (now, fence): (Moment, Fence),
-        (log, commit_index): (&Log<E>, u64),
+        now: Moment,
+        fence: Fence,
+        log: &Log<E>,
+        commit_index: u64,
         record: &Record,
-        (entries_max, bytes_max): (usize, usize),
+        limits: BatchLimits,
     ) -> Option<Request<E>> {
         let store_id = self.id.as_ref()?.life;
         let prev = log.position_at(self.next - 1)?;
-        let entries = log.batch(self.next, u64::MAX, entries_max, bytes_max);
+        let entries = log.batch(self.next, u64::MAX, limits.entries, limits.bytes);
         if self.in_flight() == 0 {
             self.retry_timer = Some(now);
         }
