@@ -65,7 +65,7 @@ impl ReplicatedKindsByGroup {
 pub(crate) struct ReplicatedKind {
     pub(crate) name: Kind,
     pub(super) can_merge: bool,
-    pub(super) factory: StateMachineFactory,
+    pub(crate) factory: StateMachineFactory,
     messages: Box<[(MessageId, &'static str)]>,
     pub(crate) mode: Option<Mode>,
 }
