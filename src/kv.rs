@@ -8,6 +8,7 @@
 //!
 //! A node hosts it if its builder calls [`kv()`](crate::Builder::kv). The command `tumen node` always hosts it.
 
+mod legacy;
 mod values;
 
 use bytes::Bytes;
@@ -210,9 +211,9 @@ impl Kv {
 }
 
 impl Kv {
-    fn set(&mut self, key: Bytes, value: Value, cx: &mut Context<Self>) -> Result<Stored> {
-        let former = self.values.get(&key)?;
-        let row = self.values.next_row(&key, &value);
+    fn set(&mut self, key: &[u8], value: &Value, cx: &mut Context<Self>) -> Result<Stored> {
+        let former = self.values.get(key)?;
+        let row = self.values.next_row(key, value);
         let growth =
             row.as_bytes().len().saturating_sub(former.as_ref().map_or(0, |former| former.as_bytes().len()));
         if !self.values.has_room(growth) {
@@ -223,20 +224,15 @@ impl Kv {
         if growth > 0 {
             cx.check_room()?;
         }
-        self.commit(row, Change::Set(key, value), cx)?;
+        self.commit(row, cx)?;
         Ok(Stored { new: former.is_none(), version: self.values.version() })
     }
 
-    fn unset(&mut self, key: Bytes, cx: &mut Context<Self>) -> Result<()> {
-        self.commit(Row::deletion(&key), Change::Unset(key), cx)
-    }
-
-    /// Logs the row, or before the switch of formats the change with the same effect.
-    fn commit(&mut self, row: Row, change: Change, cx: &mut Context<Self>) -> Result<()> {
+    fn commit(&mut self, row: Row, cx: &mut Context<Self>) -> Result<()> {
         if cx.has_tables() {
             cx.commit_row(row, |row| self.values.write(row))
         } else {
-            cx.commit(self, change)
+            legacy::commit(self, &row, cx)
         }
     }
 }
@@ -300,7 +296,7 @@ impl Handle<Put> for Kv {
     async fn handle(&mut self, put: Put, cx: &mut Context<Self>) -> Result<Stored> {
         check_key(&put.key)?;
         put.value.check()?;
-        self.set(put.key, put.value, cx)
+        self.set(&put.key, &put.value, cx)
     }
 }
 
@@ -319,10 +315,10 @@ impl Handle<CompareAndSet> for Kv {
             return Ok(Compared::Differs(version));
         }
         match value {
-            Some(value) => self.set(key, value, cx).map(Compared::Stored),
+            Some(value) => self.set(&key, &value, cx).map(Compared::Stored),
             None => {
                 if version.is_some() {
-                    self.unset(key, cx)?;
+                    self.commit(Row::deletion(&key), cx)?;
                 }
                 Ok(Compared::Removed)
             }
@@ -362,7 +358,7 @@ impl Handle<Delete> for Kv {
         check_key(&delete.key)?;
         let existed = self.values.get(&delete.key)?.is_some();
         if existed {
-            self.unset(delete.key, cx)?;
+            self.commit(Row::deletion(&delete.key), cx)?;
         }
         Ok(existed)
     }
