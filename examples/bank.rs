@@ -41,7 +41,8 @@ impl Account {
         if self.is_open {
             return Err(Error::rejected("the account is open already"));
         }
-        (self.balance, self.is_open) = (balance.into(), true);
+        self.balance = balance.into();
+        self.is_open = true;
         Ok(())
     }
 

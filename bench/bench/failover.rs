@@ -136,7 +136,8 @@ fn under_load(fleet: &Fleet, load: Duration, figures: &mut Figures) -> Result<()
     fleet.wait(load)?;
     figures.load_seconds = (begun.elapsed().as_secs_f64() * 10.0).round() / 10.0;
     let counts = clients.stop();
-    (figures.load_requests, figures.load_failed) = (counts.ok, counts.failed);
+    figures.load_requests = counts.ok;
+    figures.load_failed = counts.failed;
     figures.elections = wait_for_cluster(fleet)?.cluster.term.saturating_sub(before);
     Ok(())
 }

@@ -93,7 +93,9 @@ fn run(shared: &Weak<Mutex<State>>) {
             Some(shares) => {
                 let mut state = lock(&state);
                 state.results.add(&shares);
-                (state.finished_at, number, pause) = (Instant::now(), number + 1, AUDIT_EVERY);
+                state.finished_at = Instant::now();
+                number += 1;
+                pause = AUDIT_EVERY;
             }
         }
         drop(state);

@@ -385,7 +385,9 @@ impl Search {
             self.is_used[at] = false;
             self.source_counts[self.pending[at].sets as usize] += 1;
         }
-        (self.front, self.state, self.key) = (frame.front, frame.state, frame.key);
+        self.front = frame.front;
+        self.state = frame.state;
+        self.key = frame.key;
     }
 
     /// Places an operation with a reply. Returns the state that other operations still need and none can restore, if

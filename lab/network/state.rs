@@ -316,7 +316,8 @@ impl End {
             }
             Lane::Both => {
                 let last = at.max(*control).max(*data);
-                (*control, *data) = (last, last);
+                *control = last;
+                *data = last;
                 last
             }
         }

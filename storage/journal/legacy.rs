@@ -75,8 +75,10 @@ impl<R: Journaled> Journal<R> {
             let header = FileHeader { format: FORMAT, run: self.run, machine_boot, records_before };
             // Without a new file, the next run skips the records that the store has, wherever in a file they end.
             if let Some((file, len)) = unless_out_of_files(create_file(&self.dir, number, &header))? {
-                (writer.file, writer.len) = (Arc::new(file), len);
-                (writer.number, writer.records_before) = (number, records_before);
+                writer.file = Arc::new(file);
+                writer.len = len;
+                writer.number = number;
+                writer.records_before = records_before;
             }
         }
         let followed = JournalPosition { boot: self.run, records: writer.count };

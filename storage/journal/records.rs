@@ -278,7 +278,8 @@ pub fn merge_writes(earlier: &mut DiskWrite<Bytes>, mut later: DiskWrite<Bytes>)
         let mut entries = std::mem::take(&mut earlier.entries);
         entries.truncate(kept_entries);
         entries.append(&mut later.entries);
-        (later.truncate_after, later.entries) = (earlier.truncate_after, entries);
+        later.truncate_after = earlier.truncate_after;
+        later.entries = entries;
     }
     *earlier = later;
 }

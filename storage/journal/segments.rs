@@ -126,7 +126,8 @@ impl<R: Journaled> Journal<R> {
         let former = std::mem::replace(&mut writer.file, Arc::new(file));
         let Some(Segments { mut earlier, .. }) = writer.segments.take() else {
             // Each replica's first record in a segment has its whole log, so the run files end here.
-            (writer.count, writer.ahead_of_store) = (0, Vec::new());
+            writer.count = 0;
+            writer.ahead_of_store = Vec::new();
             return writer.begin_segment(&self.dir, manifest, BTreeMap::new(), None);
         };
         earlier.insert(writer.number, writer.len);
@@ -251,7 +252,9 @@ impl<R: Journaled> JournalWriter<R> {
     ) -> io::Result<()> {
         let salt = manifest.salt;
         let number = manifest.last;
-        (self.number, self.len, self.buffer.segment) = (number, 0, Some(number));
+        self.number = number;
+        self.len = 0;
+        self.buffer.segment = Some(number);
         self.segments = Some(Segments { salt, earlier, unsynced, synced_len: 0, zeroed_len: 0 });
         self.end_mark.begin_segment(dir, manifest);
         self.append(&stamp(START, (salt, number), self.count))

@@ -128,7 +128,8 @@ impl Memory {
 
     pub(super) fn close(&self) {
         let mut state = self.lock();
-        (state.closed, state.stalled) = (true, None);
+        state.closed = true;
+        state.stalled = None;
     }
 
     fn open(&self) -> Result<MutexGuard<'_, State>, StoreError> {

@@ -165,7 +165,8 @@ impl SimulatedDisk {
 
 impl State {
     fn end_process(&mut self) {
-        (self.process, self.operations_left) = (self.process + 1, None);
+        self.process += 1;
+        self.operations_left = None;
         self.stores.values().for_each(|store| store.close());
     }
 }

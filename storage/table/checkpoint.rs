@@ -82,7 +82,8 @@ impl Table {
             }
             _ => next.runs.insert(0, Arc::new(run)),
         }
-        (rows.stored, rows.frozen) = (Some(Arc::new(next)), None);
+        rows.stored = Some(Arc::new(next));
+        rows.frozen = None;
         Ok(rows.stored.clone())
     }
 }

@@ -110,7 +110,8 @@ impl<K: Keyspace> Scan<K> {
             self.bounds =
                 Some(if self.is_descending { (low, Excluded(last)) } else { (Excluded(last), high) });
         }
-        (self.ready, self.step) = (rows.into_iter(), STEP_MAX.min(8 * self.step));
+        self.ready = rows.into_iter();
+        self.step = STEP_MAX.min(8 * self.step);
         Ok(())
     }
 

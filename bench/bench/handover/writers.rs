@@ -61,7 +61,8 @@ impl Gap {
         if epoch != self.epoch {
             self.cut_over = self.cut_over.max(gap);
         }
-        (self.last, self.epoch) = (now, epoch);
+        self.last = now;
+        self.epoch = epoch;
     }
 }
 
@@ -107,7 +108,8 @@ impl Writers {
         let now = Instant::now();
         for gap in &self.shared.gaps {
             let mut gap = gap.lock();
-            (gap.longest, gap.cut_over) = (Duration::ZERO, Duration::ZERO);
+            gap.longest = Duration::ZERO;
+            gap.cut_over = Duration::ZERO;
             // Gaps before the measurement do not count.
             gap.last = gap.last.max(now.checked_sub(PAUSE).unwrap_or(now));
         }

@@ -32,7 +32,8 @@ impl Files {
         self.last_inode += 1;
         let inode = *self.names.entry(name.to_owned()).or_insert(self.last_inode);
         let contents = self.inode(inode);
-        (contents.written, contents.unchanged) = (Vec::new(), 0);
+        contents.written = Vec::new();
+        contents.unchanged = 0;
         inode
     }
 
