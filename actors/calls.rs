@@ -3,6 +3,7 @@
 pub mod call_durations;
 pub mod cluster_kinds;
 pub mod delivery;
+pub(crate) mod export_parts;
 pub mod invariant_monitor;
 pub(crate) mod mailbox;
 pub mod merging;

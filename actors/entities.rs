@@ -47,7 +47,6 @@ mod worker;
 
 pub use backlogs::Backlogs;
 pub use busy_keys::BusyKeys;
-pub(crate) use exports::all_parts;
 pub use kind::{
     EncodedState, EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, Hosting, LiveEntity,
     Trigger,

@@ -7,14 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
-use tumen_core::entities::EntityRecord;
-use tumen_core::entities::export::{Cursor, Export, ExportPage, ExportPart, encode_gap};
-use tumen_core::entities::mail::{Number, Tray};
+use tumen_core::entities::export::{Cursor, Export, ExportPage, encode_gap};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::store::{PAGE_LEN_MAX, encode_reply, malformed};
+use crate::calls::export_parts::{Parts, parts_of};
+use crate::codec;
 use crate::table::{Scanned, Table};
-use crate::{clock, codec};
 
 /// Number of copies that a partition keeps for further pages. One more replaces the one that would expire first.
 const COPIES_MAX: usize = 16;
@@ -22,11 +21,6 @@ const COPIES_MAX: usize = 16;
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(300);
 /// Time for which the last page of a copy can be requested again.
 const KEPT_AFTER_END: Duration = Duration::from_secs(35);
-/// Length of the items in one part, without its last item.
-pub(super) const PART_LEN: usize = 256 << 10;
-
-type Parts = Box<dyn Iterator<Item = Reply> + Send>;
-
 /// The parts of a copy, which are read from its table when their page is due.
 pub(super) struct Pages {
     parts: std::iter::Peekable<Parts>,
@@ -67,75 +61,6 @@ impl Pages {
         Ok((from == self.last.0 && !self.is_broken)
             .then(|| (self.last.1.clone(), self.parts.peek().is_some())))
     }
-}
-
-/// The parts of an entity: its record, and the items that this table has for it. Returns their mark too.
-fn parts_of(table: &Table, record: &EntityRecord) -> (u64, impl Iterator<Item = Reply> + Send + use<>) {
-    let record =
-        if record.has_collections() { record.with_mark(clock::random_u64().max(1)) } else { record.clone() };
-    let table = table.clone();
-    let owner = record.clone();
-    let items = record.collections().collect::<Vec<_>>().into_iter().flat_map(move |id| {
-        let mut items = table.items_and_gaps(id);
-        let owner = owner.clone();
-        let mut has_gap = false;
-        std::iter::from_fn(move || {
-            let mut rows = Vec::new();
-            let mut len = 0;
-            while len < PART_LEN {
-                match items.next() {
-                    Some(Ok(Scanned::Gap(_))) => has_gap = true,
-                    Some(Ok(Scanned::Row(row))) => {
-                        len += row.as_bytes().len();
-                        rows.push(row);
-                    }
-                    Some(Err(error)) => return Some(Err(error.into())),
-                    None => break,
-                }
-            }
-            if rows.is_empty() {
-                return std::mem::take(&mut has_gap)
-                    .then(|| Ok(encode_gap(&format!("items of the entity {:?}", owner.id()))));
-            }
-            Some(Ok(ExportPart::of_items(&owner, id, rows.iter())))
-        })
-    });
-    (record.mark(), std::iter::once(Ok(Bytes::from_owner(record))).chain(items))
-}
-
-/// All parts of a partition's table that no longer changes. Letters in its outbox become letters in their receivers'
-/// inboxes, unless those have `accepted` them.
-pub(crate) fn all_parts(
-    copy: Table,
-    partition: u32,
-    accepted: BTreeMap<u32, Number>,
-) -> impl Iterator<Item = Reply> + Send {
-    let table = copy.clone();
-    let entities = copy.entities_and_gaps("").flat_map(move |scanned| -> Parts {
-        match scanned {
-            Ok(Scanned::Row(record)) => Box::new(parts_of(&table, &record).1),
-            Ok(Scanned::Gap(range)) => Box::new(std::iter::once(Ok(encode_gap(&range.to_string())))),
-            Err(error) => Box::new(std::iter::once(Err(error.into()))),
-        }
-    });
-    let rows =
-        Tray::COLLECTIONS.into_iter().flat_map(move |id| copy.items_and_gaps(id).map(move |row| (id, row)));
-    let letters = (0..).zip(rows).filter_map(move |(nth, (collection, scanned))| {
-        let row = match scanned {
-            Ok(Scanned::Row(row)) => row,
-            Ok(Scanned::Gap(_)) => return Some(Ok(encode_gap("delayed messages or dead letters"))),
-            Err(error) => return Some(Err(error.into())),
-        };
-        let part = match Tray::of_key(collection, row.key())? {
-            (Tray::Outbox(target), number) if Some(&number) <= accepted.get(&target) => return None,
-            (Tray::Outbox(_), _) => {
-                ExportPart::of_letter(Tray::Inbox, Number::restored(false, partition, nth), row.value())
-            }
-            (tray, _) => ExportPart::of_letter(tray, Number::restored(true, partition, nth), row.value()),
-        };
-        Some(part.ok_or_else(malformed))
-    });
-    entities.chain(letters)
 }
 
 impl Exports {

@@ -13,9 +13,10 @@ use tumen_core::partitions::request::{CallError, Reply};
 
 use super::EntityHost;
 use crate::calls::delivery::Delivery;
+use crate::calls::export_parts::{PART_LEN, all_parts};
 use crate::clock::random_u64;
 use crate::codec;
-use crate::entities::exports::{KEPT_FOR, PART_LEN, Pages, all_parts};
+use crate::entities::exports::{KEPT_FOR, Pages};
 use crate::entities::store::{encode_reply, malformed};
 
 /// Number of cuts that a partition keeps. One more replaces the one that would expire first.

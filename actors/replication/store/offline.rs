@@ -38,12 +38,13 @@ use self::rebuilding::{Rebuilt, Sources};
 pub use self::restore_mark::RestoreMark;
 use super::records::SNAPSHOT_KEY;
 use super::snapshot;
+use crate::calls::export_parts::all_parts;
 use crate::cluster::consensus::read_stored_state;
+use crate::codec;
 use crate::replication::leadership::state::detached::{DetachedState, VALUES_KIND};
 pub use crate::replication::leadership::state::detached::{LoadValues, load_worker};
 use crate::store::{DataDir, FILE_NAME, REPLICAS_FILE_NAME, Space, Store, StoreCopy};
 use crate::table::{Table, TableFiles, UnnamedFiles};
-use crate::{codec, entities};
 
 /// Memory for the caches of the tables.
 const BUDGET: MemoryBudget = MemoryBudget(64 << 20);
@@ -85,7 +86,7 @@ pub struct StoredPartition {
 impl StoredPartition {
     /// Its entities and messages, as the parts of a backup.
     pub fn entity_parts(&self) -> impl Iterator<Item = Reply> {
-        entities::all_parts(self.table.clone(), self.id.index, self.accepted.clone())
+        all_parts(self.table.clone(), self.id.index, self.accepted.clone())
     }
 }
 

@@ -11,6 +11,7 @@ mod configuration;
 mod consensus;
 mod exchange;
 mod health;
+mod layers;
 mod membership;
 mod names;
 mod names_children;

@@ -21,7 +21,7 @@ use super::super::setting_aside::GivenUpRows;
 use super::logs::{Log, Logs};
 use super::rebuilding::Sources;
 use super::{BUDGET, LoadValues, RestoreMark};
-use crate::entities;
+use crate::calls::export_parts::all_parts;
 use crate::replication::leadership::state::detached::row_changes;
 use crate::store::{DataDir, REPLICAS_FILE_NAME, StoreCopy};
 use crate::table::lost_rows::{Difference, Layers, Origin, Owners};
@@ -120,7 +120,7 @@ impl LostRows {
         let Owners { table, restored } = self.layers.compare(pages, older_rows, &files, sink)?;
         // The items of an entity follow its record.
         let mut is_restored = false;
-        Ok(Box::new(entities::all_parts(table, self.partition.index, BTreeMap::new()).filter(move |part| {
+        Ok(Box::new(all_parts(table, self.partition.index, BTreeMap::new()).filter(move |part| {
             if let Some(ExportPart::Record(record)) = part.as_deref().ok().and_then(ExportPart::decode) {
                 is_restored = record.collections().any(|id| restored.contains(&id));
             }
