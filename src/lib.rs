@@ -190,6 +190,8 @@ mod manual {
     struct Messages;
     #[doc = include_str!("../docs/guide/workers.md")]
     struct Workers;
+    #[doc = include_str!("../docs/guide/supervision.md")]
+    struct Supervision;
     #[doc = include_str!("../docs/guide/names-and-topics.md")]
     struct NamesAndTopics;
     #[doc = include_str!("../docs/guide/web.md")]

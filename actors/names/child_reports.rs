@@ -33,7 +33,7 @@ impl ReportSender<'_> {
         for (directory, reports) in reports {
             if let Ok(located) = table.primary_of(directory) {
                 let reports =
-                    self.adapt(reports, &located.primary).into_iter().map(|report| (directory, report));
+                    self.adapt(reports, located.primary).into_iter().map(|report| (directory, report));
                 by_node.entry(located.primary.clone()).or_default().extend(reports);
             }
         }

@@ -612,7 +612,7 @@ impl Actor for DistributedSupervisor {
             DistributedSupervisorMsg::CheckConflicts => self.end_outdated_children(&myself, state),
             DistributedSupervisorMsg::Commands(batch) => self.handle_commands(&myself, state, batch),
             DistributedSupervisorMsg::StartFailed(instance, why) => {
-                self.handle_start_failed(&myself, state, instance, why)
+                self.handle_start_failed(&myself, state, instance, why);
             }
             DistributedSupervisorMsg::Tick => {
                 let effects = self.with_children(|children| children.handle_tick());

@@ -696,7 +696,7 @@ impl Actor for PartitionManager {
     ) -> Result<(), ActorProcessingErr> {
         match event {
             SupervisionEvent::ActorStarted(actor) => {
-                self.handle_started(state, actor.get_id(), Start::AwaitsActor)
+                self.handle_started(state, actor.get_id(), Start::AwaitsActor);
             }
             SupervisionEvent::ActorFailed(actor, why) => {
                 self.handle_failure(&myself, state, actor.get_id(), why.to_string());

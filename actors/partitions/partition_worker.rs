@@ -18,7 +18,6 @@ use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::Activity;
 
-pub use self::holding::NOT_RUNNING;
 use self::life::{AbsentWorker, Failures, Life};
 use super::partition_manager::PartitionManagerMsg;
 use super::worker_table::WorkerSlot;

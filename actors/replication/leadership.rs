@@ -32,7 +32,6 @@ use tumen_core::partitions::replication::{LossNotAccepted, Phase, Report, SealPr
 use tumen_core::partitions::request::CallError;
 
 use self::worker_log::WorkerLog;
-pub(super) use super::replica as local_replica;
 use super::replica::{LocalReplica, ReplicaActions};
 use super::shared::{InSyncUpdateSender, Replication};
 

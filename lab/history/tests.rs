@@ -242,10 +242,8 @@ fn generate_history(seed: u64, shape: Shape) -> Vec<Op> {
     }
     planned.sort_unstable();
     let mut state = None;
-    let mut fresh = 0;
     let mut operations = Vec::new();
-    for (_, _, called, answered, lost) in planned {
-        fresh += 1;
+    for (fresh, (_, _, called, answered, lost)) in (1..).zip(planned) {
         let value = if shape.values == 0 { fresh } else { rng.random_range(1..=shape.values) };
         let guess = if rng.random_range(0..3) == 0 { Some(rng.random_range(1..=value)) } else { state };
         let call = match rng.random_range(0..10) {

@@ -7,10 +7,6 @@ use tracing_subscriber::filter::LevelFilter;
 
 /// Former and present paths of modules. A directive for a former path, or for a prefix of it, applies to the present one too.
 const MOVED: &[(&str, &str)] = &[
-    ("tumen_actors::platform", "tumen_base::platform"),
-    ("tumen_actors::private_files", "tumen_base::private_files"),
-    ("tumen_actors::store", "tumen_storage::store"),
-    ("tumen_actors::table", "tumen_storage::table"),
     ("tumen_actors::partitions", "tumen_actors::calls"),
     ("tumen_actors::partitions::lease_guard", "tumen_actors::cluster::lease_guard"),
     ("tumen_actors::partitions::serving_log", "tumen_actors::cluster::serving_log"),
@@ -19,7 +15,6 @@ const MOVED: &[(&str, &str)] = &[
         "tumen_actors::partitions::replication::leadership::local_replica",
         "tumen_actors::replication::replica",
     ),
-    ("tumen_actors::partitions::replication::store::journal", "tumen_storage::journal"),
 ];
 
 /// Directives in the syntax of `RUST_LOG`, at most one per target.
@@ -144,13 +139,10 @@ mod tests {
     fn former_paths_reach_the_modules_that_have_moved() {
         let applied = |text| Directives::read(text).with_moved_modules().to_string();
         assert_eq!(applied("info,tumen=debug"), "info,tumen=debug");
-        assert!(applied("tumen_actors::table::merge=trace").ends_with(",tumen_storage::table::merge=trace"));
-        let both = applied("tumen_actors::partitions=trace,tumen_actors=debug");
-        assert!(
-            both.contains("tumen_storage::store=debug") && both.contains("tumen_storage::journal=trace"),
-            "{both}"
-        );
-        assert!(!applied("tumen_actors=debug,tumen_storage=off").contains("tumen_storage::"));
+        let store = applied("tumen_actors::partitions::replication::store=trace");
+        assert!(store.contains(",tumen_actors::replication::store=trace"), "{store}");
+        let both = applied("tumen_actors::partitions=trace,tumen_actors::replication=off");
+        assert!(both.contains("tumen_actors::calls=trace") && !both.contains("replication=trace"), "{both}");
     }
 
     #[test]

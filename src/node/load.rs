@@ -54,7 +54,7 @@ impl Node {
                         let node = node.clone();
                         let asked = asked.to_vec();
                         tokio::spawn(async move {
-                            reply.send(json!(node.answer_restart(&asked)).to_string().as_bytes())
+                            reply.send(json!(node.answer_restart(&asked)).to_string().as_bytes());
                         });
                     }
                     _ => reply.send(node.own_load().to_string().as_bytes()),

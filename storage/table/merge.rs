@@ -74,7 +74,7 @@ impl Table {
 
 impl Merge {
     /// Length of its runs in bytes.
-    pub fn len(&self) -> u64 {
+    pub fn input_len(&self) -> u64 {
         self.runs.iter().map(|run| run.size.len).sum()
     }
 
@@ -87,7 +87,7 @@ impl Merge {
         let mut merged = Run::write(&self.files, self.runs[0].sequence, cells)?;
         if !self.is_oldest {
             let garbage: u64 = self.runs.iter().map(|run| run.size.garbage).sum();
-            merged.size.garbage = garbage.saturating_sub(self.len() - merged.size.len);
+            merged.size.garbage = garbage.saturating_sub(self.input_len() - merged.size.len);
         }
         let rows = &mut self.table.lock().rows;
         let Some(stored) = &mut rows.stored else { return Ok(()) };

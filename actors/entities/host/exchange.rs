@@ -10,10 +10,10 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
-use tumen_core::cluster::capacity::NODE_FULL;
 use tumen_core::entities::mail::requests::{Batch, DELIVER, Receipt, stamp};
 use tumen_core::entities::mail::{Letter, Marks, Moves, Number, Sent, Tray};
 use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::{Moment, PartitionId, UnixMillis};
 
@@ -261,7 +261,7 @@ async fn carry(router: Router, target: u32, batch: Batch, earlier: Option<u64>) 
     };
     match &reply {
         Ok(_) => {}
-        Err(CallError::Rejected(error)) if !error.starts_with(NODE_FULL) => {
+        Err(CallError::Rejected(error)) if Refusal::parse(&error) != Some(Refusal::NodeFull) => {
             tracing::warn!(%source, %partition, error, "partition refuses sent messages, they are offered again later");
         }
         Err(error) => tracing::debug!(%source, %partition, %error, "sent messages not confirmed, retrying"),

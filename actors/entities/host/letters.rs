@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tumen_core::GroupId;
-use tumen_core::cluster::capacity::NODE_FULL;
 use tumen_core::entities::mail::{DEAD_LEN_MAX, Letter, Moves, Number, Tray};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::entry::Changes;
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::Supervision;
 
@@ -49,7 +49,10 @@ impl Verdict {
             other => other.to_string(),
         };
         match ending {
-            _ if why.starts_with(NODE_FULL) => Self::Failed { why, retry_for: Duration::MAX },
+            // An operator can make room, so the letter never expires.
+            _ if Refusal::parse(&why) == Some(Refusal::NodeFull) => {
+                Self::Failed { why, retry_for: Duration::MAX }
+            }
             Ending::Refused | Ending::Abandoned => {
                 Self::Failed { why, retry_for: retry_for.max(RETRY_REFUSED_FOR) }
             }

@@ -305,7 +305,7 @@ impl ChildActor {
         if moves {
             match watched.run(Activity::HandOver, host.hand_over()).within(self.control.stop_limit()).await {
                 Ok(Some(handed)) if handed.len() <= VALUE_LEN_MAX => {
-                    self.control.outcome.lock().handed = handed
+                    self.control.outcome.lock().handed = handed;
                 }
                 Ok(Some(handed)) => tracing::warn!(
                     name = %self.name, len = handed.len(), limit = VALUE_LEN_MAX,

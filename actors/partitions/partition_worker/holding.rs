@@ -6,14 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tumen_core::partitions::refusal::NOT_RUNNING;
 use tumen_core::partitions::request::CallError;
 
 use super::{PartitionWorker, PartitionWorkerState};
 use crate::calls::delivery::Delivery;
 use crate::calls::request_counters::BatchCounters;
-
-/// Beginning of the rejection by a worker that doesn't run. It travels as text, which nodes of every version forward.
-pub const NOT_RUNNING: &str = "a worker does not run";
 
 /// No message waits for starts that have failed this long. In less time the partition moves to a node where they succeed.
 const REFUSE_AFTER: Duration = Duration::from_secs(4);

@@ -93,7 +93,7 @@ impl PartitionWorker {
             let must_stop = is_restoring && state.log.is_some();
             match &mut state.life {
                 Life::Running { .. } | Life::Starting { .. } if must_stop => {
-                    self.await_restore(state).await?
+                    self.await_restore(state).await?;
                 }
                 Life::Pausing { .. } if is_restoring => self.await_restore(state).await?,
                 Life::Pausing { until } if *until > Instant::now() => {

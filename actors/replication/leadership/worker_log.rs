@@ -251,7 +251,7 @@ impl WorkerLog {
                 self.replica.with_primary(&mut out, |primary, effects, _| {
                     match PrimaryState::serving(primary, &self.fence) {
                         Ok(primary) => {
-                            primary.open_session(now, &self.fence, nonce, delivery, encode, effects)
+                            primary.open_session(now, &self.fence, nonce, delivery, encode, effects);
                         }
                         Err(why) => delivery.reply(Err(why)),
                     }

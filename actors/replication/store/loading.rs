@@ -34,8 +34,8 @@ use crate::calls::ClusterKinds;
 use crate::calls::worker::KindsByGroup;
 use crate::clock::{self, Clock};
 use crate::replication::leadership::kinds::{ReplicatedKinds, ReplicatedKindsByGroup};
-use crate::replication::leadership::local_replica::{LocalReplica, ReplicaActions};
 use crate::replication::leadership::state::{State, StateError};
+use crate::replication::replica::{LocalReplica, ReplicaActions};
 use crate::replication::state_parts::StateImage;
 use crate::store::{
     Batch, DataDir, JournalPosition, PreviousExit, REPLICAS_FILE_NAME, Space, Store, StoreError,

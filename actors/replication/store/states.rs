@@ -87,20 +87,18 @@ impl Disk {
     ) -> Result<StateRecord, StoreError> {
         let number = self.last_state_number.fetch_add(1, Ordering::SeqCst) + 1;
         let mut batch = Batch::new();
-        let mut chunk = 0;
         let parts = StateParts(stored.iter().map(|stored| stored.manifest()).chain(parts).collect());
         if let Some(stored) = stored {
             self.named_files.insert(partition, number, stored);
             batch = self.store.put_table_files_format(batch);
         }
         let state = StateRecord { number, len: parts.len() as u64 };
-        for bytes in parts.into_chunks(STATE_CHUNK_LEN) {
+        for (chunk, bytes) in (0..).zip(parts.into_chunks(STATE_CHUNK_LEN)) {
             // Each part is a batch of its own, so that other writes can go in between.
             if batch.size() >= STATE_PART_LEN {
                 self.store.write(std::mem::replace(&mut batch, Batch::new())).await?;
             }
             batch = records::put_chunk(partition, number, chunk, bytes, batch);
-            chunk += 1;
         }
         self.store.write(batch).await.map(|()| state)
     }

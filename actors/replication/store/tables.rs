@@ -150,7 +150,7 @@ impl<'a> TableUpkeep<'a> {
                 upkeep::timeout(ROUND_EVERY, self.disk.merge_wake.notified()).await;
                 continue;
             };
-            let len = merge.len();
+            let len = merge.input_len();
             let begun = Instant::now();
             match self.disk.files.write(move || merge.run()).await {
                 Ok(()) => tracing::debug!(%partition, len, took = ?begun.elapsed(), "runs of a table merged"),
