@@ -258,7 +258,6 @@ fn strings(names: &[NodeName]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use tumen_core::cluster::mark::Mark;
     use tumen_core::cluster::member::Status;
 
     use super::*;

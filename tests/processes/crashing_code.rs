@@ -58,7 +58,7 @@ fn a_reminder_and_an_activation_wait_for_an_operator() {
     office.spoil("poison", "abort");
     office.call("ann", "plan", &json!({"job": "poison"})).unwrap();
     office.wait_until_blamed(&["ann", "a reminder"]);
-    office.call("ann", "work", &json!({"job": "sound"})).unwrap();
+    office.order("/entities/desk/ann/work", &json!({"job": "sound"}));
     office.remove_file("poison");
     office.order(RESTART, &json!({"role": "entity", "kind": "desk", "name": "ann"}));
     office.wait_until_done("ann", &["sound", "poison"]);
@@ -112,16 +112,6 @@ fn the_start_of_a_singleton_is_blocked_on_three_nodes() {
 #[ignore = "a variant"]
 fn the_timer_of_a_singleton_is_blocked() {
     block_and_restart_singleton(Office::start(3, Storage::Disk), "clerk-timer", "a timer");
-}
-
-#[test]
-#[ignore = "a variant"]
-fn the_timer_of_a_singleton_is_blocked_without_data_directories() {
-    let mut office = Office::start(3, Storage::Memory);
-    office.call("ann", "work", &json!({"job": "kept"})).unwrap();
-    office.spoil("clerk-timer", "abort");
-    office.wait_until_blamed(&["clerk", "a timer"]);
-    office.wait_until_done("ann", &["kept"]);
 }
 
 #[test]

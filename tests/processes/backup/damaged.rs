@@ -180,7 +180,7 @@ fn entities_come_back_with_their_items_after_their_state_snapshot_is_lost() {
     let data = tempfile::tempdir().unwrap();
     let settings = [(WITH_DIARIES, "1"), ("TUMEN_MEMORY_BUDGET", "1MB")];
     let adjust = |node: &mut std::process::Command, _: &Path| {
-        _ = node.envs(settings).env("TUMEN_DATA_DIR", data.path())
+        _ = node.envs(settings).env("TUMEN_DATA_DIR", data.path());
     };
     let apps = Apps::start_with(1, 1, adjust);
     for nth in 0..24 {
