@@ -93,7 +93,7 @@ async fn health_names_handlers_that_are_too_slow_for_their_calls_and_not_stuck()
     };
     tokio::select! {
         biased;
-        _ = join_all(["cache", "ledger", "account", "job", "DeskMsg"].map(|kind| client(kind))) => {}
+        _ = join_all(["cache", "ledger", "account", "job", "DeskMsg"].map(client)) => {}
         () = application::supervise_desk(&storm.cluster, false) => {}
     }
 }

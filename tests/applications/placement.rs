@@ -194,9 +194,9 @@ async fn primaries_avoid_a_node_that_lacks_a_worker_or_an_entity() {
         assert_eq!(led_by(&cluster, lacking), 0);
         sums.add_and_check(&cluster.node(lacking), KINDS).await;
         if replication == 1 {
-            cluster.stop(1).await
+            cluster.stop(1).await;
         } else {
-            cluster.crash(1).await
+            cluster.crash(1).await;
         }
         cluster.settle().await;
         assert_eq!(led_by(&cluster, lacking), 0);
