@@ -12,7 +12,7 @@ use std::task::Poll;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tumen_core::crashes::{Attempt, Caution, Suspension, Verdicts, Work};
+use tumen_core::crashes::{Attempt, Caution, Finding, Presence, Suspension, Verdicts, Work};
 use tumen_core::supervision::Activity;
 use tumen_core::{Moment, UnixMillis};
 
@@ -50,6 +50,8 @@ pub(crate) struct Process {
     pub(crate) file: AttemptsFile,
     pub(crate) clock: Clock,
     pub(crate) has_disk: bool,
+    /// What the last run was polling when it ended.
+    pub(crate) found: Vec<Finding>,
 }
 
 /// Which polls of a work are noted. Those of a suspect always are.
@@ -151,13 +153,13 @@ impl Crashes {
         self.shared.is_noting.store(true, Ordering::Relaxed);
     }
 
-    /// Time has passed. `is_whole` returns whether all voters and replicas are present.
-    pub(crate) fn handle_tick(&self, now: Moment, is_whole: impl FnOnce() -> bool) {
-        let is_whole = self.ask_caution(Caution::is_waiting) && is_whole();
+    /// Time has passed. `presence` is called only while work may wait for it.
+    pub(crate) fn handle_tick(&self, now: Moment, presence: impl FnOnce() -> Presence) {
+        let presence = self.ask_caution(Caution::is_waiting).then(presence);
         let mut caution = self.shared.caution.lock();
         caution.take_if(|caution| caution.is_over(now));
-        if let Some(caution) = &mut *caution {
-            caution.handle_cluster(now, is_whole);
+        if let Some((caution, presence)) = caution.as_mut().zip(presence) {
+            caution.handle_cluster(now, presence);
         }
         self.shared.calls_left.store(CALLS_PER_TICK, Ordering::Relaxed);
         self.shared.is_noting.store(caution.is_some(), Ordering::Relaxed);

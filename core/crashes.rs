@@ -14,7 +14,7 @@ mod tests;
 mod verdicts;
 mod work;
 
-pub use caution::Caution;
+pub use caution::{Caution, Presence};
 pub use finding::{Attempt, Finding};
 pub use verdicts::{Suspension, Verdict, Verdicts, outdated};
 pub use work::{OwnedWork, Work, fingerprint};

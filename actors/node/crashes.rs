@@ -1,5 +1,7 @@
 //! Connects [`Crashes`] to its node: unclean ends, the findings in the cluster configuration, and health.
 
+mod presence;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,13 +9,14 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tumen_core::cluster::configuration::ExpectedVersion;
-use tumen_core::cluster::health::Standing;
 use tumen_core::cluster::member::Status;
 use tumen_core::cluster::membership::State;
 use tumen_core::crashes::{Finding, OwnedWork, Suspension, Verdicts, fingerprint};
 use tumen_core::ids::NodeBoot;
 use tumen_core::supervision::{Activity, ActorName, Trouble};
 
+use self::presence::LostVotes;
+use super::Runtime;
 use super::parts::NodeParts;
 use super::settings::Settings;
 use crate::crashes::{AttemptsFile, Crashes, Process};
@@ -25,6 +28,17 @@ use crate::upkeep;
 const TICK: Duration = Duration::from_millis(100);
 /// Deadline for one change of the configuration.
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
+
+impl Runtime {
+    /// Logs the application's code in which this node's last process ended. Call it once the overseer can name messages.
+    pub fn log_last_crash(&self) {
+        let overseer = self.parts.runtime.lease_guard.overseer();
+        for Finding { work, .. } in overseer.crashes().process().iter().flat_map(|process| &process.found) {
+            let running = describe(overseer, work);
+            tracing::warn!(actor = %work.actor, running, "last process of this node ended in the application's code");
+        }
+    }
+}
 
 /// Returns the place of a node's notes. `None`: the next run could not find them.
 pub(super) fn file_of(settings: &Settings) -> Option<PathBuf> {
@@ -50,12 +64,15 @@ pub(super) fn start(parts: &Arc<NodeParts>, file: Option<PathBuf>, has_disk: boo
     }
     let alerted = Arc::new(Notify::new());
     let alerting = Arc::clone(&alerted);
+    let lost_votes = LostVotes::default();
+    let losing = lost_votes.clone();
     let weak_parts = Arc::downgrade(parts);
     let listener = Arc::new(move |event| {
         if let Event::SessionDown { peer, .. } = event
             && let Some(parts) = weak_parts.upgrade()
             && may_have_crashed(&parts, &peer)
         {
+            losing.handle_crashed(&parts, &peer);
             crashes_of(&parts).handle_unclean_end();
             alerting.notify_one();
         }
@@ -63,7 +80,7 @@ pub(super) fn start(parts: &Arc<NodeParts>, file: Option<PathBuf>, has_disk: boo
     parts.members.sessions().subscribe("crashes", listener);
     // The application's threads may be busy with the very code that is about to crash.
     let control = parts.transport.control_runtime();
-    let following = follow(Arc::clone(parts), alerted, CleanEnd(crashes_of(parts).clone()));
+    let following = follow(Arc::clone(parts), alerted, lost_votes, CleanEnd(crashes_of(parts).clone()));
     parts.lifecycle.spawn_on_until_stopping(&control, Box::pin(following));
 }
 
@@ -87,14 +104,12 @@ fn open(parts: &NodeParts, path: &Path, has_disk: bool) {
             return tracing::warn!(file = %path.display(), %error, "file of attempts not created, so code that crashes this node is not found");
         }
     };
-    crashes.set_process(Process { file, clock: parts.clock, has_disk });
-    let Some(findings) = left else { return };
-    crashes.handle_unclean_end();
-    for Finding { work, .. } in findings.iter().filter(|finding| finding.at == now) {
-        let running = describe(parts.runtime.lease_guard.overseer(), work);
-        tracing::warn!(actor = %work.actor, running, "last process of this node ended in the application's code");
+    let found = left.iter().flatten().filter(|finding| finding.at == now).cloned().collect();
+    crashes.set_process(Process { file, clock: parts.clock, has_disk, found });
+    if let Some(findings) = left {
+        crashes.handle_unclean_end();
+        crashes.update(|known| known.add(&findings));
     }
-    crashes.update(|known| known.add(&findings));
 }
 
 /// A node that stops in good order has left the gossip, or announced its departure, before its sessions end.
@@ -109,7 +124,7 @@ fn may_have_crashed(parts: &NodeParts, peer: &NodeBoot) -> bool {
     !has_left && !has_departed
 }
 
-async fn follow(parts: Arc<NodeParts>, alerted: Arc<Notify>, _clean_end: CleanEnd) {
+async fn follow(parts: Arc<NodeParts>, alerted: Arc<Notify>, lost_votes: LostVotes, _clean_end: CleanEnd) {
     let crashes = crashes_of(&parts);
     let store = &parts.configuration.store;
     let mut versions = store.subscribe_version();
@@ -117,7 +132,7 @@ async fn follow(parts: Arc<NodeParts>, alerted: Arc<Notify>, _clean_end: CleanEn
     loop {
         let committed = Finding::all_in(store.view().configuration());
         crashes.update(|findings| findings.handle_committed(committed));
-        crashes.handle_tick(parts.clock.now(), || is_whole(&parts));
+        crashes.handle_tick(parts.clock.now(), || presence::of(&parts, &lost_votes));
         reports.refresh(&parts);
         prune_file(&parts);
         let write = crashes.update(|findings| findings.next_write(parts.clock.unix()));
@@ -136,21 +151,6 @@ async fn follow(parts: Arc<NodeParts>, alerted: Arc<Notify>, _clean_end: CleanEn
             () = upkeep::sleep(TICK), if has_work => {}
         }
     }
-}
-
-/// Returns whether all members and voters are connected, and all planned replicas are in sync.
-fn is_whole(parts: &NodeParts) -> bool {
-    let Some(snapshot) = parts.view.snapshots.newest().filter(|it| it.names(&parts.id)) else { return false };
-    let are_present = parts.runtime.lease_guard.is_open()
-        && snapshot.members.iter().all(|it| *it.id() == parts.id || parts.view.is_connected(it.id()))
-        && parts.view.voters(&parts.raft.consensus()).iter().all(|it| snapshot.member(it.as_str()).is_some());
-    if !are_present {
-        return false;
-    }
-    parts.view.health.request_check();
-    parts.view.health.last().is_some_and(|(health, _)| {
-        health.partitions.iter().all(|it| it.standing == Standing::Serving && it.healthy >= it.planned)
-    })
 }
 
 /// A cluster without disks can lose its configuration in the next crash, so there the file keeps all that counts.

@@ -6,7 +6,7 @@ use crate::{Moment, UnixMillis};
 
 /// Time for which attempts are noted. It exceeds the longest pause of Kubernetes between restarts.
 const NOTES_FOR: Duration = Duration::from_secs(600);
-/// Time for which the cluster must be whole. A node that has returned commits its findings and regains its vote meanwhile.
+/// Time for which the cluster must be whole. A node that has returned commits its findings meanwhile.
 const SETTLES_IN: Duration = Duration::from_secs(1);
 /// Suspects run this far apart, so that the next crash finds only one.
 const TURN: Duration = Duration::from_secs(2);
@@ -14,8 +14,19 @@ const TURN: Duration = Duration::from_secs(2);
 const TURNS: usize = 4;
 /// Longest wait of suspects for a whole cluster.
 const SUSPECTS_WAIT_MAX: Duration = Duration::from_secs(30);
-/// Longest wait of interrupted work for a whole cluster.
+/// Longest wait of interrupted work for a node to return. From then on it waits as long as suspects.
 const INTERRUPTED_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// How far a cluster has recovered from the loss of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// A member or voter is not connected.
+    Missing,
+    /// All are connected, but one lacks its vote or its replicas.
+    Rejoining,
+    /// All voters and replicas are present.
+    Whole,
+}
 
 /// The time after one unclean end.
 #[derive(Clone, Copy, Debug)]
@@ -24,18 +35,22 @@ pub struct Caution {
     since_unix: UnixMillis,
     /// Time since which all voters and replicas are present.
     whole_since: Option<Moment>,
+    /// True if all nodes were connected in time.
+    has_returned: bool,
 }
 
 impl Caution {
     /// A process has ended uncleanly.
     pub const fn begin(now: Moment, unix: UnixMillis) -> Self {
-        Self { since: now, since_unix: unix, whole_since: None }
+        Self { since: now, since_unix: unix, whole_since: None, has_returned: false }
     }
 
-    /// Takes in whether all voters and replicas are present.
-    pub fn handle_cluster(&mut self, now: Moment, is_whole: bool) {
+    /// Takes in the state of the cluster.
+    pub fn handle_cluster(&mut self, now: Moment, presence: Presence) {
         if self.is_waiting(now) {
-            self.whole_since = is_whole.then(|| self.whole_since.unwrap_or(now));
+            self.has_returned |=
+                presence != Presence::Missing && now.since(self.since) < INTERRUPTED_WAIT_MAX;
+            self.whole_since = (presence == Presence::Whole).then(|| self.whole_since.unwrap_or(now));
         }
     }
 
@@ -57,7 +72,8 @@ impl Caution {
     /// Returns whether stored work waits in a cluster without disks, because it may have caused the unclean end. A second
     /// crash would lose the majority of votes and replicas for good. This node has led its partition since `led_since`.
     pub fn holds_interrupted(&self, now: Moment, due: UnixMillis, led_since: Moment) -> bool {
-        due <= self.since_unix && led_since >= self.since && now < self.settled_at(INTERRUPTED_WAIT_MAX)
+        let wait_max = if self.has_returned { SUSPECTS_WAIT_MAX } else { INTERRUPTED_WAIT_MAX };
+        due <= self.since_unix && led_since >= self.since && now < self.settled_at(wait_max)
     }
 
     fn settled_at(&self, wait_max: Duration) -> Moment {

@@ -59,6 +59,6 @@ fn suspects_take_turns_once_the_cluster_is_whole_and_never_wait_for_ever() {
     let at = |seconds| Moment::ZERO + Duration::from_secs(seconds);
     let mut caution = Caution::begin(at(0), UnixMillis(0));
     assert!(caution.holds_suspect(at(29), 0) && !caution.holds_suspect(at(30), 0));
-    caution.handle_cluster(at(3), true);
+    caution.handle_cluster(at(3), Presence::Whole);
     assert!(!caution.holds_suspect(at(4), 0) && caution.holds_suspect(at(4), 1));
 }

@@ -130,6 +130,7 @@ async fn start_node(
     let runtime = Runtime::start(settings, kinds).await?;
     let overseer = runtime.lease_guard().overseer();
     overseer.name_messages(application.message_names.iter().flatten().copied());
+    runtime.log_last_crash();
     callback_guard.report_to(overseer);
     let stopping = CancellationToken::new();
     let partitions = PartitionClient::new(runtime.clone(), config.call_deadline);

@@ -12,8 +12,8 @@ const RESTART: &str = "/cluster/actors/restart";
 
 fn bury_and_retry(mut office: Office) {
     office.spoil("poison", "overflow");
-    office.call("boss", "post", &json!({"to": "bob", "jobs": ["a", "b", "c"]})).unwrap();
-    office.call("boss", "post", &json!({"to": "ann", "jobs": ["before", "poison", "after"]})).unwrap();
+    office.call_once("boss", "post", &json!({"to": "bob", "jobs": ["a", "b", "c"]}));
+    office.call_once("boss", "post", &json!({"to": "ann", "jobs": ["before", "poison", "after"]}));
     office.wait_until_blamed(&["desk", "ann", "work"]);
     office.wait_until_done("ann", &["before", "after"]);
     office.wait_until_done("bob", &["a", "b", "c"]);
@@ -25,7 +25,9 @@ fn bury_and_retry(mut office: Office) {
     assert!(dead[0]["error"].as_str().unwrap().contains("crashed the process"), "{dead:?}");
     let logs = office.logs();
     assert!(logs.contains("overflowed its stack"));
-    assert!(logs.lines().any(|it| it.contains("ended in the application's code") && it.contains("ann")));
+    assert!(logs.lines().any(|it| it.contains("ended in the application's code")
+        && it.contains("ann")
+        && it.contains("work")));
 
     office.remove_file("poison");
     office.order(&format!("/cluster/messages/{}/retry", dead[0]["id"].as_str().unwrap()), &json!({}));
@@ -56,15 +58,15 @@ fn it_becomes_one_without_data_directories() {
 fn a_reminder_and_an_activation_wait_for_an_operator() {
     let mut office = Office::start(1, Storage::Disk);
     office.spoil("poison", "abort");
-    office.call("ann", "plan", &json!({"job": "poison"})).unwrap();
+    office.call_once("ann", "plan", &json!({"job": "poison"}));
     office.wait_until_blamed(&["ann", "a reminder"]);
-    office.order("/entities/desk/ann/work", &json!({"job": "sound"}));
+    office.call_once("ann", "work", &json!({"job": "sound"}));
     office.remove_file("poison");
     office.order(RESTART, &json!({"role": "entity", "kind": "desk", "name": "ann"}));
     office.wait_until_done("ann", &["sound", "poison"]);
 
     office.spoil("activate-bob", "exit");
-    office.call("boss", "post", &json!({"to": "bob", "jobs": ["innocent"]})).unwrap();
+    office.call_once("boss", "post", &json!({"to": "bob", "jobs": ["innocent"]}));
     office.wait_until_blamed(&["bob", "its start"]);
     office.remove_file("activate-bob");
     office.order(RESTART, &json!({"role": "entity", "kind": "desk", "name": "bob"}));
@@ -130,7 +132,7 @@ fn kills_that_hit_the_same_message_again_and_again_do_not_bury_it() {
     let mut office = Office::start(1, Storage::Disk);
     office.spoil("slow", "linger");
     for round in 1..=5 {
-        office.call("boss", "post", &json!({"to": "ann", "jobs": ["slow"]})).unwrap();
+        office.call_once("boss", "post", &json!({"to": "ann", "jobs": ["slow"]}));
         office.wait_for_file("lingers");
         office.kill_and_restart_all();
         office.wait_until_done("ann", &vec!["slow"; round]);

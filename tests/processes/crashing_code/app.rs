@@ -107,7 +107,7 @@ impl Worker for Porter {
 
 /// Runs a node until its standard input ends.
 pub(super) fn run(_: &str) {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).with_env_filter("error,tumen=info").init();
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_env_filter("tumen=info").init();
     std::thread::spawn(|| std::process::exit(std::io::stdin().lines().count() as i32));
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let node = Node::builder("office", "nameless").partitions(4).env().register::<Desk>();

@@ -128,6 +128,18 @@ impl Office {
         self.wait(path, |office| office.post(path, body));
     }
 
+    /// Repeats a call while it is refused without a change. The test checks the effect of one whose reply a crash has lost.
+    pub(super) fn call_once(&mut self, key: &str, method: &str, body: &Json) {
+        self.wait(method, |office| match office.call(key, method, body) {
+            Err(why)
+                if serde_json::from_str::<Json>(&why).is_ok_and(|it| it["error"]["changed"] == false) =>
+            {
+                Err(why)
+            }
+            _ => Ok(()),
+        });
+    }
+
     pub(super) fn call(&self, key: &str, method: &str, body: &Json) -> Result<Json, String> {
         self.post(&format!("/entities/desk/{key}/{method}"), body)
     }
