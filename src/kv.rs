@@ -197,6 +197,10 @@ pub struct Kv {
     values: Values,
 }
 
+// Users' programs may rely on these, which the locks of parking_lot don't imply.
+impl std::panic::UnwindSafe for Kv {}
+impl std::panic::RefUnwindSafe for Kv {}
+
 impl Kv {
     /// Registers the messages that the worker handles.
     pub(crate) fn handlers(handlers: WorkerHandlers<Self>) -> WorkerHandlers<Self> {

@@ -33,6 +33,10 @@ pub(super) struct Items {
     inner: Mutex<Inner>,
 }
 
+// Users' programs may rely on these, which the locks of parking_lot don't imply.
+impl std::panic::UnwindSafe for Items {}
+impl std::panic::RefUnwindSafe for Items {}
+
 #[derive(Default)]
 struct Inner {
     /// `None` until it has been stored with an item. All items are among the changes then.

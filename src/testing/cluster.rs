@@ -73,6 +73,10 @@ pub struct TestCluster {
     state: Mutex<State>,
 }
 
+// Users' programs may rely on these, which the locks of parking_lot don't imply.
+impl std::panic::UnwindSafe for TestCluster {}
+impl std::panic::RefUnwindSafe for TestCluster {}
+
 struct State {
     setup: Setup,
     members: Vec<Member>,

@@ -32,6 +32,10 @@ pub struct Recorder<V> {
     state: Mutex<(History<String, V>, Moment)>,
 }
 
+// Users' programs may rely on these, which the locks of parking_lot don't imply.
+impl<V> std::panic::UnwindSafe for Recorder<V> {}
+impl<V> std::panic::RefUnwindSafe for Recorder<V> {}
+
 impl<V: Ord + Clone + Debug> Default for Recorder<V> {
     fn default() -> Self {
         Self::new()

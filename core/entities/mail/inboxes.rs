@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Fill, Letter, Number};
-use crate::cluster::capacity::NODE_FULL;
+use crate::partitions::refusal::Refusal;
 use crate::{Moment, UnixMillis};
 
 /// First pause after a failure. It doubles up to [`PAUSE_MAX`].
@@ -111,8 +111,9 @@ impl Inboxes {
         let (since, count) =
             inbox.failure.as_ref().map_or((now, 0), |failure| (failure.since, failure.count));
         // Time in which the message waited for room doesn't count against it.
-        let has_waited = inbox.failure.as_ref().is_some_and(|failure| failure.why.starts_with(NODE_FULL));
-        let since = if has_waited && !why.starts_with(NODE_FULL) { now } else { since };
+        let lacks_room = |why: &str| Refusal::parse(why) == Some(Refusal::NodeFull);
+        let has_waited = inbox.failure.as_ref().is_some_and(|failure| lacks_room(&failure.why));
+        let since = if has_waited && !lacks_room(&why) { now } else { since };
         let until = now + (PAUSE * (1 << count.min(10))).min(PAUSE_MAX);
         inbox.failure = Some(Failure { since, count: count.saturating_add(1), why });
         self.pause(id, until);
