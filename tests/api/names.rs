@@ -356,9 +356,9 @@ async fn children_and_actors_are_found_by_their_names() {
     check_metadata(&node).await;
     check_placements(&node).await;
 
-    // A singleton is never given up.
+    // A singleton is never given up. Its pauses outgrow the deadline of a call, and a cast has none.
     for _ in 0..7 {
-        drop(billing.call(&node, End::Panic).await);
+        billing.cast(&node, End::Panic).unwrap();
         assert!(matches!(next_release(&mut events, "billing").await, (Reason::Crashed(_), true)));
     }
     let comes_back = async {

@@ -85,11 +85,12 @@ fn each_node_reports_the_clusters_health_and_each_change_once() {
     wait_until_all(&cluster, "degraded", &["copies_missing", "node_lost"]);
     for number in cluster.awake() {
         // The replicas of a new primary count once they have caught up with it.
-        wait_until(&format!("node {number} counts the surviving replicas"), PATIENCE, || {
+        let shown = wait_until(&format!("node {number} counts the surviving replicas"), PATIENCE, || {
             let shown = cluster.try_get(number, "/health/cluster")?;
-            check(shown["replicas"] == json!({"total": 24, "healthy": 16}), || shown.to_string())
+            check(shown["replicas"] == json!({"total": 24, "healthy": 16}), || shown.to_string())?;
+            // That count leaves out the directories, which may open later.
+            check(shown["reasons"][2].is_null(), || shown.to_string()).map(|()| shown)
         });
-        let shown = cluster.get(number, "/health/cluster");
         let lost = &shown["reasons"][1];
         assert_eq!((&lost["node"], &lost["status"]), (&json!(name), &json!("degraded")), "{shown}");
         assert_eq!(
