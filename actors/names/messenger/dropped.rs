@@ -105,8 +105,15 @@ impl CastReceipt {
     }
 
     pub(in crate::names) fn fail(&self, failure: NameFailure, reason: DropReason) {
+        // A handler on another thread can end before `cast` returns, whose error would say that nothing was sent.
+        let was_delivered = match reason {
+            DropReason::HandlerFailed | DropReason::Interrupted => true,
+            // A hosted actor's message is converted before it enters the mailbox.
+            DropReason::Rejected => self.receiver.role != Role::Hosted,
+            _ => false,
+        };
         let mut stage = self.stage.lock();
-        if matches!(*stage, Stage::Offered) {
+        if !was_delivered && matches!(*stage, Stage::Offered) {
             *stage = Stage::Refused(failure);
             return;
         }
