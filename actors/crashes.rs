@@ -44,17 +44,17 @@ struct Shared {
     process: OnceLock<Process>,
 }
 
-/// What a node on the real network has for its notes.
+/// The file and the clock with which a real node records its attempts.
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) file: AttemptsFile,
     pub(crate) clock: Clock,
     pub(crate) has_disk: bool,
-    /// What the last run was polling when it ended.
+    /// The work that the last run was polling when it ended.
     pub(crate) found: Vec<Finding>,
 }
 
-/// Which polls of a work are noted. Those of a suspect always are.
+/// Selects the polls that are recorded. All polls of a suspect are recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Noting {
     /// All, because the runtime repeats it without end.

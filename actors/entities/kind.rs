@@ -192,7 +192,7 @@ impl Trigger {
         }
     }
 
-    /// Tells it from others with the same activity.
+    /// Returns a hash that distinguishes triggers with the same activity.
     pub(super) fn fingerprint(&self) -> u64 {
         match self {
             Self::Message(_, body) => fingerprint(body),

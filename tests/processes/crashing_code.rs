@@ -42,19 +42,19 @@ fn a_message_that_overflows_the_stack_becomes_a_dead_letter() {
 }
 
 #[test]
-#[ignore = "a variant"]
+#[ignore = "crashes nodes repeatedly: .ci/full runs it"]
 fn it_becomes_one_on_a_single_node() {
     bury_and_retry(Office::start(1, Storage::Disk));
 }
 
 #[test]
-#[ignore = "a variant"]
+#[ignore = "crashes nodes repeatedly: .ci/full runs it"]
 fn it_becomes_one_without_data_directories() {
     bury_and_retry(Office::start(3, Storage::Memory));
 }
 
 #[test]
-#[ignore = "a variant"]
+#[ignore = "crashes nodes repeatedly: .ci/full runs it"]
 fn a_reminder_and_an_activation_wait_for_an_operator() {
     let mut office = Office::start(1, Storage::Disk);
     office.spoil("poison", "abort");
@@ -75,7 +75,7 @@ fn a_reminder_and_an_activation_wait_for_an_operator() {
 }
 
 #[test]
-#[ignore = "a variant"]
+#[ignore = "crashes nodes repeatedly: .ci/full runs it"]
 fn a_call_that_is_repeated_is_refused_in_the_end() {
     let mut office = Office::start(3, Storage::Disk);
     office.spoil("poison", "overflow");
@@ -105,19 +105,19 @@ fn the_start_of_a_singleton_is_blocked_on_a_node_that_stores_nothing() {
 }
 
 #[test]
-#[ignore = "a variant"]
+#[ignore = "crashes nodes repeatedly: .ci/full runs it"]
 fn the_start_of_a_singleton_is_blocked_on_three_nodes() {
     block_and_restart_singleton(Office::start(3, Storage::Disk), "clerk-start", "its start");
 }
 
 #[test]
-#[ignore = "a variant"]
+#[ignore = "crashes nodes repeatedly: .ci/full runs it"]
 fn the_timer_of_a_singleton_is_blocked() {
     block_and_restart_singleton(Office::start(3, Storage::Disk), "clerk-timer", "a timer");
 }
 
 #[test]
-#[ignore = "a variant"]
+#[ignore = "crashes nodes repeatedly: .ci/full runs it"]
 fn a_worker_that_crashes_in_every_partition_is_blocked_in_all() {
     let mut office = Office::start(1, Storage::Disk);
     office.spoil("porter-start", "overflow");

@@ -37,7 +37,7 @@ impl NodeDeadline {
     }
 }
 
-/// What an instance leaves for its supervisor. An actor's own error is only text.
+/// The result of an instance, for its supervisor. An actor's own error is only text.
 #[derive(Debug, Default)]
 pub(in crate::names) struct Outcome {
     /// Reason why it did not start.
