@@ -46,11 +46,13 @@ pub enum Feature {
     Repairs,
     /// The node supervises users' code by its kind's policy, reports troubled actors, and knows callers.
     Supervision,
+    /// The node knows trees of children, durable schedules and effects, and reports its supervision tree.
+    Trees,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -68,6 +70,7 @@ impl Feature {
         Self::TableFiles,
         Self::Repairs,
         Self::Supervision,
+        Self::Trees,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -90,6 +93,7 @@ impl Feature {
             Self::TableFiles => "table-files",
             Self::Repairs => "repairs",
             Self::Supervision => "supervision",
+            Self::Trees => "trees",
         }
     }
 
@@ -146,7 +150,8 @@ mod tests {
                 7..15 => Release::V0_1_1,
                 15 => Release::V0_1_2,
                 16 => Release::V0_1_3,
-                _ => Release::V0_1_4,
+                17 => Release::V0_1_4,
+                _ => Release::V0_1_5,
             };
             assert_eq!(NodeInfo { services: services[..count].to_vec(), ..node(&[]) }.release(), expected);
         }

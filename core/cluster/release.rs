@@ -22,10 +22,13 @@ pub enum Release {
     V0_1_3,
     /// Adds [`Feature::Supervision`].
     V0_1_4,
+    /// Adds [`Feature::Trees`].
+    V0_1_5,
 }
 
 /// The feature that each release gained last, newest first.
-const LAST_FEATURES: [(Release, Feature); 4] = [
+const LAST_FEATURES: [(Release, Feature); 5] = [
+    (Release::V0_1_5, Feature::Trees),
     (Release::V0_1_4, Feature::Supervision),
     (Release::V0_1_3, Feature::Repairs),
     (Release::V0_1_2, Feature::TableFiles),
