@@ -37,4 +37,5 @@ pub mod routing;
 pub mod session;
 #[cfg(test)]
 pub(crate) mod test_snapshots;
+pub mod transaction;
 pub mod transfers;

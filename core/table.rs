@@ -11,15 +11,17 @@
 pub mod collections;
 mod history;
 pub mod merging;
+mod payload;
 pub mod ranges;
 mod row;
 pub mod values;
 
 use std::cmp::Ordering;
 
-use bytes::Buf;
+use bytes::{Buf, BufMut};
 pub use collections::CollectionId;
 pub use history::History;
+pub use payload::{Payload, TableChange};
 pub use ranges::{KeyRange, KeyRanges};
 pub use row::Row;
 
@@ -70,9 +72,9 @@ impl Part {
 }
 
 /// Appends bytes after their length. State snapshots are lists of changes in this form.
-pub fn put_sized(into: &mut Vec<u8>, bytes: &[u8]) {
-    into.extend((bytes.len() as u32).to_le_bytes());
-    into.extend_from_slice(bytes);
+pub fn put_sized(into: &mut impl BufMut, bytes: &[u8]) {
+    into.put_u32_le(bytes.len() as u32);
+    into.put_slice(bytes);
 }
 
 /// Takes what [`put_sized`] wrote from the beginning of `bytes`. `None`: it is truncated.

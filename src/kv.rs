@@ -218,26 +218,18 @@ impl Kv {
     fn set(&mut self, key: &[u8], value: &Value, cx: &mut Context<Self>) -> Result<Stored> {
         let former = self.values.get(key)?;
         let row = self.values.next_row(key, value);
-        let growth =
-            row.as_bytes().len().saturating_sub(former.as_ref().map_or(0, |former| former.as_bytes().len()));
-        if !self.values.has_room(growth) {
-            return Err(Error::rejected(
-                "the key's partition is full; delete keys, or restore a backup into a cluster with more partitions",
-            ));
-        }
-        if growth > 0 {
-            cx.check_room()?;
-        }
-        self.commit(row, cx)?;
+        self.replace(former.as_ref(), row, cx)?;
         Ok(Stored { new: former.is_none(), version: self.values.version() })
     }
 
-    fn commit(&mut self, row: Row, cx: &mut Context<Self>) -> Result<()> {
-        if cx.has_tables() {
-            cx.commit_row(row, |row| self.values.write(row))
-        } else {
-            legacy::commit(self, &row, cx)
+    fn replace(&mut self, former: Option<&Row>, row: Row, cx: &mut Context<Self>) -> Result<()> {
+        let changes = cx.prepare_value(former, row.clone(), self.values.room())?;
+        if !cx.has_tables() {
+            return legacy::commit(self, &row, cx);
         }
+        cx.commit_rows(changes)?;
+        self.values.write(row);
+        Ok(())
     }
 }
 
@@ -309,7 +301,8 @@ impl Handle<CompareAndSet> for Kv {
         let CompareAndSet { key, expected, value } = request;
         check_key(&key)?;
         value.as_ref().map_or(Ok(()), Value::check)?;
-        let version = self.values.get(&key)?.and_then(|row| Some(ValueRow::of(&row)?.version));
+        let former = self.values.get(&key)?;
+        let version = former.as_ref().and_then(|row| Some(ValueRow::of(row)?.version));
         let is_expected = match expected {
             Precondition::Nothing => version.is_none(),
             Precondition::Anything => version.is_some(),
@@ -322,7 +315,7 @@ impl Handle<CompareAndSet> for Kv {
             Some(value) => self.set(&key, &value, cx).map(Compared::Stored),
             None => {
                 if version.is_some() {
-                    self.commit(Row::deletion(&key), cx)?;
+                    self.replace(former.as_ref(), Row::deletion(&key), cx)?;
                 }
                 Ok(Compared::Removed)
             }
@@ -360,11 +353,11 @@ impl Query<Scan> for Kv {
 impl Handle<Delete> for Kv {
     async fn handle(&mut self, delete: Delete, cx: &mut Context<Self>) -> Result<bool> {
         check_key(&delete.key)?;
-        let existed = self.values.get(&delete.key)?.is_some();
-        if existed {
-            self.commit(Row::deletion(&delete.key), cx)?;
+        let former = self.values.get(&delete.key)?;
+        if former.is_some() {
+            self.replace(former.as_ref(), Row::deletion(&delete.key), cx)?;
         }
-        Ok(existed)
+        Ok(former.is_some())
     }
 }
 

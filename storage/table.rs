@@ -64,10 +64,9 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use tumen_base::codec::STATE_LEN_MAX;
-use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Tray;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::table::{CollectionId, History, Part, Write};
+use tumen_core::table::{CollectionId, History, Part, TableChange, Write};
 
 pub use self::error::TableError;
 pub use self::file::Outlook;
@@ -221,10 +220,10 @@ impl Table {
     }
 
     /// Applies the changes of a committed entry, all or none. The primary has their rows in its overlay.
-    pub fn apply<'a>(
+    pub fn apply<'a, C: TableChange + ?Sized + 'a>(
         &self,
         position: Option<LogPosition>,
-        changes: impl Iterator<Item = (Part, &'a [u8])>,
+        changes: impl Iterator<Item = (Part, &'a C)>,
     ) -> Result<(), String> {
         let Contents { rows, overlay, .. } = &mut *self.lock();
         if position.is_some() && overlay.first_position() == position {
@@ -236,7 +235,7 @@ impl Table {
         let mut writes = SmallVec::<[Write; 2]>::new();
         let mut version = rows.version();
         for (part, change) in changes {
-            part.decode(change, &mut version, |write| writes.push(write)).ok_or(UNREADABLE)?;
+            change.writes(part, &mut version, |write| writes.push(write)).ok_or(UNREADABLE)?;
         }
         writes.into_iter().for_each(|write| rows.apply(write));
         Ok(())
@@ -266,12 +265,11 @@ impl OverlayWriter {
         &self.0
     }
 
-    /// Adds the changes of an entry that was logged. A change that consists of the bytes of `record` shares them.
-    pub fn log<'a>(
+    /// Adds the changes of an entry that was logged.
+    pub fn log<'a, C: TableChange + ?Sized + 'a>(
         &self,
         position: LogPosition,
-        changes: impl Iterator<Item = (Part, &'a [u8])>,
-        record: Option<&EntityRecord>,
+        changes: impl Iterator<Item = (Part, &'a C)>,
     ) {
         let mut changes = changes.peekable();
         if changes.peek().is_none() {
@@ -281,11 +279,9 @@ impl OverlayWriter {
         let mut writes = SmallVec::<[Write; 2]>::new();
         let mut version = overlay.version;
         for (part, change) in changes {
-            match record.filter(|record| std::ptr::eq(record.as_bytes(), change)) {
-                Some(record) => writes.push(Write::Entity(record.clone())),
+            if change.writes(part, &mut version, |write| writes.push(write)).is_none() {
                 // The replica reports an unreadable entry when it applies it.
-                None if part.decode(change, &mut version, |write| writes.push(write)).is_none() => return,
-                None => {}
+                return;
             }
         }
         overlay.version = version;

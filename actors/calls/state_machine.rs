@@ -16,7 +16,8 @@ use tumen_core::ids::PartitionId;
 use tumen_core::partitions::entry::{Change, Changes, KindId, TooManyChanges};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::table::Part;
+use tumen_core::partitions::transaction::Transaction;
+use tumen_core::table::{Part, Payload};
 
 use super::worker::{RunningWorker, WorkerInfo};
 use crate::table::Table;
@@ -32,7 +33,7 @@ pub trait StateMachine: Any + Send {
     fn apply_all(&mut self, changes: &[Change]) -> Result<Completeness, String> {
         for change in changes {
             match change.encoding {
-                Encoding::Positional => self.apply(&change.bytes)?,
+                Encoding::Positional => self.apply(&change.payload.bytes())?,
                 Encoding::Named => return Err("it was written in the encoding with field names".to_owned()),
             }
         }
@@ -204,7 +205,23 @@ impl ChangeBuffer {
             return Err(TooManyChanges);
         }
         apply();
-        self.changes.push_change(Change { kind: self.kind.clone(), encoding, bytes })
+        self.changes.push_change(Change {
+            kind: self.kind.clone(),
+            encoding,
+            payload: Payload::Encoded(bytes),
+        })
+    }
+
+    /// Begins writes to the table, which take their bytes from `room`.
+    #[inline]
+    pub fn begin<'a>(&'a self, room: &'a mut usize) -> Transaction<'a> {
+        Transaction::begin(&self.kind, room)
+    }
+
+    /// Adds the changes of such a transaction.
+    #[inline]
+    pub fn append(&mut self, changes: Changes) -> Result<(), TooManyChanges> {
+        self.changes.append(changes)
     }
 
     /// Removes and returns the changes since the last call.

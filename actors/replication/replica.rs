@@ -22,6 +22,7 @@ mod comparing;
 mod disk_state;
 mod entry_buffer;
 mod logged_rows;
+mod pending_batch;
 mod persistence;
 mod primary;
 mod quorums;
@@ -56,6 +57,7 @@ use self::catching_up::Lag;
 pub(crate) use self::catching_up::NextBatch;
 pub(crate) use self::disk_state::DiskState;
 use self::entry_buffer::EntryBuffer;
+use self::pending_batch::PendingBatch;
 use self::primary::HeldReply;
 pub(crate) use self::primary::{Handled, PrimaryState};
 use self::role::Role;
@@ -813,16 +815,17 @@ impl Inner {
         if self.applied.error().is_some() && !self.read_unnumbered_state() {
             return;
         }
-        let (replica_log, fence) = match &self.role {
+        match &mut self.role {
             Role::Secondary(replica_log) => {
-                (&**replica_log, self.last_primary.as_ref().map(|(fence, _)| fence))
+                let fence = self.last_primary.as_ref().map(|(fence, _)| fence);
+                self.phases.applied +=
+                    self.applied.catch_up(replica_log, &mut PendingBatch::default(), fence);
             }
-            Role::Primary(primary) => (primary.logic.own_replica(), Some(primary.logic.fence())),
-            Role::Changing => return,
-        };
-        let count = self.applied.catch_up(replica_log, fence);
-        if matches!(self.role, Role::Secondary(_)) {
-            self.phases.applied += count;
+            Role::Primary(primary) => {
+                let fence = primary.logic.fence();
+                self.applied.catch_up(primary.logic.own_replica(), &mut primary.pending, Some(fence));
+            }
+            Role::Changing => {}
         }
     }
 

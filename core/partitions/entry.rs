@@ -15,6 +15,7 @@ use crate::encoding::Encoding;
 use crate::ids::Kind;
 use crate::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use crate::partitions::request::{BODY_LEN_MAX, Reply};
+use crate::table::Payload;
 
 pub mod encoding;
 
@@ -58,7 +59,7 @@ pub struct Change {
     /// Encoding of the bytes.
     pub encoding: Encoding,
     /// The change, as the worker's `apply` reads it.
-    pub bytes: Bytes,
+    pub payload: Payload,
 }
 
 /// Changes of one entry, within the entry's limits.
@@ -82,7 +83,26 @@ impl Changes {
     /// # Errors
     /// The entry has no room for the change.
     pub fn push(&mut self, kind: impl Into<KindId>, bytes: Bytes) -> Result<(), TooManyChanges> {
-        self.push_change(Change { kind: kind.into(), encoding: Encoding::Positional, bytes })
+        self.push_payload(kind.into(), Payload::Encoded(bytes))
+    }
+
+    /// As [`Self::push`], for rows of the table.
+    #[inline]
+    pub fn push_payload(&mut self, kind: KindId, payload: Payload) -> Result<(), TooManyChanges> {
+        self.push_change(Change { kind, encoding: Encoding::Positional, payload })
+    }
+
+    /// Adds later changes, all or none.
+    #[inline]
+    pub fn append(&mut self, later: Self) -> Result<(), TooManyChanges> {
+        if self.list.len() + later.list.len() > CHANGES_MAX
+            || self.bytes_len + later.bytes_len > CHANGES_LEN_MAX
+        {
+            return Err(TooManyChanges);
+        }
+        self.bytes_len += later.bytes_len;
+        self.list.extend(later.list);
+        Ok(())
     }
 
     /// Adds a change.
@@ -91,10 +111,11 @@ impl Changes {
     /// The entry has no room for the change.
     #[inline]
     pub fn push_change(&mut self, change: Change) -> Result<(), TooManyChanges> {
-        if !self.has_room(change.bytes.len()) {
+        let len = change.payload.encoded_len();
+        if !self.has_room(len) {
             return Err(TooManyChanges);
         }
-        self.bytes_len += change.bytes.len();
+        self.bytes_len += len;
         self.list.push(change);
         Ok(())
     }
@@ -186,8 +207,8 @@ pub enum Entry {
     Rows {
         /// Changes of a worker's state.
         changes: Changes,
-        /// Encoded [rows](crate::table::Row). At most [`CHANGES_MAX`].
-        rows: SmallVec<[Bytes; 1]>,
+        /// The [rows](crate::table::Row). At most [`CHANGES_MAX`].
+        rows: SmallVec<[Payload; 1]>,
     },
 }
 
@@ -215,7 +236,7 @@ impl Entry {
 
     /// Rows of the runtime.
     #[inline]
-    pub fn rows(&self) -> &[Bytes] {
+    pub fn rows(&self) -> &[Payload] {
         match self {
             Self::Rows { rows, .. } => rows,
             _ => &[],

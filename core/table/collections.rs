@@ -7,7 +7,8 @@
 
 use std::fmt;
 
-use bytes::Bytes;
+use bytes::BufMut;
+use smallvec::SmallVec;
 
 use super::{Row, Write, put_sized, take_sized};
 
@@ -37,38 +38,71 @@ impl fmt::Debug for CollectionId {
     }
 }
 
-/// Writes the change that puts and deletes items of one collection.
-#[derive(Debug)]
-pub struct ItemChanges(Vec<u8>);
+/// The change that puts and deletes items of one collection.
+#[derive(Clone, Debug)]
+pub struct ItemChanges {
+    id: CollectionId,
+    rows: SmallVec<[Row; 2]>,
+}
 
 impl ItemChanges {
     /// Begins the change.
     pub fn new(id: CollectionId) -> Self {
-        let mut bytes = Vec::with_capacity(192);
-        put_items(&mut bytes, id, []);
-        Self(bytes)
+        Self::of(id, [])
+    }
+
+    /// The change that writes these rows.
+    pub fn of(id: CollectionId, rows: impl IntoIterator<Item = Row>) -> Self {
+        Self { id, rows: rows.into_iter().collect() }
     }
 
     /// Puts an item.
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
-        Row::write_sized(&mut self.0, key, Some(value));
+        self.rows.push(Row::put(key, &[value]));
     }
 
     /// Deletes an item.
     pub fn delete(&mut self, key: &[u8]) {
-        Row::write_sized(&mut self.0, key, None);
+        self.rows.push(Row::deletion(key));
     }
 
     /// Returns the change.
-    pub fn finish(self) -> Bytes {
-        self.0.into()
+    pub fn finish(self) -> bytes::Bytes {
+        self.to_vec().into()
+    }
+
+    /// Upper bound of the number of bytes by which the collection grows.
+    pub fn growth(&self) -> usize {
+        self.rows.iter().filter(|row| !row.is_deletion()).map(sized_len).sum()
+    }
+
+    pub(super) fn writes(&self) -> impl Iterator<Item = Write> {
+        self.rows.iter().map(|row| Write::Item(self.id, row.clone()))
+    }
+
+    pub(super) fn encoded_len(&self) -> usize {
+        size_of_val(&ITEMS) + self.id.0.len() + self.rows.iter().map(sized_len).sum::<usize>()
+    }
+
+    pub(super) fn encode(&self, into: &mut impl BufMut) {
+        put_items(into, self.id, &self.rows);
+    }
+
+    pub(super) fn to_vec(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.encoded_len());
+        self.encode(&mut bytes);
+        bytes
     }
 }
 
+fn sized_len(row: &Row) -> usize {
+    size_of::<u32>() + row.as_bytes().len()
+}
+
 /// Appends the change that writes these items.
-pub fn put_items<'a>(into: &mut Vec<u8>, id: CollectionId, items: impl IntoIterator<Item = &'a Row>) {
-    into.push(ITEMS);
-    into.extend(id.0);
+pub fn put_items<'a>(into: &mut impl BufMut, id: CollectionId, items: impl IntoIterator<Item = &'a Row>) {
+    into.put_u8(ITEMS);
+    into.put_slice(&id.0);
     items.into_iter().for_each(|item| put_sized(into, item.as_bytes()));
 }
 

@@ -35,17 +35,6 @@ impl Row {
         Self(super::join([&tag[..], &len, key].into_iter().chain(value.iter().copied())))
     }
 
-    /// Appends the bytes of a row after their length, without creating it. `value` is `None` for a deletion.
-    pub(super) fn write_sized(into: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
-        let len = HEADER_LEN + key.len() + value.map_or(0, <[u8]>::len);
-        into.reserve(4 + len);
-        into.extend((len as u32).to_le_bytes());
-        into.push(if value.is_some() { PUT } else { DELETE });
-        into.extend((key.len() as u32).to_le_bytes());
-        into.extend_from_slice(key);
-        into.extend_from_slice(value.unwrap_or_default());
-    }
-
     /// Checks and copies the bytes of a row. `None`: they are no row.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (&[tag, ref len @ ..], rest) = bytes.split_first_chunk::<HEADER_LEN>()?;

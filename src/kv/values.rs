@@ -114,9 +114,9 @@ impl Values {
         }
     }
 
-    /// Returns whether the partition may grow by this many bytes.
-    pub(super) fn has_room(&self, len: usize) -> bool {
-        len == 0 || len <= self.table.read().room(Part::Values, TABLE_LEN_MAX)
+    /// Number of bytes by which the partition may still grow.
+    pub(super) fn room(&self) -> usize {
+        self.table.read().room(Part::Values, TABLE_LEN_MAX)
     }
 
     /// Returns the row that gives a key this value, with the next version.

@@ -221,7 +221,7 @@ pub(crate) fn value_part(row: &Row) -> Result<Part, String> {
 /// Returns whether a log entry replaces a worker by a new one. No value with field names is empty.
 #[inline]
 pub(super) fn is_reset(changes: &[Change]) -> bool {
-    matches!(changes, [Change { encoding: Encoding::Named, bytes, .. }] if bytes.is_empty())
+    matches!(changes, [Change { encoding: Encoding::Named, payload, .. }] if payload.encoded_len() == 0)
 }
 
 /// Answers a [`Clear`], which the worker slot has checked.
@@ -241,7 +241,8 @@ pub(super) fn clear<W: Backup>(worker: &mut W, cx: &mut Context<W>, body: &[u8])
     let rows = Clear::take(table.values(Excluded(&after)), |row| row.as_bytes().len())?;
     for row in &rows {
         // The handler reads nothing more, and the next one finds the deletion in the table.
-        cx.commit_row(Row::deletion(row.key()), drop).map_err(Error::into_call_error)?;
+        let changes = cx.prepare_value(Some(row), Row::deletion(row.key()), 0);
+        changes.and_then(|changes| cx.commit_rows(changes)).map_err(Error::into_call_error)?;
     }
     Ok(rows.last().map(|row| Bytes::copy_from_slice(row.key())).unwrap_or_default())
 }

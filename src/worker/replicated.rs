@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use tumen_actors::calls::ChangeBuffer;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::encoding::Encoding;
+use tumen_core::partitions::entry::Changes;
 use tumen_core::table::Row;
 
 use super::context::Context;
@@ -235,9 +236,7 @@ impl<W: Replicated> Context<W> {
         if !self.has_committed && W::needs_room(&change) {
             self.check_room()?;
         }
-        let changes = self.changes.as_mut().ok_or_else(|| {
-            Error::rejected("this worker is not registered as replicated, so it cannot commit changes")
-        })?;
+        let changes = self.changes.as_mut().ok_or_else(not_replicated)?;
         let encoding = encoding_of::<W>(changes.encoding());
         let refused = |why: String| Error::rejected(format!("a change {why}"));
         let mut bytes = encode(&change, encoding).map_err(refused)?;
@@ -269,10 +268,19 @@ impl<W: Replicated> Context<W> {
         self.changes.as_ref().is_some_and(ChangeBuffer::has_tables)
     }
 
-    /// As [`Self::commit`], for a row of the table. `apply` shows it to the rest of the handler.
-    pub(crate) fn commit_row(&mut self, row: Row, apply: impl FnOnce(Row)) -> Result<()> {
-        let changes = self.changes.as_mut().ok_or_else(|| Error::rejected("this worker has no log"))?;
-        changes.commit(Bytes::from_owner(row.clone()), || apply(row)).map_err(Error::rejected)?;
+    /// Returns the changes that replace a row of the key-value store, if its partition and its nodes have room for them.
+    pub(crate) fn prepare_value(&self, former: Option<&Row>, row: Row, mut room: usize) -> Result<Changes> {
+        let mut transaction = self.changes.as_ref().ok_or_else(not_replicated)?.begin(&mut room);
+        transaction.replace_value(former, row)?;
+        if transaction.needs_room() {
+            self.check_room()?;
+        }
+        Ok(transaction.finish())
+    }
+
+    /// As [`Self::commit`], for changes of the table.
+    pub(crate) fn commit_rows(&mut self, changes: Changes) -> Result<()> {
+        self.changes.as_mut().ok_or_else(not_replicated)?.append(changes).map_err(Error::rejected)?;
         self.has_committed = true;
         Ok(())
     }
@@ -289,6 +297,10 @@ impl<W: Replicated> Context<W> {
             None => Ok(()),
         }
     }
+}
+
+fn not_replicated() -> Error {
+    Error::rejected("this worker is not registered as replicated, so it cannot commit changes")
 }
 
 /// Returns the encoding of a kind's changes and states if the cluster uses the encoding `in_force`.

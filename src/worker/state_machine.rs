@@ -98,10 +98,11 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
         let mut completeness = Completeness::Complete;
         let mut read = |change: &Change| match change.encoding {
             Encoding::Positional => {
-                Ok((decode_positional(&change.bytes).map_err(|why| why.to_string())?, None))
+                Ok((decode_positional(&change.payload.bytes()).map_err(|why| why.to_string())?, None))
             }
             Encoding::Named => {
-                let read = decode_reporting_skipped(&change.bytes).map_err(|why| why.to_string())?;
+                let read =
+                    decode_reporting_skipped(&change.payload.bytes()).map_err(|why| why.to_string())?;
                 let reading = Reading::of(&read);
                 if reading.lacks_data() {
                     completeness = Completeness::Partial;

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use tumen_actors::calls::state_machine::{StateFormat, StoredState};
 use tumen_core::encoding::{self, Encoding, KeptData, Rewrites, UnknownParts, rewrite};
 use tumen_core::partitions::entry::Change;
+use tumen_core::table::Payload;
 
 use super::replicated::{Replicated, encoding_of};
 use super::stored::{Reading, with_encoding};
@@ -142,19 +143,20 @@ impl UnknownData {
         reading: Option<Reading>,
     ) {
         let parts = reading.filter(|it| it.may_lack_data() && !self.is_too_large).and_then(|_| {
-            UnknownParts::of(&change.bytes, &encoding::encode(&decoded).ok()?, rewrite::<W::Change>)
+            UnknownParts::of(&change.payload.bytes(), &encoding::encode(&decoded).ok()?, rewrite::<W::Change>)
         });
         match parts {
             Some(parts) => self.apply_unknown(worker, decoded, &parts),
             None => worker.apply(decoded),
         }
         if let Some(kept) = self.kept.as_mut().filter(|_| reading.is_some()) {
-            kept.record(&change.bytes);
+            kept.record(&change.payload.bytes());
         }
         if let Some(replay) = &mut self.replay {
-            replay.len += memory_of(&change.bytes);
+            replay.len += memory_of(&change.payload.bytes());
             // A slice would keep the log's memory.
-            replay.changes.push(Change { bytes: Bytes::copy_from_slice(&change.bytes), ..change.clone() });
+            let payload = Payload::Encoded(Bytes::copy_from_slice(&change.payload.bytes()));
+            replay.changes.push(Change { payload, ..change.clone() });
         }
     }
 

@@ -193,19 +193,25 @@ impl State {
         &self.table_kinds
     }
 
+    /// Decodes the next entry, and applies it.
+    pub(crate) fn apply_encoded(&mut self, position: LogPosition, data: &Bytes) -> Result<(), StateError> {
+        let entry = Entry::decode(data.clone())
+            .map_err(|why| StateError::Entry { position, why: why.to_string() })?;
+        self.apply(position, Some(&entry))
+    }
+
     /// Applies the next entry. `None`: the entry has no data.
-    pub(crate) fn apply(&mut self, position: LogPosition, data: Option<&Bytes>) -> Result<(), StateError> {
-        if let Some(data) = data {
+    pub(crate) fn apply(&mut self, position: LogPosition, entry: Option<&Entry>) -> Result<(), StateError> {
+        if let Some(entry) = entry {
             let state_error = |why: String| StateError::Entry { position, why };
-            let entry = Entry::decode(data.clone()).map_err(|why| state_error(why.to_string()))?;
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
                 self.apply_changes(changes).map_err(state_error)?;
             }
-            let mut rows = self.table_kinds.changes_in(&entry).peekable();
+            let mut rows = self.table_kinds.changes_in(entry).peekable();
             if rows.peek().is_some() {
                 self.table.apply(Some(position), rows).map_err(state_error)?;
             }
-            self.sessions.apply(position, &entry);
+            self.sessions.apply(position, entry);
         }
         if position.epoch != self.applied.epoch {
             self.table.handle_epoch(position);

@@ -211,10 +211,10 @@ impl WorkerLog {
     /// # Errors
     /// Nothing was logged. The worker's state is ahead of the log, so the worker must restart.
     pub fn append_changes(&self, changes: Changes) -> Result<LogPosition, CallError> {
-        self.append(&Entry::Changes(changes))
+        self.append(Entry::Changes(changes))
     }
 
-    fn append(&self, entry: &Entry) -> Result<LogPosition, CallError> {
+    fn append(&self, entry: Entry) -> Result<LogPosition, CallError> {
         let now = self.replication.now();
         self.with_serving(|primary, effects, _| primary?.append_entry(now, &self.fence, entry, effects))
     }
@@ -301,19 +301,15 @@ impl LockedLog<'_> {
     }
 
     #[inline]
-    fn finish_request(
-        &mut self,
-        handled: Handled,
-        record: Option<&EntityRecord>,
-    ) -> Result<(), Box<(Delivery, CallError)>> {
+    fn finish_request(&mut self, handled: Handled) -> Result<(), Box<(Delivery, CallError)>> {
         let Self { log, now, .. } = *self;
         match self.serving() {
-            Ok(primary) => primary.finish_request(now, &log.fence, log.kind, handled, record),
+            Ok(primary) => primary.finish_request(now, &log.fence, log.kind, handled),
             Err(why) => Err(Box::new((handled.delivery, why))),
         }
     }
 
-    /// Logs changes, together with the reply to the request that caused them. The table shares the bytes of `record`.
+    /// Logs changes, together with the reply to the request that caused them.
     ///
     /// # Errors
     /// Nothing was logged, and the request was answered with this error.
@@ -321,7 +317,7 @@ impl LockedLog<'_> {
         &mut self,
         request: Option<(Delivery, Reply)>,
         changes: Changes,
-        record: Option<&EntityRecord>,
+        _record: Option<&EntityRecord>,
     ) -> Result<(), CallError> {
         let Self { log, now, .. } = *self;
         log.charge(&changes);
@@ -329,11 +325,10 @@ impl LockedLog<'_> {
             return if changes.is_empty() {
                 Ok(())
             } else {
-                self.serving()?.append_sharing(now, &log.fence, &Entry::Changes(changes), record).map(drop)
+                self.serving()?.append(now, &log.fence, Entry::Changes(changes)).map(drop)
             };
         };
-        let finished =
-            self.finish_request(Handled { delivery, changes, reply, has_logged_steps: false }, record);
+        let finished = self.finish_request(Handled { delivery, changes, reply, has_logged_steps: false });
         finished.map_err(|rejected| {
             let (delivery, why) = *rejected;
             self.abandon(&delivery);
@@ -391,8 +386,7 @@ impl RunningRequest<'_> {
         log.charge(&changes);
         let has_logged_steps = log.current_request.lock().has_logged_steps;
         let reply = if has_logged_steps || !changes.is_empty() { mark_changed(reply) } else { reply };
-        let result =
-            log.lock(now).finish_request(Handled { delivery, changes, reply, has_logged_steps }, None);
+        let result = log.lock(now).finish_request(Handled { delivery, changes, reply, has_logged_steps });
         if result.is_ok() {
             self.identity = None;
         }
@@ -431,7 +425,7 @@ impl DurableLog for WorkerLog {
             if !changes.is_empty() {
                 self.charge(&changes);
                 let identity = self.current_request.lock().identity;
-                self.append(&match identity {
+                self.append(match identity {
                     Some(identity) => Entry::Step { identity, changes },
                     None => Entry::Changes(changes),
                 })?;

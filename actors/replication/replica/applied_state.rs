@@ -10,6 +10,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{Body, ReplicaLog};
 use tumen_core::time::Moment;
 
+use super::pending_batch::PendingBatch;
 use crate::replication::leadership::state::{State, StateError};
 use crate::table::Table;
 
@@ -124,7 +125,12 @@ impl AppliedState {
 
     /// Applies the committed entries, and returns their number. `fence` names the partition if that fails.
     #[inline]
-    pub(super) fn catch_up(&mut self, replica_log: &ReplicaLog<Bytes>, fence: Option<&Fence>) -> u64 {
+    pub(super) fn catch_up(
+        &mut self,
+        replica_log: &ReplicaLog<Bytes>,
+        pending: &mut PendingBatch,
+        fence: Option<&Fence>,
+    ) -> u64 {
         let hold_end = self.hold.map_or(u64::MAX, |hold| hold.last_sequence);
         let commit_index = replica_log.commit_position().sequence.min(hold_end);
         if self.position.sequence >= commit_index {
@@ -135,11 +141,13 @@ impl AppliedState {
         let before = state.applied().sequence;
         for sequence in before + 1..=commit_index {
             let Some(entry) = replica_log.entry(sequence) else { break };
-            let data = match &entry.body {
-                Body::Data(data) => Some(data),
-                Body::Opening => None,
+            let position = LogPosition::new(entry.epoch, sequence);
+            let applied = match (pending.take(position), &entry.body) {
+                (Some(own), _) => state.apply(position, Some(&own)),
+                (None, Body::Data(data)) => state.apply_encoded(position, data),
+                (None, Body::Opening) => state.apply(position, None),
             };
-            if let Err(why) = state.apply(LogPosition::new(entry.epoch, sequence), data) {
+            if let Err(why) = applied {
                 let partition = fence.map(|fence| tracing::field::display(fence.partition));
                 tracing::error!(partition, error = %why, "replica cannot apply its log, it is no longer usable");
                 self.error = Some(why);

@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use smallvec::SmallVec;
-use tumen_core::entities::EntityRecord;
 use tumen_core::partitions::entry::{Changes, Entry};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::session::key_rows::{KeyClock, KeyRows};
-use tumen_core::table::{Part, Row};
+use tumen_core::table::{Part, Payload, Row};
 
 use crate::replication::leadership::state::{State, TableKinds};
 use crate::table::{OverlayWriter, Reader, Table};
@@ -38,7 +36,7 @@ impl LoggedRows {
     pub(super) fn begin(state: &State, entries: &[(LogPosition, Entry)]) -> Self {
         let overlay = state.table().begin_overlay();
         let kinds = state.table_kinds().clone();
-        entries.iter().for_each(|(position, entry)| overlay.log(*position, kinds.changes_in(entry), None));
+        entries.iter().for_each(|(position, entry)| overlay.log(*position, kinds.changes_in(entry)));
         let clock = KeyClock::after(overlay.table().read().key_time());
         Self { overlay, kinds, clock }
     }
@@ -49,8 +47,8 @@ impl LoggedRows {
 
     /// See [`OverlayWriter::log`].
     #[inline]
-    pub(super) fn handle_logged(&self, position: LogPosition, entry: &Entry, record: Option<&EntityRecord>) {
-        self.overlay.log(position, self.kinds.changes_in(entry), record);
+    pub(super) fn handle_logged(&self, position: LogPosition, entry: &Entry) {
+        self.overlay.log(position, self.kinds.changes_in(entry));
     }
 
     pub(super) fn keys(&self, room_in_sessions: Option<bool>) -> Keys<'_> {
@@ -65,8 +63,9 @@ impl LoggedRows {
         let clock = keys.peek().and_then(|_| self.clock.take_due_row(retention));
         let expired = keys.take_while(|(time, _)| *time < before).take(EXPIRED_AT_ONCE);
         let rows: Vec<_> =
-            expired.map(|(_, row)| Row::deletion(row.key())).chain(clock).map(Bytes::from_owner).collect();
-        let entry = |rows: &[Bytes]| Entry::Rows { changes: Changes::default(), rows: SmallVec::from(rows) };
+            expired.map(|(_, row)| Row::deletion(row.key())).chain(clock).map(Payload::Runtime).collect();
+        let entry =
+            |rows: &[Payload]| Entry::Rows { changes: Changes::default(), rows: SmallVec::from(rows) };
         rows.chunks(EXPIRED_IN_ENTRY).map(entry).collect()
     }
 }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tumen_core::cluster::restore;
 use tumen_core::cluster::snapshot::Mode;
-use tumen_core::entities::EntityRecord;
 use tumen_core::ids::{ConfigVersion, NodeName, PartitionId};
 use tumen_core::partitions::entry::{Changes, Entry, KindIndex};
 use tumen_core::partitions::fence::Fence;
@@ -18,12 +17,14 @@ use tumen_core::partitions::session::key_rows::KeyRows;
 use tumen_core::partitions::session::keys::KEYS_FULL;
 use tumen_core::partitions::session::open_requests::{OpenDecision, OpenRequests};
 use tumen_core::partitions::session::{RequestVerdict, SessionLimits, Sessions};
+use tumen_core::table::Payload;
 use tumen_core::time::Moment;
 
 use super::ReplicaActions;
 use super::applied_state::AppliedState;
 use super::entry_buffer::EntryBuffer;
 use super::logged_rows::LoggedRows;
+use super::pending_batch::PendingBatch;
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::state_machine::StateMachine;
 use crate::replication::leadership::kinds::ReplicatedKinds;
@@ -49,6 +50,7 @@ pub(crate) struct PrimaryState {
     kinds: ReplicatedKinds,
     open_requests: OpenRequests,
     held_replies: HeldReplies,
+    pub(super) pending: PendingBatch,
     entry_buffer: EntryBuffer,
     /// The disk failed, so nothing is logged any longer.
     is_closed: bool,
@@ -133,6 +135,7 @@ impl PrimaryState {
             kinds,
             open_requests: OpenRequests::new(limits),
             held_replies: HeldReplies::default(),
+            pending: PendingBatch::default(),
             entry_buffer: EntryBuffer::default(),
             is_closed,
             phase_progress: None,
@@ -260,9 +263,8 @@ impl PrimaryState {
         fence: &Fence,
         kind: KindIndex,
         handled: Handled,
-        record: Option<&EntityRecord>,
     ) -> Result<(), Box<(Delivery, CallError)>> {
-        let Handled { delivery, changes, mut reply, has_logged_steps } = handled;
+        let Handled { delivery, changes, reply, has_logged_steps } = handled;
         let changed = !changes.is_empty();
         self.now = now;
         let identity = delivery.identity;
@@ -273,21 +275,15 @@ impl PrimaryState {
         };
         if is_logged {
             let entry = match identity {
-                // The entry borrows the reply, because the first clone of `Bytes` allocates.
-                Some(identity) => Entry::Completed {
-                    identity,
-                    changes,
-                    reply: std::mem::replace(&mut reply, Ok(Bytes::new())),
-                },
+                Some(identity) => Entry::Completed { identity, changes, reply: reply.clone() },
                 None => Entry::Changes(changes),
             };
-            match self.append_sharing(now, fence, &entry, record) {
+            match self.append(now, fence, entry) {
                 Ok(position) => self.track_phases(now, position),
                 Err(why) => return Err(Box::new((delivery, why))),
             }
-            if let Entry::Completed { identity, reply: logged, .. } = entry {
-                self.open_requests.handle_logged(&identity);
-                reply = logged;
+            if let Some(identity) = &identity {
+                self.open_requests.handle_logged(identity);
             }
         } else if let Some(identity) = &identity {
             self.open_requests.handle_unchanged(self.logic.own_replica().last(), identity, &reply);
@@ -362,7 +358,7 @@ impl PrimaryState {
         &mut self,
         now: Moment,
         fence: &Fence,
-        entry: &Entry,
+        entry: Entry,
         effects: &mut Vec<Effect<Bytes>>,
     ) -> Result<LogPosition, CallError> {
         let position = self.append(now, fence, entry)?;
@@ -409,7 +405,7 @@ impl PrimaryState {
         let (position, changed) = match self.open_requests.check_open(now, sessions, nonce) {
             OpenDecision::Overloaded => return delivery.reply(Err(CallError::Overloaded)),
             OpenDecision::Exists(id) => (id.0, false),
-            OpenDecision::Open => match self.append(now, fence, &Entry::OpenSession { nonce }) {
+            OpenDecision::Open => match self.append(now, fence, Entry::OpenSession { nonce }) {
                 Ok(position) => (position, true),
                 Err(why) => return delivery.reply(Err(why)),
             },
@@ -438,19 +434,20 @@ impl PrimaryState {
     ) {
         if let Some(sessions) = &self.sessions
             && let Some(expiry) = self.open_requests.handle_end(sessions, session)
-            && self.append(now, fence, &Entry::Expire(expiry)).is_ok()
+            && self.append(now, fence, Entry::Expire(expiry)).is_ok()
         {
             effects.extend(self.logic.handle_appended(now));
         }
     }
 
-    /// Removes expired sessions and idempotency keys.
+    /// Removes expired sessions and idempotency keys, and frees unused memory.
     pub(super) fn expire_sessions(
         &mut self,
         now: Moment,
         key_retention: Duration,
         effects: &mut Vec<Effect<Bytes>>,
     ) {
+        self.pending.shrink();
         let fence = *self.logic.fence();
         let Some(sessions) = self.sessions.as_ref().filter(|_| self.logic.may_serve(&fence)) else {
             return;
@@ -460,7 +457,7 @@ impl PrimaryState {
             rows.clock.handle_time(now + upkeep::skipped());
             entries.extend(rows.take_expiry(key_retention));
         }
-        if entries.iter().take_while(|entry| self.append(now, &fence, entry).is_ok()).count() > 0 {
+        if entries.into_iter().map_while(|entry| self.append(now, &fence, entry).ok()).count() > 0 {
             effects.extend(self.logic.handle_appended(now));
         }
     }
@@ -484,7 +481,7 @@ impl PrimaryState {
             let known = self.sessions.as_ref().ok_or(CallError::NotReady)?.session_with_nonce(nonce);
             let mark = match known {
                 Some(SessionId(position)) => position,
-                None => self.append(now, fence, &Entry::OpenSession { nonce })?,
+                None => self.append(now, fence, Entry::OpenSession { nonce })?,
             };
             effects.extend(self.logic.handle_appended(now));
             sequence = sequence.max(mark.sequence);
@@ -579,17 +576,11 @@ impl PrimaryState {
     }
 
     /// Appends an entry and records the request in it as executed.
-    fn append(&mut self, now: Moment, fence: &Fence, entry: &Entry) -> Result<LogPosition, CallError> {
-        self.append_sharing(now, fence, entry, None)
-    }
-
-    /// As [`Self::append`]. The table shares the bytes of `record` if they are a change of the entry.
-    pub(crate) fn append_sharing(
+    pub(crate) fn append(
         &mut self,
         now: Moment,
         fence: &Fence,
-        entry: &Entry,
-        record: Option<&EntityRecord>,
+        entry: Entry,
     ) -> Result<LogPosition, CallError> {
         if self.is_closed {
             // The disk would not accept the entry.
@@ -605,38 +596,36 @@ impl PrimaryState {
                 && let Some(row) =
                     self.open_requests.key_row(sessions, (rows.clock.time(), next), keyed, reply)
             {
-                let entry = Entry::Rows { changes: changes.clone(), rows: [Bytes::from_owner(row)].into() };
-                return self.append_sharing(now, fence, &entry, record);
+                let entry = Entry::Rows { changes: changes.clone(), rows: [Payload::Runtime(row)].into() };
+                return self.append(now, fence, entry);
             }
             if let Some(note) = self.open_requests.note_before(sessions, keyed, next) {
-                self.append_as_it_is(fence, &note, None)?;
+                self.append_as_it_is(fence, note)?;
             }
         }
-        self.append_as_it_is(fence, entry, record)
+        self.append_as_it_is(fence, entry)
     }
 
     #[inline]
-    fn append_as_it_is(
-        &mut self,
-        fence: &Fence,
-        entry: &Entry,
-        record: Option<&EntityRecord>,
-    ) -> Result<LogPosition, CallError> {
+    fn append_as_it_is(&mut self, fence: &Fence, entry: Entry) -> Result<LogPosition, CallError> {
         let data = match entry {
             Entry::Completed { .. } | Entry::Rows { .. } => {
                 self.entry_buffer.write(entry.len_hint(), |into| entry.encode(into))
             }
             _ => entry.to_bytes(),
         };
+        let len = data.len();
         let position = self.logic.append(fence, data).map_err(|why| match why {
             AppendError::Fenced(_) => CallError::Fenced { changed: false },
             AppendError::NotServing(_) => CallError::NotReady,
             AppendError::Overloaded(_) => CallError::Overloaded,
         })?;
         if let (Some(sessions), Some(rows)) = (&mut self.sessions, &self.rows) {
-            sessions.apply(position, entry);
-            rows.handle_logged(position, entry, record);
+            // The next request must find this one, although neither is committed yet.
+            sessions.apply(position, &entry);
+            rows.handle_logged(position, &entry);
         }
+        self.pending.push(position, entry, len);
         Ok(position)
     }
 }

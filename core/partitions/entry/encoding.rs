@@ -20,6 +20,7 @@ use crate::partitions::identity::{
     Fingerprint, KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
 };
 use crate::partitions::request::{CallError, Reply};
+use crate::table::Payload;
 use crate::wire::PutNumber;
 
 /// Reason why bytes are not a valid entry. Nothing was applied. The replica that stores them is damaged, or was written
@@ -101,7 +102,7 @@ impl Entry {
                 into.put_u8(ROWS);
                 put_changes(into, changes);
                 put_number(into, rows.len() as u64);
-                rows.iter().for_each(|row| put_bytes(into, row));
+                rows.iter().for_each(|row| put_payload(into, row));
             }
         }
     }
@@ -112,10 +113,11 @@ impl Entry {
             Some(Change { kind: KindId::Name(kind), .. }) => kind.as_str().len(),
             _ => 0,
         };
-        let changes = name_len + self.changes().iter().map(|change| change.bytes.len() + 8).sum::<usize>();
+        let changes =
+            name_len + self.changes().iter().map(|change| change.payload.encoded_len() + 8).sum::<usize>();
         match self {
             Self::Completed { reply, .. } => changes + reply.as_ref().map_or(64, Bytes::len) + 32,
-            _ => changes + self.rows().iter().map(|row| row.len() + 4).sum::<usize>() + 32,
+            _ => changes + self.rows().iter().map(|row| row.encoded_len() + 4).sum::<usize>() + 32,
         }
     }
 
@@ -150,7 +152,7 @@ impl Entry {
             CHANGES => Self::Changes(read_changes(&mut bytes)?),
             ROWS => Self::Rows {
                 changes: read_changes(&mut bytes)?,
-                rows: read_list(&mut bytes, CHANGES_MAX, "number of rows", read_bytes)?.into(),
+                rows: read_list(&mut bytes, CHANGES_MAX, "number of rows", read_payload)?.into(),
             },
             found => return Err(DecodeError::Tag { what: "kind", found }),
         };
@@ -222,7 +224,7 @@ fn read_expiry(from: &mut Bytes) -> Result<Expiry, DecodeError> {
 fn put_changes(into: &mut BytesMut, changes: &Changes) {
     put_number(into, changes.as_slice().len() as u64);
     let mut former = None;
-    for Change { kind, encoding, bytes } in changes {
+    for Change { kind, encoding, payload } in changes {
         let named = if *encoding == Encoding::Named { NAMED } else { 0 };
         match kind {
             KindId::Index(index) => put_number(into, u64::from(index.0) | named),
@@ -232,8 +234,19 @@ fn put_changes(into: &mut BytesMut, changes: &Changes) {
             }
         }
         former = Some(kind);
-        put_bytes(into, bytes);
+        put_payload(into, payload);
     }
+}
+
+#[inline]
+fn put_payload(into: &mut BytesMut, payload: &Payload) {
+    put_number(into, payload.encoded_len() as u64);
+    payload.encode(into);
+}
+
+#[inline(always)]
+fn read_payload(from: &mut Bytes) -> Result<Payload, DecodeError> {
+    read_bytes(from).map(Payload::Encoded)
 }
 
 #[inline(always)]
@@ -251,9 +264,9 @@ fn read_changes(from: &mut Bytes) -> Result<Changes, DecodeError> {
             Err(_) if kind & !NAMED == BY_NAME => read_kind_name(from, changes.as_slice().last())?,
             Err(_) => return Err(DecodeError::Bounds { what: "kind" }),
         };
-        let bytes = read_bytes(from)?;
+        let payload = read_payload(from)?;
         changes
-            .push_change(Change { kind, encoding, bytes })
+            .push_change(Change { kind, encoding, payload })
             .map_err(|_| DecodeError::Bounds { what: "length of changes" })?;
     }
     Ok(changes)
@@ -452,7 +465,7 @@ mod tests {
             let mut changes = Changes::default();
             for (kind, named, bytes) in list {
                 let encoding = if named { Encoding::Named } else { Encoding::Positional };
-                changes.push_change(Change { kind, encoding, bytes }).unwrap();
+                changes.push_change(Change { kind, encoding, payload: Payload::Encoded(bytes) }).unwrap();
             }
             changes
         })

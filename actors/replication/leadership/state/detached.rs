@@ -83,7 +83,7 @@ impl DetachedState {
     }
 
     fn apply_to_table(&self, part: Part, change: &Change) -> Result<(), String> {
-        self.table.apply(None, std::iter::once((part, &*change.bytes)))
+        self.table.apply(None, std::iter::once((part, &change.payload)))
     }
 
     /// The data of each replicated worker, as [`load_worker`] reads it.
@@ -129,7 +129,9 @@ pub fn load_worker(salvaged: Bytes, worker: &mut dyn StateMachine) -> Result<(),
 pub(crate) fn row_changes(entry: Bytes, numbering: &Numbering) -> Option<Vec<(Part, Vec<u8>)>> {
     let mut changes = Vec::new();
     for change in Entry::decode(entry).ok()?.changes() {
-        changes.extend(part_of(numbering.kind_of(&change.kind)?).map(|part| (part, change.bytes.to_vec())));
+        changes.extend(
+            part_of(numbering.kind_of(&change.kind)?).map(|part| (part, change.payload.bytes().to_vec())),
+        );
     }
     Some(changes)
 }

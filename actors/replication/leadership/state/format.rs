@@ -14,6 +14,7 @@ use tumen_core::cluster::kinds::Numbering;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::Kind;
 use tumen_core::partitions::entry::{Change, KindId};
+use tumen_core::table::Payload;
 
 use crate::calls::state_machine::{StateFormat, StoredState};
 
@@ -40,8 +41,8 @@ impl KindData {
 
     pub(super) fn push(&mut self, change: &Change) {
         self.changes.put_u8(byte_of(change.encoding));
-        self.changes.put_u32_le(change.bytes.len() as u32);
-        self.changes.extend_from_slice(&change.bytes);
+        self.changes.put_u32_le(change.payload.encoded_len() as u32);
+        self.changes.extend_from_slice(&change.payload.bytes());
     }
 
     /// Length of the changes in bytes.
@@ -66,7 +67,7 @@ impl KindData {
         let take_change = move |rest: &mut Bytes| {
             let encoding = take_encoding(rest)?;
             let len = rest.try_get_u32_le().ok()?;
-            Some(Change { kind: kind.clone(), encoding, bytes: take(rest, len.into())? })
+            Some(Change { kind: kind.clone(), encoding, payload: Payload::Encoded(take(rest, len.into())?) })
         };
         (self.state, std::iter::from_fn(move || rest.has_remaining().then(|| take_change(&mut rest))))
     }

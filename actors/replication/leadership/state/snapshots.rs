@@ -142,7 +142,7 @@ impl State {
         for change in changes {
             let change = change.ok_or("its changes are truncated")?;
             if let Some(part) = self.table_kinds.part_of(&change.kind) {
-                self.table.apply(None, std::iter::once((part, &*change.bytes)))?;
+                self.table.apply(None, std::iter::once((part, &change.payload)))?;
             }
             self.apply_changes(&[change])?;
         }

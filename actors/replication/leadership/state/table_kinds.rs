@@ -3,7 +3,7 @@
 use tumen_core::cluster::kinds::Numbering;
 use tumen_core::ids::Kind;
 use tumen_core::partitions::entry::{Entry, KindId};
-use tumen_core::table::Part;
+use tumen_core::table::{Part, Payload};
 
 /// Those kinds of this program, under the ids that log entries have for them.
 #[derive(Clone, Debug, Default)]
@@ -18,10 +18,10 @@ impl TableKinds {
 
     /// The changes of an entry that belong to the table.
     #[inline]
-    pub(crate) fn changes_in<'a>(&'a self, entry: &'a Entry) -> impl Iterator<Item = (Part, &'a [u8])> {
+    pub(crate) fn changes_in<'a>(&'a self, entry: &'a Entry) -> impl Iterator<Item = (Part, &'a Payload)> {
         let changes =
-            entry.changes().iter().filter_map(|change| Some((self.part_of(&change.kind)?, &*change.bytes)));
-        changes.chain(entry.rows().iter().map(|row| (Part::Runtime, &**row)))
+            entry.changes().iter().filter_map(|change| Some((self.part_of(&change.kind)?, &change.payload)));
+        changes.chain(entry.rows().iter().map(|row| (Part::Runtime, row)))
     }
 
     #[inline]

@@ -106,7 +106,7 @@ pub(crate) struct Replica {
 impl Replica {
     fn apply(&mut self, position: LogPosition, bytes: &Bytes) {
         let entry = Entry::decode(bytes.clone()).unwrap();
-        entry.changes().iter().for_each(|change| self.state.apply(change.bytes.to_vec().into()));
+        entry.changes().iter().for_each(|change| self.state.apply(change.payload.bytes().to_vec().into()));
         self.sessions.apply(position, &entry);
         self.applied += 1;
     }

@@ -1,0 +1,117 @@
+//! The writes of one handler to its partition's table. Entities and the key-value store both collect them here.
+
+use super::entry::{Changes, KindId};
+use super::request::CallError;
+use crate::entities::EntityRecord;
+use crate::entities::mail::Moves;
+use crate::table::{CollectionId, Payload, Row, collections};
+
+/// Upper bound of what the moves of one handler add to an entry besides their letters, in bytes.
+const MOVES_OVERHEAD: usize = 512;
+/// Number of bytes that count as deleted if an entry deletes an entity or items. It may then send a short message.
+const DELETED_LEN: usize = 512;
+
+/// Collects the writes of one log entry, within the limits of the entry and of the partition. Drop it after an error.
+#[derive(Debug)]
+pub struct Transaction<'a> {
+    kind: &'a KindId,
+    /// Number of bytes by which the partition may still grow. The transactions of a batch share it, because the table sees
+    /// none of them until the batch is logged.
+    room: &'a mut usize,
+    changes: Changes,
+    /// Number of bytes that the writes add, and an estimate of those that they delete.
+    added: usize,
+    deleted: usize,
+}
+
+impl<'a> Transaction<'a> {
+    /// Begins the writes of this kind of worker, which take their bytes from `room`.
+    #[inline]
+    pub fn begin(kind: &'a KindId, room: &'a mut usize) -> Self {
+        Self { kind, room, changes: Changes::default(), added: 0, deleted: 0 }
+    }
+
+    /// Replaces a record, and deletes the collections that it no longer owns.
+    #[inline]
+    pub fn replace_entity(
+        &mut self,
+        former: Option<&EntityRecord>,
+        record: &EntityRecord,
+    ) -> Result<(), CallError> {
+        if former.is_some_and(|former| former.as_bytes() == record.as_bytes()) {
+            return Ok(());
+        }
+        self.clear(former.into_iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id)))?;
+        let len = if record.is_deletion() { 0 } else { record.as_bytes().len() };
+        let former_len = former.map_or(0, |former| former.as_bytes().len());
+        self.deleted += former_len.saturating_sub(len);
+        if len == 0 && former_len > 0 {
+            self.deleted += DELETED_LEN;
+        }
+        self.add(Payload::Entity(record.clone()), len.saturating_sub(former_len))
+    }
+
+    /// Replaces or deletes a key of the key-value store.
+    #[inline]
+    pub fn replace_value(&mut self, former: Option<&Row>, row: Row) -> Result<(), CallError> {
+        let len = if row.is_deletion() { 0 } else { row.as_bytes().len() };
+        let former_len = former.map_or(0, |former| former.as_bytes().len());
+        self.add(Payload::Value(row), len.saturating_sub(former_len))
+    }
+
+    /// Writes items, by which the partition grows by at most `growth` bytes. Without growth they are only deleted.
+    pub fn write_items(&mut self, items: Payload, growth: usize) -> Result<(), CallError> {
+        if growth == 0 {
+            self.deleted += DELETED_LEN;
+        }
+        self.add(items, growth)
+    }
+
+    /// Deletes all items of these collections.
+    pub fn clear(&mut self, ids: impl IntoIterator<Item = CollectionId>) -> Result<(), CallError> {
+        collections::clear(ids).map_or(Ok(()), |change| self.write_items(Payload::Encoded(change.into()), 0))
+    }
+
+    /// Keeps room for letters, which get their numbers when the entry is logged. No write may follow.
+    pub fn reserve(&mut self, moves: &Moves) -> Result<(), CallError> {
+        let growth = moves.growth();
+        self.grow(growth)?;
+        self.changes.has_room(growth + MOVES_OVERHEAD).then_some(()).ok_or_else(too_long)
+    }
+
+    /// True if it adds more than it deletes. A full node refuses only such writes, so that its users can make room.
+    pub const fn needs_room(&self) -> bool {
+        self.added > self.deleted
+    }
+
+    /// Returns the changes for the log.
+    #[inline]
+    pub fn finish(self) -> Changes {
+        self.changes
+    }
+
+    #[inline]
+    fn add(&mut self, payload: Payload, growth: usize) -> Result<(), CallError> {
+        self.grow(growth)?;
+        self.changes.push_payload(self.kind.clone(), payload).map_err(|_| too_long())
+    }
+
+    #[inline]
+    fn grow(&mut self, growth: usize) -> Result<(), CallError> {
+        self.added += growth;
+        *self.room = self.room.checked_sub(growth).ok_or_else(partition_full)?;
+        Ok(())
+    }
+}
+
+fn partition_full() -> CallError {
+    let why = "the key's partition is full; nothing changed; delete keys or entities, or restore a backup into a cluster with \
+               more partitions";
+    CallError::Rejected(why.into())
+}
+
+fn too_long() -> CallError {
+    let why = "a handler may write at most 8 MiB: state, items, messages and events together; nothing changed; write them \
+               in several calls";
+    CallError::Rejected(why.into())
+}
