@@ -4,7 +4,7 @@ use super::entry::{Changes, KindId};
 use super::request::CallError;
 use crate::entities::EntityRecord;
 use crate::entities::mail::Moves;
-use crate::table::{CollectionId, Payload, Row, collections};
+use crate::table::{CollectionId, Part, Payload, Row, collections};
 
 /// Upper bound of what the moves of one handler add to an entry besides their letters, in bytes.
 const MOVES_OVERHEAD: usize = 512;
@@ -48,7 +48,7 @@ impl<'a> Transaction<'a> {
         if len == 0 && former_len > 0 {
             self.deleted += DELETED_LEN;
         }
-        self.add(Payload::Entity(record.clone()), len.saturating_sub(former_len))
+        self.add(Part::Entities, Payload::Entity(record.clone()), len.saturating_sub(former_len))
     }
 
     /// Replaces or deletes a key of the key-value store.
@@ -56,7 +56,7 @@ impl<'a> Transaction<'a> {
     pub fn replace_value(&mut self, former: Option<&Row>, row: Row) -> Result<(), CallError> {
         let len = if row.is_deletion() { 0 } else { row.as_bytes().len() };
         let former_len = former.map_or(0, |former| former.as_bytes().len());
-        self.add(Payload::Value(row), len.saturating_sub(former_len))
+        self.add(Part::Values, Payload::Value(row), len.saturating_sub(former_len))
     }
 
     /// Writes items, by which the partition grows by at most `growth` bytes. Without growth they are only deleted.
@@ -64,7 +64,7 @@ impl<'a> Transaction<'a> {
         if growth == 0 {
             self.deleted += DELETED_LEN;
         }
-        self.add(items, growth)
+        self.add(Part::Entities, items, growth)
     }
 
     /// Deletes all items of these collections.
@@ -75,7 +75,7 @@ impl<'a> Transaction<'a> {
     /// Keeps room for letters, which get their numbers when the entry is logged. No write may follow.
     pub fn reserve(&mut self, moves: &Moves) -> Result<(), CallError> {
         let growth = moves.growth();
-        self.grow(growth)?;
+        self.grow(Part::Entities, growth)?;
         self.changes.has_room(growth + MOVES_OVERHEAD).then_some(()).ok_or_else(too_long)
     }
 
@@ -91,23 +91,29 @@ impl<'a> Transaction<'a> {
     }
 
     #[inline]
-    fn add(&mut self, payload: Payload, growth: usize) -> Result<(), CallError> {
-        self.grow(growth)?;
+    fn add(&mut self, part: Part, payload: Payload, growth: usize) -> Result<(), CallError> {
+        self.grow(part, growth)?;
         self.changes.push_payload(self.kind.clone(), payload).map_err(|_| too_long())
     }
 
     #[inline]
-    fn grow(&mut self, growth: usize) -> Result<(), CallError> {
+    fn grow(&mut self, part: Part, growth: usize) -> Result<(), CallError> {
         self.added += growth;
-        *self.room = self.room.checked_sub(growth).ok_or_else(partition_full)?;
+        *self.room = self.room.checked_sub(growth).ok_or_else(|| partition_full(part))?;
         Ok(())
     }
 }
 
-fn partition_full() -> CallError {
-    let why = "the key's partition is full; nothing changed; delete keys or entities, or restore a backup into a cluster with \
-               more partitions";
-    CallError::Rejected(why.into())
+/// Other nodes recognise these texts by their beginnings.
+#[cold]
+fn partition_full(part: Part) -> CallError {
+    let why = match part {
+        Part::Values => "the key's partition is full; delete keys",
+        Part::Entities | Part::Runtime => {
+            "the entities of this partition have reached their largest size, or its table is full; nothing changed; delete entities"
+        }
+    };
+    CallError::Rejected(format!("{why}, or restore a backup into a cluster with more partitions"))
 }
 
 fn too_long() -> CallError {
