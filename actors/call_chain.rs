@@ -70,7 +70,8 @@ pub(crate) fn called_by<'a>(callers: &CallChain, handler: BoxFuture<'a, Reply>) 
 
 /// Runs `work` in a new span whose context its calls carry. Its parent is `remote`, or else the present span.
 pub fn traced<'a, T: 'a>(
-    (step, name): (Step, &str),
+    step: Step,
+    name: &str,
     remote: Option<&TraceContext>,
     work: impl Future<Output = T> + Send + 'a,
     outcome: fn(&T) -> Outcome,

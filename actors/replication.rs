@@ -113,14 +113,16 @@ pub struct ReplicaStatus {
 impl Replication {
     /// Continues with these replicas and serves the requests of other nodes immediately.
     pub fn new(
-        me: NodeName,
-        (config, pace): (Config, Pace),
+        config: Config,
+        pace: Pace,
         clock: Clock,
-        (lease_guard, invariant_monitor): (LeaseGuard, InvariantMonitor),
+        lease_guard: LeaseGuard,
+        invariant_monitor: InvariantMonitor,
         transport: Transport,
         loaded: LoadedReplicas,
     ) -> Self {
         let LoadedReplicas { disk, replicas, cluster, replicated_kinds, budget } = loaded;
+        let me = transport.local().node.clone();
         let has_disk = disk.is_some();
         let shared = Shared {
             transfers: Transfers::new(clock.now(), me.clone(), pace),
@@ -303,7 +305,7 @@ impl Replication {
         for replica in self.replicas() {
             let Some(group) = snapshot.group(replica.partition.group) else { continue };
             let Some(epoch) = snapshot.epoch_of(replica.partition) else { continue };
-            self.drive(&replica, |out| replica.set_mode((snapshot.generation, epoch), group.spec.mode, out));
+            self.drive(&replica, |out| replica.set_mode(snapshot.generation, epoch, group.spec.mode, out));
         }
         self.shared.replicas.confirm();
     }

@@ -45,7 +45,15 @@ struct Simulated {
     /// The wall clock begins at [`SIMULATION_START`] plus this offset in milliseconds.
     offset: Option<&'static AtomicI64>,
     /// The times that [`Clock::now`] omits, and their length at the origin.
-    standstills: Option<(&'static Standstills, Duration)>,
+    standstills: Option<Omitted>,
+}
+
+/// The standstills that a clock leaves out.
+#[derive(Clone, Copy, Debug)]
+struct Omitted {
+    all: &'static Standstills,
+    /// Their total when the clock began.
+    before: Duration,
 }
 
 impl From<Simulated> for Clock {
@@ -69,7 +77,7 @@ impl Clock {
     /// [`Self::now`] stands still with this thread's [upkeep](crate::upkeep), and the wall clock doesn't.
     pub fn simulated() -> Self {
         let standstills = Standstills::of_thread();
-        let standstills = Some((standstills, standstills.total()));
+        let standstills = Some(Omitted { all: standstills, before: standstills.total() });
         Simulated { origin: tokio::time::Instant::now(), offset: None, standstills }.into()
     }
 
@@ -102,7 +110,7 @@ impl Clock {
             Source::System => Moment::ZERO + platform::lease_time(),
             Source::Tokio(origin) => Moment::ZERO + AT_ORIGIN + origin.elapsed(),
             Source::Simulated(Simulated { origin, standstills, .. }) => {
-                let omitted = standstills.map(|(all, before)| all.total().saturating_sub(before));
+                let omitted = standstills.map(|Omitted { all, before }| all.total().saturating_sub(before));
                 Moment::ZERO + AT_ORIGIN + origin.elapsed().saturating_sub(omitted.unwrap_or_default())
             }
         }

@@ -234,7 +234,7 @@ impl Store {
         clock: &Clock,
     ) -> Result<Self, StoreError> {
         let backing = Backing::Memory(disk.open_store(file));
-        let inner = Self::begin_boot(backing, Path::new(file), (node, clock::new_boot(clock)), clock)?;
+        let inner = Self::begin_boot(backing, Path::new(file), node, clock::new_boot(clock), clock)?;
         Ok(Self { inner: Arc::new(Inner { simulated: Some(disk.clone()), ..inner }) })
     }
 
@@ -248,7 +248,7 @@ impl Store {
         let new_boot = clock::new_boot(clock);
         let disk = disk::Disk::open(data_dir, file, commit_mode, new_boot)?;
         let path = disk.path().to_owned();
-        let inner = Self::begin_boot(Backing::Disk(disk), &path, (node, new_boot), clock)?;
+        let inner = Self::begin_boot(Backing::Disk(disk), &path, node, new_boot, clock)?;
         if let Backing::Disk(disk) = &inner.backing {
             disk.finish()?;
         }
@@ -259,7 +259,8 @@ impl Store {
     fn begin_boot(
         disk: Backing,
         path: &Path,
-        (node, new_boot): (&NodeName, Boot),
+        node: &NodeName,
+        new_boot: Boot,
         clock: &Clock,
     ) -> Result<Inner, StoreError> {
         let was_rolled_back = matches!(&disk, Backing::Disk(disk) if disk.was_rolled_back());

@@ -255,11 +255,18 @@ pub struct AssignmentCoordinatorState {
     coordinator: Coordinator,
     is_leader: bool,
     peers: BTreeMap<NodeBoot, NodeInfo>,
-    timer: Option<(Moment, AbortHandle)>,
+    timer: Option<Timer>,
     waiting: Vec<WaitingRequest>,
     request_count: u64,
     /// Last error of the decision logic that was logged.
     logged: Option<String>,
+}
+
+/// The next wake-up.
+#[derive(Debug)]
+struct Timer {
+    planned: Moment,
+    waking: AbortHandle,
 }
 
 impl AssignmentCoordinator {
@@ -392,7 +399,7 @@ impl AssignmentCoordinator {
         state: &mut AssignmentCoordinatorState,
         at: Moment,
     ) {
-        if let Some((planned, waking)) = &state.timer {
+        if let Some(Timer { planned, waking }) = &state.timer {
             if *planned <= at && !waking.is_finished() {
                 return;
             }
@@ -404,7 +411,7 @@ impl AssignmentCoordinator {
             upkeep::sleep(wait).await;
             drop(myself.cast(AssignmentCoordinatorMsg::Tick));
         });
-        state.timer = Some((at, waking.abort_handle()));
+        state.timer = Some(Timer { planned: at, waking: waking.abort_handle() });
     }
 
     fn handle_request(
@@ -738,7 +745,7 @@ impl Actor for AssignmentCoordinator {
         _: ActorRef<Self::Msg>,
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        if let Some((_, waking)) = state.timer.take() {
+        if let Some(Timer { waking, .. }) = state.timer.take() {
             waking.abort();
         }
         Ok(())

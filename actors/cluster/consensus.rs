@@ -115,8 +115,14 @@ struct RunningRaft {
     vote: Vote,
     membership: Arc<StoredMembership>,
     /// Timer for the next [`ConsensusMsg::Tick`], with its time.
-    timer: Option<(Moment, Task)>,
+    timer: Option<Timer>,
     _tasks: Vec<Task>,
+}
+
+/// The next wake-up. Dropping it cancels it.
+struct Timer {
+    planned: Moment,
+    _task: Task,
 }
 
 impl std::fmt::Debug for RunningRaft {
@@ -328,7 +334,7 @@ impl ConsensusState {
             running.timer = None;
             return;
         };
-        if running.timer.as_ref().is_some_and(|(planned, _)| *planned <= at) {
+        if running.timer.as_ref().is_some_and(|timer| timer.planned <= at) {
             return;
         }
         let myself = self.myself.clone();
@@ -337,7 +343,7 @@ impl ConsensusState {
             // The actor may have stopped in the meantime.
             let _ = myself.cast(ConsensusMsg::Tick);
         });
-        running.timer = Some((at, task));
+        running.timer = Some(Timer { planned: at, _task: task });
     }
 }
 

@@ -119,13 +119,14 @@ impl LeaseKeeper {
     pub fn new(
         lease: Lease,
         lease_guard: LeaseGuard,
-        clock: Clock,
         transport: Transport,
         to_self: LocalRequestHandler,
         on_newer_snapshot: Arc<dyn Fn(Version) + Send + Sync>,
-        (is_stopping, may_grant): (Arc<dyn Fn() -> bool + Send + Sync>, GrantorFilter),
+        is_stopping: Arc<dyn Fn() -> bool + Send + Sync>,
+        may_grant: GrantorFilter,
     ) -> Self {
         let me = transport.local().node.clone();
+        let clock = lease_guard.clock();
         Self { me, lease, lease_guard, clock, transport, to_self, on_newer_snapshot, is_stopping, may_grant }
     }
 

@@ -106,13 +106,8 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     let attempts_file = crashes::file_of(&settings);
     crate::entities::kinds_in(&kinds.users).1.overseer.get_or_init(|| lease_guard.overseer().clone());
     let meter = Meter::new(settings.capacity, settings.data_dir.clone(), has_disk);
-    let replicas = LoadedReplicas::load(
-        data_dir,
-        &settings.name,
-        (&kinds, cluster_kinds.clone()),
-        (&config, budget),
-        clock,
-    );
+    let replicas =
+        LoadedReplicas::load(data_dir, &settings.name, &kinds, cluster_kinds.clone(), &config, budget, clock);
     let replicas = replicas.await.map_err(|error| StartError::Store(error.to_string()))?;
     let stored_cluster = founding::stored_cluster(&store, &replicas);
     let was_interrupted = stored_cluster.is_none() && consensus::has_raft_state(&store);
@@ -157,9 +152,15 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     );
     let raft = Arc::new(raft.await?);
     let members_store = settings.state_dir.filter(|_| settings.is_findable).map(|dir| {
-        let node = (&settings.name, &*settings.address);
         let data_dir = settings.data_dir.as_deref();
-        MembersStore::new(dir, settings.cluster.clone(), node, settings.seeds.clone(), data_dir)
+        MembersStore::new(
+            dir,
+            settings.cluster.clone(),
+            &settings.name,
+            &settings.address,
+            settings.seeds.clone(),
+            data_dir,
+        )
     });
     let former = members_store.as_ref().map(MembersStore::read).unwrap_or_default();
     // Discovery may find another seed at any time, so refusals by the known ones are not final.
@@ -178,10 +179,11 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     let invariant_monitor = InvariantMonitor::start(id.clone());
     let worker_table = WorkerTable::new(serving_log, invariant_monitor.clone());
     let replication = Replication::new(
-        id.node.clone(),
-        (config, settings.pace),
+        config,
+        settings.pace,
         clock,
-        (lease_guard.clone(), invariant_monitor.clone()),
+        lease_guard.clone(),
+        invariant_monitor.clone(),
         transport.clone(),
         replicas,
     );

@@ -193,7 +193,14 @@ struct Inner {
     last: [Option<Arc<Snapshot>>; 2],
     /// The cluster that this node left last, and the version from which this node may be a member of it again. Older
     /// snapshots of that cluster are not reported.
-    left_cluster: Option<(ClusterId, Version)>,
+    left_cluster: Option<LeftCluster>,
+}
+
+/// A cluster whose snapshots count again only from a version on.
+#[derive(Clone, Copy, Debug)]
+struct LeftCluster {
+    id: ClusterId,
+    rejoin_version: Version,
 }
 
 impl AppliedSnapshot {
@@ -206,8 +213,8 @@ impl AppliedSnapshot {
         keeper: &ActorPort<LeaseKeeperMsg>,
     ) {
         let mut inner = self.inner.lock();
-        if inner.left_cluster.is_some_and(|(left_cluster, rejoin_version)| {
-            left_cluster == snapshot.cluster && snapshot.version < rejoin_version
+        if inner.left_cluster.is_some_and(|LeftCluster { id, rejoin_version }| {
+            id == snapshot.cluster && snapshot.version < rejoin_version
         }) {
             return;
         }
@@ -228,15 +235,18 @@ impl AppliedSnapshot {
 
     /// Records that this node leaves a cluster.
     pub(super) fn handle_left(&self, cluster: ClusterId) {
-        let left = Inner { last: [None, None], left_cluster: Some((cluster, Version(u64::MAX))) };
+        let left = Inner {
+            last: [None, None],
+            left_cluster: Some(LeftCluster { id: cluster, rejoin_version: Version(u64::MAX) }),
+        };
         *self.inner.lock() = left;
     }
 
     /// Records that this node may again be a member of the cluster that it left last, from this version on.
     pub(super) fn allow_rejoin(&self, cluster: ClusterId, version: Version) {
         let mut inner = self.inner.lock();
-        if let Some((left_cluster, rejoin_version)) = &mut inner.left_cluster
-            && *left_cluster == cluster
+        if let Some(LeftCluster { id, rejoin_version }) = &mut inner.left_cluster
+            && *id == cluster
         {
             *rejoin_version = version;
         }

@@ -27,10 +27,18 @@ pub(super) struct KnownStage(Mutex<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     /// The stage in the newest snapshot, which may be the one on this node's disk.
-    newest: Option<(ClusterId, Version, SwitchStage)>,
+    newest: Option<SeenStage>,
     /// True if this boot saw an operator's switch. A cluster that began with the new format doesn't count: a node may
     /// found one for a moment during a rolling upgrade.
     has_seen_switch: bool,
+}
+
+/// The stage that one snapshot had.
+#[derive(Clone, Copy, Debug)]
+struct SeenStage {
+    cluster: ClusterId,
+    version: Version,
+    stage: SwitchStage,
 }
 
 impl KnownStage {
@@ -38,12 +46,12 @@ impl KnownStage {
     pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
         let mut inner = self.lock();
         let stage = snapshot.switch_stage();
-        match inner.newest.filter(|(cluster, ..)| *cluster == snapshot.cluster) {
-            Some((_, version, _)) if version > snapshot.version => return,
-            Some((.., before)) => inner.has_seen_switch |= stage > before,
+        match inner.newest.filter(|seen| seen.cluster == snapshot.cluster) {
+            Some(seen) if seen.version > snapshot.version => return,
+            Some(before) => inner.has_seen_switch |= stage > before.stage,
             None => {}
         }
-        inner.newest = Some((snapshot.cluster, snapshot.version, stage));
+        inner.newest = Some(SeenStage { cluster: snapshot.cluster, version: snapshot.version, stage });
     }
 
     /// This node left its cluster.
@@ -52,7 +60,7 @@ impl KnownStage {
     }
 
     pub(super) fn refuses_older_nodes(&self) -> bool {
-        self.lock().newest.is_some_and(|(.., stage)| stage.refuses_older_nodes())
+        self.lock().newest.is_some_and(|seen| seen.stage.refuses_older_nodes())
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

@@ -67,7 +67,7 @@ impl LeaderRequests {
         if *to == self.transport.local().node {
             return self.local.handle(cluster, request, deadline).await.ok();
         }
-        send_request(&self.transport, to, (cluster, &request), deadline).await.ok()
+        send_request(&self.transport, to, cluster, &request, deadline).await.ok()
     }
 
     /// Sends a request to the leader. Looks the leader up again until it answers or the time is over.
@@ -90,7 +90,7 @@ impl LeaderRequests {
                 Some(to) if to == self.transport.local().node => {
                     self.local.handle(cluster, request.clone(), deadline).await?
                 }
-                Some(to) => match send_request(&self.transport, &to, (cluster, &request), deadline).await {
+                Some(to) => match send_request(&self.transport, &to, cluster, &request, deadline).await {
                     Ok(reply) => reply,
                     // The node did not handle the request, so the leader is looked up again.
                     Err(error) if !error.maybe_delivered() => {
@@ -180,16 +180,17 @@ impl LocalAnswers {
     }
 }
 
-/// Sends a request to another node. `request` includes the requester's cluster; `None` accepts an answer from any cluster.
+/// Sends a request to another node. `cluster` is the requester's; `None` accepts an answer from any cluster.
 pub(super) async fn send_request(
     transport: &Transport,
     to: &NodeName,
-    request: (Option<ClusterId>, &ClusterRequest),
+    cluster: Option<ClusterId>,
+    request: &ClusterRequest,
     deadline: Instant,
 ) -> Result<RequestResult, LaneError> {
     let within = deadline.saturating_duration_since(Instant::now());
     let encode = |buffer: &mut bytes::BytesMut| {
-        codec::encode_into(&request, buffer).expect("a question is small and encodable");
+        codec::encode_into(&(cluster, request), buffer).expect("a question is small and encodable");
     };
     let reply = transport.call(to, Service::Coordinator, within, encode).await?;
     codec::decode(&reply, DATA_LEN_MAX).map_err(|error| {

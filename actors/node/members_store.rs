@@ -38,7 +38,8 @@ impl MembersStore {
     pub(super) fn new(
         dir: PathBuf,
         cluster: ClusterName,
-        (node, address): (&NodeName, &str),
+        node: &NodeName,
+        address: &str,
         join: Vec<String>,
         data_dir: Option<&Path>,
     ) -> Self {
@@ -180,7 +181,7 @@ mod tests {
     fn file(dir: &Path, node: &str, join: &[&str], data_dir: Option<&Path>) -> MembersStore {
         let cluster = ClusterName::new("..").unwrap_or_else(|_| ClusterName::new("shop").unwrap());
         let join = join.iter().map(|address| (*address).to_owned()).collect();
-        MembersStore::new(dir.join("made"), cluster, (&name(node), &format!("{node}:1")), join, data_dir)
+        MembersStore::new(dir.join("made"), cluster, &name(node), &format!("{node}:1"), join, data_dir)
     }
 
     #[test]

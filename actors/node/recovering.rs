@@ -241,17 +241,18 @@ pub(super) async fn recover(
         state.configuration = known;
     }
     let term = Term(term.max(survey.plan.term).max(parts.view.leader_term()).0 + LEAP);
-    let drawn = (clock::random_u64(), parts.clock.unix());
+    let random = clock::random_u64();
+    let now = parts.clock.unix();
     let numbering = parts.runtime.replication.cluster_kinds().known().numbering_of(&survey.plan);
     let mut survivor = parts.identity.info.clone();
     numbering.map_err(|why| NotRecovered::Unable(why.to_string()))?.record_in([&mut survivor]);
-    let next = state.recovered(&survey.plan, &survivor, &held, term, drawn);
+    let next = state.recovered(&survey.plan, &survivor, &held, term, random, now);
     let Some(first_snapshot) = next.snapshot.clone() else {
         return Err(NotRecovered::Unable("it has no snapshot".into()));
     };
     // Everything that can fail must do so before anything changes.
     let store_id = tumen_core::ids::Life(0);
-    consensus::initial_records((store_id, &parts.id.node), &next, term, last + 1)
+    consensus::initial_records(store_id, &parts.id.node, &next, term, last + 1)
         .map_err(NotRecovered::Unable)?;
     tracing::warn!(
         node = %parts.id, cluster = %survey.plan.cluster, from = %survey.plan.version, to = %first_snapshot.version,
@@ -263,7 +264,7 @@ pub(super) async fn recover(
     let begun = raft_events::replace_raft_node(parts, |former| {
         back_up_votes(former, aside.as_deref())?;
         let records = |store_id| {
-            let records = consensus::initial_records((store_id, &parts.id.node), &next, term, last + 1);
+            let records = consensus::initial_records(store_id, &parts.id.node, &next, term, last + 1);
             records.expect("it was encoded a moment ago")
         };
         Store::replace(parts.raft.data_dir.as_deref(), &parts.id.node, &parts.clock, records)

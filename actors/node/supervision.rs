@@ -105,9 +105,8 @@ async fn start_lease_keeper(
     let may_grant: GrantorFilter = Arc::new(move |node| {
         weak_parts.upgrade().is_some_and(|parts| !parts.identity.is_of_other_side(node))
     });
-    let stopping = (stopping, may_grant);
     let keeper =
-        LeaseKeeper::new(lease, lease_guard, parts.clock, transport, to_self, on_newer_snapshot, stopping);
+        LeaseKeeper::new(lease, lease_guard, transport, to_self, on_newer_snapshot, stopping, may_grant);
     let (keeper, _) = LeaseKeeper::spawn_linked(None, keeper, (), supervisor).await?;
     parts.runtime.ports.lease_keeper.attach(keeper.clone());
     let leader = parts.view.leader();

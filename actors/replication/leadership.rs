@@ -32,7 +32,7 @@ use tumen_core::partitions::replication::{LossNotAccepted, Phase, Report, SealPr
 use tumen_core::partitions::request::CallError;
 
 use self::worker_log::WorkerLog;
-use super::replica::{LocalReplica, ReplicaActions};
+use super::replica::{Appointment, LocalReplica, ReplicaActions};
 use super::shared::{InSyncUpdateSender, Replication};
 
 /// Maximum time for which a released partition waits until other replicas have its log. After it the epoch is released
@@ -60,7 +60,8 @@ impl Replication {
         );
         let mut out = ReplicaActions::default();
         let mode = snapshot.group(fence.partition.group).map(|group| group.spec.mode).unwrap_or_default();
-        replica.become_primary(self.now(), (fence, mode), assignment.record(), wanted, gone, &mut out);
+        let appointment = Appointment { fence, mode, record: assignment.record() };
+        replica.become_primary(self.now(), appointment, wanted, gone, &mut out);
         replica.handle_leaving(self.now(), &self.departures().leaving(snapshot), &mut out);
         replica.handle_replication(self.now(), snapshot, &mut out);
         self.perform(&replica, out);
@@ -105,7 +106,7 @@ impl Replication {
             self.shared.replicas.kinds().of(fence.partition.group).id_of(kind).ok_or(CallError::NotReady)?;
         // Without this version the node may not know that the log has a part of a restore.
         self.shared.lease_guard.restore_pause().wait_for_version(replica.restore_mark(&fence)?).await;
-        Ok(WorkerLog::new(self.clone(), replica, fence, (kind, id)))
+        Ok(WorkerLog::new(self.clone(), replica, fence, kind, id))
     }
 
     /// Sends the requested changes of the in-sync replicas of all partitions to the leader.

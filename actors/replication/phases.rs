@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tumen_core::cluster::snapshot::Mode;
-use tumen_core::ids::{Epoch, PartitionId};
+use tumen_core::partitions::fence::Fence;
 use tumen_core::time::Moment;
 
 use crate::histogram::{BUCKETS, Histogram, HistogramCounts};
@@ -51,8 +51,14 @@ pub(super) struct PhaseProgress {
     prepared: u64,
     pre_committed: u64,
     committed: u64,
-    /// Entry whose duration is being measured, and its start.
-    measured: Option<(u64, Moment)>,
+    measured: Option<Measured>,
+}
+
+/// An entry whose duration is being measured.
+#[derive(Clone, Copy, Debug)]
+struct Measured {
+    sequence: u64,
+    since: Moment,
 }
 
 impl PhaseProgress {
@@ -62,18 +68,22 @@ impl PhaseProgress {
 
     /// An entry was appended: measures its duration, unless another measurement runs.
     pub(super) fn handle_appended(&mut self, now: Moment, sequence: u64) {
-        self.measured.get_or_insert((sequence, now));
+        self.measured.get_or_insert(Measured { sequence, since: now });
     }
 
     /// Counts the entries that have reached their next phase. Returns the duration of the measured entry if it is among
     /// them.
     pub(super) fn advance(
         &mut self,
-        (partition, epoch, now): (PartitionId, Epoch, Moment),
-        (prepared, pre_committed, applied): (u64, u64, u64),
+        fence: &Fence,
+        now: Moment,
+        prepared: u64,
+        pre_committed: u64,
+        applied: u64,
         phases: &mut Phases,
     ) -> Option<Duration> {
-        let epoch = epoch.0;
+        let partition = fence.partition;
+        let epoch = fence.epoch.0;
         if prepared > self.prepared {
             phases.prepared += prepared - self.prepared;
             tracing::trace!(target: "tumen::phases", %partition, epoch, after = self.prepared, sequence = prepared, "prepared");
@@ -89,8 +99,8 @@ impl PhaseProgress {
             tracing::trace!(target: "tumen::phases", %partition, epoch, after = self.committed, sequence = applied, "committed");
             self.committed = applied;
         }
-        let (_, since) = self.measured.take_if(|(sequence, _)| *sequence <= prepared)?;
-        Some(now.since(since))
+        let measured = self.measured.take_if(|measured| measured.sequence <= prepared)?;
+        Some(now.since(measured.since))
     }
 }
 

@@ -95,14 +95,28 @@ pub(crate) struct ReplicaActions {
     /// Answers whose changes are on disk now.
     pub(crate) written_replies: Vec<(ReplySlot, CopyReply<Bytes>)>,
     /// Set if a message came from another primary than the last one.
-    pub(crate) new_primary: Option<(Fence, NodeBoot)>,
+    pub(crate) new_primary: Option<SeenPrimary>,
     /// Duration of the first phase of one entry.
-    pub(crate) prepare_duration: Option<(Mode, Duration)>,
+    pub(crate) prepare_duration: Option<InMode<Duration>>,
     /// Phase counts from before a change of the mode.
-    pub(crate) past_phases: Option<(Mode, Phases)>,
+    pub(crate) past_phases: Option<InMode<Phases>>,
     /// An accepted loss gave up entries that this replica has. It starts empty, and the epoch of this fence is
     /// released.
     pub(crate) discarded: Option<Fence>,
+}
+
+/// A measurement, with the mode for which it counts.
+#[derive(Debug)]
+pub(crate) struct InMode<T> {
+    pub(crate) mode: Mode,
+    pub(crate) value: T,
+}
+
+/// The sender of a request that a replica has accepted.
+#[derive(Clone, Debug)]
+pub(crate) struct SeenPrimary {
+    pub(crate) fence: Fence,
+    pub(crate) boot: NodeBoot,
 }
 
 /// Time at which this replica certainly had the newest committed state.
@@ -152,7 +166,7 @@ struct Inner {
     /// Distance of a secondary replica to its primary.
     lag: Lag,
     /// The last primary that sent a message, with its fence.
-    last_primary: Option<(Fence, NodeBoot)>,
+    last_primary: Option<SeenPrimary>,
     /// Number of entries that went through each phase here.
     phases: Phases,
     /// Last value sent to [`LocalReplica::primary_status`].
@@ -327,9 +341,9 @@ impl LocalReplica {
                     }
                 }
             }
-            let is_known = |(fence, boot): &(Fence, NodeBoot)| fence == request.fence() && boot == from;
+            let is_known = |seen: &SeenPrimary| seen.fence == *request.fence() && seen.boot == *from;
             if !inner.last_primary.as_ref().is_some_and(is_known) {
-                let sender = (*request.fence(), from.clone());
+                let sender = SeenPrimary { fence: *request.fence(), boot: from.clone() };
                 inner.last_primary = Some(sender.clone());
                 out.new_primary = Some(sender);
             }
@@ -494,7 +508,8 @@ impl LocalReplica {
     /// Sets the mode of the snapshot in which the partition has this epoch.
     pub(crate) fn set_mode(
         &self,
-        (generation, epoch): (Generation, Epoch),
+        generation: Generation,
+        epoch: Epoch,
         mode: Mode,
         out: &mut ReplicaActions,
     ) {
@@ -532,12 +547,11 @@ impl LocalReplica {
         });
     }
 
-    /// A snapshot names this boot as primary under `fence`.
+    /// A snapshot names this boot as primary.
     pub(crate) fn become_primary(
         &self,
         now: Moment,
-        (fence, mode): (Fence, Mode),
-        record: Record,
+        Appointment { fence, mode, record }: Appointment,
         wanted: Vec<NodeName>,
         gone: Vec<NodeName>,
         out: &mut ReplicaActions,
@@ -716,6 +730,13 @@ impl LocalReplica {
     }
 }
 
+/// What a snapshot says of a partition whose primary this boot is.
+pub(crate) struct Appointment {
+    pub(crate) fence: Fence,
+    pub(crate) mode: Mode,
+    pub(crate) record: Record,
+}
+
 impl Inner {
     /// Ends the role of primary.
     fn step_down(&mut self) {
@@ -817,7 +838,7 @@ impl Inner {
         }
         match &mut self.role {
             Role::Secondary(replica_log) => {
-                let fence = self.last_primary.as_ref().map(|(fence, _)| fence);
+                let fence = self.last_primary.as_ref().map(|seen| &seen.fence);
                 self.phases.applied +=
                     self.applied.catch_up(replica_log, &mut PendingBatch::default(), fence);
             }
@@ -851,7 +872,7 @@ impl Inner {
         }
         if let Role::Primary(primary) = &mut self.role {
             primary.release_committed(out);
-            primary.count_phases(partition, self.applied.position().sequence, &mut self.phases, out);
+            primary.count_phases(self.applied.position().sequence, &mut self.phases, out);
         }
     }
 }

@@ -32,7 +32,7 @@ use super::leadership::in_sync_updates::InSyncUpdateQueue;
 use super::leadership::state::StateError;
 use super::peers::Peers;
 use super::phases::PhaseStats;
-use super::replica::{LocalReplica, ReplicaActions};
+use super::replica::{InMode, LocalReplica, ReplicaActions, SeenPrimary};
 use super::replica_table::ReplicaTable;
 use super::stalled_disks::StalledDisks;
 use super::store::Disk;
@@ -156,13 +156,13 @@ impl Replication {
                 disk.queue_state_write(replica);
             }
         }
-        if let Some((mode, duration)) = prepare_duration {
+        if let Some(InMode { mode, value: duration }) = prepare_duration {
             self.shared.phase_stats.record_prepared(mode, duration);
         }
-        if let Some((mode, phases)) = past_phases {
+        if let Some(InMode { mode, value: phases }) = past_phases {
             self.shared.phase_stats.keep(mode, &phases);
         }
-        if let Some((fence, boot)) = new_primary {
+        if let Some(SeenPrimary { fence, boot }) = new_primary {
             self.shared.invariant_monitor.record_remote_serving(fence, &boot);
         }
         let sends_messages = !(requests.is_empty()

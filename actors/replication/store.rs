@@ -141,8 +141,10 @@ impl Disk {
     /// `newest` must be at least the number of every state in the store.
     fn new(
         store: Store,
-        (journal, trimming): (Journal, Option<Trimming>),
-        (files, named_files): (Arc<TableFiles>, NamedFiles),
+        journal: Journal,
+        trimming: Option<Trimming>,
+        files: Arc<TableFiles>,
+        named_files: NamedFiles,
         newest: u64,
         rebuilt: u64,
     ) -> Self {

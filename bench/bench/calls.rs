@@ -97,7 +97,9 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
     let sequential = compare(&mut pairs, 1, rounds)?;
     let median_p50 = |runs: &Vec<LoadResult>| round_to_hundredths(median(runs.iter().map(|run| run.p50_us)));
     let [ours, raw, plain] = sequential.each_ref().map(median_p50);
-    (figures.rtt_us, figures.rtt_raw_us, figures.rtt_ractor_cluster_us) = (ours, raw, plain);
+    figures.rtt_us = ours;
+    figures.rtt_raw_us = raw;
+    figures.rtt_ractor_cluster_us = plain;
     figures.ratio_rtt_to_raw = ratio(&sequential[0], &sequential[1], |run| run.p50_us);
 
     for outstanding in [64, 1024] {
@@ -107,10 +109,12 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
         let to_plain = ratio(&runs[0], &runs[2], LoadResult::rate);
         if outstanding == 64 {
             [figures.per_s_64, figures.raw_per_s_64, figures.ractor_cluster_per_s_64] = rates;
-            (figures.ratio_to_raw_64, figures.ratio_to_ractor_cluster_64) = (to_raw, to_plain);
+            figures.ratio_to_raw_64 = to_raw;
+            figures.ratio_to_ractor_cluster_64 = to_plain;
         } else {
             [figures.per_s_1024, figures.raw_per_s_1024, figures.ractor_cluster_per_s_1024] = rates;
-            (figures.ratio_to_raw_1024, figures.ratio_to_ractor_cluster_1024) = (to_raw, to_plain);
+            figures.ratio_to_raw_1024 = to_raw;
+            figures.ratio_to_ractor_cluster_1024 = to_plain;
         }
     }
 

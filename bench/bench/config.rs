@@ -104,9 +104,12 @@ pub(crate) fn measure() -> Result<Figures, ConfigError> {
     let on_follower = measure_sets(&mut others[0])?;
     fsync_times.extend(measure_fsyncs()?);
     let fsync = Percentiles::of(fsync_times);
-    (figures.fsync_p50_us, figures.fsync_p99_us) = (fsync.p50_us, fsync.p99_us);
-    (figures.set_p50_us, figures.set_p99_us) = (on_leader.p50_us, on_leader.p99_us);
-    (figures.set_elsewhere_p50_us, figures.set_elsewhere_p99_us) = (on_follower.p50_us, on_follower.p99_us);
+    figures.fsync_p50_us = fsync.p50_us;
+    figures.fsync_p99_us = fsync.p99_us;
+    figures.set_p50_us = on_leader.p50_us;
+    figures.set_p99_us = on_leader.p99_us;
+    figures.set_elsewhere_p50_us = on_follower.p50_us;
+    figures.set_elsewhere_p99_us = on_follower.p99_us;
     figures.set_in_fsyncs = round_to_hundredths(on_leader.p50_us / fsync.p50_us);
     let took: f64 = leader.peer.execute(&BenchCommand::SetMany { count: MANY, outstanding: OUTSTANDING })?;
     figures.sets_per_s_32 = (MANY as f64 / took).round();

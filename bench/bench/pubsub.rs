@@ -173,8 +173,8 @@ pub(crate) fn measure(rounds: usize) -> Result<Figures, ProcessError> {
     let of = |times: &[Percentiles], of: fn(&Percentiles) -> f64| {
         round_to_hundredths(median(times.iter().map(of)))
     };
-    (figures.all_acked_p50_us, figures.all_acked_p99_us) =
-        (of(&all, |it| it.p50_us), of(&all, |it| it.p99_us));
+    figures.all_acked_p50_us = of(&all, |it| it.p50_us);
+    figures.all_acked_p99_us = of(&all, |it| it.p99_us);
     figures.pg_all_acked_p50_us = of(&pg_all, |it| it.p50_us);
     figures.pg_all_acked_p99_us = of(&pg_all, |it| it.p99_us);
     figures.confirmed_p50_us =

@@ -60,7 +60,7 @@ fn measure_in(dir: &Path, rounds: usize, threads: usize, issue: IssueCertificate
     let mut add = |load, tls: &mut BenchProcess, plain: &mut BenchProcess| {
         for at_once in [64, 1024] {
             print_step(&format!("{load}, {at_once} at once: {rounds} rounds"));
-            let (tls, plain) = compare(tls, plain, at_once, (TURNS * rounds, TURN))?;
+            let (tls, plain) = compare(tls, plain, at_once, TURNS * rounds, TURN)?;
             let [tls_per_s, plain_per_s] =
                 [&tls, &plain].map(|runs| median(runs.iter().map(LoadResult::rate)).round());
             figures.loads.push(Row {

@@ -150,7 +150,8 @@ pub(crate) fn measure(rounds: usize, mode: Option<Mode>, steady: Option<u64>) ->
         ..Figures::default()
     };
     if let Some(writes) = steady {
-        (figures.rounds, figures.fsync_per_s) = (0, fsyncs()?);
+        figures.rounds = 0;
+        figures.fsync_per_s = fsyncs()?;
         figures.steady = steady::measure(writes, mode)?;
         return Ok(figures);
     }
@@ -184,7 +185,7 @@ fn row(setting: ReplicationSettings, rounds: usize, bare: &mut BareRpc) -> Resul
         |runs: &[LoadResult], of: fn(&LoadResult) -> f64| round_to_hundredths(median(runs.iter().map(of)));
     let rate = |runs: &[LoadResult]| median(runs.iter().map(LoadResult::rate)).round();
     for outstanding in [1, 64, 1024] {
-        let (ours, theirs) = compare(&mut cluster.client, &mut bare.caller, outstanding, (rounds, TURN))?;
+        let (ours, theirs) = compare(&mut cluster.client, &mut bare.caller, outstanding, rounds, TURN)?;
         match outstanding {
             1 => {
                 row.p50_us_1 = middle(&ours, |run| run.p50_us);
@@ -195,11 +196,13 @@ fn row(setting: ReplicationSettings, rounds: usize, bare: &mut BareRpc) -> Resul
                 row.p50_us_64 = middle(&ours, |run| run.p50_us);
                 row.p99_us_64 = middle(&ours, |run| run.p99_us);
                 row.bare_p50_us_64 = middle(&theirs, |run| run.p50_us);
-                (row.per_s_64, row.bare_per_s_64) = (rate(&ours), rate(&theirs));
+                row.per_s_64 = rate(&ours);
+                row.bare_per_s_64 = rate(&theirs);
                 row.ratio_per_s_64 = ratio(&ours, &theirs, LoadResult::rate);
             }
             _ => {
-                (row.per_s_1024, row.bare_per_s_1024) = (rate(&ours), rate(&theirs));
+                row.per_s_1024 = rate(&ours);
+                row.bare_per_s_1024 = rate(&theirs);
                 row.ratio_per_s_1024 = ratio(&ours, &theirs, LoadResult::rate);
             }
         }
@@ -214,7 +217,8 @@ pub(super) fn compare(
     ours: &mut BenchProcess,
     theirs: &mut BenchProcess,
     outstanding: usize,
-    (rounds, time): (usize, Duration),
+    rounds: usize,
+    time: Duration,
 ) -> Result<(Vec<LoadResult>, Vec<LoadResult>), ProcessError> {
     let timed = outstanding <= 64;
     let turn = |peer: &mut BenchProcess, time| {

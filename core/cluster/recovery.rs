@@ -213,7 +213,8 @@ impl ControlState {
         survivor: &NodeInfo,
         held: &[HeldReplica],
         term: Term,
-        (random, now): (u64, UnixMillis),
+        random: u64,
+        now: UnixMillis,
     ) -> Self {
         let generation = sides::next_generation(former_snapshot.generation, ClusterId(random));
         let replicas: BTreeMap<PartitionId, &ReplicaId> =

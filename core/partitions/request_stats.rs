@@ -216,6 +216,13 @@ impl Counts {
     }
 }
 
+/// The epoch that is handed over, and the counts when that began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct HandoverStart {
+    from: Epoch,
+    before: Counts,
+}
+
 /// Serialised form of [`Counts`], with the reasons by name. Reasons that never occurred are omitted.
 #[derive(Serialize, Deserialize)]
 struct SerializedCounts {
@@ -291,7 +298,7 @@ pub struct Account {
     /// Number of handovers in which a request was lost or ended twice.
     handovers_unbalanced: u64,
     #[serde(skip)]
-    handover_start: Option<(Epoch, Counts)>,
+    handover_start: Option<HandoverStart>,
 }
 
 impl Account {
@@ -312,12 +319,12 @@ impl Account {
 
     /// The partition starts to move away from the primary of this epoch.
     pub const fn handle_handover_begun(&mut self, from: Epoch) {
-        self.handover_start = Some((from, self.counts));
+        self.handover_start = Some(HandoverStart { from, before: self.counts });
     }
 
     /// The handover ended. The partition is served under the epoch `to`, or as before if `to` is `None`.
     pub fn handle_handover_ended(&mut self, to: Option<Epoch>) {
-        let Some((from, before)) = self.handover_start.take() else { return };
+        let Some(HandoverStart { from, before }) = self.handover_start.take() else { return };
         let during = self.counts.difference_to(&before);
         let open_before = before.open();
         let open_after = self.counts.open();

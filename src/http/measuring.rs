@@ -45,7 +45,7 @@ pub(super) async fn trace(request: Request, next: Next) -> Response {
     }
     let route = request.extensions().get().map_or("", MatchedPath::as_str);
     let name = format!("{} {route}", request.method());
-    call_chain::traced((Step::Http, &name), parent.as_ref(), next.run(request), outcome).await
+    call_chain::traced(Step::Http, &name, parent.as_ref(), next.run(request), outcome).await
 }
 
 fn outcome(response: &Response) -> Outcome {

@@ -335,7 +335,7 @@ impl Node {
         if !trace::is_enabled() {
             return Box::pin(call);
         }
-        call_chain::traced((Step::Call, &child_label(name)), None, call, outcome)
+        call_chain::traced(Step::Call, &child_label(name), None, call, outcome)
     }
 
     /// Rejects a call to a child that waits for it. Any other call from a handler gets its chain, if there is room for it.

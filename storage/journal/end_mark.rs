@@ -35,7 +35,7 @@ impl End {
         // files, such as those that an operator has replaced.
         let segments = [manifest.last, manifest.last.saturating_sub(1)];
         let read = |kind, at: usize| {
-            segments.iter().find_map(|segment| read_stamp(bytes.get(at..)?, kind, (manifest.salt, *segment)))
+            segments.iter().find_map(|segment| read_stamp(bytes.get(at..)?, kind, manifest.salt, *segment))
         };
         Ok(Self { synced: read(SYNCED, 0).unwrap_or(0), written: read(WRITTEN, STAMP_LEN).unwrap_or(0) })
     }
@@ -79,7 +79,7 @@ impl EndMark {
     fn write(&mut self, kind: u32, at: u64, records: u64) {
         let Some(file) = &self.file else { return };
         self.marked = self.marked.max(records);
-        if let Err(error) = file.write_at(&stamp(kind, (self.salt, self.segment), records), at) {
+        if let Err(error) = file.write_at(&stamp(kind, self.salt, self.segment, records), at) {
             warn(&error);
             self.file = None;
         }
@@ -121,7 +121,7 @@ mod tests {
         };
         let file = segments::create(dir, 1).unwrap();
         let journal =
-            Journal::with_segments((dir.clone(), Boot(1)), (&manifest, file), 0, BTreeMap::new()).unwrap();
+            Journal::with_segments(dir.clone(), Boot(1), &manifest, file, 0, BTreeMap::new()).unwrap();
         let replicas = [0, 1, 2, 3].map(|index| TestReplica::with_one_entry(PartitionId::user(index)));
         journal.save(replicas[..2].to_vec()).unwrap();
         journal.write_changes(&replicas[2..]).unwrap();

@@ -141,13 +141,20 @@ pub struct StoredContents {
     /// Last sequence of the log.
     end: u64,
     /// State that the replica's record names, with its position.
-    state: Option<(LogPosition, StateRecord)>,
+    state: Option<StateAt>,
     /// State that the next write will name, if that write has its position.
-    next_state: Option<(LogPosition, StateRecord)>,
+    next_state: Option<StateAt>,
     /// Numbers of states that are no longer needed.
     stale_states: Vec<u64>,
     /// Places of the log in the segments.
     pub spans: Spans,
+}
+
+/// A stored state, with the last entry that it contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct StateAt {
+    position: LogPosition,
+    state: StateRecord,
 }
 
 /// The segments that a replica needs, the oldest first, each with the sequence after which its entries begin.
@@ -180,23 +187,23 @@ impl StoredContents {
 
     /// The store has all bytes of a state. The next write with this position will name it.
     pub fn set_state(&mut self, position: LogPosition, state: StateRecord) {
-        let former = self.next_state.replace((position, state));
-        self.stale_states.extend(former.map(|(_, state)| state.number));
+        let former = self.next_state.replace(StateAt { position, state });
+        self.stale_states.extend(former.map(|stored| stored.state.number));
     }
 
     /// Returns the state that a record with this snapshot position names.
     #[inline]
     pub fn state_at(&mut self, snapshot: LogPosition) -> Option<StateRecord> {
-        if let Some(next) = self.next_state.take_if(|(position, _)| *position == snapshot) {
+        if let Some(next) = self.next_state.take_if(|stored| stored.position == snapshot) {
             let former = self.state.replace(next);
-            self.stale_states.extend(former.map(|(_, state)| state.number));
+            self.stale_states.extend(former.map(|stored| stored.state.number));
         }
-        self.state.filter(|(position, _)| *position == snapshot).map(|(_, state)| state)
+        self.state.filter(|stored| stored.position == snapshot).map(|stored| stored.state)
     }
 
     /// A record from the journal names this state.
     pub fn adopt_state(&mut self, position: LogPosition, state: StateRecord) {
-        if self.state != Some((position, state)) {
+        if self.state != Some(StateAt { position, state }) {
             self.stale_states.retain(|number| *number != state.number);
             self.set_state(position, state);
         }
@@ -209,19 +216,19 @@ impl StoredContents {
 
     /// Highest number of a state.
     pub fn newest_state_number(&self) -> u64 {
-        let named = self.state.map(|(_, state)| state.number);
+        let named = self.state.map(|stored| stored.state.number);
         self.stale_states.iter().copied().chain(named).max().unwrap_or(0)
     }
 
     /// Number of the state that the replica's record names.
     pub fn state_number(&self) -> Option<u64> {
-        self.state.map(|(_, state)| state.number)
+        self.state.map(|stored| stored.state.number)
     }
 
     /// Length of the last state.
     #[inline]
     pub fn state_len(&self) -> u64 {
-        self.next_state.or(self.state).map_or(0, |(_, state)| state.len)
+        self.next_state.or(self.state).map_or(0, |stored| stored.state.len)
     }
 
     /// Puts one write of the state machine into a batch.
@@ -464,7 +471,7 @@ pub fn read_replica(store: &Store, partition: PartitionId) -> Result<Option<Stor
     let contents = StoredContents {
         record_starts,
         end: record.end,
-        state: record.state.map(|state| (record.snapshot, state)),
+        state: record.state.map(|state| StateAt { position: record.snapshot, state }),
         next_state: None,
         stale_states: stale_states(store, partition, record.state)?,
         spans: Spans::default(),
@@ -486,7 +493,9 @@ pub fn read_replica(store: &Store, partition: PartitionId) -> Result<Option<Stor
 pub fn complete_replica(
     store: &Store,
     partition: PartitionId,
-    (mut write, mut named, spans): (DiskWrite<Bytes>, Option<StateRecord>, Spans),
+    mut write: DiskWrite<Bytes>,
+    mut named: Option<StateRecord>,
+    spans: Spans,
 ) -> Result<StoredReplica, ReadError> {
     let state = match named.map(|state| read_state(store, partition, state)).transpose() {
         Err(ReadError::Damaged(error)) if write.start == LogPosition::ZERO => {

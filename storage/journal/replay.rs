@@ -120,8 +120,10 @@ pub fn replay_into(dir: &DataDir, manifest: &Manifest, contents: Option<Vec<Byte
             let end = all.front().and_then(|next| next.start).unwrap_or(u64::MAX);
             found.read_records(
                 bytes.slice(found_at.unwrap_or(STAMP_LEN)..),
-                (manifest.salt, number),
-                (synced, end),
+                manifest.salt,
+                number,
+                synced,
+                end,
             )?;
         }
     }
@@ -148,21 +150,21 @@ pub fn replay_into(dir: &DataDir, manifest: &Manifest, contents: Option<Vec<Byte
 }
 
 /// Returns whether the first `len` bytes of a segment are intact records and stamps, which zeros may follow.
-pub fn is_intact(dir: &DataDir, segment: (u64, u64), len: u64) -> io::Result<bool> {
-    let bytes = match dir.read(&segments::file_name(segment.1)) {
+pub fn is_intact(dir: &DataDir, salt: u64, segment: u64, len: u64) -> io::Result<bool> {
+    let bytes = match dir.read(&segments::file_name(segment)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         bytes => bytes?,
     };
     let check = || {
-        let mut number = read_stamp(&bytes, START, segment)?;
+        let mut number = read_stamp(&bytes, START, salt, segment)?;
         let mut rest = bytes.get(STAMP_LEN..len as usize)?;
         while !is_cut_at(rest, 1) {
-            if read_stamp(rest, SYNCED, segment).is_some() {
+            if read_stamp(rest, SYNCED, salt, segment).is_some() {
                 rest.advance(STAMP_LEN);
                 continue;
             }
             number += 1;
-            let (_, len, checksum) = read_head(rest, segment.0, number)?;
+            let (_, len, checksum) = read_head(rest, salt, number)?;
             let (record, after) = rest[RECORD_HEADER_LEN..].split_at_checked(len)?;
             rest = (segments::contents_checksum(record) == checksum).then_some(after)?;
         }
@@ -182,7 +184,7 @@ fn read_segments(dir: &DataDir, manifest: &Manifest) -> io::Result<VecDeque<Segm
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        let start = bytes.as_ref().and_then(|bytes| read_stamp(bytes, START, (manifest.salt, number)));
+        let start = bytes.as_ref().and_then(|bytes| read_stamp(bytes, START, manifest.salt, number));
         if number > manifest.last && bytes.as_ref().is_none_or(Bytes::is_empty) {
             continue;
         }
@@ -203,19 +205,21 @@ impl Replayed {
     fn read_records(
         &mut self,
         mut bytes: Bytes,
-        segment: (u64, u64),
-        (synced, end): (u64, u64),
+        salt: u64,
+        segment: u64,
+        synced: u64,
+        end: u64,
     ) -> io::Result<()> {
         self.is_torn = false;
         while self.records < end {
-            if read_stamp(&bytes, SYNCED, segment).is_some() {
+            if read_stamp(&bytes, SYNCED, salt, segment).is_some() {
                 bytes.advance(STAMP_LEN);
                 continue;
             }
             let number = self.records + 1;
-            let Some((partition, len, checksum)) = read_head(&bytes, segment.0, number) else {
+            let Some((partition, len, checksum)) = read_head(&bytes, salt, number) else {
                 if number <= synced
-                    && let Some(len) = self.pass_damage(&bytes, segment)?
+                    && let Some(len) = self.pass_damage(&bytes, salt, segment)?
                 {
                     bytes.advance(len);
                     continue;
@@ -226,13 +230,13 @@ impl Replayed {
             let record_end = RECORD_HEADER_LEN + len;
             match bytes.get(RECORD_HEADER_LEN..record_end) {
                 Some(record) if segments::contents_checksum(record) == checksum => {
-                    self.add(partition, segment.1, record)?;
+                    self.add(partition, segment, record)?;
                 }
                 Some(record) if number <= synced => {
-                    self.damaged.insert(segment.1);
+                    self.damaged.insert(segment);
                     // Changed contents change about half of the checksum's bits. If one differs, that one has changed.
                     if (segments::contents_checksum(record) ^ checksum).is_power_of_two() {
-                        self.add(partition, segment.1, record)?;
+                        self.add(partition, segment, record)?;
                     } else {
                         self.versions.entry(partition).or_default().handle_loss();
                     }
@@ -249,7 +253,7 @@ impl Replayed {
     }
 
     /// `bytes` should begin with the next record, and don't. Returns the place at which reading continues, if there is one.
-    fn pass_damage(&mut self, bytes: &[u8], (salt, segment): (u64, u64)) -> io::Result<Option<usize>> {
+    fn pass_damage(&mut self, bytes: &[u8], salt: u64, segment: u64) -> io::Result<Option<usize>> {
         let number = self.records + 1;
         self.damaged.insert(segment);
         if let Some((partition, record)) = mend_head(bytes, salt, number) {
@@ -344,7 +348,7 @@ fn read_head(mut bytes: &[u8], salt: u64, number: u64) -> Option<(PartitionId, u
 fn last_synced(salt: u64, segment: &Segment) -> Option<u64> {
     let bytes: &[u8] = segment.bytes.as_ref()?;
     let mut places = (0..bytes.len()).rev().filter(|at| bytes[*at] == SYNCED as u8);
-    places.find_map(|at| read_stamp(&bytes[at..], SYNCED, (salt, segment.number)))
+    places.find_map(|at| read_stamp(&bytes[at..], SYNCED, salt, segment.number))
 }
 
 /// Returns whether `bytes` are what a write of `len` bytes leaves if it ends early.

@@ -101,8 +101,10 @@ impl<R: Journaled> Journal<R> {
     /// Starts the journal of this run in an empty segment, the last one of the manifest. The disk must have `records`
     /// records, in the segments with these lengths.
     pub fn with_segments(
-        (dir, run): (DataDir, Boot),
-        (manifest, file): (&Manifest, DataFile),
+        dir: DataDir,
+        run: Boot,
+        manifest: &Manifest,
+        file: DataFile,
         records: u64,
         earlier: BTreeMap<u64, u64>,
     ) -> io::Result<Self> {
@@ -186,7 +188,7 @@ impl<R: Journaled> Journal<R> {
         result.inspect_err(|_| failed_sync(&self.dir).set())?;
         writer.end_mark.mark_synced(count);
         self.synced.store(count, Ordering::SeqCst);
-        let stamp = stamp(SYNCED, (salt, writer.number), count);
+        let stamp = stamp(SYNCED, salt, writer.number, count);
         if writer.is_broken { writer.write() } else { writer.append(&stamp) }
     }
 
@@ -257,7 +259,7 @@ impl<R: Journaled> JournalWriter<R> {
         self.buffer.segment = Some(number);
         self.segments = Some(Segments { salt, earlier, unsynced, synced_len: 0, zeroed_len: 0 });
         self.end_mark.begin_segment(dir, manifest);
-        self.append(&stamp(START, (salt, number), self.count))
+        self.append(&stamp(START, salt, number, self.count))
     }
 }
 
@@ -273,9 +275,9 @@ pub fn write_only_segment(dir: &DataDir, records: RecordBuffer) -> io::Result<Ma
     let RecordBuffer { mut bytes, count, .. } = records;
     let salt = clock::random_u64();
     write_checksums(&mut bytes, 0, |number, record| checksum(salt, number, record));
-    bytes.extend_from_slice(&stamp(SYNCED, (salt, 1), count));
+    bytes.extend_from_slice(&stamp(SYNCED, salt, 1, count));
     let file = dir.create(&file_name(1))?;
-    file.write_at(&stamp(START, (salt, 1), 0), 0)?;
+    file.write_at(&stamp(START, salt, 1, 0), 0)?;
     file.write_at(&bytes, STAMP_LEN as u64)?;
     file.sync()?;
     Ok(Manifest { salt, first: 1, last: 1, records: count, machine_boot: String::new(), is_migrating: false })
@@ -306,7 +308,7 @@ pub fn file_name(number: u64) -> String {
     format!("copies.{number}.segment")
 }
 
-pub(super) fn stamp(kind: u32, (salt, segment): (u64, u64), records: u64) -> [u8; STAMP_LEN] {
+pub(super) fn stamp(kind: u32, salt: u64, segment: u64, records: u64) -> [u8; STAMP_LEN] {
     let mut stamp = [0; STAMP_LEN];
     stamp[..4].copy_from_slice(&kind.to_le_bytes());
     stamp[4..12].copy_from_slice(&hash([salt, segment, kind.into(), records]).to_le_bytes());
@@ -315,10 +317,10 @@ pub(super) fn stamp(kind: u32, (salt, segment): (u64, u64), records: u64) -> [u8
 }
 
 /// Returns the number in a stamp of this kind, if `bytes` begin with one.
-pub(super) fn read_stamp(bytes: &[u8], kind: u32, segment: (u64, u64)) -> Option<u64> {
+pub(super) fn read_stamp(bytes: &[u8], kind: u32, salt: u64, segment: u64) -> Option<u64> {
     let stamp = bytes.first_chunk::<STAMP_LEN>().filter(|stamp| stamp.starts_with(&kind.to_le_bytes()))?;
     let records = u64::from_le_bytes(*stamp.last_chunk()?);
-    (*stamp == self::stamp(kind, segment, records)).then_some(records)
+    (*stamp == self::stamp(kind, salt, segment, records)).then_some(records)
 }
 
 #[inline]

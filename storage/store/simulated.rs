@@ -34,7 +34,14 @@ struct State {
     /// Number of operations on files until the process is killed.
     operations_left: Option<u64>,
     /// The work at whose start that count begins.
-    interrupted_work: Option<(TableWork, u64)>,
+    interrupted_work: Option<Interruption>,
+}
+
+/// The disk fails this many operations after the work has begun.
+#[derive(Clone, Copy, Debug)]
+struct Interruption {
+    work: TableWork,
+    operations: u64,
 }
 
 /// A reason for which a table's files are written.
@@ -100,14 +107,15 @@ impl SimulatedDisk {
     pub async fn interrupt(&self, work: TableWork, operations: u64) {
         let mut interruptions = self.interruptions.subscribe();
         let before = *interruptions.borrow();
-        self.lock().interrupted_work = Some((work, operations));
+        self.lock().interrupted_work = Some(Interruption { work, operations });
         drop(interruptions.wait_for(|count| *count > before).await);
     }
 
     pub(crate) fn handle_work(&self, work: TableWork) {
         let mut state = self.lock();
         if self.process.is_none_or(|process| process == state.process)
-            && let Some((_, operations)) = state.interrupted_work.take_if(|(awaited, _)| *awaited == work)
+            && let Some(Interruption { operations, .. }) =
+                state.interrupted_work.take_if(|awaited| awaited.work == work)
         {
             state.operations_left = Some(operations);
         }

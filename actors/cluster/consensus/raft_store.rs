@@ -543,7 +543,8 @@ pub fn read_stored_state(store: &Store) -> Result<StoredRaftState, String> {
 /// # Errors
 /// The state cannot be encoded, because it is too large.
 pub fn initial_records(
-    (store_id, node): (Life, &NodeName),
+    store_id: Life,
+    node: &NodeName,
     state: &ControlState,
     term: Term,
     index: u64,

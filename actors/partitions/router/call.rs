@@ -101,7 +101,7 @@ impl Router {
     fn run_call_in_span<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Reply> {
         let partition = self.partition_of_target(&call.target).map(|id| id.to_string()).unwrap_or_default();
         let outcome = |reply: &Reply| Outcome::of(reply.as_ref().err());
-        call_chain::traced((Step::Call, &partition), None, self.run_call(call, false), outcome)
+        call_chain::traced(Step::Call, &partition, None, self.run_call(call, false), outcome)
     }
 
     /// Sends a call until it ends. A thousand concurrent calls must fit into a core's cache, so their future is kept

@@ -60,7 +60,8 @@ impl WorkerLog {
         replication: Replication,
         replica: Arc<LocalReplica>,
         fence: Fence,
-        (kind, id): (KindIndex, KindId),
+        kind: KindIndex,
+        id: KindId,
     ) -> Self {
         Self {
             replication,

@@ -53,7 +53,8 @@ impl LocalReplica {
         &self,
         now: Moment,
         node: &NodeName,
-        (entries_max, bytes_max): (usize, usize),
+        entries_max: usize,
+        bytes_max: usize,
         backlog_len_max: usize,
     ) -> NextBatch {
         let mut inner = self.lock();
@@ -70,11 +71,17 @@ impl LocalReplica {
         NextBatch::Entries { request, is_backlog, has_more }
     }
 
-    /// Keeps the log that follows a state snapshot for the replica on this node. `state` has its position and length.
-    /// `None`: it is about to be serialised.
-    pub(crate) fn keep_log_for(&self, fence: &Fence, node: &NodeName, state: Option<(LogPosition, usize)>) {
+    /// Keeps the log that follows a state snapshot for the replica on this node.
+    /// The snapshot has `len` bytes. Without a position, it is about to be serialised.
+    pub(crate) fn keep_log_for(
+        &self,
+        fence: &Fence,
+        node: &NodeName,
+        position: Option<LogPosition>,
+        len: usize,
+    ) {
         let mut inner = self.lock();
-        let (position, len) = state.unwrap_or((inner.applied.position(), 0));
+        let position = position.unwrap_or(inner.applied.position());
         if let Role::Primary(primary) = &mut inner.role
             && primary.logic.fence() == fence
         {

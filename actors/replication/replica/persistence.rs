@@ -10,7 +10,7 @@ use tumen_core::time::Moment;
 use tumen_storage::journal::Journaled;
 
 use super::disk_state::{DiskState, DiskUsage};
-use super::{Inner, LocalReplica, ReplicaActions, Role, acks_of};
+use super::{InMode, Inner, LocalReplica, ReplicaActions, Role, acks_of};
 use crate::replication::leadership::state::StateError;
 use crate::replication::store::records::{self, RecordBuffer, StateRecord, StoredContents};
 use crate::replication::transfer::frames::ReplySlot;
@@ -227,7 +227,7 @@ impl Inner {
     pub(super) fn set_mode(&mut self, mode: Mode, out: &mut ReplicaActions) {
         let former = std::mem::replace(&mut self.config.mode, mode);
         if former != mode {
-            out.past_phases = Some((former, std::mem::take(&mut self.phases)));
+            out.past_phases = Some(InMode { mode: former, value: std::mem::take(&mut self.phases) });
         }
         if let Some(disk_state) = &mut self.disk_state {
             disk_state.set_acks(&mut self.role, acks_of(mode));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tumen_core::cluster::restore;
 use tumen_core::cluster::snapshot::Mode;
-use tumen_core::ids::{ConfigVersion, NodeName, PartitionId};
+use tumen_core::ids::{ConfigVersion, NodeName};
 use tumen_core::partitions::entry::{Changes, Entry, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
@@ -20,11 +20,11 @@ use tumen_core::partitions::session::{RequestVerdict, SessionLimits, Sessions};
 use tumen_core::table::Payload;
 use tumen_core::time::Moment;
 
-use super::ReplicaActions;
 use super::applied_state::AppliedState;
 use super::entry_buffer::EntryBuffer;
 use super::logged_rows::LoggedRows;
 use super::pending_batch::PendingBatch;
+use super::{InMode, ReplicaActions};
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::state_machine::StateMachine;
 use crate::replication::leadership::kinds::ReplicatedKinds;
@@ -232,7 +232,7 @@ impl PrimaryState {
             RequestIdentity::Keyed(keyed) => {
                 let keys = rows.keys(self.room_in_sessions());
                 let note = key_note.take().map(|note| *note);
-                let checked = self.open_requests.check_keyed((sessions, &keys), commit_index, *keyed, note);
+                let checked = self.open_requests.check_keyed(sessions, &keys, commit_index, *keyed, note);
                 let verdict;
                 (*keyed, verdict) = checked.map_err(|conflict| AttemptOutcome::Final(conflict.into()))?;
                 if verdict == RequestVerdict::Overloaded && has_note {
@@ -499,18 +499,13 @@ impl PrimaryState {
     }
 
     /// Counts the entries that have reached their next phase.
-    pub(super) fn count_phases(
-        &mut self,
-        partition: PartitionId,
-        applied: u64,
-        phases: &mut Phases,
-        out: &mut ReplicaActions,
-    ) {
+    pub(super) fn count_phases(&mut self, applied: u64, phases: &mut Phases, out: &mut ReplicaActions) {
         let Some(progress) = &mut self.phase_progress else { return };
-        let epoch = self.logic.fence().epoch;
-        let at = (self.logic.quorum_index(), self.logic.sent_commit_index(), applied);
-        let duration = progress.advance((partition, epoch, self.now), at, phases);
-        out.prepare_duration = duration.map(|duration| (self.log_mode, duration));
+        let prepared = self.logic.quorum_index();
+        let pre_committed = self.logic.sent_commit_index();
+        let duration =
+            progress.advance(self.logic.fence(), self.now, prepared, pre_committed, applied, phases);
+        out.prepare_duration = duration.map(|duration| InMode { mode: self.log_mode, value: duration });
     }
 
     /// Returns whether replies of this kind don't wait for other replicas, although the log does so for the sake of
@@ -593,8 +588,7 @@ impl PrimaryState {
             rows.clock.handle_time(now + upkeep::skipped());
             if self.kinds.has_tables()
                 && let Some((changes, reply)) = entry.changes_and_reply()
-                && let Some(row) =
-                    self.open_requests.key_row(sessions, (rows.clock.time(), next), keyed, reply)
+                && let Some(row) = self.open_requests.key_row(sessions, rows.clock.time(), next, keyed, reply)
             {
                 let entry = Entry::Rows { changes: changes.clone(), rows: [Payload::Runtime(row)].into() };
                 return self.append(now, fence, entry);

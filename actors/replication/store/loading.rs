@@ -74,8 +74,10 @@ impl LoadedReplicas {
     pub async fn load(
         data_dir: Option<DataDir>,
         node: &NodeName,
-        (kinds, cluster_kinds): (&KindsByGroup, ClusterKinds),
-        (config, budget): (&Config, MemoryBudget),
+        kinds: &KindsByGroup,
+        cluster_kinds: ClusterKinds,
+        config: &Config,
+        budget: MemoryBudget,
         clock: Clock,
     ) -> Result<Self, LoadError> {
         let replicated_kinds = ReplicatedKindsByGroup::new(kinds, cluster_kinds);
@@ -88,7 +90,7 @@ impl LoadedReplicas {
                 budget,
             });
         };
-        let why = match open(&data_dir, node, &replicated_kinds, (config, budget), clock, None).await {
+        let why = match open(&data_dir, node, &replicated_kinds, config, budget, clock, None).await {
             Ok(loaded) => return Ok(loaded),
             Err(LoadFailure::Fatal(why)) => return Err(LoadError(why)),
             Err(LoadFailure::Damaged(why)) => why,
@@ -97,7 +99,7 @@ impl LoadedReplicas {
         let owner = node.clone();
         let rebuilding = task::spawn_blocking(move || rebuild(&dir, &why, &owner, clock));
         let aside = rebuilding.await.map_err(|ended| LoadError(ended.to_string()))??;
-        let mut loaded = open(&data_dir, node, &replicated_kinds, (config, budget), clock, aside).await?;
+        let mut loaded = open(&data_dir, node, &replicated_kinds, config, budget, clock, aside).await?;
         if let Some(disk) = &mut loaded.disk {
             let rebuilt = disk.rebuilt.get_mut();
             *rebuilt = 1.max(*rebuilt);
@@ -191,7 +193,8 @@ pub(super) async fn open(
     dir: &DataDir,
     node: &NodeName,
     kinds: &ReplicatedKindsByGroup,
-    (config, budget): (&Config, MemoryBudget),
+    config: &Config,
+    budget: MemoryBudget,
     clock: Clock,
     aside: Option<PathBuf>,
 ) -> Result<LoadedReplicas, LoadFailure> {
@@ -392,12 +395,13 @@ impl Reader {
     /// Reads one replica. `None`: there is none.
     fn read_replica(&mut self, partition: PartitionId) -> Result<Option<StoredReplica>, ReadError> {
         match self.segments.replicas.remove(&partition) {
-            Some(Found::Written(mut found)) => {
+            Some(Found::Written(found)) => {
+                let (write, state, mut spans) = *found;
                 if !self.segments.damaged.is_empty() {
                     // The log is written again, so that it needs none of these segments.
-                    found.2 = records::Spans::default();
+                    spans = records::Spans::default();
                 }
-                records::complete_replica(&self.store, partition, *found).map(Some)
+                records::complete_replica(&self.store, partition, write, state, spans).map(Some)
             }
             Some(Found::Damaged) => Err(Damage::Missing("journal").into()),
             None if self.has_logs_in_store() => records::read_replica(&self.store, partition),
@@ -472,10 +476,11 @@ impl Reader {
             if let Some(mut found) = found {
                 let state = self.open_state(partition, &mut found)?;
                 newest = newest.max(found.contents.newest_state_number());
-                let trust = (self.is_rolled_back, self.is_whole);
+                let trust = Trust { is_rolled_back: self.is_rolled_back, is_whole: self.is_whole };
                 let replica = restore_replica(
                     partition,
-                    (found, state),
+                    found,
+                    state,
                     trust,
                     clock::new_store_id(&clock),
                     kinds,
@@ -514,7 +519,7 @@ impl Reader {
         let is_whole = self.is_whole;
         tracing::info!(replicas = replicas.len(), rebuilt, ?previous, is_whole, "replicas loaded from disk");
         let mut disk =
-            Disk::new(self.store, (journal, trimming), (self.files, self.named_files), newest, rebuilt);
+            Disk::new(self.store, journal, trimming, self.files, self.named_files, newest, rebuilt);
         // The missing records explain a newer mark at a peer, and no replica relies on them.
         disk.mark_at_open.take_if(|_| self.segments.has_gap);
         Ok(Contents { disk, replicas, cluster, cleanup })
@@ -525,13 +530,14 @@ impl Reader {
         let Replayed { records, next_segment, .. } = self.segments;
         let lens = std::mem::take(&mut self.segments.lens);
         let file = segments::create(&self.dir, next_segment)?;
-        (manifest.last, manifest.records) = (next_segment, records);
+        manifest.last = next_segment;
+        manifest.records = records;
         // Until the disk has the new store ids, a crash must not bring back those that have ended.
         manifest.machine_boot = self.dir.machine_boot().filter(|_| self.is_whole).unwrap_or_default();
         self.store.write_blocking(&manifest.put(Batch::new()))?;
         segments::failed_sync(&self.dir).clear()?;
         let journal =
-            Journal::with_segments((self.dir.clone(), self.store.boot()), (&manifest, file), records, lens)?;
+            Journal::with_segments(self.dir.clone(), self.store.boot(), &manifest, file, records, lens)?;
         Ok((journal, Trimming { manifest, intact_from: 0 }))
     }
 
@@ -596,8 +602,9 @@ fn unreadable_message(partition: PartitionId, why: &str) -> String {
 
 fn restore_replica(
     partition: PartitionId,
-    (found, state): (StoredReplica, Option<StateImage>),
-    (is_rolled_back, is_whole): (bool, bool),
+    found: StoredReplica,
+    state: Option<StateImage>,
+    Trust { is_rolled_back, is_whole }: Trust,
     new_store_id: tumen_core::ids::Life,
     kinds: &ReplicatedKindsByGroup,
     config: &Config,
@@ -613,6 +620,13 @@ fn restore_replica(
     let replica_log = ReplicaLog::restore(saved, replica_acks, is_whole, new_store_id);
     let config = Config { sends_commit_index_at_once: partition.group == GroupId::Names, ..config.clone() };
     LocalReplica::restored(partition, replica_log, state, contents, config, kinds.clone(), state_error)
+}
+
+/// What the start has found out about the end of the previous run.
+#[derive(Clone, Copy)]
+struct Trust {
+    is_rolled_back: bool,
+    is_whole: bool,
 }
 
 /// Reads a state of this position. If this program can't read it, the bytes still count as before, and replicas that

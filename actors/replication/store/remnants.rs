@@ -30,7 +30,9 @@ pub(super) fn read(
         Some(version) => unless_damaged(records::complete_replica(
             store,
             partition,
-            (version.write, version.state, Spans::default()),
+            version.write,
+            version.state,
+            Spans::default(),
         ))?,
         None => None,
     };
@@ -57,7 +59,7 @@ fn newest_state(store: &Store, partition: PartitionId) -> Result<Option<StoredRe
             entries: Vec::new(),
         };
         drop(bytes);
-        return records::complete_replica(store, partition, (write, Some(state), Spans::default())).map(Some);
+        return records::complete_replica(store, partition, write, Some(state), Spans::default()).map(Some);
     }
     Ok(None)
 }

@@ -36,7 +36,7 @@ impl Disk {
         for (number, len) in self.journal.segment_lens() {
             let dir = self.journal.dir.clone();
             let is_intact =
-                task::spawn_blocking(move || replay::is_intact(&dir, (salt, number), len)).await??;
+                task::spawn_blocking(move || replay::is_intact(&dir, salt, number, len)).await??;
             if !is_intact
                 && let Some(trimming) = &mut *self.trimming.lock().await
                 // The segment may have been freed meanwhile.

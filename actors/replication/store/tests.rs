@@ -103,7 +103,8 @@ impl World {
             &self.dir(),
             &name(),
             &self.kinds,
-            (&Config::default(), MemoryBudget::default()),
+            &Config::default(),
+            MemoryBudget::default(),
             self.clock,
             None,
         )
@@ -112,7 +113,8 @@ impl World {
             (loaded.disk.map(|disk| Disk { limits: LIMITS, ..disk }), loaded.replicas);
         for (partition, replica) in &self.replicas {
             replica.set_mode(
-                (Generation::ZERO, Epoch(u64::MAX)),
+                Generation::ZERO,
+                Epoch(u64::MAX),
                 mode_of(*partition),
                 &mut ReplicaActions::default(),
             );

@@ -9,7 +9,7 @@ use tumen_core::ids::PartitionId;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::transfers::Handover;
-use tumen_core::partitions::transfers::messages::HeldRows;
+use tumen_core::partitions::transfers::messages::{HeldRows, InterruptedCopy};
 use tumen_core::time::Moment;
 
 use crate::replication::replica_table::ReplicaTable;
@@ -103,7 +103,12 @@ impl KeptCopies {
         let applied = task::spawn_blocking(move || Some(replica?.rows_for_changes()?.0)).await.ok().flatten();
         let kept = self.0.lock();
         let copy = kept.arriving.get(&partition).map(|kept| &kept.copy);
-        HeldRows { applied, interrupted: copy.and_then(|it| Some((it.id, it.arriving.last_key()?.to_vec()))) }
+        HeldRows {
+            applied,
+            interrupted: copy.and_then(|it| {
+                Some(InterruptedCopy { id: it.id, last_key: it.arriving.last_key()?.to_vec() })
+            }),
+        }
     }
 
     pub(in super::super) fn expire(&self, replicas: &ReplicaTable, now: Moment) {

@@ -256,8 +256,8 @@ impl Replication {
                 queue.queue_entries(&replica);
                 continue;
             }
-            let limits = (BATCH_ENTRIES_MAX, BATCH_LEN_MAX);
-            match replica.take_batch(now, &queue.node, limits, burst.len_left.saturating_sub(catch_up_len)) {
+            let catch_up_room = burst.len_left.saturating_sub(catch_up_len);
+            match replica.take_batch(now, &queue.node, BATCH_ENTRIES_MAX, BATCH_LEN_MAX, catch_up_room) {
                 NextBatch::Empty => {}
                 NextBatch::Parked => parked.push(replica),
                 NextBatch::Entries { request, is_backlog, has_more } => {

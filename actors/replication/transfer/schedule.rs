@@ -198,7 +198,8 @@ impl Transfers {
         let mut sending = self.sending.lock();
         sending.scheduler.handle_progress(handover, done, Some(total));
         if let Some(fetched) = sending.fetched.get_mut(handover) {
-            (fetched.bytes_done, fetched.bytes_total) = (done, Some(total));
+            fetched.bytes_done = done;
+            fetched.bytes_total = Some(total);
         }
     }
 

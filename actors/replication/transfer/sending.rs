@@ -100,14 +100,14 @@ impl Sender<'_> {
         let has_streams = receiver.is_some_and(|member| member.info.release() >= Release::V0_1_2);
         let kept = this.shared.kept_copies.take_leaving(self.handover).filter(|kept| kept.fence == fence);
         // The log may be cut as soon as the state is serialised.
-        self.replica.keep_log_for(&fence, to, None);
+        self.replica.keep_log_for(&fence, to, None, 0);
         let copy =
             this.serialise_state(self.replica, move |replica, out| replica.copy_state(has_streams, out));
         let StateCopy { position, parts, rows, is_table_complete } = copy.await?;
         // Without files, a table is in memory anyway, and the log may take as much.
         let in_memory = rows.as_ref().filter(|(rows, _)| rows.stored().is_none());
         let keep_len = parts.len() + in_memory.map_or(0, |(rows, _)| rows.stream_len(None) as usize);
-        self.replica.keep_log_for(&fence, to, Some((position, keep_len)));
+        self.replica.keep_log_for(&fence, to, Some(position), keep_len);
         // This state is newer than the last saved one, and it is committed too.
         self.header.position = position;
         let Some((rows, hold)) = rows else { return self.send_whole(parts).await };
@@ -124,8 +124,8 @@ impl Sender<'_> {
                     return Err(other.map_or_else(TransferError::from, |_| TransferError::InvalidReply));
                 }
             };
-        let (leaving, after) = match kept.zip(held.interrupted).filter(|(kept, (id, _))| kept.id == *id) {
-            Some((kept, (_, after))) => (kept, Some(after)),
+        let (leaving, after) = match kept.zip(held.interrupted).filter(|(kept, copy)| kept.id == copy.id) {
+            Some((kept, copy)) => (kept, Some(copy.last_key)),
             None => {
                 let since = held
                     .applied

@@ -202,11 +202,15 @@ impl Client {
         is_safe.then(|| Self { token: self.token.clone(), ..member })
     }
 
-    fn is_token_refused(&self) -> bool {
-        let mut request = self.agent.get(self.url("/cluster"));
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
+    fn with_token<B>(&self, request: ureq::RequestBuilder<B>) -> ureq::RequestBuilder<B> {
+        match &self.token {
+            Some(token) => request.header("authorization", token),
+            None => request,
         }
+    }
+
+    fn is_token_refused(&self) -> bool {
+        let request = self.with_token(self.agent.get(self.url("/cluster")));
         let response = request.config().timeout_global(Some(self.timeout)).build().call();
         response.is_ok_and(|response| response.status() == StatusCode::UNAUTHORIZED)
     }
@@ -218,10 +222,7 @@ impl Client {
 
     /// Sends a GET request.
     pub(super) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<ParsedResponse<T>, CliError> {
-        let mut request = self.agent.get(self.url(path)).header("accept", "application/json");
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
-        }
+        let request = self.with_token(self.agent.get(self.url(path)).header("accept", "application/json"));
         let response = request.config().timeout_global(Some(self.timeout)).build().call();
         self.parse_response(response, false)
     }
@@ -232,10 +233,7 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<ParsedResponse<T>, CliError> {
-        let mut request = self.agent.post(self.url(path)).header("accept", "application/json");
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
-        }
+        let request = self.with_token(self.agent.post(self.url(path)).header("accept", "application/json"));
         let response = request.config().timeout_global(Some(self.timeout)).build().send_json(body);
         self.parse_response(response, true)
     }
@@ -246,10 +244,7 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<ParsedResponse<T>, CliError> {
-        let mut request = self.agent.put(self.url(path)).header("accept", "application/json");
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
-        }
+        let request = self.with_token(self.agent.put(self.url(path)).header("accept", "application/json"));
         let response = request.config().timeout_global(Some(self.timeout)).build().send_json(body);
         self.parse_response(response, true)
     }
@@ -260,10 +255,7 @@ impl Client {
         path: &str,
         text: &str,
     ) -> Result<ParsedResponse<T>, CliError> {
-        let mut request = self.agent.post(self.url(path)).header("accept", "application/json");
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
-        }
+        let request = self.with_token(self.agent.post(self.url(path)).header("accept", "application/json"));
         let response = request.config().timeout_global(Some(self.timeout)).build().send(text);
         self.parse_response(response, true)
     }
@@ -275,10 +267,8 @@ impl Client {
         json: &[u8],
         idempotency_key: Option<&str>,
     ) -> Result<String, CliError> {
-        let mut request = self.agent.post(self.url(path)).header("content-type", "application/json");
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
-        }
+        let mut request =
+            self.with_token(self.agent.post(self.url(path)).header("content-type", "application/json"));
         if let Some(key) = idempotency_key {
             request = request.header("idempotency-key", key);
         }
@@ -291,10 +281,7 @@ impl Client {
     pub(super) fn order(&self, method: &str, path: &str) -> Result<(), CliError> {
         let request =
             if method == "PUT" { self.agent.put(self.url(path)) } else { self.agent.post(self.url(path)) };
-        let mut request = request.header("accept", "application/json");
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
-        }
+        let request = self.with_token(request.header("accept", "application/json"));
         let response = request.config().timeout_global(Some(self.timeout)).build().send_empty();
         let response = response.map_err(|why| self.connection_error(&why, true))?;
         self.check_status(response, true).map(drop)
@@ -302,10 +289,7 @@ impl Client {
 
     /// Sends a DELETE request and ignores the body of the response.
     pub(super) fn delete(&self, path: &str) -> Result<(), CliError> {
-        let mut request = self.agent.delete(self.url(path)).header("accept", "application/json");
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
-        }
+        let request = self.with_token(self.agent.delete(self.url(path)).header("accept", "application/json"));
         let response = request.config().timeout_global(Some(self.timeout)).build().call();
         let response = response.map_err(|why| self.connection_error(&why, true))?;
         self.check_status(response, true).map(drop)
@@ -318,10 +302,8 @@ impl Client {
         json: &str,
         header: Option<(&str, &str)>,
     ) -> Result<ParsedResponse<T>, CliError> {
-        let mut request = self.agent.put(self.url(path)).header("content-type", "application/json");
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
-        }
+        let mut request =
+            self.with_token(self.agent.put(self.url(path)).header("content-type", "application/json"));
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
@@ -335,10 +317,8 @@ impl Client {
         path: &str,
         header: Option<(&str, &str)>,
     ) -> Result<ParsedResponse<T>, CliError> {
-        let mut request = self.agent.delete(self.url(path)).header("accept", "application/json");
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
-        }
+        let mut request =
+            self.with_token(self.agent.delete(self.url(path)).header("accept", "application/json"));
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
@@ -348,10 +328,7 @@ impl Client {
 
     /// Opens a stream of events and returns them until the connection ends.
     pub(super) fn events(&self, path: &str) -> Result<Events, CliError> {
-        let mut request = self.agent.get(self.url(path)).header("accept", "text/event-stream");
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
-        }
+        let request = self.with_token(self.agent.get(self.url(path)).header("accept", "text/event-stream"));
         let response = request
             .config()
             .timeout_recv_response(Some(self.timeout))
@@ -368,10 +345,7 @@ impl Client {
 
     /// Returns a long response as a stream.
     pub(super) fn stream(&self, path: &str) -> Result<impl io::Read + use<>, CliError> {
-        let mut request = self.agent.get(self.url(path));
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
-        }
+        let request = self.with_token(self.agent.get(self.url(path)));
         let silence = self.timeout.max(STREAM_SILENCE);
         let response = request.config().timeout_recv_response(Some(silence)).timeout_per_read(Some(silence));
         let response = response.build().call().map_err(|why| self.connection_error(&why, false))?;
@@ -385,10 +359,7 @@ impl Client {
         path: &str,
         bytes: &[u8],
     ) -> Result<ParsedResponse<T>, CliError> {
-        let mut request = self.agent.post(self.url(path)).header("accept", "application/json");
-        if let Some(token) = &self.token {
-            request = request.header("authorization", token);
-        }
+        let request = self.with_token(self.agent.post(self.url(path)).header("accept", "application/json"));
         let timeout = self.timeout.max(STREAM_SILENCE);
         self.parse_response(request.config().timeout_global(Some(timeout)).build().send(bytes), true)
     }

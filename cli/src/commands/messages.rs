@@ -74,12 +74,12 @@ impl MessagesCommand {
             Self::Failing(args) => list(client, "failing", args),
             Self::Dead(args) => list(client, "dead", args),
             Self::Retry(args) => {
-                order(client, ("dead", "retried"), args, |id| client.order("POST", &path(id, "/retry")))
+                order(client, "dead", "retried", args, |id| client.order("POST", &path(id, "/retry")))
             }
             Self::Skip(args) => {
-                order(client, ("failing", "skipped"), args, |id| client.order("POST", &path(id, "/skip")))
+                order(client, "failing", "skipped", args, |id| client.order("POST", &path(id, "/skip")))
             }
-            Self::Drop(args) => order(client, ("dead", "dropped"), args, |id| client.delete(&path(id, ""))),
+            Self::Drop(args) => order(client, "dead", "dropped", args, |id| client.delete(&path(id, ""))),
         };
         done.map(|()| ExitCode::SUCCESS)
     }
@@ -148,7 +148,8 @@ fn shown(text: &str) -> String {
 
 fn order(
     client: &Client,
-    (list, done): (&str, &str),
+    list: &str,
+    done: &str,
     args: &OrderArgs,
     carry_out: impl Fn(&str) -> Result<(), CliError>,
 ) -> Result<(), CliError> {

@@ -55,7 +55,14 @@ pub fn list_addresses(unreached: &[UnreachableAddress]) -> String {
 pub struct DialAttempts {
     since: Option<Moment>,
     cause: Option<String>,
-    reported: Option<(Moment, String)>,
+    reported: Option<Reported>,
+}
+
+/// The last report of a failure.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Reported {
+    at: Moment,
+    cause: String,
 }
 
 impl DialAttempts {
@@ -71,10 +78,10 @@ impl DialAttempts {
         let is_new_cause = self
             .reported
             .as_ref()
-            .is_none_or(|(at, reported)| reported != cause && now.since(*at) >= REPORT_AGAIN_AFTER);
+            .is_none_or(|last| last.cause != cause && now.since(last.at) >= REPORT_AGAIN_AFTER);
         let should_report = is_new_cause && now.since(since) >= REPORT_AFTER;
         if should_report {
-            self.reported = Some((now, cause.to_owned()));
+            self.reported = Some(Reported { at: now, cause: cause.to_owned() });
         }
         should_report
     }

@@ -314,7 +314,8 @@ impl Relays {
     pub fn cast<E>(
         &mut self,
         to: &NodeName,
-        (channel, body): (u8, Bytes),
+        channel: u8,
+        body: Bytes,
         send: impl FnOnce(&NodeName, &Frame) -> Result<(), E>,
     ) -> Option<Result<(), E>> {
         let Relayed { route, sent, .. } = self.sessions.get_mut(to)?;

@@ -237,8 +237,14 @@ structs!(SerializeStruct SerializeStructVariant);
 
 struct OpenMap {
     map: Map,
-    /// The key whose value comes next, and whether it is the name of a field.
-    key: Option<(Value, bool)>,
+    key: Option<PendingKey>,
+}
+
+/// A key whose value comes next.
+struct PendingKey {
+    key: Value,
+    /// True if it is the name of a field.
+    is_field: bool,
 }
 
 impl ser::SerializeMap for OpenMap {
@@ -248,12 +254,12 @@ impl ser::SerializeMap for OpenMap {
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
         // serde passes the name of a field as a `str`. A collection passes its own type of key.
         let is_field = !self.map.has_len && type_name::<T>() == type_name::<str>();
-        self.key = Some((value_of(key)?, is_field));
+        self.key = Some(PendingKey { key: value_of(key)?, is_field });
         Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        let Some((key, is_field)) = self.key.take() else {
+        let Some(PendingKey { key, is_field }) = self.key.take() else {
             return Err(ser::Error::custom("a map has a value without a key"));
         };
         let list = if is_field { &mut self.map.fields } else { &mut self.map.entries };

@@ -118,10 +118,17 @@ pub fn time_in(row: &Row) -> Option<u64> {
 #[derive(Clone, Copy, Debug)]
 pub struct KeyClock {
     /// A moment of this primary, and the time at that moment.
-    start: Option<(Moment, u64)>,
+    start: Option<Start>,
     time: u64,
     /// The newest time in the log.
     logged: u64,
+}
+
+/// The clock's time when its primary first read it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Start {
+    at: Moment,
+    time: u64,
 }
 
 impl KeyClock {
@@ -132,8 +139,8 @@ impl KeyClock {
 
     /// The primary's clock shows `now`.
     pub fn handle_time(&mut self, now: Moment) {
-        let (start, base) = *self.start.get_or_insert((now, self.time));
-        self.time = self.time.max(base.saturating_add(millis(now.since(start))));
+        let start = *self.start.get_or_insert(Start { at: now, time: self.time });
+        self.time = self.time.max(start.time.saturating_add(millis(now.since(start.at))));
     }
 
     /// The present time.

@@ -158,7 +158,8 @@ impl OpenRequests {
     /// The request may not use its key.
     pub fn check_keyed(
         &mut self,
-        (sessions, rows): (&Sessions, &impl KeyRows),
+        sessions: &Sessions,
+        rows: &impl KeyRows,
         commit_position: LogPosition,
         request: Keyed,
         note: Option<KeyNote>,
@@ -197,7 +198,8 @@ impl OpenRequests {
     pub fn key_row(
         &self,
         sessions: &Sessions,
-        (time, position): (u64, LogPosition),
+        time: u64,
+        position: LogPosition,
         keyed: &Keyed,
         reply: Option<&Reply>,
     ) -> Option<Row> {

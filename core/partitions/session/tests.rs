@@ -344,7 +344,8 @@ impl KeyedLog {
         let request = Keyed::new(b"k", MessageId(1), bytes).unwrap();
         let rows = NoRows { has_room: !self.requests.are_keys_full(&self.sessions) };
         let (keyed, verdict) = self.requests.check_keyed(
-            (&self.sessions, &rows),
+            &self.sessions,
+            &rows,
             COMMITTED,
             request,
             Some(note(owner, message)),

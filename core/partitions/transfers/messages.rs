@@ -105,8 +105,17 @@ pub enum ReplicaRequestReply {
 pub struct HeldRows {
     /// Position of its own table. `None`: changes can't be added to that one.
     pub applied: Option<LogPosition>,
-    /// A copy that was interrupted: its id, and the last key that has arrived.
-    pub interrupted: Option<(u64, Vec<u8>)>,
+    /// A copy that was interrupted.
+    pub interrupted: Option<InterruptedCopy>,
+}
+
+/// A copy of a table that can be continued.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InterruptedCopy {
+    /// Its id.
+    pub id: u64,
+    /// The last key that has arrived.
+    pub last_key: Vec<u8>,
 }
 
 /// Opens the transfer of a state snapshot whose table is a stream of rows.

@@ -103,7 +103,7 @@ impl DetachedState {
         let mut directory: Directory =
             stored.map(|it| codec::read_state(&it.bytes)).transpose().ok()?.unwrap_or_default();
         for change in changes {
-            directory.apply(&codec::decode_body(&change?.bytes).ok()?);
+            directory.apply(&codec::decode_body(&change?.payload.bytes()).ok()?);
         }
         Some(directory)
     }

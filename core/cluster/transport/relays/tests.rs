@@ -102,7 +102,7 @@ impl World {
             effects.push(Effect::Send { to: to.clone(), frame: frame.clone() });
             Ok::<(), ()>(())
         };
-        let sent = self.nodes.get_mut(&name("a")).unwrap().cast(&name("b"), (1, vec![byte].into()), send);
+        let sent = self.nodes.get_mut(&name("a")).unwrap().cast(&name("b"), 1, vec![byte].into(), send);
         assert_eq!(sent, Some(Ok(())));
         effects
     }
