@@ -64,7 +64,7 @@ pub(super) async fn show(
     uri: Uri,
 ) -> Result<Json<shapes::Child>, ErrorResponse> {
     let name = name_in_path(&uri)?;
-    let found = app.node.child(&name).ok_or_else(|| no_child(&name))?;
+    let found = app.node.child_info(&name).ok_or_else(|| no_child(&name))?;
     Ok(Json(child_shape(&found)))
 }
 
@@ -116,7 +116,7 @@ async fn start_child(
     let found = app.node.start_named(&name, spec, value.into()).await?;
     let was_running = before.is_some_and(|before| before.fence == found.fence);
     let status = if was_running { StatusCode::OK } else { StatusCode::CREATED };
-    let child = app.node.child(&name).ok_or_else(|| ended_error(&found))?;
+    let child = app.node.child_info(&name).ok_or_else(|| ended_error(&found))?;
     Ok((status, Json(child_shape(&child))))
 }
 

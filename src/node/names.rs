@@ -150,7 +150,7 @@ impl Node {
         drop(args);
         let deadline = Instant::now() + self.config().start_deadline;
         loop {
-            let spec = match self.child(&name).filter(|child| child.spec.kind == spec.kind) {
+            let spec = match self.child_info(&name).filter(|child| child.spec.kind == spec.kind) {
                 Some(child) if matches!(child.stage, ChildStatus::Running { .. }) => {
                     return Ok(ChildRef::of(name));
                 }
@@ -237,7 +237,7 @@ impl Node {
     }
 
     /// Returns the child with this name.
-    pub(crate) fn child(&self, name: &Name) -> Option<ChildInfo> {
+    pub(crate) fn child_info(&self, name: &Name) -> Option<ChildInfo> {
         ChildInfo::of((name.clone(), self.names().table().claim(name)?))
     }
 
@@ -363,7 +363,7 @@ impl Admin<'_> {
         let name = Name::new(name)?;
         self.node.names().relocate(&name, self.node.config().call_deadline).await?;
         // This node knows at least the version of the directory that answered.
-        match self.node.child(&name) {
+        match self.node.child_info(&name) {
             Some(_) => Ok(()),
             None => Err(Error::NotFound(format!("there is no child {name}"))),
         }

@@ -185,7 +185,7 @@ async fn restore_child(
 ) -> Result<(String, PresentValue, bool)> {
     let name = Name::new(&record.name.0)?;
     if existing == Existing::Remove {
-        if node.child(&name).is_some() {
+        if node.child_info(&name).is_some() {
             node.terminate_child(name.as_bytes()).await?;
         }
         return Ok((text_of(name.as_bytes()), PresentValue::Nothing, false));
@@ -196,7 +196,7 @@ async fn restore_child(
         // This check also applies if records are only counted, so that the problem is found before anything is written.
         return Err(NameFailure::NoSuchKind { kind: spec.kind, known }.into());
     }
-    let present = match node.child(&name) {
+    let present = match node.child_info(&name) {
         Some(found) if *found.spec == spec => PresentValue::Same,
         Some(_) => PresentValue::Other,
         None if node.lookup(name.as_bytes()).is_some() => PresentValue::Other,
@@ -204,7 +204,7 @@ async fn restore_child(
     };
     let written = must_write(&present, existing);
     if written {
-        if node.child(&name).is_some() {
+        if node.child_info(&name).is_some() {
             node.terminate_child(name.as_bytes()).await?;
         }
         node.start_named(&name, spec, value).await?;
