@@ -16,6 +16,7 @@ mod app;
 mod audit_layer;
 mod backup;
 mod body_buffer;
+mod child_messages;
 mod children;
 mod cluster_config;
 mod condition;

@@ -58,6 +58,7 @@ pub(crate) enum Receiver {
     Worker,
     EntityHandler,
     EntityQuery,
+    Child,
 }
 
 /// A message type that clients can send as JSON.
@@ -102,7 +103,7 @@ impl JsonRoute {
             read_content: |receiver, bytes, encoding| {
                 let message = decode_message::<M>(bytes, encoding)?;
                 match receiver {
-                    Receiver::Worker => KeyedContent::for_worker(&message, encoding),
+                    Receiver::Worker | Receiver::Child => KeyedContent::for_worker(&message, encoding),
                     Receiver::EntityHandler | Receiver::EntityQuery => KeyedContent::for_entity(&message),
                 }
             },
@@ -127,7 +128,11 @@ impl JsonRoute {
 
     /// First segment of the path.
     pub(crate) const fn root(&self) -> &'static str {
-        if matches!(self.receiver, Receiver::Worker) { "workers" } else { "entities" }
+        match self.receiver {
+            Receiver::Worker => "workers",
+            Receiver::EntityHandler | Receiver::EntityQuery => "entities",
+            Receiver::Child => "children",
+        }
     }
 
     pub(crate) fn path(&self) -> String {

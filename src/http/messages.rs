@@ -1,4 +1,4 @@
-//! `POST /entities/{kind}/{key}/{message}` and `POST /workers/{kind}/{key}/{message}`: calls with JSON as message and reply.
+//! `POST /entities/{kind}/{key}/{message}`, and the same for `/workers` and `/children`: calls with JSON as message and reply.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use tumen_core::encoding::Encoding;
 use tumen_core::entities::events::{EventId, QUERY_FOR_WATCH};
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
-use tumen_core::partitions::request::BODY_LEN_MAX;
+use tumen_core::partitions::request::{BODY_LEN_MAX, Reply};
 
 use super::app::AppState;
 use super::entities::query;
 use super::entity_events::with_event_id;
 use super::error_response::ErrorResponse;
-use super::kv;
+use super::{child_messages, kv};
 use crate::error::Error;
 use crate::json::{JsonRoute, Receiver};
 use crate::node::{Address, Forms, is_unknown_type, with_message_name};
@@ -34,14 +34,20 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
     let (json, _permit) = kv::read_body(&app, request.into_body(), BODY_LEN_MAX, "the message").await?;
     let json =
         text::decode(json.into()).map_err(|why| ErrorResponse::bad_request(format!("the message {why}")))?;
-    let encoding =
-        if route.receiver == Receiver::Worker { app.node.runtime().encoding() } else { Encoding::Named };
+    let encoding = match route.receiver {
+        Receiver::Worker | Receiver::Child => app.node.runtime().encoding(),
+        Receiver::EntityHandler | Receiver::EntityQuery => Encoding::Named,
+    };
     let body = route.read_message(json.as_bytes(), encoding).map_err(|why| {
         ErrorResponse::bad_request(format!(
             "the body is no valid {:?}: {why}; GET /openapi.json describes it",
             route.name
         ))
     })?;
+    if route.receiver == Receiver::Child {
+        let reply = child_messages::call(&app.node, route, &key, body, encoding, options).await?;
+        return respond(route, reply, encoding);
+    }
     if route.is_query {
         // Some clients send a key with every POST, and a query needs none.
         options.idempotency_key = None;
@@ -95,10 +101,14 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
         }
     };
     node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
+    Ok(with_event_id(respond(route, reply, encoding)?, last_event))
+}
+
+fn respond(route: &JsonRoute, reply: Reply, encoding: Encoding) -> Result<Response, ErrorResponse> {
     let reply = reply.map_err(|failure| Error::from(with_message_name(failure, route.message_name)))?;
     let json = (route.write_reply)(&reply, encoding);
     let json = json.map_err(|why| Error::failed(format!("the reply has no JSON form: {why}")))?;
-    Ok(with_event_id(json_response(json), last_event))
+    Ok(json_response(json))
 }
 
 /// Returns the delay if the message is to be stored, and not to be called.
@@ -136,7 +146,7 @@ fn find_route<'a>(app: &'a AppState, uri: &Uri) -> Result<&'a JsonRoute, ErrorRe
     routes.clone().find(|route| route.name == name).ok_or_else(|| {
         let names: Vec<&str> = routes.map(|route| route.name).collect();
         ErrorResponse::not_found(format!(
-            "{root} of the kind {kind:?} accept no message {name:?} over HTTP; registered with handles_http or queries_http: {names:?}"
+            "{root} of the kind {kind:?} accept no message {name:?} over HTTP; registered with #[http], handles_http or queries_http: {names:?}"
         ))
     })
 }

@@ -79,6 +79,7 @@ pub(super) fn is_data_path(path: &str) -> bool {
         segments(path),
         [Some("entities" | "kv" | "topics" | "workers"), ..]
             | [Some("children" | "singletons"), _, Some("echo"), None, _]
+            | [Some("children"), _, _, Some(_), None]
     )
 }
 

@@ -53,6 +53,7 @@ use super::storage;
 use super::stored_entities;
 use super::transfers;
 use super::upgrade;
+use crate::json::Receiver;
 use crate::node::{Node, Partition, PartitionStats};
 use crate::worker::check_key;
 
@@ -77,9 +78,14 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
     let watchers = Arc::new(Semaphore::new(entity_events::watchers_max(&node)));
     let bodies = Arc::new(Semaphore::new(BODIES_KIB_MAX));
     let kv = || get(kv::get).put(kv::put).delete(kv::delete);
+    let mut routes = Router::new();
+    // An application without such messages may have this path for a route of its own.
+    if node.json().routes.iter().any(|route| route.receiver == Receiver::Child) {
+        routes = routes.route("/children/{kind}/{key}/{message}", post(messages::call));
+    }
     // The guard serves the files. Their routes only keep these paths from the application.
     console::files::reserved_paths()
-        .fold(Router::new(), |routes, path| routes.route_service(path, any(unknown_route)))
+        .fold(routes, |routes, path| routes.route_service(path, any(unknown_route)))
         .route("/health", get(alive))
         .route("/health/cluster", get(health::cluster))
         .route("/health/nodes", get(health::nodes))

@@ -304,7 +304,7 @@ impl Node {
         EncodedMessage::reply(encoding, reply).decode::<M>()
     }
 
-    fn call_name_encoded<'a>(
+    pub(crate) fn call_name_encoded<'a>(
         &'a self,
         name: &'a Name,
         id: MessageId,
@@ -321,6 +321,11 @@ impl Node {
         let call = async move {
             let begun = Instant::now();
             self.partition_client().check_not_restoring()?;
+            if options.idempotency_key.is_some() {
+                return Err(Error::rejected(
+                    "a child stores no idempotency keys, so the message was not sent; send it without a key",
+                ));
+            }
             let (id, body) = self.with_call_chain(name, id, body)?;
             let result = match self.names().call_with(name, id, body, options).await {
                 Ok(body) => Ok(Ok(body)),

@@ -99,7 +99,8 @@ async fn request_start(node: &Node, Singleton { name, spec }: &Singleton) {
 
 /// Makes the directory keep the singleton, and returns the number of its claim. It may not run yet.
 async fn request(node: &Node, name: &Name, spec: &Spec) -> Result<FencingToken, Error> {
-    let kept = || node.child_info(name).filter(|child| is_same_child(&child.spec, spec)).map(|child| child.fence);
+    let kept =
+        || node.child_info(name).filter(|child| is_same_child(&child.spec, spec)).map(|child| child.fence);
     // A wait for the restart of a known singleton would mistake its termination for a failed start.
     if node.child_info(name).is_some_and(|child| child.restarts > 0 && child.stage.holder().is_none())
         && let Some(number) = kept()
