@@ -7,19 +7,27 @@
 //!                          └─▶ Watchdog, on the control threads ─▶ log, and the node's report for health
 //! ```
 
+mod history;
 mod ledger;
+mod observed;
 mod overseer;
+mod part;
 mod reported;
 mod run;
 mod stop_signal;
+mod survey;
+mod tree;
 mod watchdog;
 mod watched;
 
 pub use self::ledger::{Count, KindCount};
+pub(crate) use self::observed::{Counted, RuntimeActor, counted_message};
 pub use self::overseer::{Fault, Injector, KindMailboxes, Overseer};
+pub use self::part::Part;
 pub use self::reported::Reported;
 pub(crate) use self::run::panic_text;
 pub use self::run::{Interrupted, Run, catch_panic};
 pub use self::stop_signal::StopSignal;
+pub use self::tree::{TreeEntry, TreeQuery, TreeRole};
 pub use self::watchdog::Watchdog;
 pub use self::watched::Watched;

@@ -180,7 +180,7 @@ pub enum AssignmentCoordinatorMsg {
     },
 }
 
-impl ractor::Message for AssignmentCoordinatorMsg {}
+crate::supervision::counted_message!(AssignmentCoordinatorMsg);
 
 impl fmt::Debug for AssignmentCoordinatorMsg {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -249,7 +249,7 @@ pub enum HealthMonitorMsg {
     Check,
 }
 
-impl ractor::Message for HealthMonitorMsg {}
+crate::supervision::counted_message!(HealthMonitorMsg);
 
 /// The actor.
 pub struct HealthMonitor {

@@ -85,7 +85,7 @@ pub enum LeaseKeeperMsg {
     LeftCluster,
 }
 
-impl ractor::Message for LeaseKeeperMsg {}
+crate::supervision::counted_message!(LeaseKeeperMsg);
 
 /// The actor.
 pub struct LeaseKeeper {

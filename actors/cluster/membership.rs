@@ -183,7 +183,7 @@ pub enum MembershipMsg {
     },
 }
 
-impl ractor::Message for MembershipMsg {}
+crate::supervision::counted_message!(MembershipMsg);
 
 /// The actor. It registers itself with [`Members`].
 pub struct Membership {

@@ -215,7 +215,7 @@ pub enum PubSubMsg {
     Wake,
 }
 
-impl ractor::Message for PubSubMsg {}
+crate::supervision::counted_message!(PubSubMsg);
 
 /// The actor. It registers itself with [`Hub`].
 pub struct PubSub {

@@ -302,7 +302,7 @@ pub enum RegistryMsg {
     },
 }
 
-impl ractor::Message for RegistryMsg {}
+crate::supervision::counted_message!(RegistryMsg);
 
 /// State of the registry's actor.
 pub struct RegistryState {

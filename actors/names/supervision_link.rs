@@ -79,7 +79,7 @@ pub enum DistributedSupervisorMsg {
     SendReports,
 }
 
-impl ractor::Message for DistributedSupervisorMsg {}
+crate::supervision::counted_message!(DistributedSupervisorMsg);
 
 /// Messages of a directory's agent.
 #[derive(Debug)]

@@ -1,9 +1,10 @@
 //! The node's nine actors, in start order: each depends only on earlier ones. If an actor fails, the supervisor restarts it
 //! and those after it.
 
+use std::fmt;
 use std::sync::Arc;
 
-use ractor::{Actor, ActorCell, ActorProcessingErr};
+use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr};
 use tokio::runtime::Handle;
 use tumen_core::cluster::coordinator::{self, Coordinator};
 use tumen_core::cluster::membership;
@@ -21,11 +22,10 @@ use crate::cluster::lease_keeper::{GrantorFilter, LeaseKeeper, LeaseKeeperMsg};
 use crate::cluster::membership::Membership;
 use crate::cluster::pubsub::PubSub;
 use crate::entities::EntityWorker;
-use crate::names::distributed_supervisor::DistributedSupervisor;
-use crate::names::registry::RegistryActor;
 use crate::node_supervisor::{ChildSpec, NodeSupervisor, StartError, SupervisorSpec};
 use crate::partitions::partition_manager::{PartitionManager, PartitionManagerMsg};
 use crate::partitions::router::{RouterActor, RouterMsg};
+use crate::supervision::RuntimeActor;
 use crate::task;
 
 /// Settings of the actors.
@@ -42,6 +42,22 @@ pub(super) struct ActorSettings {
 
 type StartResult = Result<ActorCell, ActorProcessingErr>;
 
+/// The place of an actor in the node's tree.
+struct Place {
+    supervisor: ActorCell,
+    record: RuntimeActor,
+}
+
+impl Place {
+    async fn spawn<A: Actor<Arguments = (), Msg: fmt::Debug>>(
+        self,
+        actor: A,
+    ) -> Result<ActorRef<A::Msg>, SpawnErr> {
+        let (actor, _) = Actor::spawn_linked(None, self.record.observe(actor), (), self.supervisor).await?;
+        Ok(actor)
+    }
+}
+
 /// Starts the actors. At every start and restart, an actor registers with its port and receives the current state.
 pub(super) async fn start(
     parts: &Arc<NodeParts>,
@@ -55,8 +71,10 @@ pub(super) async fn start(
             let parts = Arc::clone(parts);
             let actors = Arc::clone(&actors);
             let runtime = $runtime.clone();
+            let record = RuntimeActor::new($name, parts.runtime.lease_guard.overseer());
             ChildSpec::new($name, move |supervisor| {
-                task::in_runtime(runtime.clone(), $start(Arc::clone(&parts), Arc::clone(&actors), supervisor))
+                let place = Place { supervisor, record: record.clone() };
+                task::in_runtime(runtime.clone(), $start(Arc::clone(&parts), Arc::clone(&actors), place))
             })
         }};
     }
@@ -80,11 +98,7 @@ pub(super) async fn start(
     .await
 }
 
-async fn start_lease_keeper(
-    parts: Arc<NodeParts>,
-    _: Arc<ActorSettings>,
-    supervisor: ActorCell,
-) -> StartResult {
+async fn start_lease_keeper(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Place) -> StartResult {
     let coordinator = parts.runtime.ports.coordinator.clone();
     let to_self = Arc::new(move |request| {
         coordinator.cast(AssignmentCoordinatorMsg::LeaseRequest(request));
@@ -108,7 +122,7 @@ async fn start_lease_keeper(
     let stopping = (stopping, may_grant);
     let keeper =
         LeaseKeeper::new(lease, lease_guard, parts.clock, transport, to_self, on_newer_snapshot, stopping);
-    let (keeper, _) = LeaseKeeper::spawn_linked(None, keeper, (), supervisor).await?;
+    let keeper = place.spawn(keeper).await?;
     parts.runtime.ports.lease_keeper.attach(keeper.clone());
     let leader = parts.view.leader();
     if let Some(leader) = leader {
@@ -117,29 +131,21 @@ async fn start_lease_keeper(
     Ok(keeper.get_cell())
 }
 
-async fn start_membership(
-    parts: Arc<NodeParts>,
-    actors: Arc<ActorSettings>,
-    supervisor: ActorCell,
-) -> StartResult {
+async fn start_membership(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, place: Place) -> StartResult {
     let config = actors.membership.clone();
     let transport = parts.transport.clone();
     let membership = Membership::new(config, parts.members.clone(), transport, parts.clock)?;
-    let (membership, _) = Membership::spawn_linked(None, membership, (), supervisor).await?;
+    let membership = place.spawn(membership).await?;
     Ok(membership.get_cell())
 }
 
-async fn start_pubsub(parts: Arc<NodeParts>, _: Arc<ActorSettings>, supervisor: ActorCell) -> StartResult {
+async fn start_pubsub(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Place) -> StartResult {
     let pubsub = PubSub::new(parts.hub.clone(), parts.members.clone());
-    let (pubsub, _) = PubSub::spawn_linked(None, pubsub, (), supervisor).await?;
+    let pubsub = place.spawn(pubsub).await?;
     Ok(pubsub.get_cell())
 }
 
-async fn start_coordinator(
-    parts: Arc<NodeParts>,
-    actors: Arc<ActorSettings>,
-    supervisor: ActorCell,
-) -> StartResult {
+async fn start_coordinator(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, place: Place) -> StartResult {
     let info = parts.identity.info.clone();
     let config = actors.coordinator.clone();
     let strategies = Arc::clone(&actors.strategies);
@@ -147,7 +153,7 @@ async fn start_coordinator(
     let environment = Arc::new(NodeEnvironment::new(&parts));
     let coordinator =
         AssignmentCoordinator::new(parts.clock, parts.transport.clone(), environment, coordinator_factory);
-    let (coordinator, _) = AssignmentCoordinator::spawn_linked(None, coordinator, (), supervisor).await?;
+    let coordinator = place.spawn(coordinator).await?;
     parts.runtime.ports.coordinator.attach(coordinator.clone());
     let up = parts.members.sessions().up().into_iter();
     for peer in up.filter(|peer| !parts.identity.is_of_other_side(&peer.info.id)) {
@@ -165,11 +171,7 @@ async fn start_coordinator(
     Ok(coordinator.get_cell())
 }
 
-async fn start_manager(
-    parts: Arc<NodeParts>,
-    actors: Arc<ActorSettings>,
-    supervisor: ActorCell,
-) -> StartResult {
+async fn start_manager(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, place: Place) -> StartResult {
     let runtime = &parts.runtime;
     let lease_guard = runtime.lease_guard.clone();
     let replication = runtime.replication.clone();
@@ -193,7 +195,7 @@ async fn start_manager(
             ractor::ActorRuntime::spawn_linked_instant(None, worker, info, manager)
         }),
     };
-    let (manager, _) = PartitionManager::spawn_linked(None, manager, (), supervisor).await?;
+    let manager = place.spawn(manager).await?;
     parts.runtime.ports.manager.attach(manager.clone());
     if let Some(snapshot) = parts.view.snapshots.newest() {
         parts.runtime.ports.manager.cast(PartitionManagerMsg::Snapshot(snapshot));
@@ -201,9 +203,9 @@ async fn start_manager(
     Ok(manager.get_cell())
 }
 
-async fn start_router(parts: Arc<NodeParts>, _: Arc<ActorSettings>, supervisor: ActorCell) -> StartResult {
+async fn start_router(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Place) -> StartResult {
     let router = RouterActor::new(parts.runtime.router.clone());
-    let (router, _) = RouterActor::spawn_linked(None, router, (), supervisor).await?;
+    let router = place.spawn(router).await?;
     parts.runtime.ports.router.attach(router.clone());
     if let Some(snapshot) = parts.view.snapshots.newest() {
         parts.runtime.ports.router.cast(RouterMsg::Snapshot(snapshot));
@@ -211,9 +213,9 @@ async fn start_router(parts: Arc<NodeParts>, _: Arc<ActorSettings>, supervisor: 
     Ok(router.get_cell())
 }
 
-async fn start_registry(parts: Arc<NodeParts>, _: Arc<ActorSettings>, supervisor: ActorCell) -> StartResult {
+async fn start_registry(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Place) -> StartResult {
     let registry = parts.runtime.names.registry_actor();
-    let (registry, _) = RegistryActor::spawn_linked(None, registry, (), supervisor).await?;
+    let registry = place.spawn(registry).await?;
     parts.runtime.names.registry_port().attach(registry.clone());
     if let Some(snapshot) = parts.view.snapshots.newest() {
         parts.runtime.names.handle_snapshot(&snapshot);
@@ -224,11 +226,10 @@ async fn start_registry(parts: Arc<NodeParts>, _: Arc<ActorSettings>, supervisor
 async fn start_distributed_supervisor(
     parts: Arc<NodeParts>,
     _: Arc<ActorSettings>,
-    supervisor: ActorCell,
+    place: Place,
 ) -> StartResult {
     let distributed_supervisor = parts.runtime.names.distributed_supervisor();
-    let (distributed_supervisor, _) =
-        DistributedSupervisor::spawn_linked(None, distributed_supervisor, (), supervisor).await?;
+    let distributed_supervisor = place.spawn(distributed_supervisor).await?;
     parts.runtime.names.supervisor_port().attach(distributed_supervisor.clone());
     if let Some(snapshot) = parts.view.snapshots.newest() {
         parts.runtime.names.handle_snapshot(&snapshot);
@@ -239,7 +240,7 @@ async fn start_distributed_supervisor(
 async fn start_health_monitor(
     parts: Arc<NodeParts>,
     actors: Arc<ActorSettings>,
-    supervisor: ActorCell,
+    place: Place,
 ) -> StartResult {
     let here = Arc::downgrade(&parts);
     let there = Arc::downgrade(&parts);
@@ -253,6 +254,6 @@ async fn start_health_monitor(
         }
     });
     let monitor = HealthMonitor::new(parts.view.health.clone(), source, listener);
-    let (monitor, _) = HealthMonitor::spawn_linked(None, monitor, (), supervisor).await?;
+    let monitor = place.spawn(monitor).await?;
     Ok(monitor.get_cell())
 }

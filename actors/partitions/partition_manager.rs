@@ -127,7 +127,7 @@ pub enum PartitionManagerMsg {
     },
 }
 
-impl ractor::Message for PartitionManagerMsg {}
+crate::supervision::counted_message!(PartitionManagerMsg);
 
 /// Runs the workers of all partitions on one node, and supervises them.
 pub struct PartitionManager {

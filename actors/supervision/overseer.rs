@@ -11,9 +11,11 @@ use slab::Slab;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::message_names::short_name;
 use tumen_core::partitions::request::MessageId;
-use tumen_core::supervision::{Activity, ActorName, Role, Supervision, Trouble};
+use tumen_core::supervision::{Activity, ActorName, Role, Supervision, Trouble, shortened};
 
+use super::history::History;
 use super::ledger::{Count, KindCount, Ledger};
+use super::observed::RuntimeActor;
 use super::reported::{Reported, ReportedTroubles};
 use super::run::catch_panic;
 use super::stop_signal::StopSignal;
@@ -63,6 +65,9 @@ pub(super) struct Shared {
     pub(super) clock: Clock,
     pub(super) instances: Mutex<Slab<Arc<Instance>>>,
     pub(super) ledger: Mutex<Ledger>,
+    pub(super) history: Mutex<History>,
+    /// In start order.
+    pub(super) runtime_actors: Mutex<Vec<RuntimeActor>>,
     pub(super) reported: ReportedTroubles,
     pub(super) injector: OnceLock<Injector>,
 }
@@ -79,6 +84,8 @@ impl Overseer {
             clock: clock.running(),
             instances: Mutex::default(),
             ledger: Mutex::default(),
+            history: Mutex::default(),
+            runtime_actors: Mutex::default(),
             reported: ReportedTroubles::default(),
             injector: OnceLock::new(),
         }))
@@ -91,7 +98,7 @@ impl Overseer {
 
     /// As [`Self::watch`], with a signal that exists already.
     pub fn watch_with(&self, actor: ActorName, policy: Supervision, signal: StopSignal) -> Watched {
-        Watched::register(self.clone(), actor, policy, signal)
+        Watched::register(self.clone(), actor, policy, signal, None)
     }
 
     /// Calls a function of the application that belongs to no actor. Health names it if it blocks or keeps panicking.
@@ -114,6 +121,12 @@ impl Overseer {
     /// Records a failure. Health reports those that repeat.
     pub fn record_failure(&self, actor: &ActorName, why: &str) {
         self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::KeepsFailing, why);
+        self.remember_error(actor, why);
+    }
+
+    /// Sets the last error that the tree shows for an actor.
+    pub(crate) fn remember_error(&self, actor: &ActorName, why: &str) {
+        self.0.history.lock().entry(actor).last_error = Some(shortened(why));
     }
 
     /// Records that a full mailbox refused a message, or that a call expired in it. Health reports it if it repeats.
@@ -136,6 +149,9 @@ impl Overseer {
 
     /// Counts several events.
     pub fn count_many(&self, actor: &ActorName, count: Count, events: u64) {
+        if count == Count::Restart {
+            self.0.history.lock().entry(actor).restarts += events;
+        }
         if events > 0
             && self.count_for_log(actor, count, events)
             && let Count::DroppedCast(reason) = count
@@ -171,7 +187,7 @@ impl Overseer {
 
     /// Restarts a worker or child for an operator. Returns whether this node runs it, or is the one to start it.
     pub fn restart(&self, is_meant: impl Fn(&ActorName) -> bool) -> bool {
-        let running = self.instances(|it| is_meant(&it.actor) && !it.is_replaced());
+        let running = self.instances(|it| is_meant(&it.actor) && it.takes_orders());
         let mut is_found = false;
         for instance in running {
             is_found |= instance.restart();
@@ -182,7 +198,7 @@ impl Overseer {
     /// Drops an entity's handler and object for an operator. Returns whether this node runs the entities of its partition.
     pub fn restart_entity(&self, entity: &ActorName, partition: PartitionId) -> bool {
         let worker = ActorName::entities(partition);
-        let running = self.instances(|it| it.actor == worker && !it.is_replaced());
+        let running = self.instances(|it| it.actor == worker && it.takes_orders());
         running.iter().for_each(|it| it.restart_entity(entity));
         !running.is_empty()
     }

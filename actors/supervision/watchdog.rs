@@ -83,9 +83,10 @@ impl Watchdog {
     fn stuck(&self, busy: &[Arc<Instance>]) -> Vec<Case> {
         let now = Instant::now();
         let mut cases = Vec::new();
-        for instance in busy {
+        // A task may wait for as long as its owner lives.
+        for instance in busy.iter().filter(|it| it.link.is_none()) {
             for (_, waiter) in &instance.waiting.lock().waiters {
-                let age = waiter.held_since.unwrap_or(now).saturating_duration_since(waiter.since);
+                let age = waiter.age(now);
                 if age >= waiter.stuck_limit {
                     let detail = self.overseer.describe(waiter.activity);
                     cases.push(Case { actor: instance.name_of(waiter.entity.as_ref()), detail, age });

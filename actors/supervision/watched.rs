@@ -10,10 +10,12 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::time::Instant;
 use tumen_core::crashes::Work;
+use tumen_core::names::Name;
 use tumen_core::supervision::{Activity, ActorName, Supervision};
 
 use super::ledger::Count;
 use super::overseer::Overseer;
+use super::part::{Link, Part};
 use super::run::Run;
 use super::stop_signal::StopSignal;
 
@@ -34,6 +36,9 @@ struct Registration {
 /// The part of a [`Watched`] that the overseer sees.
 pub(super) struct Instance {
     pub(super) actor: ActorName,
+    /// Set if this is a task or a linked actor of the actor.
+    pub(super) link: Option<Box<Link>>,
+    owner: OnceLock<Box<str>>,
     pub(super) polls: Polls,
     pub(super) waiting: Mutex<Waiting>,
     /// Lets the watchdog pass an idle actor without its lock.
@@ -74,15 +79,28 @@ pub(super) struct Waiter {
     pub(super) waker: Waker,
 }
 
+/// The handler or hook of an instance that has run longest.
+pub(super) struct Handling {
+    activity: Activity,
+    entity: Option<Arc<str>>,
+    /// Zero during its first poll.
+    pub(super) age: Duration,
+    /// True if it holds up the whole actor, and not only an entity, for longer than its limit.
+    pub(super) is_stuck: bool,
+}
+
 impl Watched {
     pub(super) fn register(
         overseer: Overseer,
         actor: ActorName,
         policy: Supervision,
         signal: StopSignal,
+        link: Option<Box<Link>>,
     ) -> Self {
         let instance = Arc::new(Instance {
             actor,
+            link,
+            owner: OnceLock::new(),
             polls: Polls::default(),
             waiting: Mutex::default(),
             has_waiters: AtomicBool::new(false),
@@ -93,6 +111,18 @@ impl Watched {
         });
         let key = overseer.0.instances.lock().insert(Arc::clone(&instance));
         Self(Arc::new(Registration { overseer, key, instance, policy, signal }))
+    }
+
+    /// Registers a task or a linked actor below this instance. It is replaced together with this one, never counts as stuck,
+    /// and receives no orders of an operator.
+    pub fn watch_part(&self, part: Part, signal: StopSignal) -> Self {
+        let link = Box::new(Link { parent: Arc::clone(&self.0.instance), part });
+        Self::register(self.overseer().clone(), self.actor().clone(), self.0.policy, signal, Some(link))
+    }
+
+    /// Names, once, the child that owns this one.
+    pub fn set_owner(&self, owner: &Name) {
+        self.instance().owner.get_or_init(|| owner.to_string().into());
     }
 
     /// Runs a handler or hook. The caller checks the lease before a message or a timer.
@@ -154,14 +184,9 @@ impl Watched {
 
     /// Names the handler or hook that has run longest, for people.
     pub fn running(&self) -> Option<String> {
-        let Instance { polls, waiting, .. } = self.instance();
-        let waiting = waiting.lock();
-        let Some((_, oldest)) = waiting.waiters.iter().min_by_key(|(_, it)| it.since) else {
-            return polls.present().map(|_| self.overseer().describe(polls.activity()));
-        };
-        let of =
-            oldest.entity.as_ref().map(|id| format!(" of {}", ActorName::entity(id))).unwrap_or_default();
-        Some(format!("{}{of} for {:.1?}", self.overseer().describe(oldest.activity), oldest.since.elapsed()))
+        let handling = self.instance().handling(Instant::now())?;
+        let name = handling.describe(self.overseer());
+        Some(if handling.age.is_zero() { name } else { format!("{name} for {:.1?}", handling.age) })
     }
 
     /// Returns whether this handler must not run now, because it may end the process.
@@ -271,6 +296,33 @@ impl Instance {
         entity.map_or_else(|| self.actor.clone(), |id| ActorName::entity(id))
     }
 
+    pub(super) fn owner(&self) -> Option<&str> {
+        self.owner.get().map(|name| &**name)
+    }
+
+    /// Returns whether an operator's orders for its actor are meant for this instance.
+    pub(super) fn takes_orders(&self) -> bool {
+        self.link.is_none() && !self.is_replaced()
+    }
+
+    pub(super) fn handling(&self, now: Instant) -> Option<Handling> {
+        if !self.is_busy() {
+            return None;
+        }
+        if let Some((_, oldest)) = self.waiting.lock().waiters.iter().min_by_key(|(_, it)| it.since) {
+            let age = oldest.age(now);
+            let is_stuck = oldest.entity.is_none() && age >= oldest.stuck_limit;
+            return Some(Handling {
+                activity: oldest.activity,
+                entity: oldest.entity.clone(),
+                age,
+                is_stuck,
+            });
+        }
+        let activity = self.polls.activity();
+        Some(Handling { activity, entity: self.polls.entity(), age: Duration::ZERO, is_stuck: false })
+    }
+
     pub(super) fn mailbox_len(&self) -> Option<usize> {
         self.mailbox.get().map(|len| len())
     }
@@ -282,6 +334,7 @@ impl Instance {
     #[inline]
     pub(super) fn is_replaced(&self) -> bool {
         self.is_replaced.load(Ordering::SeqCst)
+            || self.link.as_ref().is_some_and(|it| it.parent.is_replaced())
     }
 }
 
@@ -318,6 +371,20 @@ impl Polls {
 
     pub(super) fn entity(&self) -> Option<Arc<str>> {
         self.entity.lock().clone().filter(|_| self.is_of_entity.load(Ordering::Relaxed))
+    }
+}
+
+impl Handling {
+    pub(super) fn describe(&self, overseer: &Overseer) -> String {
+        let of = self.entity.as_ref().map(|id| format!(" of {}", ActorName::entity(id))).unwrap_or_default();
+        format!("{}{of}", overseer.describe(self.activity))
+    }
+}
+
+impl Waiter {
+    /// Time for which it has waited while the node had a lease.
+    pub(super) fn age(&self, now: Instant) -> Duration {
+        self.held_since.unwrap_or(now).saturating_duration_since(self.since)
     }
 }
 

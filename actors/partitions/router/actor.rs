@@ -29,7 +29,7 @@ pub enum RouterMsg {
     Tick,
 }
 
-impl ractor::Message for RouterMsg {}
+crate::supervision::counted_message!(RouterMsg);
 
 impl RouterActor {
     /// Creates the actor of this router.

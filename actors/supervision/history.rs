@@ -1,0 +1,34 @@
+//! The restarts and the last error of single actors. They outlive an instance.
+
+use std::collections::BTreeMap;
+
+use tumen_core::supervision::ActorName;
+
+/// Number of actors that failed last and are certain to be remembered. At most twice as many are.
+const ACTORS_MAX: usize = 2048;
+
+#[derive(Clone, Default)]
+pub(super) struct History {
+    recent: BTreeMap<ActorName, Past>,
+    older: BTreeMap<ActorName, Past>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Past {
+    pub(super) restarts: u64,
+    pub(super) last_error: Option<String>,
+}
+
+impl History {
+    pub(super) fn entry(&mut self, actor: &ActorName) -> &mut Past {
+        let past = self.recent.remove(actor).or_else(|| self.older.remove(actor)).unwrap_or_default();
+        if self.recent.len() >= ACTORS_MAX {
+            self.older = std::mem::take(&mut self.recent);
+        }
+        self.recent.entry(actor.clone()).or_insert(past)
+    }
+
+    pub(super) fn get(&self, actor: &ActorName) -> Option<&Past> {
+        self.recent.get(actor).or_else(|| self.older.get(actor))
+    }
+}

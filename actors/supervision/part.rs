@@ -1,0 +1,27 @@
+//! The tasks and actors that are linked below an instance.
+
+use std::sync::Arc;
+
+use ractor::ActorCell;
+
+use super::watched::Instance;
+
+/// Code that runs beside the handlers of an actor, and ends with it.
+#[derive(Clone, Debug)]
+pub enum Part {
+    /// A linked task.
+    Task {
+        /// Its name.
+        name: Arc<str>,
+        /// Id of the entity that has spawned it, if the actor runs entities.
+        entity: Option<Arc<str>>,
+    },
+    /// A ractor actor, with those that are linked below it.
+    Linked(ActorCell),
+}
+
+/// The place of a part in the tree.
+pub(super) struct Link {
+    pub(super) parent: Arc<Instance>,
+    pub(super) part: Part,
+}
