@@ -14,7 +14,6 @@
 //! | `oversight` | its time limits, and its refusal if it ends the process |
 //! | `object` | the application's object, whose destructor may panic |
 //! | `post` | the messages and events that a running handler has produced |
-//! | `mail` | the letters of a partition in its primary's memory |
 //! | `backlogs` | figures about the letters of all partitions that a node leads |
 //! | `events` | an entity's stored events |
 //! | `quorum` | what waits until a write quorum has the log |
@@ -34,7 +33,6 @@ mod exports;
 mod handler;
 mod host;
 mod kind;
-mod mail;
 mod object;
 mod oversight;
 mod post;

@@ -16,6 +16,12 @@ const PAGE_LEN: usize = 256 << 10;
 /// Number of old events that a handler deletes beyond as many as it adds. That matters after a deploy that keeps fewer.
 const TRIMMED_AT_ONCE: usize = 1024;
 
+/// The new events of one handler.
+pub(super) struct Appended {
+    pub(super) collection: CollectionId,
+    pub(super) change: Bytes,
+}
+
 /// Id of an entity's last event.
 pub(super) fn last_id(table: &Table, stored: Option<&EntityRecord>) -> Result<EventId, TableError> {
     let last = stored.and_then(collection_of).and_then(|id| {
@@ -32,7 +38,7 @@ pub(super) fn append(
     stored: Option<&EntityRecord>,
     events: &[Bytes],
     kept: u32,
-) -> Result<(CollectionId, Bytes), TableError> {
+) -> Result<Appended, TableError> {
     let random = || u128::from(random_u64()) << 64 | u128::from(random_u64());
     let collection = stored.and_then(collection_of).unwrap_or_else(|| new_collection(random()));
     let mut id = last_id(table, stored)?;
@@ -40,8 +46,8 @@ pub(super) fn append(
     let tag = random_u64() as u32;
     let former_last = id.number();
     for event in events {
-        let start;
-        (id, start) = id.next(tag);
+        let (next, start) = id.next(tag);
+        id = next;
         change.put(&EventId::key_of(id.number()), &[&start[..], event].concat());
     }
     let oldest_kept = id.number().saturating_sub(kept.into()) + 1;
@@ -62,18 +68,15 @@ pub(super) fn append(
             }
         }
     }
-    Ok((collection, change.finish()))
+    Ok(Appended { collection, change: change.finish() })
 }
 
 /// The events after this one. If they aren't kept, or that event isn't the entity's, the page begins with the oldest.
 pub(super) fn page(table: &Table, id: &str, after: Option<EventId>) -> Result<EventPage, TableError> {
     let stored = table.entity(id)?;
     let mut page = EventPage { after: last_id(table, stored.as_ref())?, events: Vec::new() };
-    let (Some(after), Some(collection)) =
-        (after.filter(|after| *after != page.after), stored.as_ref().and_then(collection_of))
-    else {
-        return Ok(page);
-    };
+    let Some(after) = after.filter(|after| *after != page.after) else { return Ok(page) };
+    let Some(collection) = stored.as_ref().and_then(collection_of) else { return Ok(page) };
     let next = table.item(collection, &EventId::key_of(after.number().saturating_add(1)))?;
     let follows = next.as_ref().and_then(StoredEvent::of).is_some_and(|next| next.previous == after);
     let key = EventId::key_of(after.number());

@@ -24,8 +24,10 @@ const KEPT_AFTER_END: Duration = Duration::from_secs(35);
 /// The parts of a copy, which are read from its table when their page is due.
 pub(super) struct Pages {
     parts: std::iter::Peekable<Parts>,
-    /// The last page, for a repeated request, and the number of parts before it.
-    last: (u64, Vec<Bytes>),
+    /// The last page, for a repeated request.
+    last: Vec<Bytes>,
+    /// Number of parts before it.
+    last_from: u64,
     /// True after a part could not be read.
     is_broken: bool,
 }
@@ -34,11 +36,19 @@ pub(super) struct Pages {
 #[derive(Clone, Default)]
 pub(super) struct Exports(Arc<Mutex<BTreeMap<u64, Kept>>>);
 
-type Kept = (Instant, Arc<Mutex<Pages>>);
+struct Kept {
+    until: Instant,
+    pages: Arc<Mutex<Pages>>,
+}
 
 impl Pages {
     pub(super) fn new(parts: impl Iterator<Item = Reply> + Send + 'static) -> Self {
-        Self { parts: (Box::new(parts) as Parts).peekable(), last: (0, Vec::new()), is_broken: false }
+        Self {
+            parts: (Box::new(parts) as Parts).peekable(),
+            last: Vec::new(),
+            last_from: 0,
+            is_broken: false,
+        }
     }
 
     /// Returns about `len_max` bytes of the parts from this one on, and whether more follow. `None`: that is neither the last
@@ -48,7 +58,7 @@ impl Pages {
         from: u64,
         len_max: usize,
     ) -> Result<Option<(Vec<Bytes>, bool)>, CallError> {
-        if from == self.last.0 + self.last.1.len() as u64 && !self.is_broken {
+        if from == self.last_from + self.last.len() as u64 && !self.is_broken {
             let mut page = Vec::new();
             let mut len = 0;
             while let Some(part) = self.parts.next_if(|_| len < len_max) {
@@ -56,10 +66,11 @@ impl Pages {
                 len += part.len();
                 page.push(part);
             }
-            self.last = (from, page);
+            self.last = page;
+            self.last_from = from;
         }
-        Ok((from == self.last.0 && !self.is_broken)
-            .then(|| (self.last.1.clone(), self.parts.peek().is_some())))
+        Ok((from == self.last_from && !self.is_broken)
+            .then(|| (self.last.clone(), self.parts.peek().is_some())))
     }
 }
 
@@ -70,7 +81,7 @@ impl Exports {
         let mut page = ExportPage::default();
         let mut room = PAGE_LEN_MAX.min(len_max as usize);
         if let Some((mark, read)) = after.within {
-            let kept = self.lock().get(&mark).map(|(_, pages)| Arc::clone(pages));
+            let kept = self.lock().get(&mark).map(|kept| Arc::clone(&kept.pages));
             let parts = kept.as_ref().map(|it| it.lock().read(read, PAGE_LEN_MAX));
             let ((parts, has_more), pages) = parts.transpose()?.flatten().zip(kept).ok_or_else(|| {
                 CallError::Rejected(format!(
@@ -120,18 +131,18 @@ impl Exports {
 
     fn keep(&self, mark: u64, until: Instant, pages: Arc<Mutex<Pages>>) {
         let mut all = self.lock();
-        let first = all.iter().min_by_key(|(_, (until, _))| *until).map(|(mark, _)| *mark);
+        let first = all.iter().min_by_key(|(_, kept)| kept.until).map(|(mark, _)| *mark);
         if let Some(first) = first.filter(|_| all.len() >= COPIES_MAX && !all.contains_key(&mark)) {
             all.remove(&first);
         }
-        all.insert(mark, (until, pages));
+        all.insert(mark, Kept { until, pages });
     }
 
     /// Drops the copies that nobody reads. Returns the time at which the next one expires.
     pub(super) fn expire(&self, now: Instant) -> Option<Instant> {
         let mut all = self.lock();
-        all.retain(|_, (until, _)| now < *until);
-        all.values().map(|(until, _)| *until).min()
+        all.retain(|_, kept| now < kept.until);
+        all.values().map(|kept| kept.until).min()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Kept>> {

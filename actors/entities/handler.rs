@@ -19,8 +19,8 @@ use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::Activity;
-use tumen_core::table::CollectionId;
 
+use super::events::Appended;
 use super::kind::{EncodedState, EntityKind, EntityScope, LiveEntity, Trigger};
 use super::object::Object;
 use super::oversight::{Ending, Failure, Oversight};
@@ -141,7 +141,8 @@ async fn handle(
         entity.scope().log.make_durable(Changes::default()).await?;
     }
     let is_last = matches!(trigger, Trigger::Deactivate);
-    (entity.scope().has_handler_begun, entity.scope().has_rejected) = (false, false);
+    entity.scope().has_handler_begun = false;
+    entity.scope().has_rejected = false;
     let reply = entity.handle(trigger).await;
     let scope = entity.scope();
     let ending = match &reply {
@@ -185,7 +186,7 @@ fn next_update(
     kind: &EntityKind,
     entity: &mut dyn LiveEntity,
     stored: Option<&EntityRecord>,
-    appended: Option<(CollectionId, Bytes)>,
+    appended: Option<Appended>,
 ) -> Result<Option<Update>, String> {
     let Produced { letters, events, .. } =
         entity.scope().post.produced.take().map(|it| *it).unwrap_or_default();
@@ -216,7 +217,7 @@ fn next_update(
     }
     let EntityScope { id, reminders, .. } = entity.scope();
     let mut with_events = stored.and_then(collection_of);
-    if let Some((collection, change)) = appended {
+    if let Some(Appended { collection, change }) = appended {
         kind.counters.events.fetch_add(events.len() as u64, Ordering::Relaxed);
         items.push((change.clone(), change.len()));
         with_events = Some(collection);

@@ -74,7 +74,12 @@ pub struct EntityCounters {
 
 /// All kinds of entity that a node hosts. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct EntityKinds(pub Arc<[Arc<EntityKind>]>, pub Arc<Hosting>);
+pub struct EntityKinds {
+    /// The kinds, in the order of their registration.
+    pub all: Arc<[Arc<EntityKind>]>,
+    /// State that their entities share.
+    pub hosting: Arc<Hosting>,
+}
 
 /// State that all entities of one node share.
 #[derive(Debug, Default)]
@@ -92,7 +97,7 @@ pub struct Hosting {
 impl EntityKinds {
     /// The policy of the worker that runs these kinds. It has the longest of their stop times.
     pub fn supervision(&self) -> Supervision {
-        let longest = self.0.iter().map(|kind| kind.supervision.stop_limit()).max();
+        let longest = self.all.iter().map(|kind| kind.supervision.stop_limit()).max();
         longest.map_or(Supervision::new(), |longest| Supervision::new().stop_within(longest))
     }
 
@@ -101,7 +106,7 @@ impl EntityKinds {
     /// # Errors
     /// This node has no such kind.
     pub fn get(&self, name: &str) -> Result<&Arc<EntityKind>, CallError> {
-        self.0.iter().find(|kind| kind.name == name).ok_or_else(|| {
+        self.all.iter().find(|kind| kind.name == name).ok_or_else(|| {
             CallError::Rejected(format!(
                 "the kind of entity {name:?} is not registered; nothing changed; register it with Builder::entity on all nodes"
             ))

@@ -42,7 +42,8 @@ impl QuorumWaits {
             return delivery.reply(Err(CallError::Overloaded));
         }
         self.fresh.push((delivery, reply));
-        (self.held, self.is_wanted) = (self.held + 1, true);
+        self.held += 1;
+        self.is_wanted = true;
     }
 
     /// [`Self::poll`] shall report when a write quorum has everything that is logged now.
@@ -83,7 +84,8 @@ impl QuorumWaits {
 
     /// All these requests may be repeated.
     fn refuse(&mut self, replies: Vec<(Delivery, Reply)>) {
-        (self.held, self.is_wanted) = (self.held - replies.len(), true);
+        self.held -= replies.len();
+        self.is_wanted = true;
         replies.into_iter().for_each(|(delivery, _)| delivery.reply(Err(CallError::NotReady)));
     }
 }

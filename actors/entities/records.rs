@@ -63,7 +63,7 @@ pub(super) struct EntryChanges<'a> {
 impl Records {
     pub(super) fn new(store: EntityStore, kind: KindId) -> Self {
         let unreadable = UnreadableEntities::new(store.kinds.clone(), &store.table);
-        let counts = vec![0; store.kinds.0.len()];
+        let counts = vec![0; store.kinds.all.len()];
         let table = store.table.clone();
         let pause = || RECOUNT_AFTER.mul_f64(1.0 + (clock::random_u64() % 100) as f64 / 50.0);
         let recount_at = table.read().has_files().then(|| Instant::now() + pause());
@@ -80,7 +80,7 @@ impl Records {
 
     /// The table had `exact` when the counts were `former`.
     pub(super) fn correct_counts(&mut self, former: Vec<i64>, exact: &BTreeMap<String, u64>) {
-        for ((kind, count), former) in self.store.kinds.0.iter().zip(&mut self.counts).zip(former) {
+        for ((kind, count), former) in self.store.kinds.all.iter().zip(&mut self.counts).zip(former) {
             let change = exact.get(kind.name).map_or(0, |exact| *exact as i64) - former;
             *count += change;
             kind.counters.stored.fetch_add(change, Ordering::Relaxed);
@@ -179,7 +179,7 @@ impl Records {
     }
 
     fn count(&mut self, kind: &str, change: i64) {
-        let mut kinds = self.store.kinds.0.iter().zip(&mut self.counts);
+        let mut kinds = self.store.kinds.all.iter().zip(&mut self.counts);
         if let Some((kind, count)) = kinds.find(|(known, _)| known.name == kind) {
             *count += change;
             kind.counters.stored.fetch_add(change, Ordering::Relaxed);
@@ -189,7 +189,7 @@ impl Records {
 
 impl Drop for Records {
     fn drop(&mut self) {
-        for (kind, count) in self.store.kinds.0.iter().zip(&self.counts) {
+        for (kind, count) in self.store.kinds.all.iter().zip(&self.counts) {
             kind.counters.stored.fetch_sub(*count, Ordering::Relaxed);
         }
     }

@@ -71,7 +71,7 @@ impl EntityStore {
     pub(super) fn answer(&self, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
         let code = &self.kinds.get(query.kind)?.code;
         let answer = || table::blocking(|| code.query(query, stored, &self.table));
-        let overseer = self.kinds.1.overseer.get();
+        let overseer = self.kinds.hosting.overseer.get();
         let activity = Activity::Message(query.message);
         let entity = || ActorName::entity(query.id);
         let noted = || {

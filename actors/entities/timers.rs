@@ -42,7 +42,8 @@ impl TimerCheckpoint {
         if let Some(entity) = entity {
             self.timers = entity.timers();
         }
-        (self.is_activating, self.is_firing) = (entity.is_none(), is_firing);
+        self.is_activating = entity.is_none();
+        self.is_firing = is_firing;
     }
 
     /// The handler's changes are stored.

@@ -59,7 +59,8 @@ impl UnreadableEntities {
     /// Checks them, and continues after the last one.
     pub(super) fn handle_round(&mut self, table: &Table, now: Instant, records: &[EntityRecord]) {
         self.check_present(table, records);
-        (self.after, self.next_round) = (records.last().map(|last| last.id().to_owned()), now + CHECK_EVERY);
+        self.after = records.last().map(|last| last.id().to_owned());
+        self.next_round = now + CHECK_EVERY;
     }
 
     /// The records may have been replaced since they were read.
@@ -73,8 +74,9 @@ impl UnreadableEntities {
     /// Runs a round of checks if one is due. Returns the time of the next one.
     pub(super) fn check_next(&mut self, table: &Table, now: Instant) -> Option<Instant> {
         if self.unchecked > 0 && now >= self.next_round && table.read().has_files() {
-            (self.unchecked, self.unsaved, self.after) =
-                (0, table.read().unsaved_entities(), Some(String::new()));
+            self.unchecked = 0;
+            self.unsaved = table.read().unsaved_entities();
+            self.after = Some(String::new());
         }
         if !self.unsaved.is_empty() && now >= self.next_round {
             let records = one_round(self.unsaved.iter().rev().cloned());

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicUsize;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tumen_core::partitions::entry::KindIndex;
 
-use super::host::{EntityHost, Services};
+use super::host::{EntityHost, Now, Partition};
 use super::records::Records;
 use super::store::EntityStore;
 use crate::alarm::Alarm;
@@ -61,17 +61,19 @@ impl Actor for EntityWorker {
         match (message, &mut state.host) {
             (PartitionWorkerMsg::AssignSlot(slot), host) => {
                 slot.handle_started(Some(&state.log));
-                let services = Services {
+                let Some(records) = state.records.take() else { return Ok(()) };
+                let partition = Partition {
+                    records,
+                    now: Now::read(&self.lease_guard),
                     watched: slot.entity_watched().ok_or("the slot has no worker for entities")?.clone(),
                     log: Arc::new(state.log.clone()),
                     slot,
                     lease_guard: self.lease_guard.clone(),
                     router: self.router.clone(),
                     active_len_max: self.replication.memory_budget().active(),
-                    waiting: Arc::clone(&self.waiting),
                 };
                 let alarm = Alarm::new(myself, || PartitionWorkerMsg::Alarm);
-                *host = state.records.take().map(|records| EntityHost::new(services, records, alarm));
+                *host = Some(EntityHost::new(partition, Arc::clone(&self.waiting), alarm));
             }
             (PartitionWorkerMsg::Deliver(batch), Some(host)) => host.handle_batch(batch),
             (PartitionWorkerMsg::Alarm, Some(host)) => host.handle_alarm(),

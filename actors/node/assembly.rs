@@ -104,7 +104,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     let data_dir = settings.storage();
     let has_disk = data_dir.is_some();
     let attempts_file = crashes::file_of(&settings);
-    crate::entities::kinds_in(&kinds.users).1.overseer.get_or_init(|| lease_guard.overseer().clone());
+    crate::entities::kinds_in(&kinds.users).hosting.overseer.get_or_init(|| lease_guard.overseer().clone());
     let meter = Meter::new(settings.capacity, settings.data_dir.clone(), has_disk);
     let replicas = LoadedReplicas::load(
         data_dir,
@@ -383,7 +383,7 @@ fn services(kinds: &Kinds, children: &ChildKinds, node_flags: Vec<String>) -> Ve
     let mut services: Vec<String> =
         workers.chain(children.iter().map(child_service)).chain(features).chain(node_flags).collect();
     let entities = crate::entities::kinds_in(kinds);
-    announce_entities(&mut services, entities.0.iter().map(|kind| kind.name).collect());
+    announce_entities(&mut services, entities.all.iter().map(|kind| kind.name).collect());
     services.sort();
     services
 }

@@ -51,7 +51,7 @@ impl EntityReports {
 
     fn publish(&self) {
         let counts =
-            self.kinds.0.iter().map(|kind| (kind.name, kind.counters.unreadable.load(Ordering::Relaxed)));
+            self.kinds.all.iter().map(|kind| (kind.name, kind.counters.unreadable.load(Ordering::Relaxed)));
         let own: Counts =
             counts.filter(|(_, count)| *count > 0).map(|(kind, count)| (kind.into(), count)).collect();
         let mut published = lock(&self.published);

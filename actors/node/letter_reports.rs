@@ -44,7 +44,7 @@ impl LetterReports {
     }
 
     fn publish(&self, now: UnixMillis) {
-        let all = self.kinds.1.backlogs.total();
+        let all = self.kinds.hosting.backlogs.total();
         let is_stuck = all.full > 0 || all.age(now) >= STUCK_AFTER;
         let own = if is_stuck { all } else { Backlog { dead: all.dead, ..Backlog::default() } };
         let mut published = lock(&self.published);

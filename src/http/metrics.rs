@@ -135,7 +135,7 @@ fn put_process(page: &mut Page, node: &Node) {
 }
 
 fn put_entities(page: &mut Page, node: &Node) {
-    let kinds = &node.entity_client().entity_kinds().0;
+    let kinds = &node.entity_client().entity_kinds().all;
     if kinds.is_empty() {
         return;
     }
@@ -166,7 +166,7 @@ fn put_entities(page: &mut Page, node: &Node) {
 }
 
 fn put_backlogs(page: &mut Page, node: &Node) {
-    let backlog = node.entity_client().entity_kinds().1.backlogs.total();
+    let backlog = node.entity_client().entity_kinds().hosting.backlogs.total();
     let help = "Sent messages that wait in the partitions that this node leads.";
     page.gauge("tumen_messages_waiting", help, backlog.waiting);
     page.gauge("tumen_messages_waiting_bytes", "Length of these messages.", backlog.waiting_len);

@@ -60,7 +60,7 @@ impl Cuts {
     }
 
     fn can_have_messages(&self) -> bool {
-        !self.entities.entity_kinds().0.is_empty()
+        !self.entities.entity_kinds().all.is_empty()
             && self.partitions.snapshot().is_some_and(|snapshot| snapshot.has_tables())
     }
 

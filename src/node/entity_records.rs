@@ -49,7 +49,7 @@ impl EntityClient {
 
     /// Checks a key, and that this node or its cluster has the kind. Before the first snapshot, the primary checks the kind.
     pub(crate) fn check_entity(&self, kind: &str, key: &str) -> Result<()> {
-        let is_own = self.entity_kinds().0.iter().any(|own| own.name == kind);
+        let is_own = self.entity_kinds().all.iter().any(|own| own.name == kind);
         if !is_own
             && self.partitions.snapshot().is_some_and(|snapshot| !snapshot.runs(PartitionKind::Entity(kind)))
         {
@@ -75,7 +75,7 @@ impl EntityClient {
     /// Reads an entity of any kind, also of one that is no longer registered.
     pub(crate) async fn stored_entity(&self, kind: &str, key: &str) -> Result<Option<EntityRecord>> {
         let id = format!("{kind}/{key}");
-        if self.entity_kinds().0.is_empty() || split_id(&id) != Some((kind, key)) {
+        if self.entity_kinds().all.is_empty() || split_id(&id) != Some((kind, key)) {
             return Ok(None);
         }
         let bytes = self
@@ -184,7 +184,7 @@ impl EntityClient {
     /// The users' partitions, if this node has entities.
     pub(super) fn partitions_with_entities(&self) -> Result<Vec<PartitionId>> {
         let count = self.partitions.snapshot().ok_or(RouteError::NoPlan)?.users().spec.partitions;
-        Ok((0..count).filter(|_| !self.entity_kinds().0.is_empty()).map(PartitionId::user).collect())
+        Ok((0..count).filter(|_| !self.entity_kinds().all.is_empty()).map(PartitionId::user).collect())
     }
 
     fn entity_partitions(&self, kind: &str) -> Result<Vec<PartitionId>> {

@@ -113,7 +113,7 @@ impl Node {
     fn busy_keys(&self) -> Vec<Value> {
         let now = Instant::now();
         let mut busy = Vec::new();
-        for kind in self.entity_client().entity_kinds().0.iter() {
+        for kind in self.entity_client().entity_kinds().all.iter() {
             busy.extend(
                 kind.counters.busy_keys.rates(now).into_iter().map(|(key, rate)| (rate, kind.name, key)),
             );

@@ -73,8 +73,8 @@ async fn start_node(
     application.own_routes.check().await?;
     let hosting = Arc::new(Hosting { runs_twice: application.runs_handlers_twice, ..Hosting::default() });
     let node_cell = application.node();
-    let entity_kinds = EntityKinds(application.entities.into(), hosting);
-    if !entity_kinds.0.is_empty() {
+    let entity_kinds = EntityKinds { all: application.entities.into(), hosting };
+    if !entity_kinds.all.is_empty() {
         if config.consistency.is_available() {
             return Err(Error::Registration(
                 "entities cannot merge, so they need consistency majority".into(),

@@ -158,7 +158,7 @@ impl Node {
             Target::Entity { kind, name } => {
                 let entity = ActorName::new(Role::Entity, kind, name);
                 let has_kind =
-                    self.entity_client().entity_kinds().0.iter().any(|it| it.name == kind.as_str());
+                    self.entity_client().entity_kinds().all.iter().any(|it| it.name == kind.as_str());
                 let partition = self.partition_client().partition_of(name.as_bytes());
                 let is_running = has_kind && partition.is_ok_and(|it| overseer.restart_entity(&entity, it));
                 overseer.start_waiting(|it| *it == entity) || is_running

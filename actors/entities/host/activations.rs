@@ -44,8 +44,8 @@ pub(super) struct Activation {
     pub(super) entity: Option<Object>,
     /// The cause of the handler that is about to begin, runs, or is not logged yet.
     pub(super) running: Option<Cause>,
-    /// Waiting calls with their numbers, in order.
-    pub(super) queue: VecDeque<(u64, Delivery)>,
+    /// Waiting calls, in order.
+    pub(super) queue: VecDeque<QueuedCall>,
     /// Time of the last message.
     pub(super) used_at: Instant,
     /// True if the last handler was not that of a message.
@@ -61,6 +61,19 @@ pub(super) struct Activation {
     pub(super) awaited_by: Vec<Arc<oneshot::Sender<()>>>,
 }
 
+pub(super) struct QueuedCall {
+    /// It rises within the partition.
+    pub(super) number: u64,
+    pub(super) delivery: Delivery,
+}
+
+/// An encoded letter, and its number in the inbox.
+#[derive(Clone)]
+pub(super) struct InboxLetter {
+    pub(super) number: Number,
+    pub(super) bytes: Bytes,
+}
+
 pub(super) enum Cause {
     Call(Box<Delivery>),
     /// Its record is being read from files.
@@ -68,7 +81,7 @@ pub(super) enum Cause {
     /// A call whose handler has ended, or any handler that was abandoned.
     Logging,
     /// A letter of its inbox.
-    Letter(Box<(Number, Bytes)>),
+    Letter(Box<InboxLetter>),
     Reminder,
     Timer,
     Deactivation,
@@ -78,7 +91,8 @@ impl Activations {
     pub(super) fn insert(
         &mut self,
         id: &str,
-        (kind, hosting): (Arc<EntityKind>, Arc<Hosting>),
+        kind: Arc<EntityKind>,
+        hosting: Arc<Hosting>,
         stored: Option<EntityRecord>,
         now: Instant,
     ) -> Place {
@@ -128,6 +142,14 @@ impl Activations {
         self.all.get(place.0)
     }
 
+    pub(super) fn is_busy(&self, id: &str) -> bool {
+        self.get(id).is_some_and(|activation| activation.running.is_some())
+    }
+
+    pub(super) fn is_handling_letter(&self, id: &str) -> bool {
+        self.get(id).is_some_and(|activation| matches!(activation.running, Some(Cause::Letter(_))))
+    }
+
     pub(super) fn len(&self) -> usize {
         self.all.len()
     }
@@ -159,7 +181,8 @@ impl Activation {
         if len != self.len {
             self.hosting.active_len.fetch_add(len.wrapping_sub(self.len), Ordering::Relaxed);
         }
-        (self.stored, self.len) = (stored, len);
+        self.stored = stored;
+        self.len = len;
     }
 
     pub(super) fn next_timer(&self) -> Option<Instant> {

@@ -19,44 +19,27 @@ use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::ActorName;
 
-use super::activations::{Activation, Cause, Place};
-use super::letters::Verdict;
-use super::{EntityHost, RUNNING_MAX};
-use crate::alarm::LEASE_CHECK_EVERY;
+use super::activations::{Cause, Place};
+use super::handler_batch::{Admitted, Ended};
+use super::partition::Answer;
+use super::verdicts::Verdict;
+use super::{EntityHost, verdicts};
 use crate::calls::delivery::Delivery;
 use crate::crashes::Noting;
 use crate::entities::busy_keys;
 use crate::entities::handler::{HandlerResult, HandlerRun, Instance, Update};
 use crate::entities::kind::{EntityScope, Trigger};
-use crate::entities::object::Object;
 use crate::entities::oversight::{Ending, Oversight};
 use crate::entities::post::Post;
 use crate::entities::store::malformed;
 
-/// A handler that has ended and is not logged yet.
-pub(super) struct Ended {
-    place: Place,
-    /// The call, and its reply.
-    request: Option<(Delivery, Reply)>,
-    changes: Changes,
-    record: Option<EntityRecord>,
-    /// The letters that the handler adds and removes.
-    moves: Option<Box<Moves>>,
-    entity: Option<Object>,
-    has_failed: bool,
-    /// The reason if its changes, or those of a reminder that failed, are not in the log.
-    refusal: Option<CallError>,
-    /// False if the entity's next timer has to wait for the alarm. A timer that always sets the next one would never end.
-    allows_timers: bool,
-}
-
 impl EntityHost {
     /// Adds a call for a free entity to the batch, or answers it.
     pub(super) fn admit_call(&mut self, place: Place, mut delivery: Delivery) {
-        let has_room = self.running.len() + self.admitted.len() < RUNNING_MAX;
+        let has_room = !self.batch.is_full();
         if let Err(refusal) = self.admit(&delivery).and(has_room.then_some(()).ok_or(CallError::Overloaded)) {
             if matches!(refusal, CallError::Overloaded | CallError::Timeout { .. }) {
-                self.services.watched.overseer().record_overload(&ActorName::entity(&self.active[place].id));
+                self.partition.watched.overseer().record_overload(&ActorName::entity(&self.active[place].id));
             }
             return delivery.reply(Err(refusal));
         }
@@ -68,42 +51,28 @@ impl EntityHost {
         };
         body.advance(start);
         self.active[place].running = Some(Cause::Call(Box::new(delivery)));
-        self.admitted.push((place, Trigger::Message(message, body)));
+        self.batch.admit(place, Trigger::Message(message, body));
     }
 
     /// Runs and logs handlers until all that are left wait.
     pub(super) fn run_batch(&mut self) {
-        while !self.admitted.is_empty() || !self.ended.is_empty() {
-            self.room = self.records.room();
-            self.begin_admitted();
-            self.log_ended();
-        }
-    }
-
-    fn begin_admitted(&mut self) {
-        if self.admitted.is_empty() {
-            return;
-        }
-        let mut admitted = std::mem::take(&mut self.admitted);
-        let mut log = self.services.log.lock(self.now.1);
-        for (place, _) in &admitted {
-            let running = &mut self.active[*place].running;
-            if let Some(Cause::Call(delivery)) = running
-                && let Err(outcome) = log.begin(delivery)
-                && let Some(Cause::Call(delivery)) = running.take()
-            {
-                delivery.send_outcome(outcome);
+        while self.batch.open(&self.partition.records) {
+            let mut admitted = self.batch.take_admitted(&self.partition, &mut self.active);
+            for Admitted { place, trigger } in admitted.drain(..) {
+                match self.active[place].running.take() {
+                    Some(cause) => self.begin(place, cause, trigger),
+                    None => self.advance(place, true),
+                }
             }
-        }
-        drop(log);
-        for (place, trigger) in admitted.drain(..) {
-            match self.active[place].running.take() {
-                Some(cause) => self.begin(place, cause, trigger),
-                None => self.advance(place, true),
+            // An entity stays busy until its entry is logged, because its next handler builds on that record.
+            let mut logged = self.batch.log_ended(&self.partition, &self.active, &mut self.mail);
+            for ended in logged.drain(..) {
+                let place = ended.place;
+                let allows_timers = ended.allows_timers;
+                self.handle_logged(ended);
+                self.advance(place, allows_timers);
             }
-        }
-        if self.admitted.is_empty() {
-            self.admitted = admitted;
+            self.batch.recycle(admitted, logged);
         }
     }
 
@@ -113,16 +82,16 @@ impl EntityHost {
         let kind = Arc::clone(&activation.kind);
         let stored = activation.stored.clone();
         let id = Arc::clone(&activation.id);
-        let clock = self.services.lease_guard.clock();
+        let clock = self.partition.lease_guard.clock();
         activation.timers.begin(activation.entity.as_deref(), matches!(cause, Cause::Timer));
         let mut instance = match activation.entity.take() {
             Some(entity) => Instance::Live(entity),
             None => Instance::NotLoaded(EntityScope {
                 id: Arc::clone(&id),
-                fence: self.services.slot.fence(),
+                fence: self.partition.slot.fence(),
                 clock,
-                log: self.services.log.clone(),
-                table: self.records.table().clone(),
+                log: self.partition.log.clone(),
+                table: self.partition.records.table().clone(),
                 reminders: stored.as_ref().map(EntityRecord::reminders).unwrap_or_default(),
                 is_deleted: false,
                 former_timers: activation.timers.timers(),
@@ -136,16 +105,17 @@ impl EntityHost {
         match &cause {
             Cause::Call(delivery) => {
                 kind.counters.calls.fetch_add(1, Ordering::Relaxed);
-                (callers, activation.used_at) = (delivery.callers.clone(), self.now.0);
+                callers = delivery.callers.clone();
+                activation.used_at = self.partition.now.instant;
                 activation.letters_in_row = 0;
             }
             Cause::Letter(letter) => {
-                busy_keys::sample_letter(&kind, &id, self.now.0);
-                if let Some(trace) = Letter::decode(&letter.1).and_then(|letter| letter.trace_context()) {
+                busy_keys::sample_letter(&kind, &id, self.partition.now.instant);
+                if let Some(trace) = Letter::decode(&letter.bytes).and_then(|letter| letter.trace_context()) {
                     callers = callers.with_trace(trace);
                 }
-                (activation.letters_in_row, activation.used_at) =
-                    (activation.letters_in_row.saturating_add(1), self.now.0);
+                activation.letters_in_row = activation.letters_in_row.saturating_add(1);
+                activation.used_at = self.partition.now.instant;
             }
             Cause::Reminder => {
                 kind.counters.reminders.fetch_add(1, Ordering::Relaxed);
@@ -156,16 +126,19 @@ impl EntityHost {
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_letter = matches!(cause, Cause::Letter(_));
         let is_message = is_letter || matches!(cause, Cause::Call(_));
+        // A letter may add to a fuller backlog than a call, so that backlogs can drain through each other.
         instance.scope().post.allowed = if is_letter { Fill::Full } else { Fill::Open };
-        (activation.has_run_timer, activation.running) = (!is_message, Some(cause));
-        let runs_twice = self.records.kinds().1.runs_twice;
-        let noting = self.crashes().is_alert().then_some(noting);
-        let oversight = Oversight { watched: self.services.watched.clone(), kind, id, noting };
+        activation.has_run_timer = !is_message;
+        activation.running = Some(cause);
+        let runs_twice = self.partition.records.kinds().hosting.runs_twice;
+        let noting = self.suspects.crashes().is_alert().then_some(noting);
+        let oversight = Oversight { watched: self.partition.watched.clone(), kind, id, noting };
         let mut handler =
             HandlerRun { instance, stored, trigger, runs_twice }.run(place, oversight, callers).boxed();
+        // Most handlers never wait, and so never enter the set of running ones.
         match handler.poll_unpin(&mut self.alarm.context()) {
             Poll::Ready((_, result)) => self.handle_ended(place, result, is_message),
-            Poll::Pending => self.running.push(handler),
+            Poll::Pending => self.batch.push_running(handler),
         }
     }
 
@@ -180,14 +153,14 @@ impl EntityHost {
         if has_failed {
             activation.kind.counters.failures.fetch_add(1, Ordering::Relaxed);
             if entity.is_none() {
-                self.records.check_readable(activation.stored.as_ref());
+                self.partition.records.check_readable(activation.stored.as_ref());
             }
         }
         let letter = match &activation.running {
             Some(Cause::Letter(letter)) => Some((**letter).clone()),
             _ => None,
         };
-        let taken = letter.as_ref().filter(|_| !has_failed).map(|(number, _)| (Tray::Inbox, *number));
+        let taken = letter.as_ref().filter(|_| !has_failed).map(|letter| (Tray::Inbox, letter.number));
         let moves_with = |added: Vec<_>| {
             (taken.is_some() || !added.is_empty())
                 .then(|| Box::new(Moves { removed: taken.into_iter().collect(), added, ..Moves::default() }))
@@ -197,15 +170,19 @@ impl EntityHost {
         let mut refusal = None;
         let mut moves = None;
         if let Some(Update { record: next, items, letters }) = update {
-            let mut entry = self.records.begin_entry(&mut self.room);
+            let mut entry = self.batch.begin_entry(&self.partition.records);
             let planned = moves_with(letters);
             let added = entry
                 .replace(activation.stored.as_ref(), &next)
                 .and_then(|()| items.into_iter().try_for_each(|(change, growth)| entry.push(change, growth)))
                 .and_then(|()| planned.as_deref().map_or(Ok(()), |moves| entry.reserve(moves)))
-                .and_then(|()| entry.check_room(&self.services.log));
+                .and_then(|()| entry.check_room(&self.partition.log));
             match added {
-                Ok(()) => (changes, record, moves) = (entry.finish(), Some(next), planned),
+                Ok(()) => {
+                    changes = entry.finish();
+                    record = Some(next);
+                    moves = planned;
+                }
                 Err(why) => {
                     reply = Err(why.clone());
                     ending = Ending::Refused;
@@ -217,7 +194,7 @@ impl EntityHost {
         }
         if let (Some(letter), Err(why)) = (&letter, &reply) {
             let verdict = Verdict::of(why, ending, activation.kind.retry_messages_for);
-            moves = self.judge(letter, verdict).map(Box::new);
+            moves = verdicts::judge(&self.partition, &mut self.mail, letter, verdict).map(Box::new);
         }
         let is_rejected = ending == Ending::Rejected;
         if letter.is_some() && moves.is_some() && (reply.is_ok() || is_rejected) {
@@ -227,11 +204,12 @@ impl EntityHost {
         let mut request = None;
         match (activation.running.take_if(|cause| matches!(cause, Cause::Call(_))), reply) {
             (Some(Cause::Call(mut delivery)), reply) => {
-                if self.now.0 > delivery.deadline {
-                    self.services.watched.overseer().record_late_reply(&ActorName::entity(&activation.id));
+                if self.partition.now.instant > delivery.deadline {
+                    self.partition.watched.overseer().record_late_reply(&ActorName::entity(&activation.id));
                 }
                 delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
-                (request, activation.running) = (Some((*delivery, reply)), Some(Cause::Logging));
+                request = Some(Answer { delivery: *delivery, reply });
+                activation.running = Some(Cause::Logging);
             }
             (_, Err(why)) if matches!(activation.running, Some(Cause::Reminder)) => refusal = Some(why),
             (_, Err(why)) if letter.is_none() => {
@@ -239,7 +217,7 @@ impl EntityHost {
             }
             _ => {}
         }
-        self.ended.push(Ended {
+        self.batch.push_ended(Ended {
             place,
             request,
             changes,
@@ -255,12 +233,12 @@ impl EntityHost {
     /// Frees an entity without logging anything, so that the next primary runs its call, letter or reminder again.
     fn handle_abandoned(&mut self, place: Place, reply: Reply) {
         // A reminder is still due, and would be abandoned again at once.
-        self.paused_until = self.now.0 + LEASE_CHECK_EVERY;
+        self.schedule.pause(self.partition.now.instant);
         if let Some(Cause::Call(delivery)) = self.active[place].running.replace(Cause::Logging) {
-            self.services.log.lock(self.now.1).abandon(&delivery);
+            self.partition.lock_log().abandon(&delivery);
             delivery.reply(reply);
         }
-        self.ended.push(Ended {
+        self.batch.push_ended(Ended {
             place,
             request: None,
             changes: Changes::default(),
@@ -271,41 +249,6 @@ impl EntityHost {
             refusal: None,
             allows_timers: false,
         });
-    }
-
-    fn log_ended(&mut self) {
-        if self.ended.is_empty() {
-            return;
-        }
-        let mut all = std::mem::take(&mut self.ended);
-        let mut log = self.services.log.lock(self.now.1);
-        for ended in &mut all {
-            let request = ended.request.take();
-            let changes = std::mem::take(&mut ended.changes);
-            let logged = match ended.moves.take() {
-                None => log.finish(request, changes, ended.record.as_ref()),
-                Some(moves) => {
-                    let Activation { id, running, .. } = &self.active[ended.place];
-                    let logged =
-                        self.mail.log(&mut log, request, (changes, ended.record.as_ref()), (*moves, id));
-                    if let (Err(why), Some(Cause::Letter(_))) = (&logged, running) {
-                        self.mail.inboxes.handle_failed(self.mail_now, id, why.to_string());
-                    }
-                    logged
-                }
-            };
-            ended.refusal = ended.refusal.take().or(logged.err());
-        }
-        drop(log);
-        for ended in all.drain(..) {
-            let place = ended.place;
-            let allows_timers = ended.allows_timers;
-            self.handle_logged(ended);
-            self.advance(place, allows_timers);
-        }
-        if self.ended.is_empty() {
-            self.ended = all;
-        }
     }
 
     /// Frees the entity. Its object stays only if it equals the stored entity.
@@ -322,11 +265,10 @@ impl EntityHost {
                 activation.timers.commit();
                 activation.entity = entity;
                 if let Some(record) = record {
-                    self.records.handle_logged(activation.stored.as_ref(), &record);
+                    self.partition.records.handle_logged(activation.stored.as_ref(), &record);
                     activation.set_stored(Some(record).filter(|record| !record.is_deletion()));
                     if self.watches.are_waiting() {
-                        let id = Arc::clone(&activation.id);
-                        self.wake_watches(&id);
+                        self.watches.wake(&self.partition, &mut self.mail, &activation.id);
                     }
                 }
             }
@@ -344,13 +286,6 @@ impl EntityHost {
 
 impl Drop for EntityHost {
     fn drop(&mut self) {
-        // The next worker of this epoch runs these requests again.
-        let mut log = self.services.log.lock(self.now.1);
-        for place in self.active.places() {
-            if let Some(Cause::Call(delivery)) = &self.active[place].running {
-                log.abandon(delivery);
-            }
-        }
-        self.ended.iter().flat_map(|ended| &ended.request).for_each(|(delivery, _)| log.abandon(delivery));
+        self.batch.abandon(&self.partition, &self.active);
     }
 }

@@ -11,7 +11,9 @@ use tokio::time::Instant;
 use tumen_core::entities::mail::requests::{CUT_LOST, CutPage, CutStep, Held};
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::EntityHost;
+use super::mail::Mail;
+use super::partition::Partition;
+use super::reads::Reads;
 use crate::calls::delivery::Delivery;
 use crate::calls::export_parts::{PART_LEN, all_parts};
 use crate::clock::random_u64;
@@ -26,7 +28,9 @@ const HELD_FOR: Duration = Duration::from_secs(10);
 
 /// The cuts of a partition, by their ids.
 #[derive(Default)]
-pub(super) struct Cuts(BTreeMap<u64, Cut>);
+pub(super) struct Cuts {
+    by_id: BTreeMap<u64, Cut>,
+}
 
 struct Cut {
     token: u64,
@@ -49,58 +53,68 @@ enum Outcome {
 
 impl Cuts {
     pub(super) fn is_holding(&self, now: Instant) -> bool {
-        self.0.values().any(|cut| cut.stage == Stage::Held && now < cut.expires_at)
+        self.by_id.values().any(|cut| cut.stage == Stage::Held && now < cut.expires_at)
     }
 
     /// Drops the cuts that nobody uses. Returns the time at which the next one expires.
     pub(super) fn expire(&mut self, now: Instant) -> Option<Instant> {
-        self.0.retain(|_, cut| now < cut.expires_at);
-        self.0.values().map(|cut| cut.expires_at).min()
+        self.by_id.retain(|_, cut| now < cut.expires_at);
+        self.by_id.values().map(|cut| cut.expires_at).min()
     }
 
     fn hold(&mut self, now: Instant, id: u64) -> u64 {
-        let first = self.0.iter().min_by_key(|(_, cut)| cut.expires_at).map(|(id, _)| *id);
-        if let Some(first) = first.filter(|_| self.0.len() >= CUTS_MAX && !self.0.contains_key(&id)) {
-            self.0.remove(&first);
+        let first = self.by_id.iter().min_by_key(|(_, cut)| cut.expires_at).map(|(id, _)| *id);
+        if let Some(first) = first.filter(|_| self.by_id.len() >= CUTS_MAX && !self.by_id.contains_key(&id)) {
+            self.by_id.remove(&first);
         }
         let new = || Cut { token: random_u64(), stage: Stage::Held, parts: None, expires_at: now + HELD_FOR };
-        self.0.entry(id).or_insert_with(new).token
+        self.by_id.entry(id).or_insert_with(new).token
     }
-}
 
-impl EntityHost {
     /// Answers a [`CutStep`].
-    pub(super) fn handle_cut(&mut self, delivery: Delivery) {
-        match self.take_step(&delivery.body) {
-            Ok(Outcome::Page(pages, from)) => self.answer_later(delivery, move |_| page(&pages, from)),
-            Ok(Outcome::Reply(reply)) => self.services.log.finish_reads(vec![(delivery, Ok(reply))]),
-            Err(why) => self.services.log.finish_reads(vec![(delivery, Err(why))]),
+    pub(super) fn handle(
+        &mut self,
+        partition: &Partition,
+        mail: &mut Mail,
+        reads: &Reads,
+        delivery: Delivery,
+    ) {
+        match self.take_step(partition, mail, &delivery.body) {
+            Ok(Outcome::Page(pages, from)) => reads.answer_later(delivery, move |_| page(&pages, from)),
+            Ok(Outcome::Reply(reply)) => partition.log.finish_reads(vec![(delivery, Ok(reply))]),
+            Err(why) => partition.log.finish_reads(vec![(delivery, Err(why))]),
         }
     }
 
-    fn take_step(&mut self, body: &[u8]) -> Result<Outcome, CallError> {
+    fn take_step(
+        &mut self,
+        partition: &Partition,
+        mail: &mut Mail,
+        body: &[u8],
+    ) -> Result<Outcome, CallError> {
         let (id, step): (u64, CutStep) = codec::decode_body(body).map_err(|_| malformed())?;
-        let now = self.now.0;
-        self.cuts.expire(now);
-        self.mail.is_active = true;
-        match (step, self.cuts.0.get_mut(&id)) {
+        let now = partition.now.instant;
+        self.expire(now);
+        mail.activate();
+        match (step, self.by_id.get_mut(&id)) {
             (CutStep::Hold, _) => {
-                let token = self.cuts.hold(now, id);
-                return encode_reply(&Held { token, accepted: self.mail.marks.accepted.clone() })
+                let token = self.hold(now, id);
+                return encode_reply(&Held { token, accepted: mail.marks().accepted.clone() })
                     .map(Outcome::Reply);
             }
             (CutStep::Copy { token, accepted }, Some(cut)) if cut.token == token => {
-                let partition = self.services.slot.fence().partition.index;
+                let index = partition.slot.fence().partition.index;
                 cut.parts.get_or_insert_with(|| {
                     Arc::new(Mutex::new(Pages::new(all_parts(
-                        self.records.table().copy(),
-                        partition,
+                        partition.records.table().copy(),
+                        index,
                         accepted,
                     ))))
                 });
             }
             (CutStep::Release { token }, Some(cut)) if cut.token == token && cut.parts.is_some() => {
-                (cut.stage, cut.expires_at) = (Stage::Released, now + KEPT_FOR);
+                cut.stage = Stage::Released;
+                cut.expires_at = now + KEPT_FOR;
             }
             (CutStep::Keep, Some(cut)) if cut.stage == Stage::Released => cut.expires_at = now + KEPT_FOR,
             (
@@ -110,7 +124,7 @@ impl EntityHost {
                 *expires_at = now + KEPT_FOR;
                 return Ok(Outcome::Page(Arc::clone(parts), from));
             }
-            (CutStep::End, _) => drop(self.cuts.0.remove(&id)),
+            (CutStep::End, _) => drop(self.by_id.remove(&id)),
             _ => return Err(CallError::Rejected(CUT_LOST.into())),
         }
         Ok(Outcome::Reply(Bytes::new()))

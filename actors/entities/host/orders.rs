@@ -2,119 +2,122 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
-use bytes::Bytes;
 use tumen_core::entities::mail::requests::{List, Listed, NO_SUCH_LETTER, Order};
 use tumen_core::entities::mail::{Letter, Moves, Number, Tray};
-use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::EntityHost;
-use super::activations::Cause;
+use super::activations::Activations;
+use super::mail::{Mail, MailEntry, letters};
+use super::partition::Partition;
+use super::reads::Reads;
+use super::suspects::Suspects;
+use super::verdicts;
 use crate::calls::delivery::Delivery;
 use crate::codec;
-use crate::entities::mail::letters;
 use crate::entities::store::{PAGE_LEN_MAX, encode_reply, malformed};
 use crate::table::Table;
 
-impl EntityHost {
-    /// Answers a request for the backlog of the partition, or of one entity.
-    pub(super) fn backlog(&self, id: &[u8]) -> Reply {
-        match std::str::from_utf8(id).map_err(|_| malformed())? {
-            "" => encode_reply(&self.mail.backlog(self.records.table())),
-            id => encode_reply(&(self.mail.inboxes.count_of(id) as u64)),
-        }
+/// Answers a request for the backlog of the partition, or of one entity.
+pub(super) fn backlog(partition: &Partition, mail: &Mail, id: &[u8]) -> Reply {
+    match std::str::from_utf8(id).map_err(|_| malformed())? {
+        "" => encode_reply(&mail.backlog(partition.records.table())),
+        id => encode_reply(&(mail.inboxes.count_of(id) as u64)),
     }
+}
 
-    /// Answers a [`List`].
-    pub(super) fn handle_list(&self, delivery: Delivery) {
-        let Ok(List { are_dead, after, limit }) = codec::decode_body(&delivery.body) else {
-            return delivery.reply(Err(malformed()));
-        };
-        if are_dead {
-            return self.answer_later(delivery, move |table| list_dead(table, after, limit as usize));
-        }
-        let mut failing: Vec<_> =
-            self.mail.inboxes.failing().filter(|((number, _), _)| Some(*number) > after).collect();
-        failing.sort_unstable_by_key(|((number, _), _)| *number);
-        let listed = failing.into_iter().filter_map(|((number, bytes), failure)| {
-            let letter = Letter { cause: &failure.why, ..Letter::decode(bytes)? }.encode();
-            Some(Listed { number: *number, letter })
-        });
-        self.services.log.finish_reads(vec![(delivery, page(listed.take(limit as usize)))]);
+/// Answers a [`List`].
+pub(super) fn handle_list(partition: &Partition, mail: &Mail, reads: &Reads, delivery: Delivery) {
+    let Ok(List { are_dead, after, limit }) = codec::decode_body(&delivery.body) else {
+        return delivery.reply(Err(malformed()));
+    };
+    if are_dead {
+        return reads.answer_later(delivery, move |table| list_dead(table, after, limit as usize));
     }
+    let mut failing: Vec<_> =
+        mail.inboxes.failing().filter(|((number, _), _)| Some(*number) > after).collect();
+    failing.sort_unstable_by_key(|((number, _), _)| *number);
+    let listed = failing.into_iter().filter_map(|((number, bytes), failure)| {
+        let letter = Letter { cause: &failure.why, ..Letter::decode(bytes)? }.encode();
+        Some(Listed { number: *number, letter })
+    });
+    partition.log.finish_reads(vec![(delivery, page(listed.take(limit as usize)))]);
+}
 
-    /// Carries out an [`Order`].
-    pub(super) fn handle_order(&mut self, delivery: Delivery) {
-        let read_letter = |table: &Table, body: &[u8]| {
-            if let Ok((number, _)) = codec::decode_body::<(Number, Order)>(body) {
-                drop(table.item(Tray::DEAD, &Tray::Dead.key(number)));
-            }
-        };
-        self.handle_after_reading(delivery, read_letter, Self::carry_out);
+/// Reads the letter that an encoded [`Order`] is about.
+pub(super) fn prefetch(table: &Table, body: &[u8]) {
+    if let Ok((number, _)) = codec::decode_body::<(Number, Order)>(body) {
+        drop(table.item(Tray::DEAD, &Tray::Dead.key(number)));
     }
+}
 
-    fn carry_out(&mut self, mut delivery: Delivery) {
-        let planned = codec::decode_body(&delivery.take_body()).map_err(|_| malformed());
-        let (moves, receiver) = match planned.and_then(|(number, order)| self.plan_order(number, order)) {
-            Ok(Some(planned)) => planned,
-            Ok(None) => return self.reject(delivery, CallError::Rejected(NO_SUCH_LETTER.into())),
-            Err(why) => return self.reject(delivery, why),
-        };
-        let mut log = self.services.log.lock(self.now.1);
-        if let Err(outcome) = log.begin(&mut delivery) {
-            return delivery.send_outcome(outcome);
-        }
-        let request = Some((delivery, Ok(Bytes::new())));
-        if self.mail.log(&mut log, request, (Changes::default(), None), (moves, &receiver)).is_ok() {
-            self.mail.inboxes.resume(&receiver);
-        }
+/// Carries out an [`Order`].
+pub(super) fn carry_out(
+    partition: &Partition,
+    mail: &mut Mail,
+    active: &Activations,
+    suspects: &Suspects,
+    mut delivery: Delivery,
+) {
+    let planned = codec::decode_body(&delivery.take_body()).map_err(|_| malformed());
+    let planned = planned.and_then(|(number, order)| plan(partition, mail, active, suspects, number, order));
+    let (moves, receiver) = match planned {
+        Ok(Some(planned)) => planned,
+        Ok(None) => return partition.reject(delivery, CallError::Rejected(NO_SUCH_LETTER.into())),
+        Err(why) => return partition.reject(delivery, why),
+    };
+    if mail.log_request(partition, delivery, MailEntry { moves, receiver: &receiver, ..MailEntry::default() })
+    {
+        mail.inboxes.resume(&receiver);
     }
+}
 
-    /// Returns the moves for an order, and the letter's receiver. `None`: the order is for no such letter.
-    fn plan_order(&self, number: Number, order: Order) -> Result<Option<(Moves, String)>, CallError> {
-        let dead = self.records.table().item(Tray::DEAD, &Tray::Dead.key(number))?;
-        if let Some(letter) = dead.as_ref().and_then(|row| Letter::decode(row.value())) {
-            let mut moves = Moves { removed: [(Tray::Dead, number)].into(), ..Moves::default() };
-            match order {
-                Order::Retry => moves
-                    .added
-                    .push((Tray::Inbox, Letter { cause: "", since: self.unix(), ..letter }.encode())),
-                Order::Discard => {}
-                Order::Skip => return Ok(None),
-            }
-            self.forget_crashes_of(&letter);
-            return Ok(Some((moves, letter.to.to_owned())));
+/// Returns the moves for an order, and the letter's receiver. `None`: the order is for no such letter.
+fn plan(
+    partition: &Partition,
+    mail: &Mail,
+    active: &Activations,
+    suspects: &Suspects,
+    number: Number,
+    order: Order,
+) -> Result<Option<(Moves, String)>, CallError> {
+    let dead = partition.records.table().item(Tray::DEAD, &Tray::Dead.key(number))?;
+    if let Some(letter) = dead.as_ref().and_then(|row| Letter::decode(row.value())) {
+        let mut moves = Moves { removed: [(Tray::Dead, number)].into(), ..Moves::default() };
+        match order {
+            Order::Retry => moves
+                .added
+                .push((Tray::Inbox, Letter { cause: "", since: partition.unix(), ..letter }.encode())),
+            Order::Discard => {}
+            Order::Skip => return Ok(None),
         }
-        let failing = self.mail.inboxes.failing().find(|((failing, _), _)| *failing == number);
-        let Some((letter, failure)) =
-            failing.and_then(|((_, bytes), failure)| Some((Letter::decode(bytes)?, failure)))
-        else {
-            return Ok(None);
-        };
-        let rejected = |why: &str| Err(CallError::Rejected(why.into()));
-        let moves = match order {
-            Order::Retry => Moves::default(),
-            Order::Discard => return rejected("this message is still tried; nothing changed; skip it first"),
-            Order::Skip if self.is_handling_letter(letter.to) => {
+        suspects.forget_crashes_of(&letter);
+        return Ok(Some((moves, letter.to.to_owned())));
+    }
+    let failing = mail.inboxes.failing().find(|((failing, _), _)| *failing == number);
+    let Some((letter, failure)) =
+        failing.and_then(|((_, bytes), failure)| Some((Letter::decode(bytes)?, failure)))
+    else {
+        return Ok(None);
+    };
+    let rejected = |why: &str| Err(CallError::Rejected(why.into()));
+    let moves = match order {
+        Order::Retry => Moves::default(),
+        Order::Discard => return rejected("this message is still tried; nothing changed; skip it first"),
+        Order::Skip if active.is_handling_letter(letter.to) => {
+            return rejected(
+                "a handler has this message right now; nothing changed; retry when it has ended",
+            );
+        }
+        Order::Skip => match verdicts::burying(partition, number, &letter, &failure.why) {
+            Some(moves) => moves,
+            None => {
                 return rejected(
-                    "a handler has this message right now; nothing changed; retry when it has ended",
+                    "this partition has too many dead letters; nothing changed; drop some first",
                 );
             }
-            Order::Skip => match self.burying(number, &letter, &failure.why) {
-                Some(moves) => moves,
-                None => {
-                    return rejected(
-                        "this partition has too many dead letters; nothing changed; drop some first",
-                    );
-                }
-            },
-        };
-        Ok(Some((moves, letter.to.to_owned())))
-    }
-
-    fn is_handling_letter(&self, id: &str) -> bool {
-        self.active.get(id).is_some_and(|activation| matches!(activation.running, Some(Cause::Letter(_))))
-    }
+        },
+    };
+    Ok(Some((moves, letter.to.to_owned())))
 }
 
 fn list_dead(table: &Table, after: Option<Number>, limit: usize) -> Reply {

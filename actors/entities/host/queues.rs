@@ -1,14 +1,19 @@
 //! The calls that wait for a busy entity, and the search for [cycles](crate::entities::deadlock) through them.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
 
-use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::time::Instant;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::ActorName;
 
-use super::EntityHost;
-use super::activations::Place;
+use super::activations::{Activation, Activations, QueuedCall};
+use super::partition::Partition;
+use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
 use crate::entities::deadlock;
 use crate::entities::store::encode_reply;
@@ -17,58 +22,93 @@ use crate::entities::store::encode_reply;
 const QUEUE_LEN_MAX: usize = 4096;
 
 /// The search for a cycle through one queued call.
-pub(super) struct DeadlockSearch {
+struct DeadlockSearch {
     id: Arc<str>,
     call: u64,
     /// `None`: the search is due to begin.
     result: Option<Result<(), CallError>>,
 }
 
-impl EntityHost {
-    pub(super) fn enqueue(&mut self, place: Place, delivery: Delivery) {
-        let activation = &mut self.active[place];
+pub(super) struct Queues {
+    /// Number of messages in the mailbox and in the queues of all entities. The router limits it.
+    waiting: Arc<AtomicUsize>,
+    /// Number of calls that have entered a queue.
+    queued_count: u64,
+    searches: FuturesUnordered<BoxFuture<'static, DeadlockSearch>>,
+}
+
+impl Queues {
+    pub(super) fn new(waiting: Arc<AtomicUsize>) -> Self {
+        Self { waiting, queued_count: 0, searches: FuturesUnordered::new() }
+    }
+
+    /// This many messages have left the mailbox.
+    pub(super) fn handle_received(&self, count: usize) {
+        self.waiting.fetch_sub(count, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) > 0
+    }
+
+    pub(super) fn push(&mut self, partition: &Partition, activation: &mut Activation, delivery: Delivery) {
         if activation.queue.len() >= QUEUE_LEN_MAX {
-            self.services.watched.overseer().record_overload(&ActorName::entity(&activation.id));
+            partition.watched.overseer().record_overload(&ActorName::entity(&activation.id));
             return delivery.reply(Err(CallError::Overloaded));
         }
         self.queued_count += 1;
         let call = self.queued_count;
+        // Only a call for which another handler waits can be part of a cycle.
         if !delivery.callers.actors().is_empty() {
             let id = Arc::clone(&activation.id);
             let delay = tokio::time::sleep(deadlock::delay(&id, &delivery.callers));
             self.searches.push(delay.map(move |()| DeadlockSearch { id, call, result: None }).boxed());
         }
-        self.services.waiting.fetch_add(1, Ordering::Relaxed);
-        activation.queue.push_back((call, delivery));
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        activation.queue.push_back(QueuedCall { number: call, delivery });
     }
 
-    /// The call chains of the handlers that wait in an entity's queue.
-    pub(super) fn waiters(&self, id: &[u8]) -> Reply {
-        let activation = std::str::from_utf8(id).ok().and_then(|id| self.active.get(id));
-        let calls = activation.iter().flat_map(|activation| &activation.queue).map(|(_, call)| call);
-        let calls = calls.filter(|call| !call.callers.actors().is_empty() && call.deadline > self.now.0);
-        encode_reply(&calls.map(|call| call.callers.actors()).collect::<Vec<_>>())
+    pub(super) fn pop(&self, activation: &mut Activation) -> Option<Delivery> {
+        let call = activation.queue.pop_front()?;
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        Some(call.delivery)
     }
 
-    pub(super) fn handle_search(&mut self, DeadlockSearch { id, call, result }: DeadlockSearch) {
-        let Some(place) = self.active.find(&id) else { return };
-        let queue = &mut self.active[place].queue;
-        let Ok(at) = queue.binary_search_by_key(&call, |(number, _)| *number) else { return };
+    /// Continues the searches, and rejects the calls that close a cycle.
+    pub(super) fn break_cycles(&mut self, partition: &Partition, active: &mut Activations, alarm: &Alarm) {
+        while let Poll::Ready(Some(search)) = self.searches.poll_next_unpin(&mut alarm.context()) {
+            self.handle_search(partition, active, search);
+        }
+    }
+
+    fn handle_search(&mut self, partition: &Partition, active: &mut Activations, search: DeadlockSearch) {
+        let DeadlockSearch { id, call, result } = search;
+        let Some(place) = active.find(&id) else { return };
+        let queue = &mut active[place].queue;
+        let Ok(at) = queue.binary_search_by_key(&call, |queued| queued.number) else { return };
         match result {
             None => {
-                let router = self.services.router.clone();
-                let callers = queue[at].1.callers.clone();
+                let router = partition.router.clone();
+                let callers = queue[at].delivery.callers.clone();
                 self.searches.push(Box::pin(async move {
                     let result = Some(deadlock::search(&router, &id, &callers).await.map_or(Ok(()), Err));
                     DeadlockSearch { id, call, result }
                 }));
             }
             Some(Err(cycle)) => {
-                let Some((_, delivery)) = queue.remove(at) else { return };
-                self.services.waiting.fetch_sub(1, Ordering::Relaxed);
-                self.reject(delivery, cycle);
+                let Some(QueuedCall { delivery, .. }) = queue.remove(at) else { return };
+                self.waiting.fetch_sub(1, Ordering::Relaxed);
+                partition.reject(delivery, cycle);
             }
             Some(Ok(())) => {}
         }
     }
+}
+
+/// The call chains of the handlers that wait in an entity's queue.
+pub(super) fn waiters(active: &Activations, now: Instant, id: &[u8]) -> Reply {
+    let activation = std::str::from_utf8(id).ok().and_then(|id| active.get(id));
+    let calls = activation.iter().flat_map(|activation| &activation.queue).map(|call| &call.delivery);
+    let calls = calls.filter(|call| !call.callers.actors().is_empty() && call.deadline > now);
+    encode_reply(&calls.map(|call| call.callers.actors()).collect::<Vec<_>>())
 }

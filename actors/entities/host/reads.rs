@@ -1,85 +1,96 @@
 //! Lets reader threads do what may wait for the disk, so that the other entities of the partition continue.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
+use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::requests::{EXPORT, Envelope, QUERY};
+use tumen_core::entities::requests::EXPORT;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::EntityHost;
 use super::activations::Place;
+use super::partition::{Answer, Partition};
+use super::stored_reminders::Fetched;
+use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
+use crate::entities::records::Records;
 use crate::entities::unreadable::UnreadableEntities;
-use crate::table::{Table, TableError, from_caches};
+use crate::table::{Table, TableError};
 
 /// Number of records that one job reads.
 const READ_TOGETHER: usize = 16;
 /// Number of jobs of a partition. Further requests that only read are `Overloaded`.
 const JOBS_MAX: usize = 4096;
 
-type Continuation = Box<dyn FnOnce(&mut EntityHost) + Send>;
-
-#[derive(Default)]
 pub(super) struct Reads {
-    jobs: FuturesUnordered<BoxFuture<'static, Continuation>>,
+    table: Table,
+    jobs: FuturesUnordered<BoxFuture<'static, Finished>>,
     /// Entities whose records no job has yet.
-    pub(super) unloaded: Vec<(Place, Arc<str>)>,
+    unloaded: Vec<Unloaded>,
 }
 
-impl EntityHost {
-    /// Runs `job` on a reader thread, and then `then` in a later event.
-    pub(super) fn read_then<T: Send + 'static>(
-        &self,
-        job: impl FnOnce(&Table) -> T + Send + 'static,
-        then: impl FnOnce(&mut Self, T) + Send + 'static,
-    ) {
-        let table = self.records.table().clone();
-        self.reads.jobs.push(Box::pin(async move {
-            let result = table.run(job).await;
-            Box::new(move |host: &mut Self| then(host, result)) as Continuation
-        }));
+struct Unloaded {
+    place: Place,
+    id: Arc<str>,
+}
+
+pub(super) struct Loaded {
+    pub(super) place: Place,
+    pub(super) stored: Result<Option<EntityRecord>, TableError>,
+}
+
+/// The result of a job.
+pub(super) enum Finished {
+    /// Replies to requests that only read.
+    Answers(Vec<Answer>),
+    /// The rows that this request needs are in the caches.
+    Prefetched(Box<Delivery>),
+    /// Records of entities that are being activated.
+    Entities(Vec<Loaded>),
+    /// See [`Records::correct_counts`].
+    Counts {
+        former: Vec<i64>,
+        exact: Option<BTreeMap<String, u64>>,
+    },
+    /// Entities whose states are to be checked.
+    Unchecked(Vec<EntityRecord>),
+    /// The delayed letters that are due until this time are in the caches.
+    Delayed(UnixMillis),
+    Reminders(Fetched),
+}
+
+impl Reads {
+    pub(super) fn new(table: Table) -> Self {
+        Self { table, jobs: FuturesUnordered::new(), unloaded: Vec::new() }
     }
 
-    /// As [`Self::read_then`], for a request.
-    pub(super) fn read_for<T: Send + 'static>(
+    /// Runs `job` on a reader thread. It begins with the next call of [`Self::next_finished`].
+    pub(super) fn start(&self, job: impl FnOnce(&Table) -> Finished + Send + 'static) {
+        self.start_then(job, |finished| finished);
+    }
+
+    /// Requests stay in `then`, so that they are answered at once if the worker ends while the disk hangs.
+    fn start_then<T: Send + 'static>(
         &self,
-        delivery: Delivery,
         job: impl FnOnce(&Table) -> T + Send + 'static,
-        then: impl FnOnce(&mut Self, Delivery, T) + Send + 'static,
+        then: impl FnOnce(T) -> Finished + Send + 'static,
     ) {
-        if self.reads.jobs.len() >= JOBS_MAX {
+        let table = self.table.clone();
+        self.jobs.push(Box::pin(async move { then(table.run(job).await) }));
+    }
+
+    /// Returns a request as [`Finished::Prefetched`] after `job`.
+    pub(super) fn prefetch(&self, delivery: Delivery, job: impl FnOnce(&Table) + Send + 'static) {
+        if self.jobs.len() >= JOBS_MAX {
             return delivery.reply(Err(CallError::Overloaded));
         }
-        self.read_then(job, move |host, result| then(host, delivery, result));
-    }
-
-    /// Handles a request after `read` has brought its rows into memory, so that the handler doesn't wait for the disk.
-    pub(super) fn handle_after_reading(
-        &mut self,
-        delivery: Delivery,
-        read: fn(&Table, &[u8]),
-        handle: fn(&mut Self, Delivery),
-    ) {
-        if from_caches(|| read(self.records.table(), &delivery.body)).is_some() {
-            return handle(self, delivery);
-        }
-        let body = delivery.body.clone();
-        self.read_for(
-            delivery,
-            move |table| read(table, &body),
-            move |host, delivery, ()| {
-                host.run_batch();
-                match host.admit(&delivery) {
-                    Ok(()) => handle(host, delivery),
-                    Err(refusal) => delivery.reply(Err(refusal)),
-                }
-            },
-        );
+        self.start_then(job, |()| Finished::Prefetched(Box::new(delivery)));
     }
 
     /// Answers a request with the result of a job.
@@ -88,102 +99,71 @@ impl EntityHost {
         delivery: Delivery,
         job: impl FnOnce(&Table) -> Reply + Send + 'static,
     ) {
-        self.read_for(delivery, job, |host, delivery, reply| {
-            host.services.log.finish_reads(vec![(delivery, reply)]);
-        });
+        if self.jobs.len() >= JOBS_MAX {
+            return delivery.reply(Err(CallError::Overloaded));
+        }
+        self.start_then(job, |reply| Finished::Answers(vec![Answer { delivery, reply }]));
     }
 
     /// Answers requests of the store or for an export that may have to read files.
-    pub(super) fn answer_from_files(&self, mut requests: Vec<Delivery>) {
+    pub(super) fn answer_from_files(&self, partition: &Partition, mut requests: Vec<Delivery>) {
         while !requests.is_empty() {
             let group = requests.split_off(requests.len().saturating_sub(READ_TOGETHER));
-            if self.reads.jobs.len() >= JOBS_MAX / READ_TOGETHER {
+            if self.jobs.len() >= JOBS_MAX / READ_TOGETHER {
                 group.into_iter().for_each(|delivery| delivery.reply(Err(CallError::Overloaded)));
                 continue;
             }
-            let store = self.records.store.clone();
-            let exports = self.records.exports.clone();
-            let now = self.now.0;
+            let store = partition.records.store.clone();
+            let exports = partition.records.exports.clone();
+            let now = partition.now.instant;
             let bodies: Vec<_> =
                 group.iter().map(|delivery| (delivery.message, delivery.body.clone())).collect();
-            let answer = move |(message, body): (_, bytes::Bytes)| match message {
+            let answer = move |message, body: Bytes| match message {
                 EXPORT => exports.handle(now, &store.table, &body),
                 _ => store.query_beside_handlers(message, body),
             };
-            self.read_then(
-                move |_| bodies.into_iter().map(answer).collect(),
-                |host, replies: Vec<Reply>| {
-                    for (delivery, _) in
-                        group.iter().zip(&replies).filter(|(it, reply)| it.message == QUERY && reply.is_err())
-                    {
-                        let stored = Envelope::decode(&delivery.body)
-                            .and_then(|it| host.records.table().entity(it.id).ok()?);
-                        host.records.check_readable(stored.as_ref());
-                    }
-                    host.services.log.finish_reads(group.into_iter().zip(replies).collect());
+            self.start_then(
+                move |_| bodies.into_iter().map(|(message, body)| answer(message, body)).collect(),
+                |replies: Vec<Reply>| {
+                    let answers =
+                        group.into_iter().zip(replies).map(|(delivery, reply)| Answer { delivery, reply });
+                    Finished::Answers(answers.collect())
                 },
             );
         }
     }
 
-    /// Starts the jobs that are due, and continues after those that have ended. Returns whether any has.
-    pub(super) fn continue_reads(&mut self) -> bool {
-        while !self.reads.unloaded.is_empty() {
-            let group =
-                self.reads.unloaded.split_off(self.reads.unloaded.len().saturating_sub(READ_TOGETHER));
-            self.read_then(
-                move |table| group.into_iter().map(|(place, id)| (place, table.entity(&id))).collect(),
-                |host, loaded: Vec<_>| {
-                    loaded.into_iter().for_each(|(place, stored)| host.handle_loaded(place, stored));
-                },
-            );
-        }
-        if let Some(former) = self.records.take_due_counts(self.now.0) {
-            let count = self.records.table().entity_counter();
-            self.read_then(
-                |_| count(),
-                |host, exact| {
-                    if let Ok(exact) = exact {
-                        host.records.correct_counts(former, &exact);
-                    }
-                },
-            );
-        }
-        if let Some(after) = self.records.unreadable.take_due(self.now.0) {
-            self.read_then(
-                move |table| UnreadableEntities::read_round(table, &after),
-                |host, records| {
-                    let table = host.records.table().clone();
-                    host.records.unreadable.handle_round(&table, host.now.0, &records);
-                },
-            );
-        }
-        let mut has_ended = false;
-        while !self.reads.jobs.is_empty()
-            && let Poll::Ready(Some(then)) = self.reads.jobs.poll_next_unpin(&mut self.alarm.context())
-        {
-            then(self);
-            has_ended = true;
-        }
-        has_ended
+    /// Reads an entity's record, together with others of the same event.
+    pub(super) fn load(&mut self, place: Place, id: Arc<str>) {
+        self.unloaded.push(Unloaded { place, id });
     }
 
-    /// The record of an entity has arrived. It was busy meanwhile, so nothing has changed it.
-    fn handle_loaded(&mut self, place: Place, stored: Result<Option<EntityRecord>, TableError>) {
-        self.active[place].running = None;
-        match stored {
-            Ok(stored) => {
-                self.active[place].set_stored(stored);
-                self.advance(place, true);
-            }
-            Err(error) => {
-                for (_, delivery) in std::mem::take(&mut self.active[place].queue) {
-                    self.services.waiting.fetch_sub(1, Ordering::Relaxed);
-                    delivery.reply(Err(error.clone().into()));
-                }
-                self.mail.inboxes.handle_failed(self.mail_now, &self.active[place].id, error.to_string());
-                self.remove(place);
-            }
+    /// Starts the jobs that are due.
+    pub(super) fn start_due(&mut self, records: &mut Records, now: Instant) {
+        while !self.unloaded.is_empty() {
+            let group = self.unloaded.split_off(self.unloaded.len().saturating_sub(READ_TOGETHER));
+            self.start(move |table| {
+                let load = |Unloaded { place, id }| Loaded { place, stored: table.entity(&id) };
+                Finished::Entities(group.into_iter().map(load).collect())
+            });
+        }
+        if let Some(former) = records.take_due_counts(now) {
+            let count = self.table.entity_counter();
+            self.start(|_| Finished::Counts { former, exact: count().ok() });
+        }
+        if let Some(after) = records.unreadable.take_due(now) {
+            self.start(move |table| Finished::Unchecked(UnreadableEntities::read_round(table, &after)));
+        }
+    }
+
+    pub(super) fn next_finished(&mut self, alarm: &Alarm) -> Option<Finished> {
+        // Polling registers the waker, which most events can spare.
+        if self.jobs.is_empty() {
+            return None;
+        }
+        match self.jobs.poll_next_unpin(&mut alarm.context()) {
+            Poll::Ready(finished) => finished,
+            Poll::Pending => None,
         }
     }
 }

@@ -5,9 +5,9 @@
 //!                                      └─ last node ─▶ Deactivating ─┘
 //! ```
 
+use std::future::poll_fn;
 use std::sync::Arc;
 
-use futures_util::StreamExt;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
 use tumen_core::supervision::ActorName;
@@ -60,7 +60,7 @@ impl EntityHost {
         let done = Arc::new(done);
         for place in self.active.places() {
             self.active[place].stop = Some(Arc::clone(&done));
-            self.set_check(place, Some(self.now.0));
+            self.schedule.set_check(&mut self.active, place, Some(self.partition.now.instant));
         }
         self.end_event();
     }
@@ -73,14 +73,14 @@ impl EntityHost {
             self.run_batch();
             tokio::task::consume_budget().await;
         }
-        self.services.log.flush();
-        while let Some((place, result)) = self.running.next().await {
+        self.partition.log.flush();
+        while let Some((place, result)) = poll_fn(|cx| self.batch.poll_running(cx)).await {
             self.read_clocks();
             self.handle_ended(place, result, false);
             self.run_batch();
             self.deactivate(place);
             self.run_batch();
-            self.services.log.flush();
+            self.partition.log.flush();
         }
     }
 
@@ -95,7 +95,7 @@ impl EntityHost {
     pub(super) fn take_restarts(&mut self) {
         while let Ok(entity) = self.restarts.try_recv() {
             let id = entity.entity_id();
-            self.services.watched.overseer().count(&entity, Count::Restart);
+            self.partition.watched.overseer().count(&entity, Count::Restart);
             self.mail.inboxes.resume(&id);
             if let Some(place) = self.active.find(&id)
                 && let Some(object) = self.active[place].entity.take()

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
 
-use super::EntityHost;
-use crate::alarm::LEASE_CHECK_EVERY;
+use super::activations::Activations;
+use super::partition::Partition;
 use crate::table::{Reader, ReminderOrder, Table, TableError};
 
 /// Number of entities that are fetched at a time, and their length without the last one in bytes.
@@ -28,10 +28,31 @@ struct Window {
     /// Its entities count while the table has this many checkpoints, and no newer record of them.
     checkpoints: u64,
     records: VecDeque<(UnixMillis, EntityRecord)>,
-    /// Time and id of the last one that was fetched.
-    last: Option<(UnixMillis, String)>,
+    /// The last one that was fetched.
+    last: Option<Position>,
     is_complete: bool,
     is_fetching: bool,
+}
+
+#[derive(Clone)]
+struct Position {
+    time: UnixMillis,
+    id: String,
+}
+
+/// A job for a reader thread.
+pub(super) struct Fetch {
+    order: ReminderOrder,
+    checkpoints: u64,
+    after: Position,
+    until: UnixMillis,
+}
+
+/// Its result.
+pub(super) struct Fetched {
+    order: ReminderOrder,
+    checkpoints: u64,
+    window: Result<Window, TableError>,
 }
 
 impl StoredReminders {
@@ -52,6 +73,60 @@ impl StoredReminders {
         let is_unknown = self.due.checkpoints != reader.checkpoints()
             || self.due.records.is_empty() && !self.due.is_complete;
         (is_unknown && !self.due.is_fetching).then_some(first)
+    }
+
+    /// Fetches further reminders if all that were fetched have fired, or belong to busy entities.
+    pub(super) fn fetch(
+        &mut self,
+        partition: &Partition,
+        active: &Activations,
+        is_paused: bool,
+        start: impl Fn(Fetch),
+    ) {
+        let reader = partition.records.read();
+        let Some((first_due, scheduled_max)) = reader.stored_reminder_times() else { return };
+        let now = partition.unix();
+        for (order, first) in
+            [(ReminderOrder::Due, first_due), (ReminderOrder::Scheduled, UnixMillis(now.0 + 1))]
+        {
+            let window = self.window(order);
+            window.refresh(&reader);
+            let is_wanted = order == ReminderOrder::Due || scheduled_max > now;
+            if !is_wanted && window.last.is_some() | window.is_complete {
+                // The clock may be set back again.
+                *window = Window {
+                    checkpoints: window.checkpoints,
+                    is_fetching: window.is_fetching,
+                    ..Window::default()
+                };
+            }
+            if !is_wanted || window.is_complete || window.is_fetching || is_paused {
+                continue;
+            }
+
+            if window.valid(&reader).any(|(_, record)| !active.is_busy(record.id())) {
+                continue;
+            }
+            let checkpoints = window.checkpoints;
+            let after = window.last.clone().unwrap_or(Position { time: first, id: String::new() });
+            let until = UnixMillis(if order == ReminderOrder::Due { now.0 + AHEAD_MS } else { u64::MAX });
+            window.is_fetching = true;
+            start(Fetch { order, checkpoints, after, until });
+        }
+    }
+
+    pub(super) fn handle_fetched(&mut self, fetched: Fetched) -> Result<(), TableError> {
+        let Fetched { order, checkpoints, window: fetched } = fetched;
+        let window = self.window(order);
+        window.is_fetching = false;
+        let fetched = fetched?;
+        // A checkpoint in between may have replaced these records.
+        if fetched.checkpoints == checkpoints && window.checkpoints == checkpoints {
+            window.records.extend(fetched.records);
+            window.last = fetched.last;
+            window.is_complete = fetched.is_complete;
+        }
+        Ok(())
     }
 
     fn window(&mut self, order: ReminderOrder) -> &mut Window {
@@ -75,89 +150,25 @@ impl Window {
     }
 }
 
-impl EntityHost {
-    /// Fetches further reminders if all that were fetched have fired, or belong to busy entities.
-    pub(super) fn fetch_reminders(&mut self) {
-        let table = self.records.table().clone();
-        let reader = table.read();
-        let Some((first_due, scheduled_max)) = reader.stored_reminder_times() else { return };
-        let now = self.unix();
-        for (order, first) in
-            [(ReminderOrder::Due, first_due), (ReminderOrder::Scheduled, UnixMillis(now.0 + 1))]
-        {
-            let window = self.stored_reminders.window(order);
-            window.refresh(&reader);
-            let is_wanted = order == ReminderOrder::Due || scheduled_max > now;
-            if !is_wanted && window.last.is_some() | window.is_complete {
-                // The clock may be set back again.
-                *window = Window {
-                    checkpoints: window.checkpoints,
-                    is_fetching: window.is_fetching,
-                    ..Window::default()
-                };
-            }
-            if !is_wanted || window.is_complete || window.is_fetching || self.now.0 < self.paused_until {
-                continue;
-            }
-            let window = if order == ReminderOrder::Due {
-                &self.stored_reminders.due
-            } else {
-                &self.stored_reminders.late
-            };
-            if window.valid(&reader).any(|(_, record)| !self.is_busy(record.id())) {
-                continue;
-            }
-            let checkpoints = window.checkpoints;
-            let after = window.last.clone().unwrap_or((first, String::new()));
-            let until = UnixMillis(if order == ReminderOrder::Due { now.0 + AHEAD_MS } else { u64::MAX });
-            self.stored_reminders.window(order).is_fetching = true;
-            self.read_then(
-                move |table| fetch(table, order, &after, until),
-                move |host, fetched| host.handle_fetched(order, checkpoints, fetched),
-            );
-        }
+impl Fetch {
+    pub(super) fn run(self, table: &Table) -> Fetched {
+        Fetched { order: self.order, checkpoints: self.checkpoints, window: self.read(table) }
     }
 
-    fn handle_fetched(
-        &mut self,
-        order: ReminderOrder,
-        checkpoints: u64,
-        fetched: Result<Window, TableError>,
-    ) {
-        let window = self.stored_reminders.window(order);
-        window.is_fetching = false;
-        match fetched {
-            Ok(fetched) if fetched.checkpoints == checkpoints && window.checkpoints == checkpoints => {
-                window.records.extend(fetched.records);
-                (window.last, window.is_complete) = (fetched.last, fetched.is_complete);
-            }
-            Ok(_) => {}
-            Err(_) => {
-                self.paused_until = self.now.0 + LEASE_CHECK_EVERY;
-                self.alarm.set(Some(self.paused_until));
+    fn read(&self, table: &Table) -> Result<Window, TableError> {
+        let (checkpoints, records) = table.stored_reminders(self.order, (self.after.time, &self.after.id));
+        let mut window = Window { checkpoints, is_complete: true, ..Window::default() };
+        let mut len = 0;
+        for found in records {
+            let (time, record) = found?;
+            len += record.as_bytes().len();
+            window.last = Some(Position { time, id: record.id().to_owned() });
+            window.records.push_back((time, record));
+            if time > self.until || len >= FETCHED_LEN_MAX || window.records.len() >= FETCHED_MAX {
+                window.is_complete = false;
+                break;
             }
         }
+        Ok(window)
     }
-}
-
-fn fetch(
-    table: &Table,
-    order: ReminderOrder,
-    after: &(UnixMillis, String),
-    until: UnixMillis,
-) -> Result<Window, TableError> {
-    let (checkpoints, records) = table.stored_reminders(order, (after.0, &after.1));
-    let mut window = Window { checkpoints, is_complete: true, ..Window::default() };
-    let mut len = 0;
-    for found in records {
-        let (time, record) = found?;
-        len += record.as_bytes().len();
-        window.last = Some((time, record.id().to_owned()));
-        window.records.push_back((time, record));
-        if time > until || len >= FETCHED_LEN_MAX || window.records.len() >= FETCHED_MAX {
-            window.is_complete = false;
-            break;
-        }
-    }
-    Ok(window)
 }

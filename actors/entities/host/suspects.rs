@@ -2,23 +2,40 @@
 
 use std::time::Duration;
 
-use tumen_core::UnixMillis;
 use tumen_core::crashes::{Work, fingerprint};
 use tumen_core::entities::mail::Letter;
 use tumen_core::entities::{EntityRecord, Reminders};
 use tumen_core::supervision::Activity;
+use tumen_core::{Moment, UnixMillis};
 
-use super::EntityHost;
+use super::partition::Partition;
+use crate::clock::Clock;
 use crate::crashes::Crashes;
+use crate::supervision::Watched;
 
 /// Interval at which held work is looked at again.
 pub(super) const HELD_CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Number of held reminders behind which the next one is looked for.
 const PASSED_MAX: usize = 8;
 
-impl EntityHost {
+pub(super) struct Suspects {
+    watched: Watched,
+    clock: Clock,
+    /// Time at which this primary began. Work that was due before may have ended the former one.
+    started_at: Moment,
+}
+
+impl Suspects {
+    pub(super) fn new(partition: &Partition) -> Self {
+        Self {
+            watched: partition.watched.clone(),
+            clock: partition.lease_guard.clock(),
+            started_at: partition.now.lease,
+        }
+    }
+
     pub(super) fn crashes(&self) -> &Crashes {
-        self.services.watched.overseer().crashes()
+        self.watched.overseer().crashes()
     }
 
     pub(super) fn holds_letter(&self, letter: &Letter<'_>) -> bool {
@@ -47,7 +64,7 @@ impl EntityHost {
             if !self.holds_reminder_of(record) {
                 return Some(recheck.map_or(*due, |recheck| recheck.min(*due)));
             }
-            recheck = Some(UnixMillis(self.unix().0 + HELD_CHECK_EVERY.as_millis() as u64));
+            recheck = Some(UnixMillis(self.clock.unix().0 + HELD_CHECK_EVERY.as_millis() as u64));
         }
         recheck
     }

@@ -9,7 +9,8 @@ use tumen_core::entities::events::{EventId, EventPage, WATCH, Watch};
 use tumen_core::entities::requests::{Envelope, QUERY};
 use tumen_core::partitions::request::CallError;
 
-use super::EntityHost;
+use super::mail::Mail;
+use super::partition::Partition;
 use crate::calls::delivery::Delivery;
 use crate::codec;
 use crate::entities::events;
@@ -54,73 +55,67 @@ impl Watches {
         }
         (self.count > 0).then(|| *self.sweep_at.get_or_insert(now + PARKED_FOR))
     }
-}
-
-impl EntityHost {
-    /// Handles a request of a watcher, once a reader thread has brought its rows into the caches.
-    pub(super) fn handle_watcher(&mut self, delivery: Delivery) {
-        let handle =
-            if delivery.message == WATCH { Self::handle_watch } else { Self::handle_query_for_watch };
-        if !self.records.read().has_files() {
-            return handle(self, delivery);
-        }
-        let body = delivery.body.clone();
-        let is_watch = delivery.message == WATCH;
-        let store = self.records.store.clone();
-        let read = move |table: &Table| match codec::decode_body::<Watch>(&body) {
-            Ok(Watch { id, after, .. }) if is_watch => drop(events::page(table, &id, after)),
-            _ => drop(store.query_beside_handlers(QUERY, body)),
-        };
-        self.read_for(delivery, read, move |host, delivery, ()| handle(host, delivery));
-    }
 
     /// Answers a [`Watch`], or lets it wait.
-    fn handle_watch(&mut self, mut delivery: Delivery) {
+    pub(super) fn handle_watch(&mut self, partition: &Partition, mail: &mut Mail, mut delivery: Delivery) {
         let Ok(Watch { id, after, waits }) = codec::decode_body(&delivery.take_body()) else {
             return delivery.reply(Err(malformed()));
         };
-        self.mail.is_active = true;
-        let page = match events::page(self.records.table(), &id, after) {
+        mail.activate();
+        let page = match events::page(partition.records.table(), &id, after) {
             Ok(page) => page,
             Err(error) => return delivery.reply(Err(error.into())),
         };
         match after.filter(|after| waits && page.after == *after && page.events.is_empty()) {
-            None => self.mail.quorum.hold(delivery, encode_reply(&page)),
-            Some(_) if self.watches.count >= PARKED_MAX => delivery.reply(Err(CallError::Overloaded)),
+            None => mail.quorum.hold(delivery, encode_reply(&page)),
+            Some(_) if self.count >= PARKED_MAX => delivery.reply(Err(CallError::Overloaded)),
             Some(after) => {
-                self.watches.by_id.entry(id).or_default().push(Parked { delivery, after, since: self.now.0 });
-                self.watches.count += 1;
+                self.by_id.entry(id).or_default().push(Parked {
+                    delivery,
+                    after,
+                    since: partition.now.instant,
+                });
+                self.count += 1;
             }
         }
     }
 
     /// An entity has changed. Answers the requests that wait for it, if it has new events.
-    pub(super) fn wake_watches(&mut self, id: &str) {
+    pub(super) fn wake(&mut self, partition: &Partition, mail: &mut Mail, id: &str) {
         // All requests of an entity wait for the same event.
-        let Some(first) = self.watches.by_id.get(id).and_then(|all| all.first()) else { return };
+        let Some(first) = self.by_id.get(id).and_then(|all| all.first()) else { return };
         // After an error the requests expire, and their readers ask again.
-        let Ok(page) = events::page(self.records.table(), id, Some(first.after)) else { return };
+        let Ok(page) = events::page(partition.records.table(), id, Some(first.after)) else { return };
         if page.after != first.after || !page.events.is_empty() {
             let reply = encode_reply(&page);
-            for parked in self.watches.by_id.remove(id).unwrap_or_default() {
-                self.watches.count -= 1;
-                self.mail.quorum.hold(parked.delivery, reply.clone());
+            for parked in self.by_id.remove(id).unwrap_or_default() {
+                self.count -= 1;
+                mail.quorum.hold(parked.delivery, reply.clone());
             }
         }
     }
+}
 
-    /// Answers a query, and adds the id of the entity's last event. No handler can be logged between the two.
-    fn handle_query_for_watch(&mut self, mut delivery: Delivery) {
-        let body = delivery.take_body();
-        let last = Envelope::decode(&body).map(|query| {
-            let table = self.records.table();
-            events::last_id(table, table.entity(query.id)?.as_ref())
-        });
-        let reply = self.records.handle_read(self.now.0, QUERY, body);
-        self.mail.is_active = true;
-        self.mail.quorum.hold(
-            delivery,
-            reply.and_then(|reply| Ok(last.transpose()?.unwrap_or_default().append_to(&reply))),
-        );
+/// Answers a query, and adds the id of the entity's last event. No handler can be logged between the two.
+pub(super) fn handle_query(partition: &Partition, mail: &mut Mail, mut delivery: Delivery) {
+    let body = delivery.take_body();
+    let last = Envelope::decode(&body).map(|query| {
+        let table = partition.records.table();
+        events::last_id(table, table.entity(query.id)?.as_ref())
+    });
+    let reply = partition.records.handle_read(partition.now.instant, QUERY, body);
+    mail.activate();
+    mail.quorum
+        .hold(delivery, reply.and_then(|reply| Ok(last.transpose()?.unwrap_or_default().append_to(&reply))));
+}
+
+/// Returns a job that brings the rows for a watcher's request into the caches.
+pub(super) fn prefetch(partition: &Partition, delivery: &Delivery) -> impl FnOnce(&Table) + Send + use<> {
+    let body = delivery.body.clone();
+    let is_watch = delivery.message == WATCH;
+    let store = partition.records.store.clone();
+    move |table: &Table| match codec::decode_body::<Watch>(&body) {
+        Ok(Watch { id, after, .. }) if is_watch => drop(events::page(table, &id, after)),
+        _ => drop(store.query_beside_handlers(QUERY, body)),
     }
 }

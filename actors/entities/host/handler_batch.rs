@@ -1,0 +1,186 @@
+//! The handlers of a partition between their admission and the log.
+
+use std::task::{Context, Poll};
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::mail::Moves;
+use tumen_core::partitions::entry::Changes;
+use tumen_core::partitions::request::CallError;
+
+use super::activations::{Activation, Activations, Cause, Place};
+use super::mail::{Mail, MailEntry};
+use super::partition::{Answer, Partition};
+use crate::entities::handler::HandlerResult;
+use crate::entities::kind::Trigger;
+use crate::entities::object::Object;
+use crate::entities::records::{EntryChanges, Records};
+
+/// Number of messages whose handlers share a lock of the replica. The limits of log and sessions can be exceeded by as many.
+pub(super) const BATCH_LEN: usize = 64;
+/// Number of handlers of a partition that can wait at the same time. Messages to further entities return `Overloaded`.
+pub(super) const RUNNING_MAX: usize = 2048;
+
+pub(super) struct HandlerBatch {
+    /// Calls whose handlers have not begun.
+    admitted: Vec<Admitted>,
+    running: FuturesUnordered<Handler>,
+    ended: Vec<Ended>,
+    /// Number of bytes by which the partition may grow in the present batch.
+    room: usize,
+}
+
+type Handler = BoxFuture<'static, (Place, HandlerResult)>;
+
+pub(super) struct Admitted {
+    pub(super) place: Place,
+    pub(super) trigger: Trigger,
+}
+
+/// A handler that has ended and is not logged yet.
+pub(super) struct Ended {
+    pub(super) place: Place,
+    /// The call, and its reply.
+    pub(super) request: Option<Answer>,
+    pub(super) changes: Changes,
+    pub(super) record: Option<EntityRecord>,
+    /// The letters that the handler adds and removes.
+    pub(super) moves: Option<Box<Moves>>,
+    pub(super) entity: Option<Object>,
+    pub(super) has_failed: bool,
+    /// The reason if its changes, or those of a reminder that failed, are not in the log.
+    pub(super) refusal: Option<CallError>,
+    /// False if the entity's next timer has to wait for the alarm. A timer that always sets the next one would never end.
+    pub(super) allows_timers: bool,
+}
+
+impl HandlerBatch {
+    pub(super) fn new(records: &Records) -> Self {
+        Self {
+            admitted: Vec::new(),
+            running: FuturesUnordered::new(),
+            ended: Vec::new(),
+            room: records.room(),
+        }
+    }
+
+    /// Number of handlers that wait.
+    pub(super) fn running_len(&self) -> usize {
+        self.running.len()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.running.len() + self.admitted.len() >= RUNNING_MAX
+    }
+
+    pub(super) const fn has_ended(&self) -> bool {
+        !self.ended.is_empty()
+    }
+
+    pub(super) fn admit(&mut self, place: Place, trigger: Trigger) {
+        self.admitted.push(Admitted { place, trigger });
+    }
+
+    pub(super) fn push_running(&mut self, handler: Handler) {
+        self.running.push(handler);
+    }
+
+    pub(super) fn poll_running(&mut self, cx: &mut Context<'_>) -> Poll<Option<(Place, HandlerResult)>> {
+        self.running.poll_next_unpin(cx)
+    }
+
+    pub(super) fn push_ended(&mut self, ended: Ended) {
+        self.ended.push(ended);
+    }
+
+    /// Begins the next batch. `false`: there is nothing to begin or to log.
+    pub(super) fn open(&mut self, records: &Records) -> bool {
+        let has_work = !self.admitted.is_empty() || self.has_ended();
+        if has_work {
+            self.room = records.room();
+        }
+        has_work
+    }
+
+    /// Begins a log entry. The table doesn't have the batch's earlier entries yet, so they share one count of its room.
+    pub(super) fn begin_entry<'a>(&'a mut self, records: &'a Records) -> EntryChanges<'a> {
+        records.begin_entry(&mut self.room)
+    }
+
+    /// Takes out the admitted calls. Those that the log answers, such as repetitions, leave their entities free.
+    pub(super) fn take_admitted(&mut self, partition: &Partition, active: &mut Activations) -> Vec<Admitted> {
+        if self.admitted.is_empty() {
+            return Vec::new();
+        }
+        let admitted = std::mem::take(&mut self.admitted);
+        // One lock covers the batch, so no handler may run until it is released.
+        let mut log = partition.lock_log();
+        for Admitted { place, .. } in &admitted {
+            let running = &mut active[*place].running;
+            if let Some(Cause::Call(delivery)) = running
+                && let Err(outcome) = log.begin(delivery)
+                && let Some(Cause::Call(delivery)) = running.take()
+            {
+                delivery.send_outcome(outcome);
+            }
+        }
+        admitted
+    }
+
+    /// Logs the handlers that have ended, and takes them out.
+    pub(super) fn log_ended(
+        &mut self,
+        partition: &Partition,
+        active: &Activations,
+        mail: &mut Mail,
+    ) -> Vec<Ended> {
+        if self.ended.is_empty() {
+            return Vec::new();
+        }
+        let mut all = std::mem::take(&mut self.ended);
+        // One lock covers the batch, so no handler may run until it is released.
+        let mut log = partition.lock_log();
+        for ended in &mut all {
+            let answer = ended.request.take();
+            let changes = std::mem::take(&mut ended.changes);
+            let logged = match ended.moves.take() {
+                None => log.finish(answer.map(Answer::into_pair), changes, ended.record.as_ref()),
+                Some(moves) => {
+                    let Activation { id, running, .. } = &active[ended.place];
+                    let record = ended.record.as_ref();
+                    let entry = MailEntry { answer, changes, record, moves: *moves, receiver: id };
+                    let logged = mail.log(&mut log, entry);
+                    if let (Err(why), Some(Cause::Letter(_))) = (&logged, running) {
+                        mail.inboxes.handle_failed(partition.now.mail, id, why.to_string());
+                    }
+                    logged
+                }
+            };
+            ended.refusal = ended.refusal.take().or(logged.err());
+        }
+        all
+    }
+
+    /// Takes the emptied lists back, so that the next batch allocates nothing.
+    pub(super) fn recycle(&mut self, admitted: Vec<Admitted>, ended: Vec<Ended>) {
+        if self.admitted.capacity() == 0 {
+            self.admitted = admitted;
+        }
+        if self.ended.capacity() == 0 {
+            self.ended = ended;
+        }
+    }
+
+    /// Gives up the calls that are not logged, so that the next worker of this epoch runs them again.
+    pub(super) fn abandon(&self, partition: &Partition, active: &Activations) {
+        let mut log = partition.lock_log();
+        for place in active.places() {
+            if let Some(Cause::Call(delivery)) = &active[place].running {
+                log.abandon(delivery);
+            }
+        }
+        self.ended.iter().flat_map(|ended| &ended.request).for_each(|it| log.abandon(&it.delivery));
+    }
+}

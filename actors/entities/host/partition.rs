@@ -1,0 +1,115 @@
+//! The partition on which all parts of the host work: its log and records, its node's services, and the time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::entities::mail::{Letter, Tray};
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::table::Part;
+use tumen_core::{GroupId, Moment, UnixMillis};
+
+use crate::calls::delivery::Delivery;
+use crate::cluster::LeaseGuard;
+use crate::entities::records::Records;
+use crate::partitions::Router;
+use crate::partitions::worker_table::WorkerSlot;
+use crate::replication::{LockedLog, WorkerLog};
+use crate::supervision::Watched;
+use crate::upkeep;
+
+/// Longest sleep before a reminder or a deactivation. The wall clock may be set meanwhile.
+pub(super) const SLEEP_MAX: Duration = Duration::from_secs(60);
+
+pub(in crate::entities) struct Partition {
+    pub(in crate::entities) log: Arc<WorkerLog>,
+    pub(in crate::entities) records: Records,
+    pub(in crate::entities) slot: Arc<WorkerSlot>,
+    pub(in crate::entities) lease_guard: LeaseGuard,
+    pub(in crate::entities) router: Router,
+    pub(in crate::entities) watched: Watched,
+    /// Above this memory of the node's active entities, in bytes, one without timers is deactivated after each message.
+    pub(in crate::entities) active_len_max: u64,
+    pub(in crate::entities) now: Now,
+}
+
+/// The time of the present event. Reading the clocks for each message would cost more than most handlers.
+#[derive(Clone, Copy)]
+pub(in crate::entities) struct Now {
+    /// For deadlines and timers.
+    pub(super) instant: Instant,
+    /// For leases and client sessions.
+    pub(super) lease: Moment,
+    /// For the pauses between attempts to deliver a letter. It continues while the [`upkeep`] stands still.
+    pub(super) mail: Moment,
+}
+
+/// A request and its reply, which leaves when the log allows it.
+pub(super) struct Answer {
+    pub(super) delivery: Delivery,
+    pub(super) reply: Reply,
+}
+
+impl Answer {
+    /// The form that the log takes.
+    pub(super) fn into_pair(self) -> (Delivery, Reply) {
+        (self.delivery, self.reply)
+    }
+}
+
+impl Now {
+    pub(in crate::entities) fn read(lease_guard: &LeaseGuard) -> Self {
+        let instant = Instant::now();
+        let lease = lease_guard.now();
+        Self { instant, lease, mail: lease + upkeep::skipped() }
+    }
+
+    /// Converts a time on the clock of [`Self::mail`].
+    pub(super) fn instant_of(self, at: Moment) -> Instant {
+        self.instant + at.since(self.mail)
+    }
+}
+
+impl Partition {
+    /// Locks the replica. No handler may run meanwhile, because handlers lock it too.
+    pub(super) fn lock_log(&self) -> LockedLog<'_> {
+        self.log.lock(self.now.lease)
+    }
+
+    /// The time at which to look again at work that is due by the wall clock.
+    pub(super) fn wake_time(&self, due: UnixMillis) -> Instant {
+        self.now.instant + Duration::from_millis(due.0.saturating_sub(self.unix().0)).min(SLEEP_MAX)
+    }
+
+    pub(super) fn unix(&self) -> UnixMillis {
+        self.lease_guard.clock().unix()
+    }
+
+    /// Rejects a call, unless it repeats one that was carried out.
+    pub(super) fn reject(&self, mut delivery: Delivery, why: CallError) {
+        let mut log = self.lock_log();
+        let begun = log.begin(&mut delivery).inspect(|()| log.abandon(&delivery));
+        drop(log);
+        match begun {
+            Ok(()) => delivery.reply(Err(why)),
+            Err(outcome) => delivery.send_outcome(outcome),
+        }
+    }
+
+    /// Refuses the partition's first entity while the cluster can't replicate entities.
+    pub(super) fn check_first_entity(&self) -> Result<(), CallError> {
+        if let Some(why) = self.router.routing_table().entity_obstacle()
+            && self.records.read().stored_len(Part::Entities) == 0
+        {
+            return Err(CallError::Rejected(why.into()));
+        }
+        Ok(())
+    }
+
+    /// The lane to the partition of a letter's receiver.
+    pub(super) fn outbox_for(&self, letter: &Letter<'_>) -> Result<Tray, String> {
+        let partition =
+            self.router.routing_table().partition_of(GroupId::Users, letter.receiver().1.as_bytes());
+        partition.map(|partition| Tray::Outbox(partition.index)).map_err(|why| why.to_string())
+    }
+}

@@ -1,0 +1,206 @@
+//! Passes each request, and each result of a reader thread, to the part that handles it.
+
+use std::sync::Arc;
+
+use tumen_core::cluster::restore::Clear;
+use tumen_core::entities::events::{QUERY_FOR_WATCH, WATCH};
+use tumen_core::entities::export::Export;
+use tumen_core::entities::mail::requests::{
+    BACKLOG, COUNT_RECEIVED, COUNT_SENT, CUT, DELIVER, DROP_ALL, LIST, NEEDS_CUT, ORDER, SEND,
+};
+use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
+use tumen_core::partitions::request::{CallError, Reply};
+
+use super::handler_batch::BATCH_LEN;
+use super::partition::Answer;
+use super::reads::Finished;
+use super::{EntityHost, arrivals, orders, queues, restores, watches};
+use crate::calls::delivery::{AttemptOutcome, Delivery};
+use crate::calls::request_counters::BatchCounters;
+use crate::codec;
+use crate::entities::busy_keys;
+use crate::entities::store::malformed;
+use crate::table::{Table, from_caches};
+
+impl EntityHost {
+    /// Handles messages that arrived together.
+    pub(in crate::entities) fn handle_batch(&mut self, batch: Vec<Delivery>) {
+        self.read_clocks();
+        self.queues.handle_received(batch.len());
+        busy_keys::sample(self.partition.records.kinds(), &batch, self.partition.now.instant);
+        let mut counters = BatchCounters::accept(Arc::clone(self.partition.slot.counters()), batch.len());
+        if batch.iter().all(|delivery| delivery.message == QUERY && self.admit(delivery).is_ok()) {
+            return self.handle_queries(batch, counters);
+        }
+        let mut reads = Vec::new();
+        let has_only_letters = batch.iter().all(|delivery| delivery.message == DELIVER);
+        let mut for_files = Vec::new();
+        for (nth, mut delivery) in (1..).zip(batch) {
+            // These requests look at running handlers, so the calls before them must have begun.
+            if nth % BATCH_LEN == 0 || [RESTORE, WAITERS, ORDER, DROP_ALL].contains(&delivery.message) {
+                self.run_batch();
+            }
+            delivery.count_with(counters.detach_request());
+            match (self.admit(&delivery), delivery.message) {
+                (Err(refusal), _) => delivery.reply(Err(refusal)),
+                (Ok(()), CALL) => self.handle_call(delivery),
+                (Ok(()), RESTORE) => self.prefetch(delivery, restores::prefetch_replaced),
+                (Ok(()), DELIVER) => self.arrivals.push(&mut self.mail, delivery),
+                (Ok(()), SEND) => {
+                    let is_new = arrivals::handle_posted(&self.partition, &mut self.mail, delivery);
+                    self.letters_left += usize::from(is_new);
+                }
+                (Ok(()), WATCH | QUERY_FOR_WATCH) if self.partition.records.read().has_files() => {
+                    let job = watches::prefetch(&self.partition, &delivery);
+                    self.reads.prefetch(delivery, job);
+                }
+                (Ok(()), WATCH | QUERY_FOR_WATCH) => self.handle_cached(delivery),
+                (Ok(()), CUT) => self.cuts.handle(&self.partition, &mut self.mail, &self.reads, delivery),
+                (Ok(()), ORDER) => self.prefetch(delivery, orders::prefetch),
+                (Ok(()), LIST) => orders::handle_list(&self.partition, &self.mail, &self.reads, delivery),
+                (Ok(()), DROP_ALL) => self.handle_drop_all(delivery),
+                (Ok(()), message) if Clear::is_id(message) => {
+                    self.prefetch(delivery, restores::prefetch_cleared);
+                }
+                (Ok(()), WAITERS) => {
+                    let reply = queues::waiters(&self.active, self.partition.now.instant, &delivery.body);
+                    delivery.reply(reply);
+                }
+                (Ok(()), _) if delivery.is_session_request() => {
+                    self.partition.log.handle_session_request(delivery);
+                }
+                (Ok(()), _) => match self.handle_read(&delivery) {
+                    Some(reply) => reads.push((delivery, reply)),
+                    None => for_files.push(delivery),
+                },
+            }
+        }
+        self.reads.answer_from_files(&self.partition, for_files);
+        self.partition.log.finish_reads(reads);
+        if has_only_letters && self.queues.has_waiting() {
+            // Further batches may follow, and then share one log entry.
+            return self.alarm.wake();
+        }
+        self.end_event();
+    }
+
+    /// `None`: the answer may have to read files.
+    fn handle_read(&self, delivery: &Delivery) -> Option<Reply> {
+        let message = delivery.message;
+        let body = &delivery.body;
+        match message {
+            BACKLOG => Some(orders::backlog(&self.partition, &self.mail, body)),
+            COUNT_RECEIVED => Some(arrivals::count_received(&self.mail)),
+            COUNT_SENT => Some(self.couriers.count_sent(&self.mail, body)),
+            EXPORT if self.needs_cut(body) => Some(Err(CallError::Rejected(NEEDS_CUT.into()))),
+            _ if !self.partition.records.read().has_files() => {
+                Some(self.partition.records.handle_read(self.partition.now.instant, message, body.clone()))
+            }
+            QUERY => self.partition.records.query_all(std::slice::from_ref(delivery)).pop()?,
+            _ => None,
+        }
+    }
+
+    /// True if this request reads a page of a backup that would lose or double letters.
+    fn needs_cut(&self, export: &[u8]) -> bool {
+        let is_backup =
+            codec::decode_body(export).is_ok_and(|it: Export| it.only.is_none() && it.len_max > 0);
+        is_backup && self.mail.is_active() && self.mail.backlog(self.partition.records.table()).is_used
+    }
+
+    /// Answers a batch that only has queries.
+    fn handle_queries(&self, mut batch: Vec<Delivery>, mut counters: BatchCounters) {
+        let replies = self.partition.records.query_all(&batch);
+        let log = &self.partition.log;
+        if replies.iter().any(Option::is_none) {
+            let mut is_answered = replies.iter().map(Option::is_some);
+            let mut for_files: Vec<_> = batch.extract_if(.., |_| is_answered.next() == Some(false)).collect();
+            for_files.iter_mut().for_each(|delivery| delivery.count_with(counters.detach_request()));
+            self.reads.answer_from_files(&self.partition, for_files);
+            self.alarm.wake();
+        }
+        let replies = replies.into_iter().flatten();
+        // The lease is checked after the values were read, so no later primary can have changed them before.
+        let Some(position) = log.confirm_reads() else {
+            batch.iter_mut().for_each(|delivery| delivery.count_with(counters.detach_request()));
+            log.finish_reads(batch.into_iter().zip(replies).collect());
+            return log.flush();
+        };
+        for (delivery, reply) in batch.iter_mut().zip(replies) {
+            let outcome = AttemptOutcome::with_position(reply, position);
+            counters.record_ended(outcome.ending());
+            delivery.send_outcome_in_place(outcome);
+        }
+    }
+
+    /// Handles a request after `read` has brought its rows into memory, so that the worker doesn't wait for the disk.
+    fn prefetch(&mut self, delivery: Delivery, read: fn(&Table, &[u8])) {
+        if from_caches(|| read(self.partition.records.table(), &delivery.body)).is_some() {
+            return self.handle_cached(delivery);
+        }
+        let body = delivery.body.clone();
+        self.reads.prefetch(delivery, move |table| read(table, &body));
+    }
+
+    /// Handles a request whose rows are in memory.
+    fn handle_cached(&mut self, delivery: Delivery) {
+        match delivery.message {
+            WATCH => self.watches.handle_watch(&self.partition, &mut self.mail, delivery),
+            QUERY_FOR_WATCH => watches::handle_query(&self.partition, &mut self.mail, delivery),
+            ORDER => {
+                orders::carry_out(&self.partition, &mut self.mail, &self.active, &self.suspects, delivery);
+            }
+            RESTORE => self.write_parts(delivery),
+            message if Clear::is_id(message) => self.clear_entities(delivery),
+            _ => delivery.reply(Err(malformed())),
+        }
+    }
+
+    /// Starts the jobs that are due, and continues after those that have ended. Returns whether any has.
+    pub(super) fn continue_reads(&mut self) -> bool {
+        self.reads.start_due(&mut self.partition.records, self.partition.now.instant);
+        let mut has_ended = false;
+        while let Some(finished) = self.reads.next_finished(&self.alarm) {
+            self.handle_finished(finished);
+            has_ended = true;
+        }
+        has_ended
+    }
+
+    fn handle_finished(&mut self, finished: Finished) {
+        let now = self.partition.now.instant;
+        let records = &mut self.partition.records;
+        match finished {
+            Finished::Answers(answers) => {
+                for failed in answers.iter().filter(|it| it.delivery.message == QUERY && it.reply.is_err()) {
+                    let query = Envelope::decode(&failed.delivery.body);
+                    records.check_readable(query.and_then(|it| records.table().entity(it.id).ok()?).as_ref());
+                }
+                self.partition.log.finish_reads(answers.into_iter().map(Answer::into_pair).collect());
+            }
+            Finished::Prefetched(delivery) if matches!(delivery.message, WATCH | QUERY_FOR_WATCH) => {
+                self.handle_cached(*delivery);
+            }
+            Finished::Prefetched(delivery) => {
+                self.run_batch();
+                // This request writes, and its deadline or its restore may have ended while the disk was read.
+                match self.admit(&delivery) {
+                    Ok(()) => self.handle_cached(*delivery),
+                    Err(refusal) => delivery.reply(Err(refusal)),
+                }
+            }
+            Finished::Entities(loaded) => {
+                loaded.into_iter().for_each(|it| self.handle_loaded(it.place, it.stored));
+            }
+            Finished::Counts { former, exact: Some(exact) } => records.correct_counts(former, &exact),
+            Finished::Counts { exact: None, .. } => {}
+            Finished::Unchecked(round) => records.unreadable.handle_round(&records.store.table, now, &round),
+            Finished::Delayed(until) => {
+                if self.mail.handle_fetched() {
+                    self.release_delayed(until);
+                }
+            }
+            Finished::Reminders(fetched) => self.schedule.handle_fetched(now, fetched, &mut self.alarm),
+        }
+    }
+}

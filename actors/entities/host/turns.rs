@@ -1,0 +1,155 @@
+//! Activates entities, and picks the next handler of each.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::requests::Envelope;
+use tumen_core::partitions::request::CallError;
+
+use super::EntityHost;
+use super::activations::{Cause, Place};
+use super::partition::SLEEP_MAX;
+use crate::calls::delivery::Delivery;
+use crate::entities::kind::Trigger;
+use crate::entities::store::malformed;
+use crate::table::{Lookup, TableError, from_caches};
+
+/// Above this number of active entities in a partition, an entity without timers is deactivated after each message.
+const ACTIVE_KEPT: usize = 16_384;
+/// Number of active entities in a partition. Messages to further entities return `Overloaded`.
+const ACTIVE_MAX: usize = 4 * ACTIVE_KEPT;
+/// Number of letters that an entity takes before the next waiting call. Senders don't slow down as callers do.
+const LETTERS_IN_ROW: u8 = 8;
+
+impl EntityHost {
+    pub(super) fn handle_call(&mut self, delivery: Delivery) {
+        let envelope = Envelope::decode(&delivery.body).ok_or_else(malformed);
+        let place = envelope.and_then(|Envelope { id, kind, .. }| {
+            delivery.callers.check(id)?;
+            self.activate(id, kind)
+        });
+        match place {
+            Err(why) => self.partition.reject(delivery, why),
+            Ok(place) if self.active[place].running.is_some() => {
+                self.queues.push(&self.partition, &mut self.active[place], delivery);
+            }
+            Ok(place) => {
+                self.admit_call(place, delivery);
+                self.advance(place, true);
+            }
+        }
+    }
+
+    /// Finds or creates the activation of an entity.
+    pub(super) fn activate(&mut self, id: &str, kind: &str) -> Result<Place, CallError> {
+        if let Some(place) = self.active.find(id) {
+            return Ok(place);
+        }
+        if self.active.len() >= ACTIVE_MAX {
+            return Err(CallError::Overloaded);
+        }
+        let kinds = self.partition.records.kinds();
+        let kind = Arc::clone(kinds.get(kind)?);
+        let hosting = Arc::clone(&kinds.hosting);
+        // The table's lock ends with this statement, because the lookup in the caches takes it again.
+        let found = self.partition.records.read().entity(id);
+        let found = match found {
+            Lookup::Found(stored) => Some(stored),
+            Lookup::InFiles => from_caches(|| self.partition.records.table().entity(id)).and_then(Result::ok),
+        };
+        let Some(stored) = found else {
+            let place = self.active.insert(id, kind, hosting, None, self.partition.now.instant);
+            self.active[place].running = Some(Cause::Loading);
+            self.reads.load(place, Arc::clone(&self.active[place].id));
+            return Ok(place);
+        };
+        if stored.is_none() {
+            self.partition.check_first_entity()?;
+        }
+        Ok(self.active.insert(id, kind, hosting, stored, self.partition.now.instant))
+    }
+
+    /// The record of an entity has arrived. It was busy meanwhile, so nothing has changed it.
+    pub(super) fn handle_loaded(&mut self, place: Place, stored: Result<Option<EntityRecord>, TableError>) {
+        self.active[place].running = None;
+        match stored {
+            Ok(stored) => {
+                self.active[place].set_stored(stored);
+                self.advance(place, true);
+            }
+            Err(error) => {
+                while let Some(delivery) = self.queues.pop(&mut self.active[place]) {
+                    delivery.reply(Err(error.clone().into()));
+                }
+                self.mail.inboxes.handle_failed(
+                    self.partition.now.mail,
+                    &self.active[place].id,
+                    error.to_string(),
+                );
+                self.remove(place);
+            }
+        }
+    }
+
+    /// Begins or admits the next handler of an entity, if it is free. Due reminders and timers, letters and queued
+    /// calls take turns, so that none can block the others.
+    pub(super) fn advance(&mut self, place: Place, allows_timers: bool) {
+        let activation = &self.active[place];
+        if activation.running.is_some() {
+            return;
+        }
+        let has_letter = self.mail.is_active() && self.mail.inboxes.next_of(&activation.id).is_some();
+        let yields_to_messages = activation.has_run_timer && (!activation.queue.is_empty() || has_letter);
+        let is_turn_of_calls = activation.letters_in_row >= LETTERS_IN_ROW && !activation.queue.is_empty();
+        if allows_timers && !yields_to_messages {
+            let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
+            let has_due_timer = activation.next_timer().is_some_and(|due| due <= self.partition.now.instant);
+            let first = reminders.first().filter(|first| first.due <= self.partition.unix());
+            let due = match first.filter(|_| !self.suspects.holds_reminder(&activation.id, &reminders)) {
+                Some(due) => Some((Cause::Reminder, Trigger::Reminder(due.name.clone()))),
+                None => has_due_timer.then_some((Cause::Timer, Trigger::Timer)),
+            };
+            if let Some((cause, trigger)) = due.filter(|_| self.may_begin_timers()) {
+                return self.begin(place, cause, trigger);
+            }
+        }
+        if has_letter && !is_turn_of_calls && self.begin_letter(place) {
+            return;
+        }
+        while let Some(delivery) = self.queues.pop(&mut self.active[place]) {
+            self.admit_call(place, delivery);
+            if self.active[place].running.is_some() {
+                return;
+            }
+        }
+        if has_letter && is_turn_of_calls && self.begin_letter(place) {
+            return;
+        }
+        let activation = &self.active[place];
+        let now = self.partition.now.instant;
+        let timer = activation.next_timer();
+        let idle_in = activation.idle_in(now);
+        if activation.entity.is_none() && timer.is_none() {
+            return self.remove(place);
+        }
+        if timer.is_none() && (self.has_too_many_active() || idle_in.is_zero()) && self.may_begin_timers() {
+            return self.deactivate(place);
+        }
+        let due = timer.unwrap_or(now + idle_in.min(SLEEP_MAX));
+        if activation.check_at.is_none_or(|at| due < at) {
+            self.schedule.set_check(&mut self.active, place, Some(due));
+        }
+    }
+
+    pub(super) fn remove(&mut self, place: Place) {
+        self.schedule.set_check(&mut self.active, place, None);
+        self.active.remove(place);
+    }
+
+    fn has_too_many_active(&self) -> bool {
+        self.active.len() > ACTIVE_KEPT
+            || self.partition.records.kinds().hosting.active_len.load(Ordering::Relaxed)
+                > self.partition.active_len_max
+    }
+}

@@ -1,0 +1,120 @@
+//! Decides what becomes of a letter after its handler.
+//!
+//! ```text
+//!  handler ─┬─ Ok ─────────▶ removed, in the handler's entry
+//!           ├─ rejects it ─▶ back to its sender; dead if it has none, or is on its way back
+//!           ├─ crashes ────▶ dead, once it is found out
+//!           └─ fails ──────▶ pause, again; dead after `RETRY_MESSAGES_FOR`
+//! ```
+
+use std::time::Duration;
+
+use tumen_core::entities::mail::{DEAD_LEN_MAX, Letter, Moves, Number, Tray};
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::Supervision;
+
+use super::activations::InboxLetter;
+use super::mail::Mail;
+use super::partition::Partition;
+use crate::clock;
+use crate::entities::oversight::Ending;
+
+/// Minimum time for which a letter is tried again that the runtime refuses, for example until a deploy brings its handler.
+const RETRY_REFUSED_FOR: Duration = Duration::from_secs(24 * 3600);
+
+/// The end of one try to handle a letter.
+pub(super) enum Verdict {
+    Rejected(String),
+    Failed { why: String, retry_for: Duration },
+}
+
+impl Verdict {
+    pub(super) fn of(error: &CallError, ending: Ending, retry_for: Duration) -> Self {
+        let why = match error {
+            CallError::Rejected(why) | CallError::WorkerFailed(why) => why.clone(),
+            other => other.to_string(),
+        };
+        match ending {
+            // An operator can make room, so the letter never expires.
+            _ if Refusal::parse(&why) == Some(Refusal::NodeFull) => {
+                Self::Failed { why, retry_for: Duration::MAX }
+            }
+            Ending::Refused | Ending::Abandoned => {
+                Self::Failed { why, retry_for: retry_for.max(RETRY_REFUSED_FOR) }
+            }
+            Ending::Blocked => Self::Failed { why, retry_for: Duration::ZERO },
+            Ending::Rejected => Self::Rejected(why),
+            Ending::Handled => Self::Failed { why, retry_for },
+        }
+    }
+}
+
+/// Returns what becomes of a letter that its receiver didn't take. `None`: it stays, and pauses.
+pub(super) fn judge(
+    partition: &Partition,
+    mail: &mut Mail,
+    failed: &InboxLetter,
+    verdict: Verdict,
+) -> Option<Moves> {
+    let letter = Letter::decode(&failed.bytes)?;
+    let (why, retry_for) = match verdict {
+        Verdict::Rejected(why) => {
+            let moves = returning(partition, failed.number, &letter, &why)
+                .or_else(|| burying(partition, failed.number, &letter, &why));
+            if moves.is_some() {
+                return moves;
+            }
+            (format!("{why}; it would be a dead letter, but this partition has too many"), Duration::MAX)
+        }
+        Verdict::Failed { why, retry_for } => (why, retry_for),
+    };
+    mail.mark_changed();
+    let failure = mail.inboxes.handle_failed(partition.now.mail, letter.to, why.clone())?;
+    if partition.now.mail.since(failure.since) >= retry_for {
+        return burying(partition, failed.number, &letter, &why);
+    }
+    let entity = letter.to;
+    let name = letter.name;
+    let failures = failure.count;
+    if let Some(policy) = own_pauses(partition, letter.receiver().0) {
+        mail.inboxes.pause(entity, partition.now.mail + policy.pause(failures, clock::random_u64()));
+    }
+    tracing::warn!(?entity, name, failures, error = why, "sent message failed, it is delivered again later");
+    None
+}
+
+/// The policy of a kind that has set its pauses. The default ones are too short for letters, which can fail by the thousand.
+fn own_pauses(partition: &Partition, kind: &str) -> Option<Supervision> {
+    let policy = partition.records.kinds().get(kind).ok()?.supervision;
+    let default = Supervision::new();
+    (policy.first_pause() != default.first_pause() || policy.longest_pause() != default.longest_pause())
+        .then_some(policy)
+}
+
+fn returning(partition: &Partition, number: Number, letter: &Letter<'_>, why: &str) -> Option<Moves> {
+    let returned = letter.returned(partition.unix(), why)?;
+    let added = vec![(partition.outbox_for(&returned).ok()?, returned.encode())];
+    Some(Moves { removed: [(Tray::Inbox, number)].into(), added, ..Moves::default() })
+}
+
+/// Makes a letter of an inbox a dead letter. `None`: there is no room for it.
+pub(super) fn burying(
+    partition: &Partition,
+    number: Number,
+    letter: &Letter<'_>,
+    cause: &str,
+) -> Option<Moves> {
+    (partition.records.read().letters_len(Tray::DEAD) < DEAD_LEN_MAX).then(|| {
+        let entity = letter.to;
+        let name = letter.name;
+        tracing::error!(
+            ?entity,
+            name,
+            error = cause,
+            "sent message is a dead letter, see `tumen messages dead`"
+        );
+        let added = vec![(Tray::Dead, Letter { cause, since: partition.unix(), ..*letter }.encode())];
+        Moves { removed: [(Tray::Inbox, number)].into(), added, ..Moves::default() }
+    })
+}
