@@ -150,7 +150,7 @@ impl Node {
         drop(args);
         let deadline = Instant::now() + self.config().start_deadline;
         loop {
-            let spec = match self.child(&name).filter(|child| child.spec.kind == spec.kind) {
+            let spec = match self.child_info(&name).filter(|child| child.spec.kind == spec.kind) {
                 Some(child) if matches!(child.stage, ChildStatus::Running { .. }) => {
                     return Ok(ChildRef::of(name));
                 }
@@ -237,7 +237,7 @@ impl Node {
     }
 
     /// Returns the child with this name.
-    pub(crate) fn child(&self, name: &Name) -> Option<ChildInfo> {
+    pub(crate) fn child_info(&self, name: &Name) -> Option<ChildInfo> {
         ChildInfo::of((name.clone(), self.names().table().claim(name)?))
     }
 
@@ -304,7 +304,7 @@ impl Node {
         EncodedMessage::reply(encoding, reply).decode::<M>()
     }
 
-    fn call_name_encoded<'a>(
+    pub(crate) fn call_name_encoded<'a>(
         &'a self,
         name: &'a Name,
         id: MessageId,
@@ -321,6 +321,11 @@ impl Node {
         let call = async move {
             let begun = Instant::now();
             self.partition_client().check_not_restoring()?;
+            if options.idempotency_key.is_some() {
+                return Err(Error::rejected(
+                    "a child stores no idempotency keys, so the message was not sent; send it without a key",
+                ));
+            }
             let (id, body) = self.with_call_chain(name, id, body)?;
             let result = match self.names().call_with(name, id, body, options).await {
                 Ok(body) => Ok(Ok(body)),
@@ -363,7 +368,7 @@ impl Admin<'_> {
         let name = Name::new(name)?;
         self.node.names().relocate(&name, self.node.config().call_deadline).await?;
         // This node knows at least the version of the directory that answered.
-        match self.node.child(&name) {
+        match self.node.child_info(&name) {
             Some(_) => Ok(()),
             None => Err(Error::NotFound(format!("there is no child {name}"))),
         }
