@@ -15,8 +15,9 @@ mod write_gate;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tumen_core::cluster::capacity::{Budget, MemoryBudget};
+use tumen_core::cluster::capacity::Budget;
 use tumen_core::ids::PartitionId;
+use tumen_core::storage::MemoryBudget;
 
 pub(crate) use self::meter::Meter;
 pub(crate) use self::write_gate::WriteGate;

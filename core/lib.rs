@@ -37,6 +37,7 @@ pub mod ids;
 pub mod names;
 pub mod partitioner;
 pub mod partitions;
+pub mod storage;
 pub mod supervision;
 pub mod table;
 mod text;

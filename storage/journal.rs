@@ -28,9 +28,9 @@ use std::sync::atomic::AtomicU64;
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
-use tumen_core::cluster::disk_stalls::Writes;
 use tumen_core::ids::{Boot, PartitionId};
 use tumen_core::partitions::replication::WriteNumber;
+use tumen_core::storage::Writes;
 
 use self::end_mark::EndMark;
 use self::records::{RECORD_HEADER_LEN, RecordBuffer};

@@ -26,9 +26,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tumen_base::clock::{self, Clock};
 use tumen_base::codec;
-use tumen_core::cluster::disk_stalls::Writes;
-use tumen_core::cluster::store_rollback::StoreMark;
 use tumen_core::ids::{Boot, Life, NodeName};
+use tumen_core::storage::{StoreMark, Writes};
 
 pub(crate) mod activity;
 mod data_dir;

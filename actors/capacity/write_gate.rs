@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use tumen_core::cluster::capacity::{CHECK_EVERY, Pressure, WriteLimits};
+use tumen_core::cluster::capacity::{CHECK_EVERY, WriteLimits};
 use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::partitions::request::CallError;
+use tumen_core::storage::Pressure;
 
 /// Longest wait of a worker after one write. Its reads and a handover wait with it.
 const WAIT_MAX: Duration = Duration::from_millis(500);

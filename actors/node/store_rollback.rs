@@ -23,9 +23,10 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_core::cluster::greeting::Greeting;
-use tumen_core::cluster::store_rollback::{KnownStores, StoreMark, is_rolled_back};
+use tumen_core::cluster::store_rollback::{KnownStores, is_rolled_back};
 use tumen_core::cluster::topics::{Message, Topic};
 use tumen_core::ids::NodeBoot;
+use tumen_core::storage::StoreMark;
 
 use super::lifecycle::Lifecycle;
 use super::raft_node::CurrentRaftNode;

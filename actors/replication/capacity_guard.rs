@@ -6,9 +6,10 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use tokio::sync::Notify;
-use tumen_core::cluster::capacity::{Budget, Level, MemoryBudget, Resource};
+use tumen_core::cluster::capacity::{Budget, Level, Resource};
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::replication::wire::Request;
+use tumen_core::storage::MemoryBudget;
 
 use crate::capacity::{Usage, WriteGate};
 

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::cluster::capacity::{CHECK_EVERY, Level, MemoryBudget, Resource};
+use tumen_core::cluster::capacity::{CHECK_EVERY, Level, Resource};
 use tumen_core::ids::PartitionId;
+use tumen_core::storage::MemoryBudget;
 
 use super::shared::Replication;
 use crate::capacity::{Stored, Usage, WriteGate};

@@ -36,12 +36,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
-use tumen_core::cluster::disk_stalls::Writes;
-use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::kinds::Numbering;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::cluster::store_rollback::{StoreMark, is_rolled_back};
+use tumen_core::cluster::store_rollback::is_rolled_back;
 use tumen_core::ids::{ClusterId, NodeName, PartitionId};
+use tumen_core::storage::{StoreMark, Writes};
 use tumen_storage::journal;
 pub(super) use tumen_storage::journal::records;
 
@@ -291,7 +290,7 @@ impl Disk {
             Some(numbering) if is_witness || *numbering == kinds.known().own_numbering() => {
                 Some(OlderVersions::Allowed)
             }
-            Some(_) if snapshot.all_have(Feature::KindNames) => Some(OlderVersions::Refused),
+            Some(_) if snapshot.reads_kind_names() => Some(OlderVersions::Refused),
             Some(_) | None => None,
         };
         self.with_queue(|queue| {

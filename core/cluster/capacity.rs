@@ -9,7 +9,6 @@
 
 mod ballast;
 mod budget;
-mod memory_budget;
 mod shortages;
 
 use std::fmt;
@@ -19,7 +18,6 @@ use serde::{Deserialize, Serialize};
 
 pub use self::ballast::BallastNeeds;
 pub use self::budget::{Budget, DiskUsage, MemoryUsage, MemoryWatch};
-pub use self::memory_budget::{MemoryBudget, Pressure};
 pub use self::shortages::{LeftOut, Remedies, Shortages, TableLens, WriteLimits};
 
 /// Beginning of the text with which a primary refuses a write that needs room on a full node.

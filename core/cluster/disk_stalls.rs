@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::health::Reason;
 use super::snapshot::{Assignment, Snapshot};
 use crate::ids::NodeName;
+use crate::storage::Writes;
 
 /// Interval between two checks.
 pub const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -30,15 +31,6 @@ const RECOVERY_MAX: u32 = 640;
 const FORGOTTEN_AFTER: u32 = 6000;
 /// Number of checks for which the reports must stay the same. Disks that stall together are all reported by then.
 const SETTLED_AFTER: u32 = 10;
-
-/// Progress of one writer to the disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Writes {
-    /// Number of writes that have ended.
-    pub ended: u64,
-    /// True if a write is under way.
-    pub is_waiting: bool,
-}
 
 /// Condition of a disk that does not count as working.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

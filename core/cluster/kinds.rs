@@ -8,11 +8,12 @@
 //! The [`Numbering`] of a cluster never changes, and every snapshot records it. Versions before 0.1.2 recorded none, so
 //! [`KnownKinds`] derives it from what their nodes announced.
 
+mod legacy;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use super::feature::Feature;
 use super::format::GREETING_ENTRY;
 use super::greeting::Greeting;
 use super::mark::Mark;
@@ -86,12 +87,6 @@ impl Numbering {
             KindId::Index(index) => self.kinds.get(usize::from(index.0)),
             KindId::Name(kind) => Some(kind),
         }
-    }
-
-    /// Returns whether a node with these replicated kinds would read the numbers as other kinds. Before 0.1.2 a node
-    /// numbers its own kinds. A witness holds no data.
-    pub fn is_misread_by(&self, node: &NodeInfo, replicated: &Self) -> bool {
-        !node.has(Feature::KindNames) && node.weight > 0 && self != replicated
     }
 
     /// Writes each name after its length, as in `5:bonus7:credits`. All these characters are valid in a kind.
@@ -266,104 +261,6 @@ impl KnownKinds {
     pub const fn adopted(&self) -> Option<&(ClusterId, Numbering)> {
         self.adopted.as_ref()
     }
-
-    /// The numbering that a version before 0.1.2 would use for this program.
-    pub fn own_numbering(&self) -> Numbering {
-        Numbering::new(
-            self.own.iter().filter(|(_, is_replicated)| **is_replicated).map(|(kind, _)| kind.clone()),
-        )
-    }
-
-    /// Returns the numbering for a new cluster of these members. Nodes of older versions can't adapt, so theirs comes first.
-    pub fn first_numbering(&self, members: &[Member]) -> Numbering {
-        let holders = members.iter().map(|member| &member.info).filter(|info| info.weight > 0);
-        let first = holders.min_by_key(|info| info.has(Feature::KindNames));
-        let greeted = first.and_then(|info| self.peers.get(&info.id));
-        greeted.map_or_else(|| self.own_numbering(), |peer| peer.replicated.clone())
-    }
-
-    /// Returns the numbering of a snapshot's cluster.
-    ///
-    /// # Errors
-    /// None is recorded, and the data may have been written with different ones.
-    pub fn numbering_of(&self, snapshot: &Snapshot) -> Result<Numbering, UnknownNumbering> {
-        let mut adopted = self.adopted.iter().chain(self.peers.values().flat_map(|peer| &peer.adopted));
-        let adopted = || Some(adopted.find(|(cluster, _)| *cluster == snapshot.cluster)?.1.clone());
-        if let Some(numbering) = Numbering::recorded_in(snapshot).or_else(adopted) {
-            return Ok(numbering);
-        }
-        let mut writers = older_holders(snapshot);
-        if let Some(stored) = &self.stored
-            && writers.is_empty()
-            && stored.cluster == snapshot.cluster
-        {
-            writers = older_holders(stored);
-        }
-        let has_data = snapshot.users().assignments.iter().any(|assignment| !assignment.members.is_empty());
-        let greeted =
-            |info: &&NodeInfo| Some((info.name().clone(), self.peers.get(&info.id)?.replicated.clone()));
-        let mut found: Vec<_> = writers.iter().filter_map(greeted).collect();
-        if found.is_empty() {
-            let infer = |info: &&NodeInfo| Ok((info.name().clone(), self.infer_numbering(info, has_data)?));
-            found = writers.iter().map(infer).collect::<Result<_, _>>()?;
-        }
-        let Some(first) = found.first() else {
-            return if has_data { Err(UnknownNumbering::NoWriter) } else { Ok(self.own_numbering()) };
-        };
-        match found.iter().find(|(_, numbering)| *numbering != first.1) {
-            Some(other) => Err(UnknownNumbering::Differ(first.clone(), other.clone())),
-            None => Ok(first.1.clone()),
-        }
-    }
-
-    /// Returns whether a node may become a member: it reads the data of this snapshot's cluster as the right kinds.
-    pub fn admits(&self, snapshot: &Snapshot, node: &NodeInfo) -> bool {
-        let peer = self.peers.get(&node.id).filter(|_| !node.has(Feature::KindNames));
-        peer.is_none_or(|peer| {
-            !self
-                .numbering_of(snapshot)
-                .is_ok_and(|numbering| numbering.is_misread_by(node, &peer.replicated))
-        })
-    }
-
-    /// Derives the numbering of a node that no longer runs, by this program or else by that of a peer. This node may be a
-    /// witness, which needs none of the application's kinds.
-    fn infer_numbering(&self, node: &NodeInfo, has_data: bool) -> Result<Numbering, UnknownNumbering> {
-        infer_numbering(node, &self.own, has_data).or_else(|why| {
-            let mut programs = self.peers.values().flat_map(|peer| &peer.program);
-            programs.find_map(|program| infer_numbering(node, program, has_data).ok()).ok_or(why)
-        })
-    }
-}
-
-/// A snapshot lists the workers of a node, but not which of them are replicated. These are taken to be the same as in
-/// `program`.
-fn infer_numbering(
-    node: &NodeInfo,
-    program: &Program,
-    has_data: bool,
-) -> Result<Numbering, UnknownNumbering> {
-    let mut replicated = Vec::new();
-    for name in node.hosted().filter(|name| *name != WORKER_KIND) {
-        match Kind::new(name).ok().and_then(|kind| program.get_key_value(&kind)) {
-            Some((kind, true)) => replicated.push(kind.clone()),
-            None if has_data && !name.starts_with(CHILD_PREFIX) => {
-                return Err(UnknownNumbering::Removed { node: node.name().clone(), kind: name.clone() });
-            }
-            Some((_, false)) | None => {}
-        }
-    }
-    Ok(Numbering::new(replicated))
-}
-
-/// The members that hold data and run a version before 0.1.2: those that may serve, if there are any.
-fn older_holders(snapshot: &Snapshot) -> Vec<&NodeInfo> {
-    let older = || {
-        let members = snapshot.members.iter();
-        members.filter(|member| member.info.weight > 0 && !member.info.has(Feature::KindNames))
-    };
-    let any_serves = older().any(|member| member.status.may_serve());
-    older().filter(|member| member.status.may_serve() == any_serves).map(|member| &member.info).collect()
 }
 
 impl Snapshot {
@@ -372,7 +269,7 @@ impl Snapshot {
     pub fn gets_replicated_state(&self) -> bool {
         !self.users().spec.replicated
             && self.members.iter().any(|member| member.info.shows(Mark::Replicates))
-            && self.all_have(Feature::KindNames)
+            && self.reads_kind_names()
     }
 
     /// Returns whether a partition has a log. Older versions keep one for their replicated kinds even if the group's
@@ -394,7 +291,7 @@ impl Snapshot {
         let spec = &self.users().spec;
         let is_allowed = match numbering.id_of(kind) {
             KindId::Index(_) => spec.replicated || !numbering.workers().is_empty(),
-            KindId::Name(_) => spec.replicated && self.all_have(Feature::KindNames),
+            KindId::Name(_) => spec.replicated && self.reads_kind_names(),
         };
         if !is_allowed {
             return Some("it is new in this cluster, and needs tumen 0.1.2 or later on all nodes");

@@ -11,21 +11,9 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use super::greeting::Greeting;
 use crate::ids::{Boot, Kind, Life};
-
-/// Progress of a store. Among marks of one store id, a later mark is greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct StoreMark {
-    /// Store id.
-    pub store_id: Life,
-    /// Boot id of the run that wrote last.
-    pub boot: Boot,
-    /// Number of writes to the store.
-    pub writes: u64,
-}
+use crate::storage::StoreMark;
 
 /// Maximum number of stores that a node remembers. It keeps those whose nodes started last.
 const STORES_MAX: usize = 1024;

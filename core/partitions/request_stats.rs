@@ -216,13 +216,6 @@ impl Counts {
     }
 }
 
-/// The epoch that is handed over, and the counts when that began.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct HandoverStart {
-    from: Epoch,
-    before: Counts,
-}
-
 /// Serialised form of [`Counts`], with the reasons by name. Reasons that never occurred are omitted.
 #[derive(Serialize, Deserialize)]
 struct SerializedCounts {
@@ -299,6 +292,13 @@ pub struct Account {
     handovers_unbalanced: u64,
     #[serde(skip)]
     handover_start: Option<HandoverStart>,
+}
+
+/// The epoch that is handed over, and the counts when that began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct HandoverStart {
+    from: Epoch,
+    before: Counts,
 }
 
 impl Account {

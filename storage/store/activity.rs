@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tumen_core::cluster::disk_stalls::Writes;
+use tumen_core::storage::Writes;
 
 /// Numbers of begun and ended writes.
 #[derive(Debug, Default)]

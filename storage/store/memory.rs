@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
-use tumen_core::cluster::disk_stalls::Writes;
+use tumen_core::storage::Writes;
 
 use super::WriteState;
 use super::error::StoreError;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tumen_base::{clock, private_files, task};
-use tumen_core::cluster::capacity::MemoryBudget;
+use tumen_core::storage::MemoryBudget;
 
 use super::cache::RowCache;
 use super::cell::{Cell, Slice};

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use tumen_core::cluster::capacity::MemoryBudget;
 use tumen_core::entities::Reminders;
 use tumen_core::entities::export::ExportPart;
 use tumen_core::entities::requests::Envelope;
+use tumen_core::storage::MemoryBudget;
 use tumen_core::table::values::ValueRow;
 use tumen_core::table::{CollectionId, Row, collections};
 use tumen_core::wire::StableHasher;

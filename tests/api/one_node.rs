@@ -4,9 +4,10 @@
 
 use std::io::{BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tumen::kv::{Get, Put};
@@ -95,7 +96,7 @@ static NODE: LazyLock<Node> = LazyLock::new(|| {
 /// Keeps a test that needs all workers running apart from the test that makes one panic.
 fn lock_workers() -> MutexGuard<'static, ()> {
     static WORKERS: Mutex<()> = Mutex::new(());
-    let guard = WORKERS.lock().unwrap_or_else(PoisonError::into_inner);
+    let guard = WORKERS.lock();
     // The first use of the node starts it, which must happen outside the runtime.
     let node = &*NODE;
     let ready = RUNTIME.block_on(async { tokio::time::timeout(PATIENCE, node.ready()).await });

@@ -5,8 +5,8 @@
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 
 /// Distance from a node's HTTP port to its cluster port, if only the HTTP port is configured.
@@ -79,7 +79,7 @@ fn address(port: u16) -> String {
 
 /// A local address that no other test uses.
 pub fn take() -> String {
-    let mut allocator = ALLOCATOR.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut allocator = ALLOCATOR.lock();
     if let Some(spare) = allocator.spare.take().filter(|port| is_free(*port)) {
         return address(spare);
     }
@@ -90,7 +90,7 @@ pub fn take() -> String {
 
 /// An HTTP address whose derived cluster port is reserved as well.
 pub fn take_pair() -> String {
-    address(ALLOCATOR.lock().unwrap_or_else(PoisonError::into_inner).pair())
+    address(ALLOCATOR.lock().pair())
 }
 
 /// A listener on a port that no other test uses.

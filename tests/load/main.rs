@@ -8,10 +8,10 @@ mod demo;
 mod drain;
 mod process_groups;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Waits until no other test runs. `.config/nextest.toml` does the same for nextest, which starts a process for each test.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+    ALONE.lock()
 }

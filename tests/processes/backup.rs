@@ -10,8 +10,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 use tumen_harness::own_process;
@@ -35,7 +35,7 @@ struct App {
 
 impl App {
     fn ask(&self, line: &str) -> String {
-        let mut pipes = self.pipes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pipes = self.pipes.lock();
         writeln!(pipes.0, "{line}").unwrap();
         loop {
             let mut line_read = String::new();

@@ -12,9 +12,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tumen_harness::own_process;
@@ -110,11 +110,11 @@ impl Shops {
         let stdin = child.stdin.take().unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
         let process = Process { child, stdin, stdout };
-        *place.process.lock().unwrap_or_else(PoisonError::into_inner) = Some(process);
+        *place.process.lock() = Some(process);
     }
 
     fn ask(&self, at: usize, line: &str) -> Option<String> {
-        self.places[at].process.lock().unwrap_or_else(PoisonError::into_inner).as_mut()?.ask(line)
+        self.places[at].process.lock().as_mut()?.ask(line)
     }
 
     fn wait_until(&self, what: &str, at: usize, line: &str, holds: impl Fn(&str) -> bool) -> String {
@@ -135,7 +135,7 @@ impl Shops {
 
     /// Stops a node in an orderly way.
     fn stop(&self, at: usize) {
-        let process = self.places[at].process.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let process = self.places[at].process.lock().take();
         let mut process = process.unwrap();
         kill_process(Pid::from_child(&process.child), Signal::TERM).unwrap();
         let begun = Instant::now();
@@ -165,7 +165,7 @@ fn write_on(shops: &Shops, over: &AtomicBool) -> Done {
             Some(answer) if answer.starts_with("total") => counts.0 += 1,
             // No node received the request, or it had no effect.
             Some(answer) if answer.starts_with("unchanged") => {}
-            None if shops.places[usize::try_from(turn % 3).unwrap()].process.lock().unwrap().is_none() => {}
+            None if shops.places[usize::try_from(turn % 3).unwrap()].process.lock().is_none() => {}
             Some(_) | None => counts.1 += 1,
         }
         std::thread::sleep(Duration::from_millis(2));

@@ -15,10 +15,10 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tumen_core::cluster::capacity::MemoryBudget;
 use tumen_core::ids::{ClusterId, GroupId, NodeName, PartitionId};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{AckPolicy, Config, ReplicaLog};
+use tumen_core::storage::MemoryBudget;
 use tumen_core::time::Moment;
 
 use super::journal::legacy::{self, MissingWrites};

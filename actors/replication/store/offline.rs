@@ -19,7 +19,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use tumen_core::cluster::capacity::MemoryBudget;
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::control::ControlState;
 use tumen_core::cluster::kinds::{CHILD_PREFIX, Numbering};
@@ -30,6 +29,7 @@ use tumen_core::names::Directory;
 use tumen_core::partitions::replication::Body;
 use tumen_core::partitions::request::Reply;
 use tumen_core::partitions::routing::RoutingTable;
+use tumen_core::storage::MemoryBudget;
 use tumen_core::table::Write;
 
 use self::logs::{Log, Logs};

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::cluster::capacity::Pressure;
 use tumen_core::ids::PartitionId;
+use tumen_core::storage::Pressure;
 
 use super::Disk;
 use crate::replication::capacity_guard::CapacityGuard;

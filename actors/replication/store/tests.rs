@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tumen_core::Moment;
-use tumen_core::cluster::capacity::MemoryBudget;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::{Boot, Epoch, Generation, Life, NodeBoot, NodeName};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::{Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{AckPolicy, Body, Config, Entry, ReplicaId};
+use tumen_core::storage::MemoryBudget;
 
 use super::journal::segments;
 use super::loading::{self, LoadFailure};

@@ -1,0 +1,28 @@
+//! The memory that storage may use, and the progress that it reports to its node.
+
+mod memory_budget;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::memory_budget::{MemoryBudget, Pressure};
+use crate::ids::{Boot, Life};
+
+/// Progress of one writer to the disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Writes {
+    /// Number of writes that have ended.
+    pub ended: u64,
+    /// True if a write is under way.
+    pub is_waiting: bool,
+}
+
+/// Progress of a store. Among marks of one store id, a later mark is greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct StoreMark {
+    /// Store id.
+    pub store_id: Life,
+    /// Boot id of the run that wrote last.
+    pub boot: Boot,
+    /// Number of writes to the store.
+    pub writes: u64,
+}
