@@ -1,10 +1,13 @@
 //! Calls, and the kinds of workers that handle them. Replication, partitions, entities and names share these types.
 
+pub(crate) mod call_details;
 pub mod call_durations;
 pub mod cluster_kinds;
 pub mod delivery;
+pub(crate) mod drop_reason;
 pub(crate) mod export_parts;
 pub mod invariant_monitor;
+pub mod kept_reply;
 pub(crate) mod mailbox;
 pub mod merging;
 pub mod request_counters;

@@ -10,6 +10,7 @@
 //! running_children    children that one node runs for all directories: starts, stops and reports
 //! restart_limit       the limit of restarts that a user has set
 //! given_up            the record of a child that exceeded it
+//! schedules           the record of a child's schedules, and when their runs begin
 //! conflict            a name with a holder on each of two sides of the cluster, and which holder keeps it
 //! placement           selection of a node for a child
 //! placement_registry  placements that a node offers: the built-in ones and the user's own
@@ -46,6 +47,7 @@ pub mod queue;
 pub mod request;
 pub mod restart_limit;
 pub mod running_children;
+pub mod schedules;
 
 pub use claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason, Spec};
 pub use directory::Directory;

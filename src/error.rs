@@ -138,6 +138,10 @@ pub enum Error {
     /// Return value for [`Child::start`](crate::Child::start) if the child is not to run. See [`Error::ignore`].
     #[error("the child decided not to run; its name is free again")]
     Ignore,
+    /// Not a failure: a handler returns it after it has kept its reply. See
+    /// [`ChildContext::keep_reply`](crate::ChildContext::keep_reply).
+    #[error("the handler returned `ReplyLater`, but has kept no reply that this caller can wait for")]
+    ReplyLater,
     /// The cluster-wide configuration was not changed, or one of its values cannot be read. The message gives the reason,
     /// and [`Error::changed`] returns whether anything changed.
     #[error(transparent)]
@@ -324,6 +328,7 @@ impl Error {
             Self::Name(NameFailure::NoSuchKind { .. }) => "no_such_kind",
             Self::Name(NameFailure::StartFailed(_)) => "start_failed",
             Self::Name(NameFailure::Ignored) | Self::Ignore => "ignored",
+            Self::ReplyLater => "reply_later",
             Self::Name(NameFailure::QueueFull(_)) => "queue_full",
             Self::Name(NameFailure::Overtaken(_)) => "overtaken",
             Self::Name(NameFailure::StartTimeout) => "start_timeout",
@@ -387,6 +392,7 @@ impl Error {
             Self::Typed(typed) => CallError::Rejected(typed.encode()),
             Self::Call(CallError::Rejected(why)) => CallError::Rejected(typed::escape(why)),
             Self::Storage(failure) | Self::Call(failure @ CallError::WorkerFailed(_)) => failure,
+            Self::ReplyLater => CallError::WorkerFailed(self.to_string()),
             other if other.changed() == Some(false) => CallError::Rejected(typed::escape(other.to_string())),
             other => CallError::WorkerFailed(other.to_string()),
         }

@@ -79,6 +79,7 @@ pub mod names;
 pub mod node;
 mod old_names;
 pub mod prelude;
+mod replies;
 pub mod state;
 pub mod supervision;
 pub mod telemetry;
@@ -125,6 +126,7 @@ pub use old_names::{
 pub use ractor;
 /// Supervisor that a node can be started under. See [`node::Builder::under`].
 pub use ractor::ActorCell;
+pub use replies::ReplyTo;
 pub use state::ClusterState;
 pub use tumen_actors::exchange::{GroupInfo, PublishAcks};
 pub use tumen_actors::node::{ConfigFailure, ConfigWriteStep, NotReady};

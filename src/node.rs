@@ -64,6 +64,7 @@ mod subscription;
 mod topic;
 mod upgrade;
 mod views;
+mod worker_casts;
 mod worker_registry;
 
 pub use admin::Admin;

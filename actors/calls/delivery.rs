@@ -8,6 +8,7 @@
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -22,6 +23,7 @@ use tumen_core::partitions::session::RequestVerdict;
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::keys::{KeyNote, WITH_NOTE};
 
+use super::call_details::{CallDetails, WITH_DETAILS};
 use super::mailbox::Place;
 use super::request_counters::PartitionCounters;
 use crate::codec;
@@ -127,6 +129,8 @@ pub struct Delivery {
     pub callers: CallChain,
     /// The note of its idempotency key, until the request begins.
     pub(crate) key_note: Option<Box<KeyNote>>,
+    /// The key of the call, if it was sent. Boxed, because few messages have one.
+    pub(crate) key: Option<Box<Bytes>>,
     /// True if the runtime refused the message. An idempotency key stays unused then.
     pub(crate) is_refused: bool,
     /// Its place in the mailbox of a child or a hosted actor, until its handler begins.
@@ -173,6 +177,7 @@ impl Delivery {
             identity,
             callers: CallChain::EMPTY,
             key_note: None,
+            key: None,
             is_refused: false,
             place: None,
             is_cast: false,
@@ -197,6 +202,7 @@ impl Delivery {
             identity: None,
             callers: CallChain::EMPTY,
             key_note: None,
+            key: None,
             is_refused: false,
             place: None,
             is_cast: false,
@@ -228,6 +234,7 @@ impl Delivery {
             identity,
             callers: CallChain::EMPTY,
             key_note: None,
+            key: None,
             is_refused: false,
             place: None,
             is_cast: false,
@@ -266,7 +273,40 @@ impl Delivery {
         }
     }
 
-    /// Returns whether this is a cast. An actor that returns one must handle no later message.
+    /// Unpacks a message that carries its key, or the mark of a cast. A malformed one keeps a type that no actor handles.
+    #[inline]
+    pub(crate) fn unwrap_details(&mut self) {
+        if self.message == WITH_DETAILS
+            && let Some(CallDetails { message, key, is_cast }) = CallDetails::unwrap(&mut self.body)
+        {
+            self.message = message;
+            self.key = (!key.is_empty()).then(|| Box::new(key));
+            self.is_cast = is_cast;
+        }
+    }
+
+    /// Moves a delivery out of its batch, and leaves one without a caller.
+    pub(crate) fn detach(&mut self) -> Self {
+        let empty =
+            Self::with_callback(self.message, Bytes::new(), self.deadline, Box::new(drop::<AttemptOutcome>));
+        std::mem::replace(self, empty)
+    }
+
+    /// Returns whether the caller is known to wait no longer.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        Instant::now() >= self.deadline
+            || matches!(&self.reply_target, Some(ReplyTarget::Local(to)) if to.is_closed())
+    }
+
+    /// Completes when a caller on this node drops its call.
+    pub(crate) fn poll_caller_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match &mut self.reply_target {
+            Some(ReplyTarget::Local(to)) => to.poll_closed(cx),
+            _ => Poll::Pending,
+        }
+    }
+
+    /// Returns whether this is a cast. A child that returns one must handle no later message.
     pub const fn is_cast(&self) -> bool {
         self.is_cast
     }

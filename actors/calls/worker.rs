@@ -18,6 +18,7 @@ use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::supervision::Supervision;
 
 pub use self::guarded_machine::GuardedMachine;
+use super::kept_reply::KeptReply;
 use super::merging;
 use super::state_machine::{ChangeBuffer, StateMachineFactory};
 use crate::supervision::StopSignal;
@@ -45,6 +46,16 @@ impl WorkerInfo {
 pub trait RunningWorker: Send + 'static {
     /// Handles one message completely. The runtime never runs two handlers of a worker at the same time.
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply>;
+
+    /// Sets the key of the message that is handled next, or removes it afterwards.
+    fn set_key(&mut self, key: Option<Bytes>) {
+        drop(key);
+    }
+
+    /// Returns the reply that the last handler has kept for later. The error that it has returned is void then.
+    fn take_kept_reply(&mut self) -> Option<Arc<KeptReply>> {
+        None
+    }
 
     /// Returns a future that brings the rows of these messages into memory, if some are only in files.
     fn prefetch(&mut self, batch: &[super::delivery::Delivery]) -> Option<BoxFuture<'static, ()>> {

@@ -18,6 +18,7 @@ use tumen_core::supervision::{ActorName, Restart, Supervision};
 
 pub(super) use self::actor::{ChildActor, ChildMsg};
 pub(super) use self::control::{ChildControl, NodeDeadline, Outcome};
+use crate::calls::kept_reply::KeptReply;
 use crate::supervision::StopSignal;
 
 /// Default for the maximum duration of a child's start.
@@ -68,6 +69,11 @@ pub struct ChildStartInfo {
 pub trait ChildHost: Send + 'static {
     /// Handles one message completely. The runtime never runs two handlers of a child at the same time.
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply>;
+
+    /// Returns the reply that the last handler has kept for later. The error that it has returned is void then.
+    fn take_kept_reply(&mut self) -> Option<Arc<KeptReply>> {
+        None
+    }
 
     /// Returns `Some` if the child wants to end after the last message: `Ok` in good order, `Err` with the reason of a
     /// failure.

@@ -102,6 +102,9 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     if tokio::time::timeout(for_children, names.stop_children()).await.is_err() {
         tracing::warn!(within = ?for_children, "children did not stop in time, their node stops");
     }
+    // Casts may be for the workers that remain on this node.
+    let router = &parts.runtime.router;
+    let _ = tokio::time::timeout(time_until(deadlines.hooks) / 2, router.flush_casts()).await;
     stop_hooks::stop_remaining(table, &parts.runtime.lease_guard, deadlines.hooks).await;
     while_others_stay(parts, sleep(time_until(deadlines.all) / 2), names.flush_casts()).await;
     if successors(parts).is_empty() {
@@ -209,6 +212,7 @@ async fn close(parts: &NodeParts, deadline: Instant) {
     tracing::debug!("stopping, ending actors and client sessions");
     parts.runtime.router.end_sessions();
     parts.runtime.names.handle_stopped();
+    parts.runtime.router.handle_stopped();
     // No reply leaves the node after this line. Only then may it return its lease.
     parts.lifecycle.close_workers();
     parts.members.leave().await;

@@ -16,6 +16,7 @@
 mod actor;
 mod attempt;
 mod call;
+mod casts;
 mod client_session;
 mod keyed_call;
 mod options;
@@ -44,6 +45,8 @@ pub use self::actor::{RouterActor, RouterMsg};
 pub(crate) use self::attempt::call_error_of;
 use self::call::Call;
 pub use self::call::Target;
+pub use self::casts::Cast;
+use self::casts::Casts;
 use self::client_session::ClientSessions;
 pub use self::keyed_call::KeyedMessage;
 pub use self::options::{CallOptions, IdempotencyKey};
@@ -87,6 +90,7 @@ struct Shared {
     transport: Transport,
     client_sessions: ClientSessions,
     state_transfers: StateTransfers,
+    casts: Casts,
     durations: CallDurations,
     unregistered: Unregistered,
 }
@@ -112,6 +116,7 @@ impl Router {
             transport,
             client_sessions: ClientSessions::default(),
             state_transfers: StateTransfers::default(),
+            casts: Casts::new(),
             durations: CallDurations::default(),
             unregistered: Unregistered::new(built_in),
         };
@@ -166,15 +171,7 @@ impl Router {
         body: Bytes,
         options: CallOptions,
     ) -> impl Future<Output = Reply> + Send + use<'a> {
-        self.execute(Call {
-            target: Target::Key(key),
-            message,
-            body,
-            options,
-            position: None,
-            key_details: None,
-            began_without_old_nodes: self.is_without_old_nodes(),
-        })
+        self.call_target(Target::Key(key), message, body, options, None)
     }
 
     /// Like [`Self::call`]. If the worker is replicated, it also stores in `position` the position of the last log entry
@@ -190,15 +187,7 @@ impl Router {
         options: CallOptions,
         position: &'a Mutex<LogPosition>,
     ) -> impl Future<Output = Reply> + Send + use<'a> {
-        self.execute(Call {
-            target: Target::Key(key),
-            message,
-            body,
-            options,
-            position: Some(position),
-            key_details: None,
-            began_without_old_nodes: self.is_without_old_nodes(),
-        })
+        self.call_target(Target::Key(key), message, body, options, Some(position))
     }
 
     /// Calls the worker of a partition.
@@ -212,15 +201,7 @@ impl Router {
         body: Bytes,
         options: CallOptions,
     ) -> impl Future<Output = Reply> + Send + use<'_> {
-        self.execute(Call {
-            target: Target::Partition(partition),
-            message,
-            body,
-            options,
-            position: None,
-            key_details: None,
-            began_without_old_nodes: self.is_without_old_nodes(),
-        })
+        self.call_target(Target::Partition(partition), message, body, options, None)
     }
 
     /// Like [`Self::call_with_position`], for the worker of a partition.
@@ -235,15 +216,36 @@ impl Router {
         options: CallOptions,
         position: &'a Mutex<LogPosition>,
     ) -> impl Future<Output = Reply> + Send + use<'a> {
-        self.execute(Call {
-            target: Target::Partition(partition),
-            message,
-            body,
-            options,
-            position: Some(position),
-            key_details: None,
-            began_without_old_nodes: self.is_without_old_nodes(),
-        })
+        self.call_target(Target::Partition(partition), message, body, options, Some(position))
+    }
+
+    /// Like [`Self::call_with_position`], for any target.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    #[inline]
+    pub fn call_target<'a>(
+        &'a self,
+        target: Target<'a>,
+        message: MessageId,
+        body: Bytes,
+        options: CallOptions,
+        position: Option<&'a Mutex<LogPosition>>,
+    ) -> impl Future<Output = Reply> + Send + use<'a> {
+        self.execute(self.new_call(target, message, body, options, position))
+    }
+
+    #[inline]
+    fn new_call<'a>(
+        &self,
+        target: Target<'a>,
+        message: MessageId,
+        body: Bytes,
+        options: CallOptions,
+        position: Option<&'a Mutex<LogPosition>>,
+    ) -> Call<'a> {
+        let began_without_old_nodes = self.is_without_old_nodes();
+        Call { target, message, body, options, position, key_details: None, began_without_old_nodes }
     }
 
     /// Durations of the calls that the application has made on this node.

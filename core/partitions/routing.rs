@@ -53,6 +53,8 @@ pub struct RoutingTable {
     all_know_movable_ids: bool,
     /// The nodes before 0.1.2, which don't read the notes of idempotency keys.
     without_key_notes: Vec<NodeBoot>,
+    /// The nodes before 0.1.5.
+    without_call_details: Vec<NodeBoot>,
     entity_obstacle: Option<String>,
 }
 
@@ -85,6 +87,7 @@ impl Default for RoutingTable {
             all_read_call_chains: false,
             all_know_movable_ids: false,
             without_key_notes: Vec::new(),
+            without_call_details: Vec::new(),
             entity_obstacle: None,
         }
     }
@@ -114,6 +117,10 @@ impl RoutingTable {
                 .filter(|member| member.info.release() < Release::V0_1_2)
                 .map(|member| member.id().clone())
                 .collect(),
+            without_call_details: (snapshot.members.iter())
+                .filter(|member| member.info.release() < Release::V0_1_5)
+                .map(|member| member.id().clone())
+                .collect(),
             entity_obstacle: entities::obstacle(snapshot),
         }
     }
@@ -136,6 +143,11 @@ impl RoutingTable {
     /// True if this member reads calls whose idempotency key has a note.
     pub fn reads_key_notes(&self, node: &NodeBoot) -> bool {
         !self.without_key_notes.contains(node)
+    }
+
+    /// True if this member reads calls that carry their key, or the mark of a cast.
+    pub fn reads_call_details(&self, node: &NodeBoot) -> bool {
+        !self.without_call_details.contains(node)
     }
 
     /// Version of the snapshot, or zero before the first one.

@@ -148,6 +148,7 @@ fn status_of(error: &Error) -> StatusCode {
             Refused::NoMember(_) | Refused::Full | Refused::MetaFull => StatusCode::SERVICE_UNAVAILABLE,
         },
         Error::Name(NameFailure::NoSuchKind { .. } | NameFailure::StartFailed(_) | NameFailure::Ignored)
+        | Error::ReplyLater
         | Error::Ignore => StatusCode::UNPROCESSABLE_ENTITY,
         Error::Name(NameFailure::QueueFull(_) | NameFailure::Overtaken(_)) => StatusCode::SERVICE_UNAVAILABLE,
         Error::Name(NameFailure::StartTimeout | NameFailure::NotVisible) => StatusCode::GATEWAY_TIMEOUT,

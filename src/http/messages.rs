@@ -81,6 +81,7 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
     let key = key.as_bytes();
     let node = &app.node;
     node.partition_client().check_served(|| node.partition_client().partition_of(key))?;
+    let target = if route.receiver == Receiver::Worker { Target::SentKey(key) } else { Target::Key(key) };
     let mut last_event = None;
     let (reply, encoding) = match Forms::of(keyed, moved) {
         None if message == QUERY && node.json().events.contains_key(route.kind) => {
@@ -93,11 +94,9 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
             }
             (reply, encoding)
         }
-        None => (node.runtime().router().call(key, message, body, options).await, encoding),
+        None => (node.runtime().router().call_target(target, message, body, options, None).await, encoding),
         Some(forms) => {
-            node.message_sender()
-                .call_in_forms(Target::Key(key), (message, body, encoding), forms, options, None)
-                .await
+            node.message_sender().call_in_forms(target, (message, body, encoding), forms, options, None).await
         }
     };
     node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
+use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::names::child::{ChildFactory, ChildHost, ChildStartInfo, FactoryError};
 use tumen_core::Kind;
 use tumen_core::encoding::{Encoding, decode_prefix};
@@ -136,13 +137,20 @@ impl<C: Child> ChildHost for TypedChild<C> {
         self.cx.take_requested_end()
     }
 
+    fn take_kept_reply(&mut self) -> Option<Arc<KeptReply>> {
+        self.cx.replies.take_present()
+    }
+
     fn next_timer(&self) -> Option<Instant> {
         self.cx.timers.next_due()
     }
 
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
         match self.cx.timers.fire() {
-            Some((handler, body)) => handler(&mut self.child, &mut self.cx, body, Encoding::Named),
+            Some((handler, body)) => Box::pin(async move {
+                let reply = handler(&mut self.child, &mut self.cx, body, Encoding::Named).await;
+                self.cx.replies.without_caller(reply)
+            }),
             None => Box::pin(async { Ok(Bytes::new()) }),
         }
     }

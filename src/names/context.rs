@@ -15,8 +15,9 @@ use tumen_core::partitions::request::Reply;
 use super::child::Receive;
 use crate::error::Result;
 use crate::node::{Node, OwnNode};
+use crate::replies::{Replies, has_failed};
 use crate::timers::{Schedule, Timers, timer_methods};
-use crate::worker::{Message, decode_message, encode_reply};
+use crate::worker::{Message, decode_message};
 
 /// Handles a message of one type. A plain function pointer is enough, because its type contains all information.
 pub(super) type RunHandler<C> =
@@ -28,11 +29,12 @@ pub struct ChildContext<C> {
     requested_end: Option<Result<(), String>>,
     node: OwnNode,
     pub(super) timers: Timers<RunHandler<C>>,
+    pub(crate) replies: Replies,
 }
 
 impl<C> ChildContext<C> {
     pub(super) const fn new(info: ChildStartInfo, node: OwnNode) -> Self {
-        Self { info, requested_end: None, node, timers: Timers::new() }
+        Self { info, requested_end: None, node, timers: Timers::new(), replies: Replies::new() }
     }
 
     /// Ends the child in good order after it has answered the present message. [`Child::on_stop`](super::Child::on_stop) is
@@ -143,11 +145,11 @@ pub(super) fn run_handler<'a, C: Receive<M>, M: Message>(
         let timers = cx.timers.checkpoint();
         let message = decode_message::<M>(&body, encoding)?;
         drop(body);
+        cx.replies.begin::<M>(encoding);
         let result = child.receive(message, cx).await;
-        if result.is_err() {
+        if has_failed(&result) {
             cx.timers.roll_back(timers);
         }
-        let reply = result.map_err(|error| error.into_call_error())?;
-        encode_reply::<M>(&reply, encoding)
+        cx.replies.finish::<M>(result, encoding)
     })
 }

@@ -67,13 +67,19 @@ impl Node {
                 let reply;
                 (reply, encoded.encoding) = self
                     .message_sender()
-                    .call_in_forms(Target::Key(key.as_ref()), message, forms, options, None)
+                    .call_in_forms(target_of::<M>(key.as_ref()), message, forms, options, None)
                     .await;
                 reply
             } else {
                 self.runtime()
                     .router()
-                    .call(key.as_ref(), encoded.id, std::mem::take(&mut encoded.body), options)
+                    .call_target(
+                        target_of::<M>(key.as_ref()),
+                        encoded.id,
+                        std::mem::take(&mut encoded.body),
+                        options,
+                        None,
+                    )
                     .await
             };
             self.partition_client()
@@ -177,18 +183,13 @@ impl EncodedMessage {
     ) -> EncodedReply {
         let Self { id, body, encoding, forms } = self;
         let router = node.runtime().router();
-        let (body, encoding) = match (forms, target) {
-            (Some(forms), _) => {
+        let (body, encoding) = match forms {
+            Some(forms) => {
                 node.message_sender()
                     .call_in_forms(target, (id, body, encoding), forms, options, Some(position))
                     .await
             }
-            (None, Target::Key(key)) => {
-                (router.call_with_position(key, id, body, options, position).await, encoding)
-            }
-            (None, Target::Partition(partition)) => {
-                (router.call_partition_with_position(partition, id, body, options, position).await, encoding)
-            }
+            None => (router.call_target(target, id, body, options, Some(position)).await, encoding),
         };
         EncodedReply { body, encoding }
     }
@@ -213,6 +214,11 @@ impl EncodedReply {
         decode(&body, self.encoding)
             .map_err(|why| Error::failed(format!("the reply to {name:?} cannot be read: {why}")))
     }
+}
+
+/// The receiver of a call with this key.
+pub(crate) const fn target_of<M: Message>(key: &[u8]) -> Target<'_> {
+    if M::WITH_KEY { Target::SentKey(key) } else { Target::Key(key) }
 }
 
 pub(crate) fn with_idempotence<M: Message>(options: CallOptions) -> CallOptions {

@@ -169,19 +169,14 @@ impl MessageSender {
             let router = self.runtime().router();
             let position = position.unwrap_or(&unused);
             let send = |path: Option<String>, (id, body): (MessageId, Bytes)| async move {
-                let reply = match (keyed, target) {
-                    (Some(keyed), _) => {
+                let reply = match keyed {
+                    Some(keyed) => {
                         let message = (id, body, encoding);
                         return self
                             .call_keyed(target, message, keyed, path.as_deref(), options, position)
                             .await;
                     }
-                    (None, Target::Key(key)) => {
-                        router.call_with_position(key, id, body, options, position).await
-                    }
-                    (None, Target::Partition(partition)) => {
-                        router.call_partition_with_position(partition, id, body, options, position).await
-                    }
+                    None => router.call_target(target, id, body, options, Some(position)).await,
                 };
                 (reply, encoding)
             };

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::{Epoch, PartitionId};
 
-use super::calls::{EncodedMessage, with_idempotence};
+use super::calls::{EncodedMessage, target_of, with_idempotence};
 use super::handle::Node;
 use super::message_names::with_message_name;
 use crate::error::Result;
@@ -61,7 +61,7 @@ impl Node {
         self.partition_client().check_served(|| self.partition_client().partition_of(key))?;
         let position = Mutex::new(LogPosition::ZERO);
         let options = with_idempotence::<M>(options);
-        let reply = encoded.send(self, Target::Key(key), options, &position).await;
+        let reply = encoded.send(self, target_of::<M>(key), options, &position).await;
         self.partition_client().check_cause(&reply.body, || self.partition_client().partition_of(key))?;
         let LogPosition { epoch, sequence } = *position.lock();
         Ok(WithPosition { value: reply.decode::<M>()?, epoch, sequence })

@@ -15,10 +15,11 @@ use tumen_core::partitions::request::Reply;
 use tumen_core::{Epoch, NodeName, PartitionId};
 
 use super::handle::Handle;
-use super::message::{Message, decode_message, encode_reply};
+use super::message::{Message, decode_message};
 use super::unknown::UnknownData;
 use crate::error::{Error, Result};
 use crate::node::{Node, OwnNode};
+use crate::replies::{Replies, has_failed};
 use crate::timers::{Schedule, Timers, timer_methods};
 
 /// Handles a message of one type. A plain function pointer is enough, because its type contains all information.
@@ -33,12 +34,15 @@ pub struct Context<W> {
     pub(super) changes: Option<ChangeBuffer>,
     /// True if the running handler has committed a change.
     pub(super) has_committed: bool,
+    /// Key of the present call, if it was sent.
+    pub(super) key: Option<Bytes>,
     pub(super) unknown: UnknownData,
     pub(super) node: OwnNode,
     /// Raised when the partition stops on this node.
     pub(super) stop_signal: StopSignal,
     pub(super) end: InstanceEnd,
     pub(super) timers: Timers<RunHandler<W>>,
+    pub(crate) replies: Replies,
     /// True once the application's handler has received the present message.
     pub(super) has_handler_begun: bool,
     /// True while a message is handled. A full node refuses no changes of hooks, timers and merges.
@@ -60,6 +64,7 @@ impl<W> Context<W> {
         Self {
             info,
             changes: None,
+            key: None,
             has_committed: false,
             has_handler_begun: false,
             is_handling_message: false,
@@ -68,12 +73,38 @@ impl<W> Context<W> {
             stop_signal: StopSignal::default(),
             end: InstanceEnd::default(),
             timers: Timers::new(),
+            replies: Replies::new(),
         }
     }
 
     /// The node follows when the worker is promoted.
     pub(super) fn with_changes(info: WorkerInfo, changes: ChangeBuffer) -> Self {
         Self { changes: Some(changes), ..Self::new(info, OwnNode::default()) }
+    }
+
+    pub(crate) const fn is_replicated(&self) -> bool {
+        self.changes.is_some()
+    }
+
+    /// Returns the key of the present call or cast. Its message needs [`Message::WITH_KEY`].
+    ///
+    /// # Errors
+    /// The key is no UTF-8, or there is none: the message came from a timer or a task, was sent to a partition, or its
+    /// sender runs a version of tumen or of the message without keys.
+    pub fn key(&self) -> Result<&str> {
+        let key = self.key_bytes().ok_or_else(|| {
+            Error::rejected(
+                "the message came without a key: it needs `Message::WITH_KEY` and tumen 0.1.5 on the sending node, and a \
+                 call by key; timers and calls to a partition have none",
+            )
+        })?;
+        std::str::from_utf8(key)
+            .map_err(|_| Error::rejected("the key is no UTF-8 text; read it with `key_bytes`"))
+    }
+
+    /// Returns the bytes of [`Self::key`], if there is one.
+    pub fn key_bytes(&self) -> Option<&[u8]> {
+        self.key.as_deref()
     }
 
     /// Returns the partition that the worker serves.
@@ -152,12 +183,13 @@ pub(super) fn run_handler<'a, W: Handle<M>, M: Message>(
         drop(body);
         cx.has_committed = false;
         cx.has_handler_begun = true;
+        cx.replies.begin::<M>(encoding);
         let result = worker.handle(message, cx).await;
-        if result.is_err() && !cx.has_committed {
+        if has_failed(&result) && !cx.has_committed {
             cx.timers.roll_back(timers);
             // An idempotency key stays unused, so that the caller can retry with it.
             cx.has_handler_begun &= !matches!(result, Err(Error::NodeFull(_) | Error::Storage(_)));
         }
-        encode_reply::<M>(&result.map_err(|error| error.into_call_error())?, encoding)
+        cx.replies.finish::<M>(result, encoding)
     })
 }

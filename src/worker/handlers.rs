@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
+use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::supervision::StopSignal;
 use tumen_core::Kind;
@@ -242,13 +243,24 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
         Box::pin(async { self.worker.on_start(&mut self.cx).await.map_err(|why| why.to_string()) })
     }
 
+    fn set_key(&mut self, key: Option<Bytes>) {
+        self.cx.key = key;
+    }
+
+    fn take_kept_reply(&mut self) -> Option<Arc<KeptReply>> {
+        self.cx.replies.take_present()
+    }
+
     fn next_timer(&self) -> Option<Instant> {
         self.cx.timers.next_due()
     }
 
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
         match self.cx.timers.fire() {
-            Some((handler, body)) => handler(&mut self.worker, &mut self.cx, body, Encoding::Named),
+            Some((handler, body)) => Box::pin(async move {
+                let reply = handler(&mut self.worker, &mut self.cx, body, Encoding::Named).await;
+                self.cx.replies.without_caller(reply)
+            }),
             None => Box::pin(async { Ok(Bytes::new()) }),
         }
     }

@@ -49,6 +49,10 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     /// been carried out, for example if the node that received it died. Default: `false`.
     const IDEMPOTENT: bool = false;
 
+    /// `true` if the key of the call travels with the message, so that a worker can read it with
+    /// [`Context::key`](super::Context::key). Default: `false`.
+    const WITH_KEY: bool = false;
+
     /// `true` if the message always has the encoding of version 0.1.0, regardless of the members' versions.
     #[doc(hidden)]
     const IS_BUILT_IN: bool = false;

@@ -227,6 +227,10 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         self.running.worker.table_values()?.prefetch(batch)
     }
 
+    fn set_key(&mut self, key: Option<Bytes>) {
+        self.running.set_key(key);
+    }
+
     fn has_refused(&self) -> bool {
         !self.running.cx.has_handler_begun
     }

@@ -253,6 +253,16 @@ impl ChildActor {
                 return Err(why);
             }
         };
+        if let Err(failure) = &reply {
+            if let Some(kept) = state.host.take_kept_reply() {
+                kept.attach(delivery, watched, &self.lease_guard);
+                self.stop_if_requested(&mut *state.host).await;
+                return Ok(());
+            }
+            if *failure == CallError::Overloaded {
+                watched.record_overload();
+            }
+        }
         self.stop_if_requested(&mut *state.host).await;
         // The value is taken first, and the lease is checked afterwards.
         if self.lease_guard.is_open() {

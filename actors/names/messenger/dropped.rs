@@ -3,71 +3,11 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, Role};
 
+pub(in crate::names) use crate::calls::drop_reason::DropReason;
 use crate::names::failure::NameFailure;
-use crate::supervision::{Count, Overseer};
-
-/// Reason why an accepted cast was dropped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::names) enum DropReason {
-    /// The receiver has ended, and has no successor.
-    ReceiverEnded,
-    /// The receiver's node is lost or unreachable. The cast may have been handled.
-    NodeLost,
-    /// The sender's node stopped or was lost, and the cast needed it to reach a mailbox.
-    SenderStopped,
-    /// The receiver can't read the message, or its handler returned an error.
-    Rejected,
-    /// The handler panicked, or exceeded its limit.
-    HandlerFailed,
-    /// The handler was killed, or ended without a lease.
-    Interrupted,
-    /// Later messages had reached the next instance when the cast returned.
-    Overtaken,
-    /// A node before 0.1.4 had no room.
-    MailboxFull,
-    /// A node before 0.1.4 did not handle it within the call deadline.
-    Expired,
-}
-
-impl DropReason {
-    /// The reason that an answer of the receiver's node stands for.
-    pub(in crate::names) const fn of(failure: &CallError) -> Self {
-        match failure {
-            CallError::Stale { .. }
-            | CallError::NotReady
-            | CallError::Fenced { .. }
-            | CallError::NoPartition(_) => Self::ReceiverEnded,
-            CallError::NoQuorum => Self::NodeLost,
-            CallError::Overloaded => Self::MailboxFull,
-            CallError::Timeout { maybe_applied: true } => Self::Interrupted,
-            CallError::Timeout { maybe_applied: false } => Self::Expired,
-            CallError::Rejected(_) => Self::Rejected,
-            CallError::WorkerFailed(_) => Self::HandlerFailed,
-        }
-    }
-
-    /// Counts and logs one cast.
-    pub(in crate::names) fn count(self, overseer: &Overseer, receiver: &ActorName) {
-        overseer.count(receiver, Count::DroppedCast(self.label()));
-    }
-
-    const fn label(self) -> &'static str {
-        match self {
-            Self::ReceiverEnded => "receiver_ended",
-            Self::NodeLost => "node_lost",
-            Self::SenderStopped => "sender_stopped",
-            Self::Rejected => "rejected",
-            Self::HandlerFailed => "handler_failed",
-            Self::Interrupted => "interrupted",
-            Self::Overtaken => "overtaken",
-            Self::MailboxFull => "mailbox_full",
-            Self::Expired => "expired",
-        }
-    }
-}
+use crate::supervision::Overseer;
 
 /// A hosted actor as a sender knows it. Directories don't record its kind.
 pub(super) fn hosted_receiver(name: &impl ToString) -> ActorName {

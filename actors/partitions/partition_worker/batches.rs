@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_core::Moment;
 use tumen_core::crashes::fingerprint;
-use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::request_stats::Ending;
 use tumen_core::supervision::Activity;
 
@@ -93,22 +95,38 @@ impl PartitionWorker {
             let message = group[at].message;
             let callers = std::mem::take(&mut group[at].callers);
             let content = self.content_of(&body);
-            let handler = pin!(async { call_chain::called_by(&callers, worker.handle(message, body)).await });
-            let mut handler = self
-                .watched
-                .run(Activity::Message(message), handler)
-                .content(content)
-                .answering_by(group[at].deadline);
-            let handled = match futures_util::poll!(&mut handler) {
-                Poll::Ready(handled) => handled,
-                Poll::Pending => {
-                    self.send_ready_replies(slot, group, ready, context);
-                    context.counters.record_started();
-                    let handled = handler.await;
-                    context.now = self.lease_guard.now();
-                    handled
+            let key = group[at].key.take();
+            let handled = {
+                let handler = pin!(async {
+                    call_chain::called_by(&callers, begin_handler(&mut **worker, message, key, body)).await
+                });
+                let mut handler = self
+                    .watched
+                    .run(Activity::Message(message), handler)
+                    .content(content)
+                    .answering_by(group[at].deadline);
+                match futures_util::poll!(&mut handler) {
+                    Poll::Ready(handled) => handled,
+                    Poll::Pending => {
+                        self.send_ready_replies(slot, group, ready, context);
+                        context.counters.record_started();
+                        let handled = handler.await;
+                        context.now = self.lease_guard.now();
+                        handled
+                    }
                 }
             };
+            if let Ok(Err(failure)) = &handled {
+                if let Some(kept) = worker.take_kept_reply() {
+                    let mut delivery = group[at].detach();
+                    delivery.count_with(context.counters.detach_request());
+                    kept.attach(delivery, &self.watched, &self.lease_guard);
+                    continue;
+                }
+                if *failure == CallError::Overloaded {
+                    self.watched.record_overload();
+                }
+            }
             ready.push((at, handled.unwrap_or_else(|why| Err(context.handle_interrupted(why)))));
         }
     }
@@ -209,10 +227,12 @@ impl PartitionWorker {
             let handled = {
                 let body = delivery.take_body();
                 let message = delivery.message;
+                let key = delivery.key.take();
                 let callers = &delivery.callers;
                 let content = self.content_of(&body);
-                let handler =
-                    pin!(async { call_chain::called_by(callers, worker.handle(message, body)).await });
+                let handler = pin!(async {
+                    call_chain::called_by(callers, begin_handler(&mut **worker, message, key, body)).await
+                });
                 let mut handler = self
                     .watched
                     .run(Activity::Message(message), handler)
@@ -235,6 +255,22 @@ impl PartitionWorker {
         }
         context.failure.take().map_or(Ok(()), Err)
     }
+}
+
+#[inline]
+fn begin_handler(
+    worker: &mut dyn RunningWorker,
+    message: MessageId,
+    key: Option<Box<Bytes>>,
+    body: Bytes,
+) -> BoxFuture<'_, Reply> {
+    let Some(key) = key else { return worker.handle(message, body) };
+    Box::pin(async move {
+        worker.set_key(Some(*key));
+        let reply = worker.handle(message, body).await;
+        worker.set_key(None);
+        reply
+    })
 }
 
 /// Logs the changes and the reply of a handler.

@@ -20,6 +20,7 @@ use super::Router;
 use super::call::{Call, Target};
 use super::receiving::deliver;
 use crate::call_chain;
+use crate::calls::call_details::{CallDetails, WITH_DETAILS};
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::transport::{Deadline, LaneError, Service};
 
@@ -35,8 +36,9 @@ impl Router {
     ) -> (Version, Result<PendingReply, CallError>) {
         let table = self.shared.routing_table.load();
         let partition = match call.target {
-            Target::Key(key) => table.partition_of(GroupId::Users, key),
+            Target::Key(key) | Target::SentKey(key) => table.partition_of(GroupId::Users, key),
             Target::Partition(partition) => Ok(partition),
+            Target::Cast(cast) => Ok(cast.partition),
         };
         let (fence, primary) =
             match partition.and_then(|p| Ok((table.fence_of(p)?, table.primary_of(p)?.primary))) {
@@ -63,6 +65,15 @@ impl Router {
         let (header, body) = with_note
             .as_ref()
             .map_or((header, &call.body), |body| (Header { message: WITH_NOTE, ..header }, body));
+        let with_details = match call.target {
+            Target::Key(_) | Target::Partition(_) => None,
+            _ if !table.reads_call_details(primary) => None,
+            Target::SentKey(key) => Some(CallDetails::wrap(header.message, key, false, body)),
+            Target::Cast(cast) => Some(CallDetails::wrap(header.message, &cast.key, true, body)),
+        };
+        let (header, body) = with_details
+            .as_ref()
+            .map_or((header, body), |body| (Header { message: WITH_DETAILS, ..header }, body));
         let pending = if primary.boot == self.shared.me.boot && primary.node == self.shared.me.node {
             self.send_local(header, body.clone(), callers, deadline)
         } else if callers.is_empty() || !table.all_read_call_chains() {
@@ -94,6 +105,7 @@ impl Router {
         let (to, reply) = oneshot::channel();
         let mut delivery = Delivery::local(header.message, body, deadline.instant(), header.identity, to);
         delivery.callers = callers;
+        delivery.unwrap_details();
         delivery.unwrap_key_note();
         let Some(delivery) = self.serve_for_slot(header.fence, delivery) else {
             return PendingReply::Local(reply, None);

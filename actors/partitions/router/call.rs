@@ -17,6 +17,7 @@ use tumen_core::partitions::session::control::SessionControl;
 
 use super::Router;
 use super::attempt::PendingReply;
+use super::casts::Cast;
 use super::client_session::NumberedSlot;
 use super::keyed_call::KeyDetails;
 use super::options::CallOptions;
@@ -44,14 +45,14 @@ pub(super) struct Call<'a> {
 impl Call<'_> {
     pub(super) const fn group(&self) -> GroupId {
         match self.target {
-            Target::Key(_) => GroupId::Users,
+            Target::Key(_) | Target::SentKey(_) | Target::Cast(_) => GroupId::Users,
             Target::Partition(partition) => partition.group,
         }
     }
 
     pub(super) fn is_from_application(&self) -> bool {
         match self.target {
-            Target::Key(_) => self.message != DESCRIBE,
+            Target::Key(_) | Target::SentKey(_) | Target::Cast(_) => self.message != DESCRIBE,
             Target::Partition(partition) => {
                 partition.group == GroupId::Users
                     && ![SessionControl::message(), restore::CONFIRM, DELIVER, WATCH, DESCRIBE]
@@ -80,6 +81,10 @@ pub enum Target<'a> {
     Key(&'a [u8]),
     /// The worker of this partition.
     Partition(PartitionId),
+    /// As [`Self::Key`], and the handler receives the key.
+    SentKey(&'a [u8]),
+    /// The worker of this cast.
+    Cast(&'a Cast),
 }
 
 /// Progress of a call. Most calls end with their first try, which needs no future of its own.
@@ -94,8 +99,14 @@ pub(super) type EndedAttempt = (Version, AttemptOutcome);
 impl Router {
     #[inline]
     pub(super) fn execute<'a>(&'a self, call: Call<'a>) -> impl Future<Output = Reply> + Send + use<'a> {
-        let needs_span = trace::is_enabled() && call.is_from_application();
-        self.run_call(call, needs_span)
+        let takes_detour =
+            (trace::is_enabled() || !self.shared.casts.is_empty()) && call.is_from_application();
+        self.run_call(call, takes_detour)
+    }
+
+    /// Runs a call of the application that waits for no cast.
+    pub(super) fn run_call_now<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Reply> {
+        if trace::is_enabled() { self.run_call_in_span(call) } else { Box::pin(self.run_call(call, false)) }
     }
 
     fn run_call_in_span<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Reply> {
@@ -111,11 +122,16 @@ impl Router {
     fn run_call<'a>(
         &'a self,
         call: Call<'a>,
-        needs_span: bool,
+        takes_detour: bool,
     ) -> impl Future<Output = Reply> + Send + use<'a> {
         async move {
-            if needs_span {
-                return self.run_call_in_span(call).await;
+            if takes_detour {
+                let detour = if self.shared.casts.is_empty() {
+                    self.run_call_now(call)
+                } else {
+                    self.run_call_behind_casts(call)
+                };
+                return detour.await;
             }
             let deadline = Deadline::after(call.options.within);
             let mut progress = self.begin_call(&call, deadline);
@@ -233,8 +249,11 @@ impl Router {
     /// Returns the partition of a target, if this node has a snapshot.
     pub(super) fn partition_of_target(&self, target: &Target<'_>) -> Option<PartitionId> {
         match target {
-            Target::Key(key) => self.shared.routing_table.load().partition_of(GroupId::Users, key).ok(),
+            Target::Key(key) | Target::SentKey(key) => {
+                self.shared.routing_table.load().partition_of(GroupId::Users, key).ok()
+            }
             Target::Partition(partition) => Some(*partition),
+            Target::Cast(cast) => Some(cast.partition),
         }
     }
 }

@@ -124,7 +124,8 @@ impl Router {
     async fn partition_of(&self, call: &Call<'_>, deadline: Deadline) -> Result<PartitionId, CallError> {
         let key = match call.target {
             Target::Partition(partition) => return Ok(partition),
-            Target::Key(key) => key,
+            Target::Cast(cast) => return Ok(cast.partition),
+            Target::Key(key) | Target::SentKey(key) => key,
         };
         let mut backoff = RetryBackoff::new(deadline.instant());
         loop {

@@ -69,8 +69,8 @@ impl Router {
             },
         };
         let key = match target {
-            Target::Key(key) => key,
-            Target::Partition(_) => &[],
+            Target::Key(key) | Target::SentKey(key) => key,
+            Target::Partition(_) | Target::Cast(_) => &[],
         };
         let details = KeyDetails { note: KeyNote::new(kind.unwrap_or_default(), key, digest), fingerprint };
         self.execute(Call {

@@ -1,0 +1,194 @@
+//! Calls that are answered after their handler has returned.
+//!
+//! ```text
+//!  Handling ─ the handler returns ─▶ Waiting ─ send: not replaced? leased? ─▶ Over
+//!     └─ send ─▶ Early ─ it returns ─┘   └─ dropped · the instance ends · the caller gives up ─▶ Over
+//! ```
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout_at;
+use tokio_util::sync::CancellationToken;
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::supervision::Role;
+
+use super::delivery::Delivery;
+use crate::cluster::LeaseGuard;
+use crate::supervision::Watched;
+use crate::task;
+
+/// Number of callers that can wait for the later replies of one actor. It is half of the messages that a node may have on
+/// their way to one child, so that those that lead to the replies still pass.
+pub const KEPT_REPLIES_MAX: usize = 8192;
+
+/// The kept replies of one instance. Dropping it fails their calls.
+#[derive(Debug)]
+pub struct KeptReplies {
+    room: Arc<Semaphore>,
+    ended: CancellationToken,
+}
+
+/// One kept reply, shared by its holder and the runtime.
+#[derive(Debug)]
+pub struct KeptReply {
+    stage: Mutex<Stage>,
+    /// Cancelled when the call or the instance has ended.
+    over: CancellationToken,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Handling(OwnedSemaphorePermit),
+    Early(Reply),
+    Waiting(Box<WaitingCall>),
+    Over,
+}
+
+#[derive(Debug)]
+struct WaitingCall {
+    delivery: Delivery,
+    watched: Watched,
+    lease_guard: LeaseGuard,
+    _room: Option<OwnedSemaphorePermit>,
+}
+
+impl Default for KeptReplies {
+    fn default() -> Self {
+        Self { room: Arc::new(Semaphore::new(KEPT_REPLIES_MAX)), ended: CancellationToken::new() }
+    }
+}
+
+impl KeptReplies {
+    /// Keeps the reply of the running handler. `None`: the limit is reached.
+    pub fn keep(&self) -> Option<Arc<KeptReply>> {
+        let room = Arc::clone(&self.room).try_acquire_owned().ok()?;
+        Some(Arc::new(KeptReply { stage: Mutex::new(Stage::Handling(room)), over: self.ended.child_token() }))
+    }
+}
+
+impl Drop for KeptReplies {
+    fn drop(&mut self) {
+        self.ended.cancel();
+    }
+}
+
+impl KeptReply {
+    /// Answers the call. Returns false if the caller certainly doesn't receive this reply.
+    pub fn send(&self, reply: Reply) -> bool {
+        let mut stage = self.stage.lock();
+        let is_over = self.over.is_cancelled();
+        if matches!(*stage, Stage::Handling(_)) {
+            *stage = Stage::Early(reply);
+            return !is_over;
+        }
+        drop(stage);
+        if is_over {
+            self.close();
+        }
+        self.take_call().is_some_and(|call| call.answer(reply))
+    }
+
+    /// Fails the call, unless it has its reply.
+    pub fn close(&self) {
+        if let Some(call) = self.take_call() {
+            call.fail();
+        }
+    }
+
+    /// The handler has returned a result of its own. Returns the reply that was sent before, which takes precedence.
+    pub fn withdraw(&self) -> Option<Reply> {
+        self.over.cancel();
+        match std::mem::replace(&mut *self.stage.lock(), Stage::Over) {
+            Stage::Early(reply) => Some(reply),
+            Stage::Handling(_) | Stage::Waiting(_) | Stage::Over => None,
+        }
+    }
+
+    /// Returns whether no caller waits.
+    pub fn is_abandoned(&self) -> bool {
+        self.over.is_cancelled()
+            || matches!(&*self.stage.lock(), Stage::Waiting(call) if call.delivery.is_abandoned())
+    }
+
+    /// Waits until the call or the instance has ended.
+    pub async fn ended(&self) {
+        self.over.cancelled().await;
+    }
+
+    /// The handler has returned, and left this call to the holder.
+    pub(crate) fn attach(self: Arc<Self>, delivery: Delivery, watched: &Watched, lease_guard: &LeaseGuard) {
+        if delivery.is_cast() {
+            return delivery.reply(self.withdraw().unwrap_or(Ok(Bytes::new())));
+        }
+        let deadline = delivery.deadline;
+        let call =
+            WaitingCall { delivery, watched: watched.clone(), lease_guard: lease_guard.clone(), _room: None };
+        let mut stage = self.stage.lock();
+        match std::mem::replace(&mut *stage, Stage::Over) {
+            Stage::Handling(room) => {
+                *stage = Stage::Waiting(Box::new(WaitingCall { _room: Some(room), ..call }))
+            }
+            Stage::Early(reply) => {
+                call.answer(reply);
+                return;
+            }
+            Stage::Waiting(_) | Stage::Over => return call.fail(),
+        }
+        drop(stage);
+        // The holder may never look at the reply again, or outlive the instance.
+        task::spawn(async move {
+            let given_up = timeout_at(deadline, poll_fn(|cx| self.poll_caller_gone(cx)));
+            self.over.run_until_cancelled(given_up).await;
+            self.close();
+        });
+    }
+
+    fn poll_caller_gone(&self, cx: &mut Context<'_>) -> Poll<()> {
+        match &mut *self.stage.lock() {
+            Stage::Waiting(call) => call.delivery.poll_caller_gone(cx),
+            Stage::Handling(_) | Stage::Early(_) | Stage::Over => Poll::Ready(()),
+        }
+    }
+
+    fn take_call(&self) -> Option<Box<WaitingCall>> {
+        let mut stage = self.stage.lock();
+        self.over.cancel();
+        match std::mem::replace(&mut *stage, Stage::Over) {
+            Stage::Waiting(call) => return Some(call),
+            early @ Stage::Early(_) => *stage = early,
+            Stage::Handling(_) | Stage::Over => {}
+        }
+        None
+    }
+}
+
+impl WaitingCall {
+    /// The lease is read first: an instance is marked as replaced before its node's next lease is valid.
+    fn answer(self, reply: Reply) -> bool {
+        let may_reply = self.lease_guard.is_open()
+            && !self.watched.is_replaced()
+            && !self.delivery.is_abandoned()
+            && (self.watched.actor().role != Role::Worker || self.lease_guard.mark_relied_on());
+        self.delivery.reply(if may_reply { reply } else { Err(CallError::Timeout { maybe_applied: true }) });
+        may_reply
+    }
+
+    /// After a move, the caller's node repeats an idempotent call with the next instance.
+    fn fail(self) {
+        let actor = self.watched.actor();
+        let is_stopping = self.watched.stop_signal().is_stopping();
+        let failure = if is_stopping && actor.role == Role::Worker {
+            CallError::Fenced { changed: true }
+        } else if is_stopping || self.delivery.is_abandoned() {
+            CallError::Timeout { maybe_applied: true }
+        } else {
+            CallError::WorkerFailed(format!("{actor} kept the reply for later, and then dropped it or ended"))
+        };
+        self.delivery.reply(Err(failure));
+    }
+}

@@ -1,0 +1,240 @@
+//! This node's casts to workers. Each is sent as a call, so it follows its partition, and replicated state applies it once.
+//!
+//! ```text
+//!  cast ─▶ line of its worker ─ one task, one cast at a time ─▶ call, repeated while nothing changed
+//!  call ─▶ waits for the casts that are in that line
+//! ```
+//!
+//! A worker may return one message and handle the next. So only one cast is on its way, or it could be overtaken.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tumen_core::backoff::Backoff;
+use tumen_core::ids::PartitionId;
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::{ActorName, Role};
+
+use super::{Call, CallOptions, Router, Target};
+use crate::calls::drop_reason::DropReason;
+use crate::partitions::worker_table::MAILBOX_LEN_MAX;
+use crate::{task, watch};
+
+/// Limit of the bytes in one line, which holds as many casts as a mailbox.
+const LINE_BYTES_MAX: usize = 32 << 20;
+/// Limit of the bytes in all lines.
+const NODE_BYTES_MAX: usize = 256 << 20;
+/// Bytes that each cast counts besides its key and its message.
+const CAST_OVERHEAD: usize = 128;
+/// Time for the answer to one cast.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3600);
+/// Pauses after a refusal.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+/// Longest time for which a node that stops waits for its casts.
+const FLUSH_WITHIN: Duration = Duration::from_secs(2);
+
+/// A message to a worker whose sender waits for no reply.
+#[derive(Debug)]
+pub struct Cast {
+    /// The worker's partition.
+    pub partition: PartitionId,
+    /// The key for the handler, or empty.
+    pub key: Bytes,
+    /// Type of the message.
+    pub message: MessageId,
+    /// The message.
+    pub body: Bytes,
+    /// See [`CallOptions::idempotent`].
+    pub is_idempotent: bool,
+}
+
+/// The casts that have not ended.
+pub(super) struct Casts {
+    lines: Mutex<BTreeMap<LineId, Line>>,
+    /// Changed under the lock of the lines. Each call reads it.
+    bytes: AtomicUsize,
+    stopped: CancellationToken,
+    /// A cast may come from a thread without a runtime.
+    runtime: Handle,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LineId {
+    partition: PartitionId,
+    /// `None` for all kinds that this program doesn't register.
+    kind: Option<usize>,
+}
+
+#[derive(Default)]
+struct Line {
+    unsent: VecDeque<Cast>,
+    bytes: usize,
+    accepted: u64,
+    ended: watch::Sender<u64>,
+}
+
+impl Cast {
+    fn size(&self) -> usize {
+        CAST_OVERHEAD + self.key.len() + self.body.len()
+    }
+}
+
+impl Casts {
+    pub(super) fn new() -> Self {
+        Self {
+            lines: Mutex::default(),
+            bytes: AtomicUsize::new(0),
+            stopped: CancellationToken::new(),
+            runtime: Handle::current(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes.load(Ordering::Relaxed) == 0
+    }
+
+    /// Returns the cast if it is the first of its line, and so needs a task.
+    fn accept(&self, id: LineId, cast: Cast) -> Result<Option<Cast>, CallError> {
+        if self.stopped.is_cancelled() {
+            return Err(CallError::NoPartition("this node has stopped; nothing was sent".into()));
+        }
+        let mut lines = self.lines.lock();
+        let is_full = |line: &Line| line.unsent.len() + 1 >= MAILBOX_LEN_MAX || line.bytes >= LINE_BYTES_MAX;
+        if self.bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX || lines.get(&id).is_some_and(is_full) {
+            return Err(CallError::Overloaded);
+        }
+        self.bytes.fetch_add(cast.size(), Ordering::Relaxed);
+        let line = lines.entry(id).or_default();
+        line.bytes += cast.size();
+        line.accepted += 1;
+        if line.accepted == 1 {
+            return Ok(Some(cast));
+        }
+        line.unsent.push_back(cast);
+        Ok(None)
+    }
+
+    /// Returns the next cast of the line. Without one, the line ends.
+    fn handle_ended(&self, id: LineId, ended: &Cast) -> Option<Cast> {
+        let mut lines = self.lines.lock();
+        let line = lines.get_mut(&id)?;
+        self.bytes.fetch_sub(ended.size(), Ordering::Relaxed);
+        line.bytes -= ended.size();
+        line.ended.send_replace(line.accepted - line.unsent.len() as u64);
+        let next = line.unsent.pop_front();
+        if next.is_none() {
+            lines.remove(&id);
+        }
+        next
+    }
+
+    /// Waits for the casts that are in the line now.
+    async fn wait_for(&self, id: LineId) {
+        let line = self.lines.lock().get(&id).map(|line| (line.ended.subscribe(), line.accepted));
+        if let Some((mut ended, accepted)) = line {
+            drop(ended.wait_for(|ended| *ended >= accepted).await);
+        }
+    }
+}
+
+impl Router {
+    /// Accepts a cast, behind this node's earlier ones to the same worker.
+    ///
+    /// # Errors
+    /// There is no room, or the node has stopped. Nothing was sent.
+    pub fn cast(&self, cast: Cast) -> Result<(), CallError> {
+        let casts = &self.shared.casts;
+        let id = self.line_of(cast.partition, cast.message);
+        let accepted = casts.accept(id, cast);
+        if matches!(accepted, Err(CallError::Overloaded)) {
+            self.shared.lease_guard.overseer().record_overload(&self.receiver_of(id));
+        }
+        if let Some(first) = accepted? {
+            task::spawn_on(&casts.runtime, self.clone().run_line(id, first));
+        }
+        Ok(())
+    }
+
+    /// Waits a short time for this node's casts.
+    pub(crate) async fn flush_casts(&self) {
+        let begun = Instant::now();
+        while !self.shared.casts.is_empty() && begun.elapsed() < FLUSH_WITHIN {
+            sleep(PAUSES.first).await;
+        }
+    }
+
+    /// Drops the remaining casts, because this node stops.
+    pub(crate) fn handle_stopped(&self) {
+        self.shared.casts.stopped.cancel();
+    }
+
+    /// Runs a call once this node's earlier casts to its worker have ended.
+    pub(super) fn run_call_behind_casts<'a>(&'a self, mut call: Call<'a>) -> BoxFuture<'a, Reply> {
+        Box::pin(async move {
+            if let Some(partition) = self.partition_of_target(&call.target) {
+                let begun = Instant::now();
+                let line = self.line_of(partition, call.message);
+                if timeout(call.options.within, self.shared.casts.wait_for(line)).await.is_err() {
+                    self.shared.lease_guard.overseer().record_overload(&self.receiver_of(line));
+                    return Err(CallError::Timeout { maybe_applied: false });
+                }
+                call.options.within = call.options.within.saturating_sub(begun.elapsed());
+            }
+            self.run_call_now(call).await
+        })
+    }
+
+    async fn run_line(self, id: LineId, first: Cast) {
+        let casts = &self.shared.casts;
+        let mut next = Some(first);
+        while let Some(cast) = next {
+            let sent = casts.stopped.run_until_cancelled(self.send_cast(&cast)).await;
+            if let Err(reason) = sent.unwrap_or(Err(DropReason::SenderStopped)) {
+                reason.count(self.shared.lease_guard.overseer(), &self.receiver_of(id));
+            }
+            next = casts.handle_ended(id, &cast);
+        }
+    }
+
+    async fn send_cast(&self, cast: &Cast) -> Result<(), DropReason> {
+        let target = Target::Cast(cast);
+        let options =
+            CallOptions { within: ANSWER_WITHIN, idempotent: cast.is_idempotent, idempotency_key: None };
+        let mut pause = PAUSES.first;
+        loop {
+            let call = self.new_call(target, cast.message, cast.body.clone(), options, None);
+            let Err(failure) = self.run_call_now(call).await else { return Ok(()) };
+            let is_passing = match &failure {
+                CallError::Rejected(_) => Refusal::of(&failure) == Some(Refusal::NotRunning),
+                CallError::NoPartition(_) => false,
+                other => !other.maybe_changed(),
+            };
+            if !is_passing {
+                tracing::debug!(partition = %cast.partition, error = %failure, "cast to a worker failed");
+                return Err(DropReason::of(&failure));
+            }
+            sleep(pause).await;
+            pause = PAUSES.next(pause);
+        }
+    }
+
+    fn line_of(&self, partition: PartitionId, message: MessageId) -> LineId {
+        LineId { partition, kind: self.shared.kinds.users.index_for(message) }
+    }
+
+    fn receiver_of(&self, LineId { partition, kind }: LineId) -> ActorName {
+        match kind.and_then(|at| self.shared.kinds.users.iter().nth(at)) {
+            Some(kind) => ActorName::worker(&kind.name, partition),
+            None => ActorName::new(Role::Worker, "unknown", partition.to_string()),
+        }
+    }
+}

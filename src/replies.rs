@@ -1,0 +1,241 @@
+//! Replies that a child or a plain worker keeps, and sends after the handler has returned.
+
+use std::any::{TypeId, type_name};
+use std::fmt;
+use std::marker::PhantomData;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::Serialize;
+use tumen_actors::calls::kept_reply::{KeptReplies, KeptReply};
+use tumen_core::encoding::Encoding;
+use tumen_core::partitions::request::{CallError, Reply};
+
+use crate::error::{Error, Result};
+use crate::names::ChildContext;
+use crate::worker::{Context, Message, encode, encode_reply};
+
+/// The right to answer one call later, from another handler or from a task. See
+/// [`ChildContext::reply_later`](crate::ChildContext::reply_later).
+///
+/// If it is dropped, or the actor's instance ends, the call fails at once with an error that says that it may have been carried
+/// out. After a move, the caller's node repeats a [`Message::IDEMPOTENT`] call with the next instance.
+#[must_use = "the call fails if its reply is dropped"]
+pub struct ReplyTo<R> {
+    kept: Arc<KeptReply>,
+    encoding: Encoding,
+    reply: PhantomData<fn(R)>,
+}
+
+impl<R> ReplyTo<R> {
+    /// Answers the call, but not before its handler has returned.
+    ///
+    /// Returns false if the caller doesn't receive the value: it has given up, the node has no lease, the instance has ended
+    /// or was replaced, or the value can't be encoded. After `true` the reply can still be lost on its way.
+    pub fn send(self, value: R) -> bool
+    where
+        R: Serialize,
+    {
+        let reply =
+            encode(&value, self.encoding).map_err(|why| CallError::WorkerFailed(format!("the reply {why}")));
+        drop(value);
+        let is_encoded = reply.is_ok();
+        self.kept.send(reply) && is_encoded
+    }
+
+    /// Answers with an error, as if the handler had returned it. The result is that of [`Self::send`].
+    pub fn fail(self, error: impl Into<Error>) -> bool {
+        self.kept.send(Err(error.into().into_call_error()))
+    }
+
+    /// Returns whether nobody waits: the call's deadline has passed, the instance has ended, or the message was a cast or a
+    /// timer. A caller on this node that drops its call is usually noticed at once, any other at its deadline.
+    pub fn is_abandoned(&self) -> bool {
+        self.kept.is_abandoned()
+    }
+
+    /// Waits until [`Self::is_abandoned`] is true. Use it in a task: it doesn't complete while the call's handler runs.
+    pub async fn abandoned(&self) {
+        self.kept.ended().await;
+    }
+}
+
+impl<R> Drop for ReplyTo<R> {
+    fn drop(&mut self) {
+        self.kept.close();
+    }
+}
+
+impl<R> fmt::Debug for ReplyTo<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReplyTo").field("is_abandoned", &self.is_abandoned()).finish_non_exhaustive()
+    }
+}
+
+impl<C> ChildContext<C> {
+    /// Passes the reply of the present call to `keep`, and returns the result for the handler. The caller waits until its
+    /// deadline, while the child handles other messages.
+    ///
+    /// ```
+    /// # use tumen::prelude::*;
+    /// # #[derive(Serialize, Deserialize)]
+    /// # struct Join(String);
+    /// # impl Message for Join { type Reply = String; }
+    /// struct Lobby(Option<(String, tumen::ReplyTo<String>)>);
+    /// # impl Child for Lobby {
+    /// #     const KIND: &'static str = "lobby";
+    /// #     type Args = ();
+    /// #     async fn start((): (), _: &mut ChildContext<Self>) -> Result<Self> { Ok(Self(None)) }
+    /// # }
+    ///
+    /// impl Receive<Join> for Lobby {
+    ///     async fn receive(&mut self, Join(name): Join, cx: &mut ChildContext<Self>) -> Result<String> {
+    ///         if let Some((opponent, reply)) = self.0.take() && reply.send(name.clone()) {
+    ///             return Ok(opponent);
+    ///         }
+    ///         cx.reply_later(|reply| self.0 = Some((name, reply)))
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// Always: [`Error::ReplyLater`], or as [`Self::keep_reply`].
+    pub fn reply_later<R: 'static>(&mut self, keep: impl FnOnce(ReplyTo<R>)) -> Result<R> {
+        keep(self.keep_reply()?);
+        Err(Error::ReplyLater)
+    }
+
+    /// Returns the reply of the present call. The handler then returns [`Error::ReplyLater`]. Any other result answers the
+    /// call, unless the reply was sent before.
+    ///
+    /// # Errors
+    /// [`CallError::Overloaded`]: 8,192 callers wait for this actor's replies. The caller learns that nothing changed, so keep
+    /// the reply first. Or no handler runs, it has kept its reply already, or `R` is not the message's `Reply`.
+    pub fn keep_reply<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
+        self.replies.keep()
+    }
+}
+
+impl<W> Context<W> {
+    /// As [`ChildContext::reply_later`].
+    ///
+    /// # Errors
+    /// Always: [`Error::ReplyLater`], or as [`Self::keep_reply`].
+    pub fn reply_later<R: 'static>(&mut self, keep: impl FnOnce(ReplyTo<R>)) -> Result<R> {
+        keep(self.keep_reply()?);
+        Err(Error::ReplyLater)
+    }
+
+    /// As [`ChildContext::keep_reply`].
+    ///
+    /// # Errors
+    /// As there, or the worker is replicated.
+    pub fn keep_reply<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
+        if self.is_replicated() {
+            return Err(Error::rejected(
+                "a replicated worker cannot keep a reply, because it is logged with the handler's changes; let a child or \
+                 a plain worker wait",
+            ));
+        }
+        self.replies.keep()
+    }
+}
+
+/// The part of a context that keeps replies.
+pub(crate) struct Replies {
+    /// Set while a handler runs that has not kept its reply.
+    expected: Option<Expected>,
+    /// Created for the first kept reply. A context can be used inside `catch_unwind`.
+    keeping: Option<Box<AssertUnwindSafe<Keeping>>>,
+}
+
+#[derive(Clone, Copy)]
+struct Expected {
+    reply: fn() -> TypeId,
+    encoding: Encoding,
+}
+
+#[derive(Default)]
+struct Keeping {
+    all: KeptReplies,
+    /// The reply of the present handler, until the runtime takes it.
+    present: Option<Arc<KeptReply>>,
+    /// True if the present handler found no room.
+    is_refused: bool,
+}
+
+impl Replies {
+    pub(crate) const fn new() -> Self {
+        Self { expected: None, keeping: None }
+    }
+
+    /// A handler begins.
+    #[inline]
+    pub(crate) fn begin<M: Message>(&mut self, encoding: Encoding) {
+        self.expected = Some(Expected { reply: TypeId::of::<M::Reply>, encoding });
+        if self.keeping.is_some() {
+            self.abandon_present();
+        }
+    }
+
+    pub(crate) fn keep<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
+        let Some(Expected { reply, encoding }) = self.expected else {
+            return Err(Error::rejected("no reply was kept: only a handler has one, and can keep it once"));
+        };
+        if reply() != TypeId::of::<R>() {
+            return Err(Error::rejected(format!(
+                "no reply was kept: the message's Reply is not {}",
+                type_name::<R>()
+            )));
+        }
+        let keeping = &mut self.keeping.get_or_insert_default().0;
+        keeping.present = keeping.all.keep();
+        keeping.is_refused = keeping.present.is_none();
+        let kept = keeping.present.clone().ok_or(Error::Call(CallError::Overloaded))?;
+        self.expected = None;
+        Ok(ReplyTo { kept, encoding, reply: PhantomData })
+    }
+
+    /// The handler has returned. After an error the runtime calls [`Self::take_present`].
+    #[inline]
+    pub(crate) fn finish<M: Message>(&mut self, result: Result<M::Reply>, encoding: Encoding) -> Reply {
+        self.expected = None;
+        if let Some(keeping) = &mut self.keeping
+            && let Some(reply) = keeping.0.overrule(result.as_ref().err())
+        {
+            return reply;
+        }
+        encode_reply::<M>(&result.map_err(Error::into_call_error)?, encoding)
+    }
+
+    /// Returns the reply that the last handler has left for later.
+    pub(crate) fn take_present(&mut self) -> Option<Arc<KeptReply>> {
+        self.keeping.as_mut()?.present.take()
+    }
+
+    /// Returns the result of a handler that has no caller, such as a timer's.
+    pub(crate) fn without_caller(&mut self, reply: Reply) -> Reply {
+        self.abandon_present().unwrap_or(reply)
+    }
+
+    fn abandon_present(&mut self) -> Option<Reply> {
+        Some(self.take_present()?.withdraw().unwrap_or(Ok(Bytes::new())))
+    }
+}
+
+impl Keeping {
+    /// Returns the answer that takes the place of the handler's result.
+    fn overrule(&mut self, error: Option<&Error>) -> Option<Reply> {
+        if std::mem::take(&mut self.is_refused) && matches!(error, Some(Error::Call(CallError::Overloaded))) {
+            return Some(Err(CallError::Overloaded));
+        }
+        self.present.take_if(|_| !matches!(error, Some(Error::ReplyLater)))?.withdraw()
+    }
+}
+
+/// Returns whether a handler with this result has failed.
+#[inline]
+pub(crate) const fn has_failed<T>(result: &Result<T>) -> bool {
+    !matches!(result, Ok(_) | Err(Error::ReplyLater))
+}
