@@ -510,7 +510,7 @@ pub fn complete_replica(
         return Err(Damage::Missing("state").into());
     }
     let contents = StoredContents {
-        state: named.map(|state| (write.snapshot_position, state)),
+        state: named.map(|state| StateAt { position: write.snapshot_position, state }),
         stale_states: stale_states(store, partition, named)?,
         spans,
         ..StoredContents::default()
