@@ -11,6 +11,7 @@
 //! so a slow or dead node costs one bounded buffer. The exchange belongs to the node and is no actor: the thread that
 //! publishes or receives a message also delivers it.
 
+mod group_watch;
 mod groups;
 
 use std::collections::BTreeMap;
@@ -22,16 +23,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, broadcast, mpsc};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tumen_core::cluster::topics::{Overflow, Presence, PublishError, PushOutcome, SubscriberId, Topic};
 use tumen_core::exchange::{
-    Batch, Config, Counts, Effect, Exchange as ExchangeLogic, Message, PublishReport, TopicInfo,
+    Batch, Config, Counts, Effect, Exchange as ExchangeLogic, MemberChange, Message, PublishReport, TopicInfo,
 };
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::names::Name;
 
+pub use self::group_watch::GroupWatch;
 pub use self::groups::GroupInfo;
 use crate::clock::Clock;
 use crate::cluster::membership;
@@ -76,6 +78,8 @@ struct Inner {
     last_count_request: u64,
     /// Tasks that watch for the end of this node's group members.
     member_watches: BTreeMap<(Name, u64), AbortHandle>,
+    /// Channels of the groups with subscribers on this node.
+    group_watches: BTreeMap<Name, broadcast::Sender<MemberChange>>,
     closed: bool,
 }
 
@@ -132,6 +136,7 @@ impl Exchange {
             count_requests: BTreeMap::new(),
             last_count_request: 0,
             member_watches: BTreeMap::new(),
+            group_watches: BTreeMap::new(),
             closed: false,
         };
         let shared = Shared {
@@ -319,6 +324,7 @@ impl Exchange {
         std::mem::take(&mut inner.queues).into_values().for_each(|queue| queue.close());
         std::mem::take(&mut inner.member_watches).into_values().for_each(|watching| watching.abort());
         inner.count_requests.clear();
+        inner.group_watches.clear();
     }
 
     /// Waits while a node that subscribes to `topic`, and still accepts batches, has many messages queued.
@@ -369,7 +375,14 @@ impl Exchange {
     /// Runs `what` under the lock, and its effects after it. Sending may report its result immediately, on this thread.
     fn with_inner<T>(&self, action: impl FnOnce(&mut Inner, &mut DeferredSends) -> T) -> T {
         let mut deferred = DeferredSends::default();
-        let done = action(&mut self.lock(), &mut deferred);
+        let mut inner = self.lock();
+        let done = action(&mut inner, &mut deferred);
+        for change in inner.logic.take_member_changes() {
+            if let Some(subscribers) = inner.group_watches.get(&change.group) {
+                drop(subscribers.send(change));
+            }
+        }
+        drop(inner);
         self.finish(deferred);
         done
     }

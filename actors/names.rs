@@ -18,6 +18,7 @@
 //! | `messenger`, `queue` | messages to actors, queued while a name has no holder |
 //! | [`mailbox`] | the limit of the messages that wait for one actor |
 //! | `children`, [`distributed_supervisor`] | children: requests from any node, and those that run on this one |
+//! | [`trees`], [`name_monitor`] | children that own children, and the ends of a name's holders |
 //! | `reclaim` | claims names again after the node has joined another cluster |
 
 pub mod child;
@@ -35,6 +36,7 @@ mod local_actors;
 mod log_follower;
 pub mod mailbox;
 mod messenger;
+pub mod name_monitor;
 mod partial_directory;
 mod peer_requests;
 mod pending_reclaims;
@@ -43,6 +45,7 @@ mod reclaim;
 pub mod registry;
 pub mod supervision_link;
 pub mod table;
+pub mod trees;
 
 use std::fmt;
 use std::sync::Arc;
@@ -74,12 +77,14 @@ use self::local_actors::LocalActors;
 use self::log_follower::LogFollower;
 use self::mailbox::hosted::{Converted, HostedMailbox};
 use self::messenger::Messenger;
+use self::name_monitor::NameMonitor;
 use self::peer_requests::PeerRequests;
 use self::pending_reclaims::PendingReclaims;
 use self::reclaim::Reclaimer;
 use self::registry::{Registry, RegistryActor, RegistryMsg};
 use self::supervision_link::{DistributedSupervisorMsg, SupervisionLink};
 pub use self::table::{NameEntry, NameHolder, NameTable};
+use self::trees::Trees;
 use crate::actor_port::ActorPort;
 use crate::calls::delivery::Delivery;
 use crate::clock::Clock;
@@ -104,6 +109,7 @@ struct Parts {
     registry: Registry,
     messenger: Messenger,
     children: Children,
+    trees: Trees,
     supervisor: DistributedSupervisor,
     supervision_link: Arc<SupervisionLink>,
     reclaimer: Reclaimer,
@@ -205,6 +211,13 @@ impl Names {
             supervisor: ActorPort::default(),
             agents: DashMap::new(),
         });
+        let trees = Trees {
+            table: table.clone(),
+            directories: directories.clone(),
+            children: children.clone(),
+            link: Arc::clone(&supervision_link),
+            restore_pause: lease_guard.restore_pause().clone(),
+        };
         let context = SupervisionContext {
             link: Arc::clone(&supervision_link),
             table: table.clone(),
@@ -246,6 +259,7 @@ impl Names {
             registry,
             messenger,
             children,
+            trees,
             supervisor,
             supervision_link,
             reclaimer,
@@ -303,6 +317,11 @@ impl Names {
         self.parts.reclaimer.follow_conflicts().await;
     }
 
+    /// Ends and restarts the children of trees together. Runs for as long as the node.
+    pub(crate) async fn reconcile_trees(self) {
+        self.parts.trees.reconcile().await;
+    }
+
     /// Waits a short time until this node's casts have reached their mailboxes, because it stops.
     pub(crate) async fn flush_casts(&self) {
         self.parts.messenger.flush_casts().await;
@@ -342,6 +361,11 @@ impl Names {
     /// Subscribes to changes of names.
     pub fn events(&self) -> broadcast::Receiver<Arc<DirectoryEvent>> {
         self.parts.table.events()
+    }
+
+    /// Monitors a name from now on.
+    pub fn monitor_name(&self, name: Name) -> NameMonitor {
+        NameMonitor::new(name, self.parts.directories.clone())
     }
 
     /// Returns the actor that answers under a name.
@@ -631,7 +655,7 @@ impl Names {
         request_within: Duration,
         within: Duration,
     ) -> BoxFuture<'a, Result<NameHolder, NameFailure>> {
-        Box::pin(self.parts.children.start(name, spec, value, request_within, within))
+        Box::pin(self.parts.children.start(name, spec, value, None, request_within, within))
     }
 
     /// Requests a child that is kept even if its first start fails. Doesn't wait for the start.
@@ -656,7 +680,7 @@ impl Names {
         name: &'a Name,
         within: Duration,
     ) -> BoxFuture<'a, Result<(), NameFailure>> {
-        Box::pin(self.parts.children.terminate(name, within))
+        Box::pin(self.parts.trees.terminate(name, within))
     }
 
     /// Moves a child to another node, if there is a suitable one. The child may hand over data. Doesn't wait for the
@@ -670,6 +694,11 @@ impl Names {
         within: Duration,
     ) -> BoxFuture<'a, Result<(), NameFailure>> {
         Box::pin(self.parts.children.relocate(name, within))
+    }
+
+    /// Returns the children that own children.
+    pub fn trees(&self) -> &Trees {
+        &self.parts.trees
     }
 
     /// Kinds of children for which some member has a factory, sorted.

@@ -36,6 +36,17 @@ use crate::ids::{NodeBoot, NodeName};
 use crate::names::{ActorAddress, Name};
 use crate::time::Moment;
 
+/// An actor has joined or left a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberChange {
+    /// The group.
+    pub group: Name,
+    /// The actor.
+    pub member: ActorAddress,
+    /// False if it has left.
+    pub has_joined: bool,
+}
+
 /// State machine of one node's topics and groups.
 #[derive(Debug)]
 pub struct Exchange {
@@ -43,6 +54,7 @@ pub struct Exchange {
     this: NodeBoot,
     topics: BTreeMap<Topic, TopicState>,
     groups: BTreeMap<Name, BTreeSet<ActorAddress>>,
+    member_changes: Vec<MemberChange>,
     subscribers: BTreeMap<SubscriberId, Topic>,
     peers: BTreeMap<NodeName, Peer>,
     /// Number of the latest stream of batches. All peers share the counter.
@@ -152,6 +164,7 @@ impl Exchange {
             this,
             topics: BTreeMap::new(),
             groups: BTreeMap::new(),
+            member_changes: Vec::new(),
             subscribers: BTreeMap::new(),
             peers: BTreeMap::new(),
             last_stream: 0,
@@ -376,7 +389,7 @@ impl Exchange {
     /// Adds an actor of this node to a group. Returns `false` if it already was a member.
     pub fn handle_join(&mut self, group: &Name, actor: u64) -> (bool, Vec<Effect>) {
         let member = ActorAddress { node: self.this.clone(), actor };
-        let is_new = self.groups.entry(group.clone()).or_default().insert(member);
+        let is_new = self.add_member(group.clone(), member);
         let mut effects = Vec::new();
         if is_new {
             self.announce(&AnnouncementKey::Member(group.clone(), actor), &mut effects);
@@ -395,11 +408,31 @@ impl Exchange {
         (removed, effects)
     }
 
+    /// Returns the joins and leaves on all nodes since the last call, in order.
+    pub fn take_member_changes(&mut self) -> Vec<MemberChange> {
+        std::mem::take(&mut self.member_changes)
+    }
+
+    fn add_member(&mut self, group: Name, member: ActorAddress) -> bool {
+        let is_new = self.groups.entry(group.clone()).or_default().insert(member.clone());
+        if is_new {
+            self.member_changes.push(MemberChange { group, member, has_joined: true });
+        }
+        is_new
+    }
+
     fn remove_member(&mut self, group: &Name, member: &ActorAddress) -> bool {
         let Some(members) = self.groups.get_mut(group) else { return false };
         let was_member = members.remove(member);
         if members.is_empty() {
             self.groups.remove(group);
+        }
+        if was_member {
+            self.member_changes.push(MemberChange {
+                group: group.clone(),
+                member: member.clone(),
+                has_joined: false,
+            });
         }
         was_member
     }

@@ -11,6 +11,7 @@
 //! restart_limit       the limit of restarts that a user has set
 //! given_up            the record of a child that exceeded it
 //! schedules           the record of a child's schedules, and when their runs begin
+//! tree                children that own children, and the orders that end and restart them together
 //! conflict            a name with a holder on each of two sides of the cluster, and which holder keeps it
 //! placement           selection of a node for a child
 //! placement_registry  placements that a node offers: the built-in ones and the user's own
@@ -48,6 +49,7 @@ pub mod request;
 pub mod restart_limit;
 pub mod running_children;
 pub mod schedules;
+pub mod tree;
 
 pub use claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason, Spec};
 pub use directory::Directory;

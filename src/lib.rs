@@ -108,7 +108,7 @@ pub use names::{
 pub use node::EventRecord;
 pub use node::{
     Admin, AssignmentsUpdated, Builder, CastReport, ChildCounts, ChildInfo, ClusterConfig, ClusterEvent,
-    ConfigEvent, ConfigValue, ConfigWriteEvent, CreateOutcome, DeliveryPermit, EventKind, Group,
+    ConfigEvent, ConfigValue, ConfigWriteEvent, CreateOutcome, DeliveryPermit, EventKind, Group, GroupEvent,
     GroupReplies, MessageBacklog, MessageCheck, MessageGap, NameEvent, Node, Partition, PartitionStats,
     RebalanceOutcome, Registration, ReplicaComparison, ReplicaRead, Replicas, SecretsReloaded,
     SettingChanged, Subscription, SyncTask, Topic, TopicEvent, TopicSubscription, UndeliveredMessage,

@@ -17,6 +17,7 @@ mod context;
 pub mod echo;
 mod hosted;
 mod spec;
+mod tree;
 
 pub use child::{Child, Receive};
 pub use child_handlers::ChildHandlers;
@@ -25,6 +26,7 @@ pub use child_ref::ChildRef;
 pub use context::ChildContext;
 pub use hosted::{HostedActor, RemoteRef};
 pub use spec::ChildSpec;
+pub(crate) use tree::tree_error;
 /// Reason why a name was not claimed, or a child was not started. Used in [`Error::Name`](crate::Error::Name).
 pub use tumen_actors::names::NameFailure;
 /// Maximum time for the start of a child, and for its last methods when it stops.
@@ -38,6 +40,7 @@ pub use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
 pub use tumen_core::names::name::NAME_LEN_MAX;
 pub use tumen_core::names::placement::{Candidate, Placement, PlacementRequest, PlacementStrategy};
 pub use tumen_core::names::queue::{WAITING_BYTES_MAX, WAITING_MAX};
+pub use tumen_core::names::tree::DEPTH_MAX;
 pub use tumen_core::names::{ActorAddress, ChildStatus, FencingToken, Name, NameLenError, Reason, Spec};
 pub use tumen_core::supervision::Restart;
 

@@ -81,7 +81,7 @@ pub(crate) use events::NotStored;
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions delivered events in this form")]
 pub use events::record::EventRecord;
-pub use group::{CastReport, Group, GroupReplies};
+pub use group::{CastReport, Group, GroupEvent, GroupReplies};
 pub use handle::Node;
 pub(crate) use keyed_calls::KeyedContent;
 pub use leader_requests::{CreateOutcome, RebalanceOutcome};

@@ -57,6 +57,8 @@ pub struct ChildStartInfo {
     pub number: FencingToken,
     /// Boot of the node on which it runs.
     pub node: NodeBoot,
+    /// Number of its actor on that boot.
+    pub actor: u64,
     /// Arguments of the child.
     pub args: Bytes,
     /// Data that the last instance handed over; empty if there is none.

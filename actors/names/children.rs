@@ -9,6 +9,7 @@ use tumen_core::cluster::release::Release;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
 use tumen_core::names::request::Request;
 use tumen_core::names::restart_limit::is_same_child;
+use tumen_core::names::tree::Record;
 use tumen_core::names::{Name, Reason, Spec, given_up};
 
 use super::child::{ChildKinds, child_kind, child_service};
@@ -22,6 +23,7 @@ use crate::cluster::snapshots::Snapshots;
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The children of the cluster, as one node controls them.
+#[derive(Clone)]
 pub(super) struct Children {
     pub(super) me: NodeBoot,
     /// Kinds for which this node has a factory.
@@ -39,6 +41,7 @@ impl Children {
         name: &Name,
         spec: Spec,
         value: Bytes,
+        record: Option<Box<Record>>,
         request_within: Duration,
         within: Duration,
     ) -> Result<NameHolder, NameFailure> {
@@ -53,7 +56,7 @@ impl Children {
         // An older primary recognises a child only by exactly its stored specification.
         let stored = self.table.claim(name).and_then(|claim| Some(Arc::clone(&claim.child()?.spec)));
         let spec = stored.filter(|stored| is_same_child(stored, &spec)).unwrap_or_else(|| Arc::new(spec));
-        let request = Request::Start { name: name.clone(), spec, value };
+        let request = Request::Start { name: name.clone(), spec, value }.in_tree(record);
         let request_deadline = deadline.min(Instant::now() + request_within);
         let mut left_count = self.directories.reclaims.left_count();
         let mut accepted = self.directories.send(&request, request_deadline).await?;
@@ -173,6 +176,6 @@ pub(super) fn keep_running_request(
     }
 }
 
-async fn wait_for_change(watch: &mut NameWatch<'_>) {
+async fn wait_for_change(watch: &mut NameWatch) {
     drop(tokio::time::timeout(CHECK_EVERY, watch.changed()).await);
 }

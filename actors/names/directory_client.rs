@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tumen_core::ids::{NodeBoot, PartitionId};
 use tumen_core::names::directory::Refused;
 use tumen_core::names::request::{DirectoryReply, EntryState, Request};
-use tumen_core::names::{FencingToken, Name, directory_of};
+use tumen_core::names::{ActorAddress, FencingToken, Name, Reason, directory_of, tree};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::CallError;
 
@@ -96,6 +96,18 @@ impl DirectoryClient {
                 Err(refused) => return Err(refused.into()),
             }
         }
+    }
+
+    /// Waits until this node has applied all that a directory has logged until now.
+    pub(super) async fn catch_up(
+        &self,
+        directory: PartitionId,
+        deadline: Instant,
+    ) -> Result<(), NameFailure> {
+        // No actor has this number. So the request changes nothing, and primaries of every version answer it.
+        let holder = ActorAddress { node: self.me.clone(), actor: u64::MAX };
+        let name = tree::key_in(directory, String::new());
+        self.send(&Request::Release { name, holder, reason: Reason::Normal }, deadline).await.map(drop)
     }
 
     /// Waits until this node has applied a directory's log up to `position`.

@@ -222,7 +222,7 @@ impl Primary {
             let changes: Vec<Change> = codec::decode_body(body).map_err(unreadable)?;
             let changes: Vec<Change> =
                 changes.into_iter().map(|it| self.directory.respect_termination(it)).collect();
-            self.commit_all(&changes)?;
+            self.commit_all(&changes, true)?;
             return Ok(Bytes::new());
         }
         let request: Request = codec::decode_body(body).map_err(unreadable)?;
@@ -231,12 +231,12 @@ impl Primary {
                 if matches!(request, Request::PutMeta { .. }) && !self.context.lease_guard.mark_relied_on() {
                     return Err(CallError::NotReady);
                 }
-                self.commit_all(&changes)?;
+                self.commit_all(&changes, false)?;
                 Ok(EntryState { number: self.number(&request) })
             }
             Err((changes, refused)) => {
                 self.context.table.counters().count_refused();
-                self.commit_all(&changes)?;
+                self.commit_all(&changes, false)?;
                 Err(refused)
             }
         };
@@ -247,6 +247,10 @@ impl Primary {
     fn validate(&self, request: &Request) -> Result<Vec<Change>, (Vec<Change>, Refused)> {
         match request {
             Request::TransferClaim(transferred) => self.validate_transfer(transferred),
+            Request::InTree { record, request } => {
+                let changes = self.validate(request)?;
+                self.directory.validate_in_tree(record, changes).map_err(|refused| (Vec::new(), refused))
+            }
             other => self.validate_change(other).map_err(|refused| (Vec::new(), refused)),
         }
     }
@@ -294,7 +298,8 @@ impl Primary {
             }
             Request::Terminate { name } => directory.validate_terminate(name)?.into_iter().collect(),
             Request::Move { name } => directory.validate_move(name).into_iter().collect(),
-            Request::TransferClaim(_) => Vec::new(),
+            Request::Tree(order) => directory.validate_order(order)?,
+            Request::TransferClaim(_) | Request::InTree { .. } => Vec::new(),
             Request::TransferMeta { key, .. } if directory.meta(key).is_some() => Vec::new(),
             Request::PutMeta { key, value } | Request::TransferMeta { key, value } => {
                 directory.validate_put_meta(key, value)?.into_iter().collect()
@@ -309,18 +314,12 @@ impl Primary {
             Request::PutMeta { key, .. }
             | Request::TransferMeta { key, .. }
             | Request::RemoveMeta { key } => self.directory.meta(key).map(|meta| meta.number),
-            Request::TransferClaim(TransferredClaim { name, .. })
-            | Request::Claim { name, .. }
-            | Request::Release { name, .. }
-            | Request::Update { name, .. }
-            | Request::Start { name, .. }
-            | Request::KeepRunning { name, .. }
-            | Request::Terminate { name }
-            | Request::Move { name } => self.directory.get(name).map(|claim| claim.number),
+            _ => self.directory.get(request.name()).map(|claim| claim.number),
         }
     }
 
-    fn commit_all(&mut self, changes: &[Change]) -> Result<(), CallError> {
+    /// `is_own`: the changes come from the agent.
+    fn commit_all(&mut self, changes: &[Change], is_own: bool) -> Result<(), CallError> {
         if let Some(conflict_handling) =
             self.context.conflict_handling.as_ref().filter(|_| !changes.is_empty())
         {
@@ -329,7 +328,13 @@ impl Primary {
                 self.commit(&Change::Clock { at })?;
             }
         }
-        changes.iter().try_for_each(|change| self.commit(change))
+        for change in changes {
+            if let Some(of_tree) = self.directory.tree_change_for(change, is_own) {
+                self.commit(&of_tree)?;
+            }
+            self.commit(change)?;
+        }
+        Ok(())
     }
 
     fn commit(&mut self, change: &Change) -> Result<(), CallError> {

@@ -13,6 +13,7 @@
 //! directories of the next cluster use numbers of their own. A node that changes sides keeps its children running, and
 //! the directories adopt them. So if both sides have a name, either holder can keep it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,9 +21,11 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
+use tumen_core::cluster::release::Release;
 use tumen_core::ids::{NodeBoot, PartitionId};
 use tumen_core::names::directory::{DirectoryEvent, Refused, restarts_without_node};
 use tumen_core::names::request::{self, EntryState, Request};
+use tumen_core::names::tree::{Link, Record};
 use tumen_core::names::{ActorAddress, Claim, FencingToken, Name, Owner, Reason, Spec, directory_of};
 use tumen_core::partitions::request::CallError;
 
@@ -61,6 +64,14 @@ struct ReclaimItem {
     number: FencingToken,
     value: Bytes,
     kind: ReclaimKind,
+    /// Set for a child of a tree.
+    record: Option<Box<Record>>,
+}
+
+impl ReclaimItem {
+    fn link(&self) -> Option<&Link> {
+        self.record.as_ref()?.link.as_ref()
+    }
 }
 
 #[derive(Debug)]
@@ -149,6 +160,7 @@ impl Reclaimer {
                 number: meta.number,
                 value: meta.value,
                 kind: ReclaimKind::Meta,
+                record: None,
             })
             .collect()
     }
@@ -184,7 +196,15 @@ impl Reclaimer {
                 will_restart.then(|| ReclaimKind::Child { spec: Arc::clone(&child.spec), ran_on, has_run })
             }
         }?;
-        Some(ReclaimItem { name: name.clone(), number: claim.number, value: claim.value.clone(), kind })
+        let record = self.table.tree_entry(name).map(|entry| entry.record);
+        let record = record.map(|it| Box::new(Record::new(it.name, it.id, it.link)));
+        Some(ReclaimItem {
+            name: name.clone(),
+            number: claim.number,
+            value: claim.value.clone(),
+            kind,
+            record,
+        })
     }
 
     fn publish_left(&self, name: &Name, claim: &Claim, will_restart: bool) {
@@ -209,6 +229,17 @@ impl Reclaimer {
 
     async fn reclaim(&self, items: Vec<ReclaimItem>) {
         self.reclaims.wait_until_arrived().await;
+        // A child that arrived before its owner would be ended.
+        let mut levels: BTreeMap<u32, Vec<ReclaimItem>> = BTreeMap::new();
+        for one in items {
+            levels.entry(one.link().map_or(0, |link| link.depth)).or_default().push(one);
+        }
+        for items in levels.into_values() {
+            self.reclaim_level(items).await;
+        }
+    }
+
+    async fn reclaim_level(&self, items: Vec<ReclaimItem>) {
         // Two streams, so that children left to other nodes for a while don't delay the names and children of this
         // node.
         let (own, others): (Vec<ReclaimItem>, Vec<ReclaimItem>) =
@@ -274,6 +305,15 @@ impl Reclaimer {
             return;
         }
         while let Some(request) = self.build_request(one) {
+            let snapshot = self.peers.snapshots.newest();
+            let has_trees = || snapshot.is_none_or(|it| it.oldest_release() >= Release::V0_1_5);
+            let record = one.record.clone().filter(|_| has_trees());
+            if let Some(link) = one.link()
+                && (record.is_none() || !self.may_join_owner(&one.name, link).await)
+            {
+                return self.handle_lost(one, &Refused::NotFound(link.owner.clone()));
+            }
+            let request = request.in_tree(record);
             match self.directories.send(&request, Instant::now() + TRY_WITHIN).await {
                 Ok(EntryState { number: Some(number) }) if matches!(one.kind, ReclaimKind::Child { .. }) => {
                     // If the directory started the child instead of adopting it, none continues to run here under that
@@ -318,6 +358,23 @@ impl Reclaimer {
             tokio::time::sleep(CLAIM_CHECK_EVERY).await;
         }
         true
+    }
+
+    /// Returns false if the child's owner has lost its name to another one. If it has won, this waits for the end of the
+    /// loser's child with the same name, which could otherwise win the name and then end.
+    async fn may_join_owner(&self, name: &Name, link: &Link) -> bool {
+        let until = Instant::now() + TRY_WITHIN;
+        for name in [&link.owner, name] {
+            // Without an answer the child is claimed, and ends later if its owner is missing.
+            if self.directories.catch_up(directory_of(name), until).await.is_err() {
+                return true;
+            }
+        }
+        while self.table.forest(|forest| forest.is_orphan(name)) && Instant::now() < until {
+            tokio::time::sleep(CLAIM_CHECK_EVERY).await;
+        }
+        let present = self.table.tree_entry(&link.owner).map(|owner| owner.record.id);
+        present.zip(link.owner_id).is_none_or(|(present, linked)| present == linked)
     }
 
     /// If the actor ended or released its name during the claim, the name is released again.

@@ -11,6 +11,7 @@
 
 mod entry;
 mod part;
+mod trees;
 mod watchers;
 
 use std::collections::{BTreeMap, HashMap, VecDeque, hash_map};
@@ -26,12 +27,13 @@ use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
 use tumen_core::names::directory::{Change, DirectoryEvent};
 use tumen_core::names::{
     ActorAddress, Claim, DIRECTORIES, DIRECTORY_REPLICAS, Directory, FencingToken, Meta, Name, Reason,
-    directory_of, directory_of_bytes, given_up,
+    directory_of, directory_of_bytes, given_up, tree,
 };
 use tumen_core::partitions::identity::LogPosition;
 
 pub use self::entry::NameEntry;
 use self::entry::Peer;
+use self::trees::TreeIndex;
 pub(super) use self::watchers::NameWatch;
 use self::watchers::Watchers;
 use super::queue::{CloseReason, NameQueue};
@@ -90,6 +92,7 @@ struct Shared {
     peers: Mutex<Peers>,
     events: broadcast::Sender<Arc<DirectoryEvent>>,
     watchers: Watchers,
+    trees: TreeIndex,
     counters: NameCounters,
     /// True if some nodes have no replica of a directory, and therefore request steps.
     keeps_steps: AtomicBool,
@@ -154,6 +157,7 @@ impl Default for NameTable {
                 peers: Mutex::default(),
                 events: broadcast::Sender::new(EVENTS_MAX),
                 watchers: Watchers::default(),
+                trees: TreeIndex::default(),
                 counters: NameCounters::default(),
                 keeps_steps: AtomicBool::new(false),
             }),
@@ -217,14 +221,14 @@ impl NameTable {
     }
 
     /// The first `limit` keys with this prefix, in order, with their metadata.
-    /// The records of given-up children are left out.
+    /// The records of given-up children and of trees are left out.
     pub fn select_meta(&self, prefix: &[u8], limit: usize) -> Vec<(Name, Meta)> {
         let mut found = BTreeMap::new();
         for shard in &self.shared.shards {
             let shard = shard.inner.read();
             let following = shard.meta.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
             let matching = following.take_while(|(key, _)| key.as_bytes().starts_with(prefix));
-            let matching = matching.filter(|(key, _)| !given_up::is_key(key));
+            let matching = matching.filter(|(key, _)| !given_up::is_key(key) && !tree::is_key(key));
             found.extend(matching.take(limit).map(|(key, meta)| (key.clone(), meta.clone())));
         }
         found.into_iter().take(limit).collect()
@@ -288,7 +292,7 @@ impl NameTable {
     }
 
     /// Subscribes to events about one name.
-    pub(super) fn watch<'a>(&'a self, name: &'a Name) -> NameWatch<'a> {
+    pub(super) fn watch(&self, name: &Name) -> NameWatch {
         self.shared.watchers.watch(name)
     }
 
@@ -327,6 +331,7 @@ impl NameTable {
         for (name, claim) in &step.claims {
             self.put(&mut inner, name, claim.as_ref());
         }
+        self.shared.trees.handle_step(&inner, &step);
         for (key, meta) in &step.meta {
             match meta {
                 Some(meta) => drop(inner.meta.insert(key.clone(), meta.clone())),
@@ -357,8 +362,9 @@ impl NameTable {
             return;
         }
         let mut events = Vec::new();
-        let gone: Vec<Name> =
+        let mut gone: Vec<Name> =
             inner.entries.keys().filter(|name| contents.get(name).is_none()).cloned().collect();
+        gone.sort();
         for name in gone {
             let former = inner.entries.get(&name).map(NameEntry::claim);
             events.extend(former.and_then(|former| unregistered_event(&name, &former)));
@@ -379,7 +385,8 @@ impl NameTable {
             }
             self.put(&mut inner, name, Some(claim));
         }
-        inner.meta = contents.all_meta().map(|(key, meta)| (key.clone(), meta.clone())).collect();
+        let meta = contents.all_meta().map(|(key, meta)| (key.clone(), meta.clone())).collect();
+        self.shared.trees.replace(&mut inner, |shard| shard.meta = meta);
         inner.last = contents.last_number();
         inner.followers.clear();
         inner.recent_steps.clear();
@@ -494,7 +501,7 @@ impl NameTable {
     pub(super) fn clear(&self) {
         for shard in &self.shared.shards {
             let mut inner = shard.inner.write();
-            let former = std::mem::take(&mut *inner);
+            let former = self.shared.trees.replace(&mut inner, std::mem::take);
             for queue in former.entries.into_values().filter_map(NameEntry::into_queue) {
                 queue.close(CloseReason::LeftCluster);
             }

@@ -419,6 +419,7 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
     lifecycle.spawn_until_stopping(restores::follow(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(periodic_checks::follow_connectivity(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_unreadable(runtime.ports.coordinator.clone()));
+    lifecycle.spawn_until_stopping(runtime.names.clone().reconcile_trees());
     if parts.identity.each_side_serves() {
         lifecycle.spawn_until_stopping(side_changes::follow(Arc::clone(parts)));
         lifecycle.spawn_until_stopping(format_switch::repeat_on_other_sides(Arc::clone(parts)));

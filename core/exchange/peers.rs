@@ -239,7 +239,7 @@ impl Exchange {
                     let Some(peer) = self.peers.get_mut(&from.node) else { continue };
                     if present {
                         peer.members.insert((group.clone(), actor));
-                        self.groups.entry(group).or_default().insert(member);
+                        self.add_member(group, member);
                     } else {
                         peer.members.remove(&(group.clone(), actor));
                         self.remove_member(&group, &member);

@@ -32,6 +32,7 @@ use bytes::Bytes;
 use self::given_up_children::GivenUpChildren;
 use self::history::History;
 pub use self::node_selection::possible_hosts;
+pub(crate) use self::reports::FAILURE_LEN_MAX;
 pub use self::restarts::ChildTrouble;
 use crate::ids::{Epoch, Kind, NodeBoot, PartitionId, Version};
 use crate::names::claim::{Child, ChildStatus, FencingToken, Owner, Reason};
@@ -40,6 +41,7 @@ use crate::names::name::Name;
 use crate::names::placement::PlacementStrategy;
 use crate::names::placement_registry::{PlacementError, PlacementRegistry};
 use crate::names::running_children::{BatchPosition, ChildCommand, CommandBatch};
+use crate::names::tree::Record;
 use crate::supervision::Supervision;
 use crate::time::Moment;
 
@@ -254,10 +256,15 @@ impl StartCommands {
                 waiting.iter().for_each(|name| self.update_task(now, directory, name));
             }
             Change::Claimed { holder, .. } => self.schedule_audit(now, &holder.node),
-            Change::Updated { .. }
-            | Change::Clock { .. }
-            | Change::MetaPut { .. }
-            | Change::MetaRemoved { .. } => {}
+            Change::MetaPut { key, value } => {
+                // A child that has waited for its siblings may start.
+                if let Some(Record { name, .. }) = Record::decode(key, value)
+                    && self.tasks.get(&name).is_some_and(|task| task.due == Moment::MAX)
+                {
+                    self.update_task(now, directory, &name);
+                }
+            }
+            Change::Updated { .. } | Change::Clock { .. } | Change::MetaRemoved { .. } => {}
             // A previous instance's node learns from the number that its start is outdated, as soon as it reports
             // something.
             Change::Transferred { transferred: brought, .. } => {
@@ -359,22 +366,26 @@ impl StartCommands {
         let departed: Vec<NodeBoot> = departed.cloned().collect();
         let mut effects = Vec::new();
         for node in departed {
-            // `NodeRemoved` keeps handed state, and replicas of all versions must apply it alike. So the children that have
-            // used theirs end first, each with a change that clears it.
-            let mut has_used_state = false;
+            // `NodeRemoved` keeps handed state and the records of trees, and replicas of all versions must apply it alike. So
+            // children with either end first, each with a change of its own.
+            let mut has_own_changes = false;
             for name in directory.on_node(&node) {
-                let Some(claim) = directory.get(name).filter(|it| it.child().is_some_and(has_stale_state))
-                else {
+                let Some(claim) = directory.get(name) else { continue };
+                let Some(child) = claim.child() else { continue };
+                let handed = has_stale_state(child).then(Bytes::new);
+                if handed.is_none() && directory.tree_record(name).is_none() {
                     continue;
-                };
-                has_used_state = true;
+                }
+                has_own_changes = true;
                 let number = claim.number;
-                let handed = Some(Bytes::new());
-                let change =
-                    Change::Unassigned { name: name.clone(), number, reason: Reason::NodeDown, handed };
+                let reason = Reason::NodeDown;
+                let change = match restarts_without_node(child) {
+                    true => Change::Unassigned { name: name.clone(), number, reason, handed },
+                    false => Change::Released { name: name.clone(), number, reason },
+                };
                 effects.extend(self.commit_change(name.clone(), number, change));
             }
-            if !has_used_state {
+            if !has_own_changes {
                 self.removing.insert(node.clone());
                 effects.push(Effect::Commit(Change::NodeRemoved { node }));
             }
@@ -444,6 +455,9 @@ impl StartCommands {
         let serves = child.status.node().is_some_and(|node| self.serves(node));
         let mut next = Task { due: now + self.config.retry_every, is_unplaced: false, ..task };
         match &child.status {
+            ChildStatus::Waiting if directory.tree_record(name).is_some_and(|it| it.phase.delays_start()) => {
+                next.due = Moment::MAX;
+            }
             ChildStatus::Waiting => match self.place_child(now, directory, name, task, effects) {
                 Ok(change) => {
                     next.has_pending_change = true;
@@ -462,7 +476,9 @@ impl StartCommands {
                 batches.entry(node.clone()).or_default().push(command);
             }
             ChildStatus::Stopping { node, moves } if serves => {
-                let command = ChildCommand::Stop { name: name.clone(), number, moves: *moves };
+                // A child that its tree restarts hands nothing over.
+                let moves = *moves && directory.tree_failure(name).is_none();
+                let command = ChildCommand::Stop { name: name.clone(), number, moves };
                 batches.entry(node.clone()).or_default().push(command);
             }
             // The node was removed, and the change that records it is on its way to the log.

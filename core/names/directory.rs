@@ -10,6 +10,7 @@ mod index;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod trees;
 mod validation;
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
@@ -351,7 +352,11 @@ impl Directory {
         };
         let kind = Some(child.spec.kind.clone());
         self.update_child(name, |_, child| child.status = ChildStatus::Stopping { node, moves });
-        let reason = if moves { Reason::Moved } else { Reason::Normal };
+        let reason = if moves {
+            self.tree_failure(name).map_or(Reason::Moved, Reason::Crashed)
+        } else {
+            Reason::Normal
+        };
         let was_running = holder.is_some();
         let event = DirectoryEvent::Unregistered {
             name: name.clone(),

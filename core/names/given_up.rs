@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::encoding;
 use crate::names::directory::VALUE_LEN_MAX;
-use crate::names::{Name, Spec, directory_of};
+use crate::names::{Name, Spec, directory_of, tree};
 use crate::wire::stable_hash;
 
 /// Prefix of the records' keys.
@@ -54,10 +54,7 @@ impl GivenUp {
 
 /// Returns the key of a child's record. Its last part makes it belong to the child's own directory.
 pub fn key_of(child: &Name) -> Name {
-    let hash = stable_hash(child.as_bytes());
-    let directory = directory_of(child);
-    let mut keys = (0..u32::MAX).filter_map(|nth| Name::new(format!("{KEY_PREFIX}{hash:016x}/{nth}")).ok());
-    keys.find(|key| directory_of(key) == directory).expect("one key in 16 belongs to the directory")
+    tree::key_in(directory_of(child), format!("{KEY_PREFIX}{:016x}/", stable_hash(child.as_bytes())))
 }
 
 /// Returns whether a key of the metadata is reserved for these records.

@@ -9,6 +9,7 @@ use crate::ids::NodeBoot;
 use crate::names::claim::{ActorAddress, FencingToken, Reason, Spec};
 use crate::names::directory::Refused;
 use crate::names::name::Name;
+use crate::names::tree::{Order, Record};
 use crate::time::UnixMillis;
 
 /// A claim from another side of the cluster: an actor that holds a name there, or a running child.
@@ -109,13 +110,33 @@ pub enum Request {
         /// The requesting node.
         from: NodeBoot,
     },
+    /// A request for a child, whose claim is logged together with its record. Needs `Feature::Trees`.
+    InTree {
+        /// The child's place in its tree.
+        record: Box<Record>,
+        /// `Start`, `KeepRunning` or `TransferClaim`.
+        request: Box<Request>,
+    },
+    /// Changes a child of a tree. Idempotent. Needs `Feature::Trees`.
+    Tree(Order),
 }
 
 impl Request {
+    /// Returns this request for a child with a record, if there is one.
+    #[must_use]
+    pub fn in_tree(self, record: Option<Box<Record>>) -> Self {
+        match record {
+            Some(record) => Self::InTree { record, request: Box::new(self) },
+            None => self,
+        }
+    }
+
     /// The name or key of the request, which determines the directory.
     pub const fn name(&self) -> &Name {
         match self {
+            Self::InTree { record, .. } => &record.name,
             Self::Claim { name, .. }
+            | Self::Tree(Order { name, .. })
             | Self::Release { name, .. }
             | Self::Update { name, .. }
             | Self::Start { name, .. }

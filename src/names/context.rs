@@ -25,7 +25,7 @@ pub(super) type RunHandler<C> =
 
 /// Context of an instance of a child. It stays the same from the start to the end of the instance.
 pub struct ChildContext<C> {
-    info: ChildStartInfo,
+    pub(super) info: ChildStartInfo,
     requested_end: Option<Result<(), String>>,
     node: OwnNode,
     pub(super) timers: Timers<RunHandler<C>>,

@@ -10,6 +10,7 @@ use tumen_core::names::Spec;
 use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
 use tumen_core::names::placement::PlacementStrategy;
 use tumen_core::names::restart_limit::RestartLimit;
+use tumen_core::names::tree::Rules;
 use tumen_core::supervision::Restart;
 
 use super::child::Child;
@@ -37,6 +38,7 @@ pub struct ChildSpec {
     window: Option<Duration>,
     placing: Result<PlacementStrategy, NameError>,
     value: Bytes,
+    rules: Rules,
 }
 
 impl Default for ChildSpec {
@@ -59,6 +61,7 @@ impl ChildSpec {
             window: None,
             placing: Ok(PlacementStrategy::Uniform),
             value: Bytes::new(),
+            rules: Rules { escalates: false, all_for_one: false },
         }
     }
 
@@ -103,9 +106,38 @@ impl ChildSpec {
         self
     }
 
+    /// Restarts this [owned child](super::ChildContext::start_child) together with its siblings that have the same setting.
+    /// If one of them fails or loses its node and is to restart, all of them end, and then all start again. The failure
+    /// counts only against the limit of that one. By default each child restarts alone.
+    pub const fn all_for_one(mut self) -> Self {
+        self.rules.all_for_one = true;
+        self
+    }
+
+    /// Passes the failure of this [owned child](super::ChildContext::start_child) up when it is not restarted any more. The
+    /// owner then fails, and all its children end. Without [`Self::restarts_max`] or [`Self::window`], this happens at the
+    /// child's first failure.
+    pub const fn escalate(mut self) -> Self {
+        self.rules.escalates = true;
+        self
+    }
+
+    /// Removes the settings that the link to an owner stores.
+    pub(super) fn take_rules(&mut self) -> Rules {
+        if self.rules.escalates && self.window.is_none() {
+            self.restarts_max.get_or_insert(0);
+        }
+        std::mem::take(&mut self.rules)
+    }
+
     /// Returns the runtime's specification with a kind and its arguments, and the public value.
     pub(crate) fn of(self, kind: Kind, args: Bytes) -> Result<(Spec, Bytes)> {
-        let Self { restart, restarts_max, window, placing, value } = self;
+        let Self { restart, restarts_max, window, placing, value, rules } = self;
+        if rules != Rules::default() {
+            return Err(Error::rejected(
+                "`escalate` and `all_for_one` need an owner; nothing changed; start the child with `cx.start_child_with`",
+            ));
+        }
         let RestartLimit { restarts_max, window } = RestartLimit::stored(restarts_max, window);
         let placing =
             placing.map_err(|why| Error::rejected(format!("the child's placement is invalid: {why}")))?;

@@ -9,6 +9,8 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use futures_util::stream;
+use serde::{Deserialize, Serialize};
 use tumen_actors::exchange::GroupInfo;
 use tumen_actors::transport::Deadline;
 use tumen_core::names::Name;
@@ -18,6 +20,7 @@ use super::calls::EncodedMessage;
 use super::casts::wait_for_room;
 use super::handle::Node;
 use super::message_names::is_unknown_type;
+use super::subscription::Subscription;
 use crate::error::{Error, Result};
 use crate::names::{HostedActor, RemoteRef};
 use crate::worker::Message;
@@ -36,6 +39,17 @@ pub struct GroupReplies<M: Message> {
     /// Members that rejected the message or did not answer in time, with the error. [`Error::changed`] returns whether a
     /// member may have carried it out.
     pub silent: Vec<(RemoteRef<M>, Error)>,
+}
+
+/// A change of a group's members. See [`Group::events`].
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+#[non_exhaustive]
+pub enum GroupEvent<M> {
+    /// An actor is a member.
+    Joined(RemoteRef<M>),
+    /// An actor has left or ended, or this node has lost the connection to its node.
+    Left(RemoteRef<M>),
 }
 
 /// Number of members to which a message was sent.
@@ -110,6 +124,18 @@ impl<M: Message> Group<M> {
     pub fn members(&self) -> Vec<RemoteRef<M>> {
         let members = self.node.runtime().exchange().members(&self.name);
         members.into_iter().map(RemoteRef::of).collect()
+    }
+
+    /// Reports the present members as joined, and then each change of [`Self::members`], until the node stops. A subscriber
+    /// that is more than 256 changes behind receives only the difference to the present members.
+    pub fn events(&self) -> Subscription<GroupEvent<M>> {
+        let watch = self.node.runtime().exchange().watch_group(&self.name);
+        Subscription::new(stream::unfold(watch, |mut watch| async move {
+            let change = watch.next().await?;
+            let member = RemoteRef::of(change.member);
+            let event = if change.has_joined { GroupEvent::Joined(member) } else { GroupEvent::Left(member) };
+            Some((event, watch))
+        }))
     }
 
     /// Returns the members on this node.
@@ -209,6 +235,15 @@ impl<M> Group<M> {
 impl<M: Message<Reply: fmt::Debug>> fmt::Debug for GroupReplies<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GroupReplies").field("replies", &self.replies).field("silent", &self.silent).finish()
+    }
+}
+
+impl<M> fmt::Debug for GroupEvent<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Joined(member) => write!(f, "Joined({member:?})"),
+            Self::Left(member) => write!(f, "Left({member:?})"),
+        }
     }
 }
 

@@ -1,36 +1,52 @@
 //! Callers that wait for one name. An event wakes only the callers that watch its name. So the cost of starting a child
 //! doesn't grow with the number of concurrent starts.
 
+use std::sync::Arc;
+
 use dashmap::DashMap;
 use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::{FencingToken, Name, Reason};
 
 use crate::watch;
 
-/// The last claim that ended for good while the name was watched, with the reason.
-type LastExit = Option<(FencingToken, Reason)>;
+/// The end of a claim or of an instance.
+#[derive(Clone)]
+pub(in crate::names) struct End {
+    /// Its place among the ends since the name is watched, from 1.
+    pub(in crate::names) nth: u64,
+    pub(in crate::names) number: FencingToken,
+    pub(in crate::names) reason: Reason,
+    pub(in crate::names) will_restart: bool,
+}
 
 #[derive(Default)]
-pub(super) struct Watchers(DashMap<Name, Watched, foldhash::fast::RandomState>);
+struct Ends {
+    last: Option<End>,
+    /// The last one without a restart.
+    last_exit: Option<End>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Watchers(Arc<DashMap<Name, Watched, foldhash::fast::RandomState>>);
 
 #[derive(Default)]
 struct Watched {
     count: usize,
-    last_exit: watch::Sender<LastExit>,
+    ends: watch::Sender<Ends>,
 }
 
 /// One caller's subscription to a name.
-pub(in crate::names) struct NameWatch<'a> {
-    watchers: &'a Watchers,
-    name: &'a Name,
-    last_exit: watch::Receiver<LastExit>,
+pub(in crate::names) struct NameWatch {
+    watchers: Watchers,
+    name: Name,
+    ends: watch::Receiver<Ends>,
 }
 
 impl Watchers {
-    pub(super) fn watch<'a>(&'a self, name: &'a Name) -> NameWatch<'a> {
+    pub(super) fn watch(&self, name: &Name) -> NameWatch {
         let mut watched = self.0.entry(name.clone()).or_default();
         watched.count += 1;
-        NameWatch { watchers: self, name, last_exit: watched.last_exit.subscribe() }
+        NameWatch { watchers: self.clone(), name: name.clone(), ends: watched.ends.subscribe() }
     }
 
     pub(super) fn handle_event(&self, event: &DirectoryEvent) {
@@ -38,30 +54,44 @@ impl Watchers {
         | DirectoryEvent::Updated { name, .. }
         | DirectoryEvent::Unregistered { name, .. }) = event;
         let Some(watched) = self.0.get(name) else { return };
-        watched.last_exit.send_modify(|last_exit| {
-            if let DirectoryEvent::Unregistered { number, reason, will_restart: false, .. } = event {
-                *last_exit = Some((*number, reason.clone()));
+        watched.ends.send_modify(|ends| {
+            let DirectoryEvent::Unregistered { number, reason, will_restart, .. } = event else { return };
+            let nth = ends.last.as_ref().map_or(0, |last| last.nth) + 1;
+            ends.last =
+                Some(End { nth, number: *number, reason: reason.clone(), will_restart: *will_restart });
+            if !will_restart {
+                ends.last_exit.clone_from(&ends.last);
             }
         });
     }
 }
 
-impl NameWatch<'_> {
+impl NameWatch {
     /// Waits for an event about the name since the last call.
     pub(in crate::names) async fn changed(&mut self) {
         // The sender lives as long as this subscription.
-        let _ = self.last_exit.changed().await;
+        let _ = self.ends.changed().await;
     }
 
     /// Returns why a claim with at least this number has ended for good.
     pub(in crate::names) fn exit_reason(&self, since: Option<FencingToken>) -> Option<Reason> {
-        self.last_exit.borrow().clone().filter(|(number, _)| Some(*number) >= since).map(|(_, reason)| reason)
+        self.ends.borrow().last_exit.clone().filter(|end| Some(end.number) >= since).map(|end| end.reason)
+    }
+
+    pub(in crate::names) fn end_count(&self) -> u64 {
+        self.ends.borrow().last.as_ref().map_or(0, |last| last.nth)
+    }
+
+    /// Returns the last end after the first `count` ones. One without a restart comes first.
+    pub(in crate::names) fn end_after(&self, count: u64) -> Option<End> {
+        let ends = self.ends.borrow();
+        ends.last_exit.iter().chain(&ends.last).find(|end| end.nth > count).cloned()
     }
 }
 
-impl Drop for NameWatch<'_> {
+impl Drop for NameWatch {
     fn drop(&mut self) {
-        self.watchers.0.remove_if_mut(self.name, |_, watched| {
+        self.watchers.0.remove_if_mut(&self.name, |_, watched| {
             watched.count -= 1;
             watched.count == 0
         });

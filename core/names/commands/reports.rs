@@ -9,11 +9,12 @@ use crate::names::claim::{ActorAddress, Child, ChildStatus, FencingToken, Reason
 use crate::names::directory::{Change, Directory};
 use crate::names::name::Name;
 use crate::names::running_children::{ChildCommand, ChildStartError, NodeReport, RESTARTED};
+use crate::names::tree::{Phase, SIBLING_FAILED};
 use crate::supervision::{Exit, Restart, Supervision};
 use crate::time::Moment;
 
 /// Maximum length in bytes of the text of a failure. Each restart logs it.
-const FAILURE_LEN_MAX: usize = 1024;
+pub(crate) const FAILURE_LEN_MAX: usize = 1024;
 
 impl StartCommands {
     /// Processes a report from a node.
@@ -146,8 +147,20 @@ impl StartCommands {
                 self.change_after_first_start(now, directory, &name, failure(why.to_string()))
             }
             (ChildStatus::Stopping { moves: true, .. }, _) => {
-                self.histories.entry(name.clone()).or_default().handle_moved(from);
-                unassigned(Reason::Moved)
+                match directory.tree_record(&name).map(|it| it.phase) {
+                    Some(Phase::Failing(why)) if child.spec.restart == Restart::Temporary => {
+                        released(Reason::Crashed(why))
+                    }
+                    Some(Phase::Failing(why)) => {
+                        self.change_after_failure(now, child, &name, failure(why), handed)
+                    }
+                    // The failure of a sibling doesn't count against this child's limit.
+                    Some(Phase::Held) => unassigned(Reason::Crashed(SIBLING_FAILED.to_owned())),
+                    _ => {
+                        self.histories.entry(name.clone()).or_default().handle_moved(from);
+                        unassigned(Reason::Moved)
+                    }
+                }
             }
             (_, End::NotStarted(why)) => {
                 self.change_after_failure(now, child, &name, failure(why.to_string()), handed)

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tumen_core::names::placement::PlacementStrategy;
+use tumen_core::names::tree::{Link, Record, Rules};
 use tumen_core::names::{ChildStatus, Claim, Name, Owner, Spec};
 use tumen_core::supervision::Restart;
 use tumen_core::{GroupId, Kind, PartitionId};
@@ -74,6 +75,16 @@ pub(super) struct ChildRecord {
     pub(super) window: Duration,
     pub(super) placing: PlacementStrategy,
     pub(super) value: TextBytes,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    owner: Option<OwnerRecord>,
+}
+
+/// The link from a child to its owner.
+#[derive(Debug, Serialize, Deserialize)]
+struct OwnerRecord {
+    name: TextBytes,
+    depth: u32,
+    rules: Rules,
 }
 
 /// A name that an actor registered for itself.
@@ -86,7 +97,7 @@ struct NameRecord {
 
 impl ChildRecord {
     /// Returns `None` if the name is not held by a child, or if the child is being terminated.
-    pub(super) fn of(name: &Name, claim: &Claim) -> Option<Self> {
+    pub(super) fn of(name: &Name, claim: &Claim, in_tree: Option<Record>) -> Option<Self> {
         let Owner::Child(child) = &claim.owner else { return None };
         if matches!(child.status, ChildStatus::Stopping { moves: false, .. }) {
             return None;
@@ -101,7 +112,17 @@ impl ChildRecord {
             window: *window,
             placing: placing.clone(),
             value: TextBytes(claim.value.clone()),
+            owner: in_tree.and_then(|record| record.link).map(|link| OwnerRecord {
+                name: text(link.owner.as_bytes()),
+                depth: link.depth,
+                rules: link.rules,
+            }),
         })
+    }
+
+    pub(super) fn link(&self) -> Result<Option<Link>> {
+        let Some(OwnerRecord { name, depth, rules }) = &self.owner else { return Ok(None) };
+        Ok(Some(Link { owner: Name::new(&name.0)?, owner_id: None, depth: *depth, rules: *rules }))
     }
 
     pub(super) fn spec(self) -> (Spec, Bytes) {
@@ -191,7 +212,12 @@ impl Page {
                 page.next = last_name.map(|(name, _)| Bytes::copy_from_slice(name.as_bytes()));
                 for (name, claim) in &found {
                     if children {
-                        ChildRecord::of(name, claim).map_or(Ok(()), |child| page.push(&child))?;
+                        let table = node.names().table();
+                        let in_tree = table.tree_entry(name).map(|entry| entry.record);
+                        // A child that has ended since the page was selected would be restored without its owner.
+                        let child =
+                            ChildRecord::of(name, claim, in_tree).filter(|_| table.claim(name).is_some());
+                        child.map_or(Ok(()), |child| page.push(&child))?;
                     } else if let Some(found) = node.lookup(name.as_bytes()) {
                         let node = found.node.node.to_string();
                         page.push(&NameRecord {

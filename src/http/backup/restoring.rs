@@ -3,13 +3,15 @@
 use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
 use tumen_actors::names::NameFailure;
+use tumen_actors::names::trees::WantedChild;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json};
-use tumen_core::names::Name;
+use tumen_core::names::{Name, tree};
 
 use super::super::shapes::Restored;
 use super::records::{ChildRecord, Subject, ValueRecord};
 use super::selection::Selection;
 use crate::error::{Error, Result};
+use crate::names::tree_error;
 use crate::node::Node;
 use crate::text::text_of;
 
@@ -70,6 +72,8 @@ pub(super) async fn restore(
         Subject::Meta => {
             let mut records = parse_records::<ValueRecord>(lines).map_err(without_records)?;
             records.retain(|record| selection.has_name(&record.key.0));
+            // A node of an older version takes the records of trees for the users' metadata.
+            records.retain(|record| !record.key.0.starts_with(tree::KEY_PREFIX.as_bytes()));
             write_each(records, |record| restore_meta(node, record, existing)).await
         }
         Subject::Children => {
@@ -190,6 +194,16 @@ async fn restore_child(
         }
         return Ok((text_of(name.as_bytes()), PresentValue::Nothing, false));
     }
+    let trees = node.names().trees();
+    let link = record.link()?;
+    if link.is_some() {
+        trees.check_members().map_err(tree_error)?;
+    }
+    let has_same_owner =
+        || match (&link, node.names().table().tree_entry(&name).and_then(|it| it.record.link)) {
+            (Some(link), Some(present)) => link.matches(&present),
+            (link, present) => link.is_none() && present.is_none(),
+        };
     let (spec, value) = record.spec();
     let known = node.names().child_kinds();
     if !known.contains(&spec.kind) {
@@ -197,17 +211,24 @@ async fn restore_child(
         return Err(NameFailure::NoSuchKind { kind: spec.kind, known }.into());
     }
     let present = match node.child_info(&name) {
-        Some(found) if *found.spec == spec => PresentValue::Same,
+        Some(found) if *found.spec == spec && has_same_owner() => PresentValue::Same,
         Some(_) => PresentValue::Other,
         None if node.lookup(name.as_bytes()).is_some() => PresentValue::Other,
         None => PresentValue::Nothing,
     };
     let written = must_write(&present, existing);
-    if written {
-        if node.child_info(&name).is_some() {
-            node.terminate_child(name.as_bytes()).await?;
+    if written && matches!(present, PresentValue::Other) && node.child_info(&name).is_some() {
+        node.terminate_child(name.as_bytes()).await?;
+    }
+    // A child that stays needs its link again, because the restore may replace its owner.
+    let stays = matches!(present, PresentValue::Same) && existing != Existing::Count;
+    match link {
+        Some(link) if written || stays => {
+            let wanted = WantedChild { name: name.clone(), spec, value };
+            trees.restore(&wanted, link, node.config().start_deadline).await.map_err(tree_error)?;
         }
-        node.start_named(&name, spec, value).await?;
+        None if written => drop(node.start_named(&name, spec, value).await?),
+        _ => {}
     }
     Ok((text_of(name.as_bytes()), present, written))
 }

@@ -116,12 +116,17 @@ impl Salvage<'_> {
         });
         self.write_subject("config", config)?;
         let meta = node.directories.iter().flat_map(|directory| directory.all_meta());
+        let meta = meta.filter(|(key, _)| !tumen_core::names::tree::is_key(key));
         self.write_subject(
             "meta",
             meta.map(|(key, meta)| ValueRecord { key: text(key.as_bytes()), value: text(&meta.value) }),
         )?;
-        let names = node.directories.iter().flat_map(|directory| directory.iter());
-        self.write_subject("children", names.filter_map(|(name, claim)| ChildRecord::of(name, claim)))
+        let children = node.directories.iter().flat_map(|directory| {
+            directory
+                .iter()
+                .filter_map(|(name, claim)| ChildRecord::of(name, claim, directory.tree_record(name)))
+        });
+        self.write_subject("children", children)
     }
 
     fn write_subject(

@@ -1,0 +1,255 @@
+//! Starts children that belong to other children. The [`reconciler`] ends and restarts them together.
+
+mod reconciler;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tumen_core::cluster::release::Release;
+use tumen_core::ids::NodeName;
+use tumen_core::names::directory::Refused;
+use tumen_core::names::request::Request;
+use tumen_core::names::restart_limit::is_same_child;
+use tumen_core::names::tree::{Action, DEPTH_MAX, Entry, Link, Order, Phase, Record, Rules, Stage};
+use tumen_core::names::{Claim, Name, Spec, directory_of};
+
+use super::child::ChildStartInfo;
+use super::children::Children;
+use super::directory_client::DirectoryClient;
+use super::failure::NameFailure;
+use super::supervision_link::SupervisionLink;
+use super::table::NameTable;
+use crate::clock::random_u64;
+use crate::restore_pause::RestorePause;
+
+/// Interval at which a child is checked that is about to end.
+const CHECK_EVERY: Duration = Duration::from_millis(10);
+
+/// The trees of the cluster, as one node controls them.
+pub struct Trees {
+    pub(super) table: NameTable,
+    pub(super) directories: DirectoryClient,
+    pub(super) children: Children,
+    pub(super) link: Arc<SupervisionLink>,
+    pub(super) restore_pause: RestorePause,
+}
+
+/// A child that is to run.
+#[derive(Debug)]
+pub struct WantedChild {
+    /// Its name.
+    pub name: Name,
+    /// Its specification.
+    pub spec: Spec,
+    /// Its public value.
+    pub value: Bytes,
+}
+
+/// Reason why an owned child was not started.
+#[derive(Debug, thiserror::Error)]
+pub enum TreeFailure {
+    /// These members don't support trees. Nothing changed.
+    #[error("members run an older version")]
+    OlderNodes(Vec<NodeName>),
+    /// The tree has reached its maximum depth.
+    #[error("a child has at most {DEPTH_MAX} owners above it; nothing changed; start it higher in the tree")]
+    TooDeep,
+    /// The instance that wants the child is no longer the owner.
+    #[error("this instance of the owner is ending, and cannot start children; nothing changed")]
+    OwnerEnds,
+    /// The failure of any start.
+    #[error(transparent)]
+    Name(#[from] NameFailure),
+}
+
+impl Trees {
+    /// Makes a child run for an owner on this node. A child of this owner with another specification is replaced.
+    ///
+    /// # Errors
+    /// See [`TreeFailure`].
+    pub async fn start(
+        &self,
+        owner: &ChildStartInfo,
+        wanted: &WantedChild,
+        rules: Rules,
+        within: Duration,
+    ) -> Result<(), TreeFailure> {
+        let deadline = Instant::now() + within;
+        let name = &wanted.name;
+        let link = self.link_to(owner, rules, deadline).await?;
+        if self.table.claim(name).is_none() {
+            match self.start_linked(wanted, link.clone(), deadline).await {
+                Err(TreeFailure::Name(NameFailure::Refused(Refused::AlreadyRegistered { .. }))) => {}
+                started => return started,
+            }
+        }
+        self.directories.catch_up(directory_of(name), deadline).await?;
+        while let Some(entry) = self.table.tree_entry(name).filter(|_| Instant::now() < deadline) {
+            let Some(present) = &entry.record.link else { break };
+            let claim = self.table.claim(name);
+            let same =
+                claim.as_ref().and_then(Claim::child).filter(|it| is_same_child(&it.spec, &wanted.spec));
+            if entry.stage == Stage::Ending {
+                // The name is free in a moment.
+            } else if let Some(child) = same.filter(|_| present.matches(&link)) {
+                // The owner doesn't wait for a restart, whose pause may be longer than its own start may take.
+                if child.restarts > 0 || entry.stage == Stage::Running {
+                    return Ok(());
+                }
+                break;
+            } else if present.owner == owner.name {
+                self.check_members()?;
+                // An instance that was replaced must not end the children of its successor.
+                self.directories.catch_up(directory_of(&owner.name), deadline).await?;
+                self.claim_of(owner).ok_or(TreeFailure::OwnerEnds)?;
+                self.send(entry.order(Action::End), deadline).await?;
+            } else if !self.table.forest(|forest| forest.is_orphan(name)) {
+                break;
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+        self.start_linked(wanted, link, deadline).await
+    }
+
+    /// Starts a child of a backup, unless it exists. It belongs to the child that has its owner's name when the restore ends.
+    ///
+    /// # Errors
+    /// See [`TreeFailure`].
+    pub async fn restore(
+        &self,
+        wanted: &WantedChild,
+        link: Link,
+        within: Duration,
+    ) -> Result<(), TreeFailure> {
+        let deadline = Instant::now() + within;
+        match self.table.tree_entry(&wanted.name) {
+            Some(entry) => Ok(self.send(entry.order(Action::Bind(None)), deadline).await?),
+            None => self.start_linked(wanted, link, deadline).await,
+        }
+    }
+
+    /// Returns the owner of an instance on this node.
+    ///
+    /// # Errors
+    /// The directory was unreachable.
+    pub async fn owner_of(
+        &self,
+        instance: &ChildStartInfo,
+        within: Duration,
+    ) -> Result<Option<Name>, NameFailure> {
+        self.wait_for_claim(instance, Instant::now() + within).await?;
+        Ok(self.table.owner_of(&instance.name))
+    }
+
+    /// Checks that all members support trees.
+    ///
+    /// # Errors
+    /// [`TreeFailure::OlderNodes`].
+    pub fn check_members(&self) -> Result<(), TreeFailure> {
+        let older = self.link.snapshots.newest().map(|snapshot| snapshot.members_before(Release::V0_1_5));
+        older.filter(|older| !older.is_empty()).map_or(Ok(()), |older| Err(TreeFailure::OlderNodes(older)))
+    }
+
+    /// Ends a child for good, and uses the rest of the time to wait for the children below it.
+    pub(super) async fn terminate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
+        let deadline = Instant::now() + within;
+        let below = self.descendants(name);
+        self.children.terminate(name, within).await?;
+        // A handler may belong to one of these children, and a restore keeps them.
+        if !crate::call_chain::current().is_empty() || self.restore_pause.blocks_timers() {
+            return Ok(());
+        }
+        for (name, id) in below {
+            while self.table.tree_entry(&name).is_some_and(|it| it.record.id == id)
+                && Instant::now() < deadline
+            {
+                tokio::time::sleep(CHECK_EVERY).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the children below an owner, with their ids.
+    fn descendants(&self, owner: &Name) -> BTreeMap<Name, u64> {
+        self.table.forest(|forest| {
+            let mut found = BTreeMap::new();
+            let mut next = forest.children_of(owner);
+            while let Some(Entry { record, .. }) = next.pop() {
+                if found.insert(record.name.clone(), record.id).is_none() {
+                    next.extend(forest.children_of(&record.name));
+                }
+            }
+            found
+        })
+    }
+
+    async fn start_linked(
+        &self,
+        wanted: &WantedChild,
+        link: Link,
+        deadline: Instant,
+    ) -> Result<(), TreeFailure> {
+        self.check_members()?;
+        let WantedChild { name, spec, value } = wanted;
+        let record = Some(Box::new(Record::new(name.clone(), random_u64(), Some(link))));
+        let within = deadline.saturating_duration_since(Instant::now());
+        self.children.start(name, spec.clone(), value.clone(), record, within, within).await?;
+        Ok(())
+    }
+
+    /// Returns a link to an instance's child. That child has a record before any link names it.
+    async fn link_to(
+        &self,
+        owner: &ChildStartInfo,
+        rules: Rules,
+        deadline: Instant,
+    ) -> Result<Link, TreeFailure> {
+        self.wait_for_claim(owner, deadline).await?;
+        let claim = self.claim_of(owner).ok_or(TreeFailure::OwnerEnds)?;
+        if self.table.tree_entry(&owner.name).is_none() {
+            self.check_members()?;
+            self.send(enrolment(&owner.name, &claim), deadline).await?;
+        }
+        // The claim is checked after the record is read, so that the id is not that of a successor.
+        let entry = self.table.tree_entry(&owner.name).filter(|_| self.claim_of(owner).is_some());
+        let record = entry.ok_or(TreeFailure::OwnerEnds)?.record;
+        let depth = record.link.map_or(0, |link| link.depth).saturating_add(1);
+        if depth > DEPTH_MAX {
+            return Err(TreeFailure::TooDeep);
+        }
+        Ok(Link { owner: record.name, owner_id: Some(record.id), depth, rules })
+    }
+
+    /// The command to start an instance may arrive before its log entry.
+    async fn wait_for_claim(&self, instance: &ChildStartInfo, deadline: Instant) -> Result<(), NameFailure> {
+        if self.claim_of(instance).is_some() {
+            return Ok(());
+        }
+        self.directories.catch_up(directory_of(&instance.name), deadline).await
+    }
+
+    /// Returns the claim of an instance that may start children.
+    fn claim_of(&self, instance: &ChildStartInfo) -> Option<Claim> {
+        let entry = self.table.tree_entry(&instance.name);
+        let claim = self.table.claim(&instance.name).filter(|claim| claim.node() == Some(&instance.node))?;
+        // An instance that has changed sides has another number.
+        let is_own =
+            claim.number == instance.number || claim.holder().is_some_and(|it| it.actor == instance.actor);
+        let ends = match Stage::of(claim.child()) {
+            Stage::Stopping => entry.is_some_and(|it| matches!(it.record.phase, Phase::Failing(_))),
+            stage => stage == Stage::Ending,
+        };
+        (is_own && !ends).then_some(claim)
+    }
+
+    async fn send(&self, order: Order, deadline: Instant) -> Result<(), NameFailure> {
+        self.directories.send(&Request::Tree(order), deadline).await.map(drop)
+    }
+}
+
+fn enrolment(name: &Name, claim: &Claim) -> Order {
+    Order { name: name.clone(), version: claim.number, action: Action::Enrol(random_u64()) }
+}

@@ -1,0 +1,288 @@
+//! All trees as one node knows them, and the orders that they need.
+//!
+//! Orders follow from the records alone, so any node can continue the work of one that died.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Action, Order, Phase, Record};
+use crate::ids::PartitionId;
+use crate::names::{Child, ChildStatus, FencingToken, Name, directory_of};
+
+/// Maximum number of orders in one plan. The next plan has the following ones.
+const ORDERS_MAX: usize = 1024;
+
+/// Stage of a child's claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// It has no instance.
+    Waiting,
+    /// An instance starts.
+    Starting,
+    /// An instance runs.
+    Running,
+    /// An instance stops, and another may follow.
+    Stopping,
+    /// The last instance stops.
+    Ending,
+    /// There is no claim.
+    Gone,
+}
+
+impl Stage {
+    /// The stage of the child under a name, if there is one.
+    pub fn of(child: Option<&Child>) -> Self {
+        child.map_or(Self::Gone, |child| match child.status {
+            ChildStatus::Waiting => Self::Waiting,
+            ChildStatus::Starting { .. } => Self::Starting,
+            ChildStatus::Running { .. } => Self::Running,
+            ChildStatus::Stopping { moves: true, .. } => Self::Stopping,
+            ChildStatus::Stopping { moves: false, .. } => Self::Ending,
+        })
+    }
+}
+
+/// One child of a tree.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// Its record.
+    pub record: Record,
+    /// Number of that record.
+    pub version: FencingToken,
+    /// Stage of its claim.
+    pub stage: Stage,
+}
+
+impl Entry {
+    /// Returns an order that applies only while the record is unchanged.
+    pub fn order(&self, action: Action) -> Order {
+        Order { name: self.record.name.clone(), version: self.version, action }
+    }
+
+    fn exists(&self) -> bool {
+        self.stage != Stage::Gone && !self.record.phase.has_ended()
+    }
+
+    fn family(&self) -> Option<FamilyId> {
+        self.record.link.as_ref().map(|link| FamilyId { owner: link.owner.clone(), id: link.owner_id })
+    }
+}
+
+/// Orders for the children of one owner.
+#[derive(Debug)]
+pub struct Plan {
+    /// The owner, if the orders depend on its absence or bind children to it.
+    pub missing_owner: Option<Name>,
+    /// True if the children come from a backup, and any child with the owner's name is to adopt them.
+    pub is_restored: bool,
+    /// The orders are right only if this node is not behind in these directories.
+    pub reads: BTreeSet<PartitionId>,
+    /// The orders.
+    pub orders: Vec<Order>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct FamilyId {
+    owner: Name,
+    id: Option<u64>,
+}
+
+/// The children of one owner.
+#[derive(Debug, Default)]
+struct Family {
+    members: BTreeMap<PartitionId, BTreeSet<Name>>,
+    /// Members that are failed, held or escalated.
+    unsettled: BTreeSet<Name>,
+}
+
+/// The records of all directories, indexed by owner.
+#[derive(Debug, Default)]
+pub struct Forest {
+    entries: BTreeMap<Name, Entry>,
+    families: BTreeMap<FamilyId, Family>,
+    /// Families without their owner, or with unsettled members.
+    unsettled: BTreeSet<FamilyId>,
+    /// Records whose claims were released without them, as a primary of an older version does.
+    strays: BTreeSet<Name>,
+}
+
+impl Forest {
+    /// Adds or replaces a child.
+    pub fn insert(&mut self, entry: Entry) {
+        let name = entry.record.name.clone();
+        self.remove(&name);
+        let phase = &entry.record.phase;
+        if entry.stage == Stage::Gone && !phase.has_ended() {
+            self.strays.insert(name.clone());
+        }
+        let id = entry.family();
+        if let Some(id) = &id {
+            let family = self.families.entry(id.clone()).or_default();
+            family.members.entry(directory_of(&name)).or_default().insert(name.clone());
+            if phase.delays_start() || matches!(phase, Phase::Escalated(_)) {
+                family.unsettled.insert(name.clone());
+            }
+        }
+        self.entries.insert(name.clone(), entry);
+        self.review(&name, id);
+    }
+
+    /// Removes a child.
+    pub fn remove(&mut self, name: &Name) -> Option<Entry> {
+        let entry = self.entries.remove(name)?;
+        self.strays.remove(name);
+        let id = entry.family();
+        if let Some(id) = &id
+            && let Some(family) = self.families.get_mut(id)
+        {
+            family.unsettled.remove(name);
+            family.members.entry(directory_of(name)).or_default().remove(name);
+            family.members.retain(|_, names| !names.is_empty());
+            if family.members.is_empty() {
+                self.families.remove(id);
+            }
+        }
+        self.review(name, id);
+        Some(entry)
+    }
+
+    /// Follows a change of the claim under a name.
+    pub fn set_stage(&mut self, name: &Name, stage: Stage) {
+        match self.entries.get_mut(name) {
+            Some(entry) if entry.stage != Stage::Gone && stage != Stage::Gone => entry.stage = stage,
+            Some(entry) => {
+                let entry = Entry { stage, ..entry.clone() };
+                self.insert(entry);
+            }
+            None => {}
+        }
+    }
+
+    /// Updates [`Self::unsettled`] for the families below a child, and for its own.
+    fn review(&mut self, name: &Name, own: Option<FamilyId>) {
+        let ids: Vec<FamilyId> = self.families_of(name).map(|(id, _)| id.clone()).chain(own).collect();
+        for id in ids {
+            let family = self.families.get(&id);
+            if family.is_some_and(|family| !family.unsettled.is_empty() || self.owner(&id).is_none()) {
+                self.unsettled.insert(id);
+            } else {
+                self.unsettled.remove(&id);
+            }
+        }
+    }
+
+    /// Returns the child with this name, if it is in a tree.
+    pub fn get(&self, name: &Name) -> Option<&Entry> {
+        self.entries.get(name).filter(|entry| entry.exists())
+    }
+
+    /// Returns the children of an owner, sorted.
+    pub fn children_of(&self, owner: &Name) -> Vec<&Entry> {
+        let families = self.families_of(owner).filter(|(id, _)| !self.has_lost_owner(id));
+        let names = families.flat_map(|(_, family)| family.members.values().flatten());
+        let mut children: Vec<&Entry> = names.filter_map(|name| self.get(name)).collect();
+        children.sort_by(|one, other| one.record.name.cmp(&other.record.name));
+        children
+    }
+
+    /// Returns whether a child is about to end, because one of the owners above it has.
+    pub fn is_orphan(&self, name: &Name) -> bool {
+        let family_of = |name: &Name| self.get(name)?.family();
+        let above = std::iter::successors(family_of(name), |id| family_of(&id.owner));
+        above.take(super::DEPTH_MAX as usize).any(|id| self.has_lost_owner(&id))
+    }
+
+    /// True if no tree needs an order.
+    pub fn is_settled(&self) -> bool {
+        self.unsettled.is_empty() && self.strays.is_empty()
+    }
+
+    /// Returns the orders that the primary of the directories `led` is to send. While `has_older_members`, some primaries
+    /// may accept no orders, so siblings restart alone and failures are not passed up yet.
+    pub fn plan(&self, led: &BTreeSet<PartitionId>, has_older_members: bool) -> Vec<Plan> {
+        let strays = self.strays.iter().filter(|name| led.contains(&directory_of(name)));
+        let orders = strays.take(ORDERS_MAX).map(|name| self.entries[name].order(Action::End)).collect();
+        let mut plans =
+            vec![Plan { missing_owner: None, is_restored: false, reads: BTreeSet::new(), orders }];
+        for id in &self.unsettled {
+            plans.push(match self.owner(id) {
+                Some(owner) => self.plan_restarts(owner, &self.families[id], led, has_older_members),
+                None => self.plan_without_owner(id, led),
+            });
+        }
+        plans.retain(|plan| !plan.orders.is_empty());
+        plans
+    }
+
+    fn plan_without_owner(&self, id: &FamilyId, led: &BTreeSet<PartitionId>) -> Plan {
+        let is_restored = id.id.is_none();
+        let adopter = self.get(&id.owner).filter(|_| is_restored);
+        let action = adopter.map_or(Action::End, |owner| Action::Bind(Some(owner.record.id)));
+        let members = self.members_in(&self.families[id], led).filter(|entry| entry.stage != Stage::Ending);
+        Plan {
+            missing_owner: Some(id.owner.clone()),
+            is_restored,
+            reads: [directory_of(&id.owner)].into(),
+            orders: members.take(ORDERS_MAX).map(|entry| entry.order(action.clone())).collect(),
+        }
+    }
+
+    fn plan_restarts(
+        &self,
+        owner: &Entry,
+        family: &Family,
+        led: &BTreeSet<PartitionId>,
+        has_older_members: bool,
+    ) -> Plan {
+        let reads: BTreeSet<PartitionId> = family.members.keys().copied().collect();
+        let unsettled = || family.unsettled.iter().map(|name| &self.entries[name]);
+        let own = || unsettled().filter(|entry| led.contains(&directory_of(&entry.record.name)));
+        let escalated = own().find_map(|entry| match &entry.record.phase {
+            Phase::Escalated(why) if owner.stage == Stage::Running && !has_older_members => Some(why),
+            _ => None,
+        });
+        let orders = if let Some(why) = escalated {
+            vec![owner.order(Action::Fail(why.clone()))]
+        } else if !has_older_members && unsettled().any(|entry| entry.record.phase == Phase::Failed) {
+            let takes_part = |entry: &&Entry| entry.exists() && entry.record.rules().all_for_one;
+            let has_ended =
+                |entry: &Entry| entry.stage == Stage::Waiting && entry.record.phase.delays_start();
+            let all_have_ended = self.members_in(family, &reads).filter(takes_part).all(has_ended);
+            let needs_hold = |entry: &&Entry| match (&entry.record.phase, entry.stage) {
+                (_, Stage::Starting | Stage::Running) | (Phase::Active, Stage::Waiting | Stage::Stopping) => {
+                    true
+                }
+                (Phase::Failed, _) => all_have_ended,
+                _ => false,
+            };
+            let siblings = self.members_in(family, led).filter(takes_part).filter(needs_hold);
+            siblings.take(ORDERS_MAX).map(|entry| entry.order(Action::Hold)).collect()
+        } else {
+            let held =
+                own().filter(|entry| entry.record.phase.delays_start() && entry.stage != Stage::Stopping);
+            held.take(ORDERS_MAX).map(|entry| entry.order(Action::Resume)).collect()
+        };
+        Plan { missing_owner: None, is_restored: false, reads, orders }
+    }
+
+    fn members_in<'a>(
+        &'a self,
+        family: &'a Family,
+        directories: &'a BTreeSet<PartitionId>,
+    ) -> impl Iterator<Item = &'a Entry> {
+        let names = directories.iter().filter_map(|directory| family.members.get(directory)).flatten();
+        names.map(|name| &self.entries[name])
+    }
+
+    fn families_of(&self, owner: &Name) -> impl Iterator<Item = (&FamilyId, &Family)> + use<'_> {
+        let with = |id| FamilyId { owner: owner.clone(), id };
+        self.families.range(with(None)..=with(Some(u64::MAX)))
+    }
+
+    fn owner(&self, family: &FamilyId) -> Option<&Entry> {
+        self.get(&family.owner).filter(|owner| Some(owner.record.id) == family.id)
+    }
+
+    fn has_lost_owner(&self, family: &FamilyId) -> bool {
+        family.id.is_some() && self.owner(family).is_none()
+    }
+}

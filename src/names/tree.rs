@@ -1,0 +1,109 @@
+//! Children that own children, and children in groups.
+
+use futures_util::future::BoxFuture;
+use tumen_actors::names::trees::{TreeFailure, WantedChild};
+use tumen_core::cluster::coordinator::AskError;
+use tumen_core::names::Name;
+
+use super::{Child, ChildContext, ChildRef, ChildSpec};
+use crate::error::{Error, Result};
+use crate::node::Node;
+
+impl<C> ChildContext<C> {
+    /// Starts a child that this one owns, on any node, and waits until it runs. It ends when this child has ended for good:
+    /// it was terminated or given up, or stopped and is not restarted.
+    ///
+    /// Owned children keep running while their owner moves or restarts. So the next instance can make the same call, which
+    /// then changes nothing. With other arguments or another specification, the call replaces the child.
+    ///
+    /// The future doesn't borrow the context, so several children can start at the same time.
+    ///
+    /// # Errors
+    /// As [`Node::start_child`]. A name is in use unless it is free or this child owns it, so a tree has no cycle. The start
+    /// is also refused below [`DEPTH_MAX`](super::DEPTH_MAX) owners, and while a member runs a version before 0.1.5.
+    pub fn start_child<K: Child>(
+        &self,
+        name: impl AsRef<[u8]>,
+        args: K::Args,
+    ) -> BoxFuture<'static, Result<ChildRef<K>>> {
+        self.start_child_with(name, args, ChildSpec::new())
+    }
+
+    /// Like [`Self::start_child`], with a specification. See [`ChildSpec::all_for_one`] and [`ChildSpec::escalate`].
+    ///
+    /// # Errors
+    /// As [`Self::start_child`].
+    pub fn start_child_with<K: Child>(
+        &self,
+        name: impl AsRef<[u8]>,
+        args: K::Args,
+        mut spec: ChildSpec,
+    ) -> BoxFuture<'static, Result<ChildRef<K>>> {
+        let name = Name::new(name);
+        let node = self.node_handle().clone();
+        let owner = self.info.clone();
+        Box::pin(async move {
+            let rules = spec.take_rules();
+            let (spec, value) = spec.of_child::<K>(&args)?;
+            let wanted = WantedChild { name: name?, spec, value };
+            let within = node.config().start_deadline;
+            node.names().trees().start(&owner, &wanted, rules, within).await.map_err(tree_error)?;
+            Ok(ChildRef::of(wanted.name))
+        })
+    }
+
+    /// Returns the names of the children that this one owns, sorted, including those that earlier instances started.
+    pub fn children(&self) -> Vec<Name> {
+        self.node_handle().children_of(self.name().as_bytes())
+    }
+
+    /// Returns the name of this child's owner, if it has one.
+    ///
+    /// # Errors
+    /// This node doesn't know the child's claim yet, and its directory does not answer.
+    pub fn owner(&self) -> BoxFuture<'static, Result<Option<Name>>> {
+        let node = self.node_handle().clone();
+        let instance = self.info.clone();
+        Box::pin(
+            async move { Ok(node.names().trees().owner_of(&instance, node.config().call_deadline).await?) },
+        )
+    }
+
+    /// Adds this instance to a [group](Node::group) until it leaves or ends. Call it in
+    /// [`Child::start`], so that each instance joins. Returns `false` if it was a member before.
+    ///
+    /// # Errors
+    /// The name of the group is invalid, or the node has stopped.
+    pub fn join(&self, group: impl AsRef<[u8]>) -> Result<bool> {
+        let node = self.node_handle();
+        Ok(node.exchange()?.join(node.names(), &Name::new(group)?, self.info.actor))
+    }
+
+    /// Removes this instance from a group. Returns `false` if it was not a member.
+    pub fn leave(&self, group: impl AsRef<[u8]>) -> bool {
+        let exchange = self.node_handle().runtime().exchange();
+        Name::new(group).is_ok_and(|group| exchange.leave(&group, self.info.actor))
+    }
+}
+
+impl Node {
+    /// Returns the name of a child's [owner](ChildContext::start_child), if it has one. This is a local read.
+    pub fn owner_of(&self, child: impl AsRef<[u8]>) -> Option<Name> {
+        self.names().table().owner_of(&Name::new(child).ok()?)
+    }
+
+    /// Returns the names of the children that a child [owns](ChildContext::start_child), sorted. This is a local read.
+    pub fn children_of(&self, owner: impl AsRef<[u8]>) -> Vec<Name> {
+        let Ok(owner) = Name::new(owner) else { return Vec::new() };
+        let table = self.names().table();
+        table.forest(|forest| forest.children_of(&owner).iter().map(|it| it.record.name.clone()).collect())
+    }
+}
+
+pub(crate) fn tree_error(failure: TreeFailure) -> Error {
+    match failure {
+        TreeFailure::OlderNodes(older) => AskError::OlderNodes(older).into(),
+        TreeFailure::Name(failure) => failure.into(),
+        TreeFailure::TooDeep | TreeFailure::OwnerEnds => Error::rejected(failure),
+    }
+}
