@@ -12,9 +12,9 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use tumen_core::ids::{Kind, PartitionId};
 use tumen_core::names::conflict::Resolution;
-use tumen_core::names::directory::{Change, Refused, TransferCheck};
+use tumen_core::names::directory::{Change, DirectoryEvent, Refused, TransferCheck};
 use tumen_core::names::request::{DirectoryReply, EntryState, Request, TransferredClaim};
-use tumen_core::names::{Directory, FencingToken, Name};
+use tumen_core::names::{Directory, FencingToken, Name, schedules};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Supervision;
@@ -298,6 +298,9 @@ impl Primary {
             }
             Request::Terminate { name } => directory.validate_terminate(name)?.into_iter().collect(),
             Request::Move { name } => directory.validate_move(name).into_iter().collect(),
+            Request::PutSchedules { name, number, value } => {
+                schedules::validate_put(directory, name, *number, value)?.into_iter().collect()
+            }
             Request::Tree(order) => directory.validate_order(order)?,
             Request::TransferClaim(_) | Request::InTree { .. } => Vec::new(),
             Request::TransferMeta { key, .. } if directory.meta(key).is_some() => Vec::new(),
@@ -339,9 +342,20 @@ impl Primary {
 
     fn commit(&mut self, change: &Change) -> Result<(), CallError> {
         let directory = &mut self.directory;
+        let mut events = Vec::new();
         self.change_buffer
-            .commit(encode_body(change), || drop(directory.apply(change)))
-            .map_err(|why| CallError::Rejected(why.to_string()))
+            .commit(encode_body(change), || events = directory.apply(change))
+            .map_err(|why| CallError::Rejected(why.to_string()))?;
+        for event in events {
+            // A child that won a conflict keeps the schedules of its name.
+            if let DirectoryEvent::Unregistered { name, kind: Some(_), will_restart: false, .. } = event
+                && self.directory.get(&name).is_none()
+                && let Some(removal) = schedules::removal(&self.directory, &name)
+            {
+                self.commit(&removal)?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -218,6 +218,7 @@ impl DistributedSupervisor {
                         name,
                         number: instance.number,
                         node: self.shared.link.me.clone(),
+                        actor: self.shared.actors.next_number(),
                         args: spec.args.clone(),
                         handed,
                         stop_signal: StopSignal::default(),
@@ -267,10 +268,12 @@ impl DistributedSupervisor {
         );
         let control = Arc::new(ChildControl::new(watched, self.shared.node_deadline.clone()));
         let child = ChildActor { name, lease_guard, factory, control: Arc::clone(&control) };
+        let actor = start_info.actor;
+        // The start takes this lock first. So the child is a local actor before it can join a group.
+        let before_start = control.outcome.lock();
         // `spawn_linked_instant` doesn't wait for the start, so a slow child doesn't delay the others.
         match ractor::ActorRuntime::spawn_linked_instant(None, child, start_info, myself.get_cell()) {
             Ok((child, started)) => {
-                let actor = self.shared.actors.next_number();
                 let woken = child.clone();
                 control.watched.on_restart(move |_| drop(woken.cast(ChildMsg::Alarm)));
                 let receiver = child.clone();
@@ -278,6 +281,7 @@ impl DistributedSupervisor {
                 let deliver = move |delivery: Delivery| drop(receiver.cast(ChildMsg::Deliver(delivery)));
                 let local = LocalActor::new(Arc::new(deliver), self.shared.context.clock.unix());
                 self.shared.actors.add(actor, local.watched_by(&control.watched));
+                drop(before_start);
                 state.by_actor.insert(child.get_id(), instance);
                 state.instances.insert(instance, Instance { child, actor, control });
                 task::spawn(report_not_started(myself.clone(), instance, started));

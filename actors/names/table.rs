@@ -91,6 +91,7 @@ struct Shared {
     shards: Box<[Shard]>,
     peers: Mutex<Peers>,
     events: broadcast::Sender<Arc<DirectoryEvent>>,
+    failures: broadcast::Sender<Arc<DirectoryEvent>>,
     watchers: Watchers,
     trees: TreeIndex,
     counters: NameCounters,
@@ -156,6 +157,7 @@ impl Default for NameTable {
                 shards,
                 peers: Mutex::default(),
                 events: broadcast::Sender::new(EVENTS_MAX),
+                failures: broadcast::Sender::new(EVENTS_MAX),
                 watchers: Watchers::default(),
                 trees: TreeIndex::default(),
                 counters: NameCounters::default(),
@@ -301,6 +303,11 @@ impl NameTable {
         self.shared.events.subscribe()
     }
 
+    /// Subscribes to the events of crashes and failed starts only.
+    pub fn failures(&self) -> broadcast::Receiver<Arc<DirectoryEvent>> {
+        self.shared.failures.subscribe()
+    }
+
     /// Returns the present contents of a directory, and sends each later step to `follower`.
     pub fn follow(&self, directory: PartitionId, follower: Follower) -> Option<(Directory, LogPosition)> {
         let shard = self.shard(directory)?;
@@ -414,6 +421,12 @@ impl NameTable {
         inner.position = position;
         for event in events {
             self.shared.watchers.handle_event(event);
+            if let DirectoryEvent::Unregistered {
+                reason: Reason::Crashed(_) | Reason::StartFailed(_), ..
+            } = event
+            {
+                drop(self.shared.failures.send(Arc::new(event.clone())));
+            }
             if self.shared.events.receiver_count() > 0 {
                 drop(self.shared.events.send(Arc::new(event.clone())));
             }

@@ -119,6 +119,15 @@ pub enum Request {
     },
     /// Changes a child of a tree. Idempotent. Needs `Feature::Trees`.
     Tree(Order),
+    /// The present instance of a child stores its schedules. Idempotent. Needs `Feature::Trees`.
+    PutSchedules {
+        /// Name of the child.
+        name: Name,
+        /// Number of the instance.
+        number: FencingToken,
+        /// The record.
+        value: Bytes,
+    },
 }
 
 impl Request {
@@ -141,6 +150,7 @@ impl Request {
             | Self::Update { name, .. }
             | Self::Start { name, .. }
             | Self::KeepRunning { name, .. }
+            | Self::PutSchedules { name, .. }
             | Self::Terminate { name }
             | Self::Move { name }
             | Self::TransferClaim(TransferredClaim { name, .. })

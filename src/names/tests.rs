@@ -19,6 +19,7 @@ use crate::worker::{Message, encode};
 
 fn child_info(args: &impl Serialize, handed: &'static [u8]) -> ChildStartInfo {
     ChildStartInfo {
+        actor: 1,
         name: Name::new("one").unwrap(),
         number: FencingToken(7),
         node: NodeBoot::new(NodeName::new("node-1").unwrap(), Boot(3)),

@@ -54,6 +54,33 @@ impl<T> Subscription<T> {
     }
 }
 
+impl<T: Send + 'static> Subscription<T> {
+    /// Sends the events to a ractor actor, in order, until the actor or the subscription ends.
+    ///
+    /// # Panics
+    /// The method was called outside a tokio runtime.
+    pub fn forward_to<M: ractor::Message>(
+        self,
+        actor: &ractor::ActorRef<M>,
+        into: impl Fn(T) -> M + Send + 'static,
+    ) {
+        tokio::spawn(self.send_all(actor.clone(), into));
+    }
+
+    async fn send_all<M: ractor::Message>(mut self, actor: ractor::ActorRef<M>, into: impl Fn(T) -> M) {
+        loop {
+            let event = tokio::select! {
+                biased;
+                event = self.next() => event,
+                _ = actor.wait(None) => None,
+            };
+            if event.is_none_or(|event| actor.cast(into(event)).is_err()) {
+                return;
+            }
+        }
+    }
+}
+
 impl<T> Stream for Subscription<T> {
     type Item = T;
 
@@ -107,19 +134,12 @@ impl Node {
         into: impl Fn(T) -> M + Send + 'static,
     ) {
         let node = self.clone();
-        let actor = actor.clone();
-        let mut events = self.subscribe::<T>();
+        let sent = self.subscribe::<T>().send_all(actor.clone(), into);
         tokio::spawn(async move {
-            loop {
-                let event = tokio::select! {
-                    biased;
-                    event = events.next() => event,
-                    _ = actor.wait(None) => None,
-                    _ = node.ended() => None,
-                };
-                if event.is_none_or(|event| actor.cast(into(event)).is_err()) {
-                    return;
-                }
+            tokio::select! {
+                biased;
+                () = sent => {}
+                _ = node.ended() => {}
             }
         });
     }

@@ -134,7 +134,7 @@ impl Node {
         exchange.publish(&name, scope == PublishScope::Retained, json).await.map_err(topic_error)
     }
 
-    pub(super) fn exchange(&self) -> Result<&Exchange> {
+    pub(crate) fn exchange(&self) -> Result<&Exchange> {
         // Handlers and hooks still run while their node stops.
         if self.inner.stopping.is_cancelled() && tumen_actors::call_chain::current().actors().is_empty() {
             Err(Error::Stopped)
