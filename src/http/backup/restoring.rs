@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::trees::WantedChild;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json};
-use tumen_core::names::{Name, tree};
+use tumen_core::names::{Name, schedules, tree};
 
 use super::super::shapes::Restored;
 use super::records::{ChildRecord, Subject, ValueRecord};
@@ -173,6 +173,8 @@ async fn restore_meta(
     let present = match node.names().meta(&key) {
         None => PresentValue::Nothing,
         Some(found) if found.value == value => PresentValue::Same,
+        // A singleton of the new cluster has begun a wait of its own.
+        Some(_) if schedules::is_key(&key) && existing != Existing::Keep => PresentValue::Nothing,
         Some(_) => PresentValue::Other,
     };
     let written = must_write(&present, existing);
