@@ -41,6 +41,7 @@ pub mod replication;
 pub mod restore_pause;
 pub mod subscription;
 pub mod supervision;
+pub mod tasks;
 pub mod trace;
 pub mod transport;
 pub mod upkeep;

@@ -82,6 +82,7 @@ pub mod prelude;
 mod replies;
 pub mod state;
 pub mod supervision;
+pub mod tasks;
 pub mod telemetry;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -101,7 +102,8 @@ pub use error::{Error, Result};
 #[doc(hidden)]
 pub use http::shapes::Event;
 pub use names::{
-    Child, ChildContext, ChildError, ChildHandlers, ChildRef, ChildSpec, HostedActor, Receive, RemoteRef,
+    Child, ChildContext, ChildError, ChildHandlers, ChildRef, ChildSpec, Forward, HostedActor, Ractor,
+    RactorChild, Receive, RemoteRef,
 };
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions delivered events in this form")]
@@ -128,6 +130,7 @@ pub use ractor;
 pub use ractor::ActorCell;
 pub use replies::ReplyTo;
 pub use state::ClusterState;
+pub use tasks::Myself;
 pub use tumen_actors::exchange::{GroupInfo, PublishAcks};
 pub use tumen_actors::node::{ConfigFailure, ConfigWriteStep, NotReady};
 /// Recovery of a cluster from one surviving node. See [`Admin::recover_cluster`].

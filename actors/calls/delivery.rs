@@ -27,6 +27,7 @@ use super::call_details::{CallDetails, WITH_DETAILS};
 use super::mailbox::Place;
 use super::request_counters::PartitionCounters;
 use crate::codec;
+use crate::tasks::TaskMessage;
 use crate::transport::Responder;
 
 /// A cast has no deadline. This one, 30 years away, is within the range of every system's clock.
@@ -356,6 +357,18 @@ impl Delivery {
             Some(ReplyTarget::Remote(to)) => send_remote(to, &outcome),
             None => {}
         }
+    }
+}
+
+impl From<TaskMessage> for Delivery {
+    fn from(sent: TaskMessage) -> Self {
+        let deadline = Instant::now() + CAST_WITHIN;
+        Self::with_callback(
+            sent.message(),
+            sent.body(),
+            deadline,
+            Box::new(move |outcome| sent.answer(outcome.into_reply())),
+        )
     }
 }
 

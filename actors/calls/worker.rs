@@ -23,6 +23,7 @@ use super::merging;
 use super::state_machine::{ChangeBuffer, StateMachineFactory};
 use crate::supervision::StopSignal;
 pub(crate) use crate::supervision::panic_text;
+use crate::tasks::Tasks;
 
 /// The node and the partition where a worker runs, with its fencing token.
 #[derive(Clone, Debug)]
@@ -73,9 +74,10 @@ pub trait RunningWorker: Send + 'static {
         None
     }
 
-    /// Receives the signal that is raised when the worker has to stop. Called before [`Self::promote`].
-    fn set_stop_signal(&mut self, signal: StopSignal) {
+    /// Receives the signal that is raised when the worker has to stop, and its tasks. Called before [`Self::promote`].
+    fn connect(&mut self, signal: StopSignal, tasks: Tasks) {
         drop(signal);
+        drop(tasks);
     }
 
     /// The worker has become primary and has handled no message yet. The runtime logs what it commits here.

@@ -143,6 +143,8 @@ async fn handle(
     let is_last = matches!(trigger, Trigger::Deactivate);
     entity.scope().has_handler_begun = false;
     entity.scope().has_rejected = false;
+    // Without the tasks of its `on_activate` an object is incomplete, so a failure drops it.
+    let needs_success = entity.scope().spawner.has_staged();
     let reply = entity.handle(trigger).await;
     let scope = entity.scope();
     let ending = match &reply {
@@ -168,7 +170,7 @@ async fn handle(
         }
         (Err(why), Ok(_)) => return Err(CallError::Rejected(format!("{why}; the entity is unchanged"))),
     };
-    let stays = !is_last && !entity.scope().is_deleted;
+    let stays = !is_last && (reply.is_ok() || !needs_success) && !entity.scope().is_deleted;
     Ok(HandlerResult { reply, update, entity: stays.then_some(entity), ending })
 }
 

@@ -6,7 +6,7 @@
 //!           └─ otherwise ─▶ queue
 //! ```
 //!
-//! The host decides the order of the steps: here, and in `requests`, `turns`, `batches`, `letters`, `reminders`, `restores` and
+//! The host decides the order of the steps: here, and in `requests`, `turns`, `batches`, `letters`, `reminders`, `restores`, `tasks` and
 //! `stopping`. Each other file has a part that owns its fields. A part receives the [`Partition`] and other parts, never the host.
 
 mod activations;
@@ -28,6 +28,7 @@ mod schedule;
 mod stopping;
 mod stored_reminders;
 mod suspects;
+mod tasks;
 mod turns;
 mod verdicts;
 mod watches;
@@ -77,6 +78,7 @@ pub(super) struct EntityHost {
     cuts: Cuts,
     watches: Watches,
     reads: Reads,
+    woken: tasks::Woken,
     alarm: Alarm,
     phase: Phase,
     stop_signal: StopSignal,
@@ -102,6 +104,7 @@ impl EntityHost {
             cuts: Cuts::default(),
             watches: Watches::default(),
             reads: Reads::new(records.table().clone()),
+            woken: Arc::default(),
             phase: Phase::Serving,
             stop_signal: partition.watched.stop_signal(),
             restarts: stopping::subscribe_restarts(&partition.watched, &alarm),
@@ -115,6 +118,7 @@ impl EntityHost {
         self.alarm.handle_received();
         self.read_clocks();
         self.take_restarts();
+        self.advance_woken();
         for record in self.schedule.due_reminders(&self.partition, &self.active, &self.suspects) {
             if self.may_begin_timers() {
                 match self.activate(record.id(), record.kind_and_key().0) {

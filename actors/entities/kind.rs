@@ -24,6 +24,7 @@ use crate::calls::state_machine::DurableLog;
 use crate::clock::Clock;
 use crate::supervision::{Overseer, StopSignal};
 use crate::table::Table;
+use crate::tasks::Spawner;
 
 /// A kind of entity that a node hosts.
 pub struct EntityKind {
@@ -180,6 +181,8 @@ pub enum Trigger {
     Reminder(String),
     /// The first timer is due.
     Timer,
+    /// A task has failed. Only the activation runs.
+    Restart,
     /// The live object is about to be dropped.
     Deactivate,
 }
@@ -193,6 +196,7 @@ impl Trigger {
                 Letter::decode(letter).map_or(Activity::Other, |it| Activity::Message(it.message))
             }
             Self::Reminder(_) | Self::Timer => Activity::Timer,
+            Self::Restart => Activity::Other,
             Self::Deactivate => Activity::Stop,
         }
     }
@@ -203,7 +207,7 @@ impl Trigger {
             Self::Message(_, body) => fingerprint(body),
             Self::Returned(letter) => Letter::decode(letter).map_or(0, |it| fingerprint(it.body)),
             Self::Reminder(name) => fingerprint(name.as_bytes()),
-            Self::Activate | Self::Timer | Self::Deactivate => 0,
+            Self::Activate | Self::Timer | Self::Restart | Self::Deactivate => 0,
         }
     }
 }
@@ -234,6 +238,8 @@ pub struct EntityScope {
     pub post: Post,
     /// Raised when the partition is about to leave this node.
     pub stop_signal: StopSignal,
+    /// The tasks that begin if the handler succeeds.
+    pub spawner: Spawner,
 }
 
 impl EntityScope {
@@ -247,6 +253,7 @@ impl EntityScope {
             former_timers: None,
             post: self.post.empty_copy(),
             stop_signal: self.stop_signal.clone(),
+            spawner: Spawner::default(),
             ..*self
         }
     }

@@ -20,6 +20,7 @@ pub(super) use self::actor::{ChildActor, ChildMsg};
 pub(super) use self::control::{ChildControl, NodeDeadline, Outcome};
 use crate::calls::kept_reply::KeptReply;
 use crate::supervision::StopSignal;
+use crate::tasks::Tasks;
 
 /// Default for the maximum duration of a child's start.
 pub const START_WITHIN: Duration = Supervision::new().start_limit();
@@ -63,6 +64,8 @@ pub struct ChildStartInfo {
     pub handed: Bytes,
     /// Raised when the instance is to stop.
     pub stop_signal: StopSignal,
+    /// The linked tasks of the instance.
+    pub tasks: Tasks,
 }
 
 /// The runtime's view of a running child: bytes in, bytes out.

@@ -41,6 +41,7 @@ use crate::actor_port::ActorPort;
 use crate::calls::delivery::Delivery;
 use crate::supervision::StopSignal;
 use crate::task;
+use crate::tasks::Tasks;
 use crate::upkeep;
 
 /// Interval at which unanswered messages are repeated.
@@ -214,13 +215,15 @@ impl DistributedSupervisor {
                         effects.extend(more);
                         continue;
                     };
+                    let stop_signal = StopSignal::default();
                     let start_info = ChildStartInfo {
                         name,
                         number: instance.number,
                         node: self.shared.link.me.clone(),
                         args: spec.args.clone(),
                         handed,
-                        stop_signal: StopSignal::default(),
+                        tasks: Tasks::new(stop_signal.clone()),
+                        stop_signal,
                     };
                     self.spawn(myself, state, instance, &spec, start_info, factory);
                 }
@@ -266,7 +269,8 @@ impl DistributedSupervisor {
             start_info.stop_signal.clone(),
         );
         let control = Arc::new(ChildControl::new(watched, self.shared.node_deadline.clone()));
-        let child = ChildActor { name, lease_guard, factory, control: Arc::clone(&control) };
+        let tasks = start_info.tasks.clone();
+        let child = ChildActor { tasks, name, lease_guard, factory, control: Arc::clone(&control) };
         // `spawn_linked_instant` doesn't wait for the start, so a slow child doesn't delay the others.
         match ractor::ActorRuntime::spawn_linked_instant(None, child, start_info, myself.get_cell()) {
             Ok((child, started)) => {

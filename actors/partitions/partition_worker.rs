@@ -4,6 +4,7 @@ mod batches;
 mod holding;
 mod life;
 mod merging;
+mod tasks;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use crate::cluster::lease_guard::LeaseGuard;
 use crate::replication::{Replication, WorkerLog};
 use crate::supervision::panic_text;
 use crate::supervision::{Interrupted, StopSignal, Watched};
+use crate::tasks::Tasks;
 
 /// Interval at which a due timer that must not run is checked again.
 const SUSPENDED_TIMER_CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -78,6 +80,8 @@ pub struct PartitionWorker {
 pub struct PartitionWorkerState {
     actor: ActorId,
     worker: Box<dyn RunningWorker>,
+    /// The tasks of the present instance, or of the last one.
+    tasks: Tasks,
     life: Life,
     failures: Failures,
     has_ever_started: bool,
@@ -128,6 +132,9 @@ impl PartitionWorker {
                 Box::pin(self.hand_over(state)).await;
                 drop(done);
             }
+        }
+        if handled.is_ok() && state.tasks.has_news() {
+            handled = Box::pin(self.serve_tasks(state)).await;
         }
         if let Err(why) = handled {
             self.handle_failure(state, &why);
@@ -198,6 +205,7 @@ impl Actor for PartitionWorker {
             actor: myself.get_id(),
             worker: Box::new(AbsentWorker),
             life: Life::Pausing { until: now },
+            tasks: Tasks::default(),
             failures: Failures::default(),
             has_ever_started: false,
             has_finished: false,

@@ -5,6 +5,8 @@
 //!  └──── a handler that finishes can call its neighbours ────┘
 //! ```
 //!
+//! Linked tasks finish before all that, so that they can still call their owners.
+//!
 //! The overseer limits each handler and hook. The limits here only end an actor that is stuck elsewhere.
 
 use std::sync::Arc;
@@ -32,6 +34,7 @@ const LEASE_RETURNS_WITHIN: Duration = Duration::from_secs(1);
 /// Lets the handlers of a partition finish, and runs its hooks. The partition's log still accepts changes.
 pub(super) async fn hand_over(slot: &WorkerSlot) {
     slot.begin_stopping();
+    slot.tasks().finish().await;
     join_all(reachable(slot).filter(|worker| worker.watched().is_busy()).map(finish)).await;
     join_all(reachable(slot).map(finish)).await;
     run_hooks(slot).await;
@@ -68,6 +71,7 @@ pub(crate) fn end_handlers(table: &WorkerTable) {
     for slot in table.slots() {
         let busy = slot.workers().iter().filter(|worker| worker.watched().is_busy());
         busy.for_each(|worker| worker.watched().kill_at(Instant::now()));
+        slot.tasks().close_finishing();
     }
 }
 
@@ -79,6 +83,7 @@ async fn stop_open_slots(table: &WorkerTable, lease_guard: &LeaseGuard, deadline
         if slots.is_empty() {
             return table.handovers().wait().await;
         }
+        join_all(slots.iter().map(|slot| slot.tasks().finish())).await;
         join_all(slots.iter().map(|slot| join_all(reachable(slot).map(finish)))).await;
         tokio::select! {
             biased;

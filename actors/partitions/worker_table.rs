@@ -28,6 +28,7 @@ use crate::cluster::lease_guard::LeaseGuard;
 use crate::cluster::serving_log::ServingLog;
 use crate::replication::WorkerLog;
 use crate::supervision::Watched;
+use crate::tasks::TaskGroup;
 
 /// Number of messages that can wait for one worker. Further ones return `Overloaded`.
 pub const MAILBOX_LEN_MAX: usize = 16_384;
@@ -50,6 +51,7 @@ pub struct WorkerSlot {
     started: AtomicUsize,
     /// The partition's log, once a replicated worker has started.
     log: OnceLock<WorkerLog>,
+    tasks: TaskGroup,
 }
 
 /// Sends messages to one running worker.
@@ -110,6 +112,7 @@ impl WorkerSlot {
             counters,
             started: AtomicUsize::new(0),
             log: OnceLock::new(),
+            tasks: TaskGroup::default(),
         }
     }
 
@@ -133,7 +136,17 @@ impl WorkerSlot {
 
     /// The overseer's record of the worker that runs entities.
     pub fn entity_watched(&self) -> Option<&Watched> {
-        self.workers.iter().find(|worker| worker.kind.as_str() == WORKER_KIND).map(Mailbox::watched)
+        self.entity_worker().map(Mailbox::watched)
+    }
+
+    /// The worker that runs entities.
+    pub(crate) fn entity_worker(&self) -> Option<&Mailbox> {
+        self.workers.iter().find(|worker| worker.kind.as_str() == WORKER_KIND)
+    }
+
+    /// The linked tasks of the workers and entities.
+    pub(crate) const fn tasks(&self) -> &TaskGroup {
+        &self.tasks
     }
 
     /// Returns whether the worker of this kind has started, and is not restarting.
@@ -211,9 +224,10 @@ impl WorkerSlot {
         !self.is_stopping.swap(true, Ordering::SeqCst)
     }
 
-    /// From now on the slot admits no message. Running handlers still reply.
+    /// From now on the slot admits no message, and no task continues. Running handlers still reply.
     pub(super) fn stop_admitting(&self) {
         self.open.store(false, Ordering::SeqCst);
+        self.tasks.close();
     }
 
     /// Closes the slot: from now on it admits no message and releases no reply, and no handler continues.

@@ -113,8 +113,8 @@ impl Watched {
         Self(Arc::new(Registration { overseer, key, instance, policy, signal }))
     }
 
-    /// Registers a task or a linked actor below this instance. It is replaced together with this one, never counts as stuck,
-    /// and receives no orders of an operator.
+    /// Registers a task or a linked actor below this instance. It is replaced together with this one, and receives no
+    /// orders of an operator. A task never counts as stuck.
     pub fn watch_part(&self, part: Part, signal: StopSignal) -> Self {
         let link = Box::new(Link { parent: Arc::clone(&self.0.instance), part });
         Self::register(self.overseer().clone(), self.actor().clone(), self.0.policy, signal, Some(link))

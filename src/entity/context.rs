@@ -1,11 +1,12 @@
 //! The context of an entity: its key and node, its reminders and timers, and its deletion.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, select};
 use tumen_actors::entities::EntityScope;
 use tumen_core::NodeName;
 use tumen_core::encoding::Encoding;
@@ -17,6 +18,7 @@ use super::entity_ref::EntityRef;
 use super::traits::{Entity, EntityHandler};
 use crate::error::{Error, Result};
 use crate::node::{Node, OwnNode};
+use crate::tasks::task_methods;
 use crate::timers::{Schedule, Timers, timer_methods};
 use crate::worker::{Message, decode_message, encode_reply};
 
@@ -69,12 +71,16 @@ impl<E: Entity> EntityContext<E> {
     /// Returns whether the entity's partition is about to move, or its node to stop. A handler that returns within the stop
     /// time of [`Entity::SUPERVISION`] is stored and answered. A later one is rolled back, and the next primary runs it again.
     pub fn is_stopping(&self) -> bool {
-        self.scope.stop_signal.is_stopping()
+        self.scope.stop_signal.is_stopping() || self.scope.spawner.is_stopping()
     }
 
     /// Waits until [`Self::is_stopping`]. The future doesn't borrow the context.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<E> {
-        self.scope.stop_signal.stopping()
+        let stops = self.scope.stop_signal.stopping();
+        let finishes = self.scope.spawner.tasks().finishing();
+        async move {
+            select(pin!(stops), pin!(finishes)).await;
+        }
     }
 
     /// Sets a reminder: the runtime calls [`Entity::on_reminder`] after this delay, on whichever node serves the key then.
@@ -127,6 +133,7 @@ impl<E: Entity> EntityContext<E> {
         error.into_call_error()
     }
 
+    task_methods!(E, scope.spawner);
     timer_methods!(E: EntityHandler, run_handler);
 }
 

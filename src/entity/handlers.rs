@@ -260,6 +260,7 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
                     .map_err(|why| cx.fail(why))
             }),
             Trigger::Reminder(name) => async move { as_reply(state.on_reminder(&name, cx).await) }.boxed(),
+            Trigger::Restart => ready(Ok(Bytes::new())).boxed(),
             Trigger::Deactivate => state.on_deactivate(cx).map(|()| Ok(Bytes::new())).boxed(),
         }
     }

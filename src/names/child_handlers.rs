@@ -109,7 +109,10 @@ async fn start_child<C: Child>(
         why => FactoryError::Failed(why.to_string()),
     })?;
     match cx.take_requested_end() {
-        None => Ok(Box::new(TypedChild { child, cx, table })),
+        None => {
+            cx.spawner.commit();
+            Ok(Box::new(TypedChild { child, cx, table }))
+        }
         Some(Ok(())) => Err(FactoryError::Ignored),
         Some(Err(why)) => Err(FactoryError::Failed(why)),
     }

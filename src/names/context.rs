@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_actors::names::child::ChildStartInfo;
+use tumen_actors::tasks::Spawner;
 use tumen_core::NodeName;
 use tumen_core::encoding::Encoding;
 use tumen_core::names::{FencingToken, Name};
@@ -16,6 +17,7 @@ use super::child::Receive;
 use crate::error::Result;
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, has_failed};
+use crate::tasks::{link_methods, task_methods};
 use crate::timers::{Schedule, Timers, timer_methods};
 use crate::worker::{Message, decode_message};
 
@@ -28,13 +30,15 @@ pub struct ChildContext<C> {
     info: ChildStartInfo,
     requested_end: Option<Result<(), String>>,
     node: OwnNode,
+    pub(super) spawner: Spawner,
     pub(super) timers: Timers<RunHandler<C>>,
     pub(crate) replies: Replies,
 }
 
 impl<C> ChildContext<C> {
-    pub(super) const fn new(info: ChildStartInfo, node: OwnNode) -> Self {
-        Self { info, requested_end: None, node, timers: Timers::new(), replies: Replies::new() }
+    pub(super) fn new(info: ChildStartInfo, node: OwnNode) -> Self {
+        let spawner = Spawner::of(info.tasks.clone());
+        Self { info, spawner, requested_end: None, node, timers: Timers::new(), replies: Replies::new() }
     }
 
     /// Ends the child in good order after it has answered the present message. [`Child::on_stop`](super::Child::on_stop) is
@@ -99,6 +103,8 @@ impl<C> ChildContext<C> {
         self.node_handle().resource()
     }
 
+    task_methods!(C, spawner);
+    link_methods!();
     timer_methods!(C: Receive, run_handler);
 
     /// Delivers a message to this child at the times of a cron expression in UTC, as [`Self::every`] does at an interval.
@@ -149,7 +155,9 @@ pub(super) fn run_handler<'a, C: Receive<M>, M: Message>(
         let result = child.receive(message, cx).await;
         if has_failed(&result) {
             cx.timers.roll_back(timers);
+            cx.spawner.roll_back();
         }
+        cx.spawner.commit();
         cx.replies.finish::<M>(result, encoding)
     })
 }

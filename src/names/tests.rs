@@ -25,6 +25,7 @@ fn child_info(args: &impl Serialize, handed: &'static [u8]) -> ChildStartInfo {
         args: encode(args, Encoding::Positional).unwrap(),
         handed: Bytes::from_static(handed),
         stop_signal: tumen_actors::supervision::StopSignal::default(),
+        tasks: tumen_actors::tasks::Tasks::default(),
     }
 }
 

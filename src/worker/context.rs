@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, select};
 use tumen_actors::calls::{ChangeBuffer, WorkerInfo};
 use tumen_actors::supervision::StopSignal;
+use tumen_actors::tasks::Spawner;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::Reply;
@@ -20,6 +21,7 @@ use super::unknown::UnknownData;
 use crate::error::{Error, Result};
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, has_failed};
+use crate::tasks::{link_methods, task_methods};
 use crate::timers::{Schedule, Timers, timer_methods};
 
 /// Handles a message of one type. A plain function pointer is enough, because its type contains all information.
@@ -40,23 +42,13 @@ pub struct Context<W> {
     pub(super) node: OwnNode,
     /// Raised when the partition stops on this node.
     pub(super) stop_signal: StopSignal,
-    pub(super) end: InstanceEnd,
+    pub(super) spawner: Spawner,
     pub(super) timers: Timers<RunHandler<W>>,
     pub(crate) replies: Replies,
     /// True once the application's handler has received the present message.
     pub(super) has_handler_begun: bool,
     /// True while a message is handled. A full node refuses no changes of hooks, timers and merges.
     pub(super) is_handling_message: bool,
-}
-
-/// Raised when one instance of the worker stops or fails, so that its tasks don't continue beside those of the next.
-#[derive(Default)]
-pub(super) struct InstanceEnd(pub(super) StopSignal);
-
-impl Drop for InstanceEnd {
-    fn drop(&mut self) {
-        self.0.request();
-    }
 }
 
 impl<W> Context<W> {
@@ -71,7 +63,7 @@ impl<W> Context<W> {
             unknown: UnknownData::NONE,
             node,
             stop_signal: StopSignal::default(),
-            end: InstanceEnd::default(),
+            spawner: Spawner::default(),
             timers: Timers::new(),
             replies: Replies::new(),
         }
@@ -149,19 +141,21 @@ impl<W> Context<W> {
     /// Returns whether the worker has to stop, because its partition moves or its node stops. A long handler should return
     /// then. It is dropped after the stop time of [`Worker::SUPERVISION`](super::Worker::SUPERVISION).
     pub fn is_stopping(&self) -> bool {
-        self.stop_signal.is_stopping() || self.end.0.is_stopping()
+        self.stop_signal.is_stopping() || self.spawner.is_stopping()
     }
 
     /// Waits until [`Self::is_stopping`] is true, or this instance has failed.
     /// The future can be used in `select!`, or moved into a task.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<W> {
         let stops = self.stop_signal.stopping();
-        let ends = self.end.0.stopping();
+        let ends = self.spawner.tasks().signal().stopping();
         async move {
             select(pin!(stops), pin!(ends)).await;
         }
     }
 
+    task_methods!(W, spawner);
+    link_methods!();
     timer_methods!(W: Handle, run_handler);
 }
 
@@ -187,9 +181,11 @@ pub(super) fn run_handler<'a, W: Handle<M>, M: Message>(
         let result = worker.handle(message, cx).await;
         if has_failed(&result) && !cx.has_committed {
             cx.timers.roll_back(timers);
+            cx.spawner.roll_back();
             // An idempotency key stays unused, so that the caller can retry with it.
             cx.has_handler_begun &= !matches!(result, Err(Error::NodeFull(_) | Error::Storage(_)));
         }
+        cx.spawner.commit();
         cx.replies.finish::<M>(result, encoding)
     })
 }

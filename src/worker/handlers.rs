@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::supervision::StopSignal;
+use tumen_actors::tasks::{Spawner, Tasks};
 use tumen_core::Kind;
 use tumen_core::cluster::restore::Clear;
 use tumen_core::encoding::Encoding;
@@ -235,12 +236,17 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
         }
     }
 
-    fn set_stop_signal(&mut self, signal: StopSignal) {
+    fn connect(&mut self, signal: StopSignal, tasks: Tasks) {
         self.cx.stop_signal = signal;
+        self.cx.spawner = Spawner::of(tasks);
     }
 
     fn promote(&mut self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async { self.worker.on_start(&mut self.cx).await.map_err(|why| why.to_string()) })
+        Box::pin(async {
+            self.worker.on_start(&mut self.cx).await.map_err(|why| why.to_string())?;
+            self.cx.spawner.commit();
+            Ok(())
+        })
     }
 
     fn set_key(&mut self, key: Option<Bytes>) {
@@ -266,7 +272,6 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
     }
 
     fn stop(&mut self) -> BoxFuture<'_, ()> {
-        self.cx.end.0.request();
         Box::pin(self.worker.on_stop(&mut self.cx))
     }
 }

@@ -14,6 +14,7 @@ use tumen_actors::calls::state_machine::{
 use tumen_actors::calls::worker::GuardedMachine;
 use tumen_actors::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::supervision::StopSignal;
+use tumen_actors::tasks::Tasks;
 use tumen_core::encoding::{Encoding, decode_positional, decode_reporting_skipped};
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -241,8 +242,8 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         self.running.cx.changes.as_mut()
     }
 
-    fn set_stop_signal(&mut self, signal: StopSignal) {
-        self.running.set_stop_signal(signal);
+    fn connect(&mut self, signal: StopSignal, tasks: Tasks) {
+        self.running.connect(signal, tasks);
     }
 
     fn promote(&mut self) -> BoxFuture<'_, Result<(), String>> {
@@ -250,7 +251,7 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         let started = async {
             cx.node = self.node.wait().await;
             worker.on_start(cx).await?;
-            worker.on_promote(cx).await
+            worker.on_promote(cx).await.inspect(|()| cx.spawner.commit())
         };
         started.map(|result| result.map_err(|why| why.to_string())).boxed()
     }
@@ -285,7 +286,6 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
     fn stop(&mut self) -> BoxFuture<'_, ()> {
         let TypedWorker { worker, cx, .. } = &mut self.running;
         async {
-            cx.end.0.request();
             worker.on_demote(cx).await;
             worker.on_stop(cx).await;
         }

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Number;
 
+use super::tasks::EntityTasks;
 use crate::calls::delivery::Delivery;
 use crate::entities::kind::{EntityKind, Hosting};
 use crate::entities::object::Object;
@@ -55,6 +56,7 @@ pub(super) struct Activation {
     /// Time at which the host looks at it again.
     pub(super) check_at: Option<Instant>,
     pub(super) timers: TimerCheckpoint,
+    pub(super) tasks: Option<Box<EntityTasks>>,
     /// Set if the node stops. The node waits until all entities have dropped this channel after their deactivation.
     pub(super) stop: Option<Arc<oneshot::Sender<()>>>,
     /// The same for those who wait only until the running handler is logged.
@@ -84,6 +86,8 @@ pub(super) enum Cause {
     Letter(Box<InboxLetter>),
     Reminder,
     Timer,
+    /// The activation after the failure of a task.
+    Restart,
     Deactivation,
 }
 
@@ -112,6 +116,7 @@ impl Activations {
             letters_in_row: 0,
             check_at: None,
             timers: TimerCheckpoint::default(),
+            tasks: None,
             stop: None,
             awaited_by: Vec::new(),
         }));

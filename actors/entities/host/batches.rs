@@ -69,7 +69,9 @@ impl EntityHost {
             for ended in logged.drain(..) {
                 let place = ended.place;
                 let allows_timers = ended.allows_timers;
+                let has_succeeded = !ended.has_failed && ended.refusal.is_none();
                 self.handle_logged(ended);
+                self.settle_tasks(place, has_succeeded);
                 self.advance(place, allows_timers);
             }
             self.batch.recycle(admitted, logged);
@@ -99,6 +101,7 @@ impl EntityHost {
                 has_rejected: false,
                 post: Post::new(self.mail.outbox.clone()),
                 stop_signal: self.stop_signal.clone(),
+                spawner: activation.spawner(),
             }),
         };
         let mut callers = CallChain::EMPTY;
@@ -121,7 +124,7 @@ impl EntityHost {
                 kind.counters.reminders.fetch_add(1, Ordering::Relaxed);
                 instance.scope().reminders.handle_fired(clock.unix());
             }
-            Cause::Loading | Cause::Logging | Cause::Timer | Cause::Deactivation => {}
+            Cause::Loading | Cause::Logging | Cause::Timer | Cause::Restart | Cause::Deactivation => {}
         }
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_letter = matches!(cause, Cause::Letter(_));

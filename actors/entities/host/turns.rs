@@ -114,6 +114,9 @@ impl EntityHost {
                 return self.begin(place, cause, trigger);
             }
         }
+        if self.active[place].tasks.is_some() && self.serve_tasks(place) {
+            return;
+        }
         if has_letter && !is_turn_of_calls && self.begin_letter(place) {
             return;
         }
@@ -128,7 +131,10 @@ impl EntityHost {
         }
         let activation = &self.active[place];
         let now = self.partition.now.instant;
-        let timer = activation.next_timer();
+        let mut timer = activation.next_timer();
+        if activation.tasks.is_some() {
+            timer = timer.into_iter().chain(activation.next_task_check(now)).min();
+        }
         let idle_in = activation.idle_in(now);
         if activation.entity.is_none() && timer.is_none() {
             return self.remove(place);

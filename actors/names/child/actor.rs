@@ -7,6 +7,8 @@
 //!
 //! An instance whose handler was interrupted may be half changed. It ends without its hooks.
 
+mod tasks;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +31,7 @@ use crate::calls::delivery::Delivery;
 use crate::cluster::LeaseGuard;
 use crate::names::mailbox;
 use crate::supervision::{Count, Interrupted};
+use crate::tasks::{Owner, Tasks};
 use crate::{call_chain, task};
 
 /// Interval at which a child checks whether a start or a timer may run that had to wait.
@@ -53,6 +56,7 @@ pub(in crate::names) struct ChildActor {
     pub(in crate::names) lease_guard: LeaseGuard,
     pub(in crate::names) factory: ChildFactory,
     pub(in crate::names) control: Arc<ChildControl>,
+    pub(in crate::names) tasks: Tasks,
 }
 
 /// State of a running child.
@@ -93,15 +97,21 @@ impl Actor for ChildActor {
         let label = child_label(&self.name);
         // Until a start has used the data, it is still good for the next instance.
         self.control.outcome.lock().handed = start_info.handed.clone();
+        let mut alarm = Alarm::new(myself.clone(), || ChildMsg::Alarm);
+        self.tasks.attach(Owner {
+            watched: self.control.watched.clone(),
+            label: label.clone(),
+            is_entity: false,
+            waker: alarm.context().waker().clone(),
+        });
         let mut deferred = None;
         let host: Box<dyn ChildHost> = if self.lease_guard.restore_pause().blocks_calls() {
-            deferred = Some(self.defer_start(myself.clone(), start_info));
+            deferred = Some(self.defer_start(myself, start_info));
             Box::new(NotStarted)
         } else {
             let started = self.start(&label, start_info).await;
             started.inspect_err(|why| self.control.outcome.lock().start_error = Some(why.clone()))?
         };
-        let mut alarm = Alarm::new(myself, || ChildMsg::Alarm);
         alarm.set(host.next_timer());
         Ok(ChildState { host, deferred, label, alarm, returns_messages: false })
     }
@@ -126,19 +136,30 @@ impl Actor for ChildActor {
         }
         let label = state.label.clone();
         let handled = match message {
+            ChildMsg::Deliver(_) if state.returns_messages || !self.control.may_begin_handler() => {
+                // The dropped delivery answers.
+                state.returns_messages = true;
+                Ok(())
+            }
             ChildMsg::Deliver(delivery) => {
                 call_chain::scope(label, CallChain::EMPTY, self.handle_delivery(state, delivery)).await
             }
             ChildMsg::Alarm => call_chain::scope(label, CallChain::EMPTY, self.handle_alarm(state)).await,
             ChildMsg::Stop { moves } => {
-                Box::pin(self.run_hooks(&mut *state.host, moves)).await;
+                Box::pin(self.stop(state, moves)).await?;
                 myself.stop(None);
                 return Ok(());
             }
         };
-        handled.map_err(|why| self.end_with(&why))?;
+        let mut exit = handled.map(|()| state.host.exit_request());
+        if matches!(exit, Ok(None)) && self.tasks.has_news() {
+            exit = Box::pin(self.serve_tasks(state)).await;
+        }
+        if !matches!(exit, Ok(None)) {
+            Box::pin(self.end_tasks()).await;
+        }
         let watched = &self.control.watched;
-        match state.host.exit_request() {
+        match exit.map_err(|why| self.end_with(&why))? {
             Some(Ok(())) => myself.stop(None),
             Some(Err(why)) => {
                 watched.overseer().record_failure(watched.actor(), &why);
@@ -224,11 +245,6 @@ impl ChildActor {
     ) -> Result<(), Interrupted> {
         let watched = &self.control.watched;
         let now = Instant::now();
-        state.returns_messages |= !self.control.may_begin_handler(now);
-        if state.returns_messages {
-            // The dropped delivery answers.
-            return Ok(());
-        }
         if now >= delivery.deadline {
             watched.record_overload();
             delivery.reply(Err(CallError::Timeout { maybe_applied: false }));
@@ -303,6 +319,15 @@ impl ChildActor {
         }
     }
 
+    async fn stop(&self, state: &mut ChildState, moves: bool) -> Result<(), ActorProcessingErr> {
+        let exit = self.finish_tasks(state).await;
+        if matches!(exit, Ok(None)) {
+            self.run_hooks(&mut *state.host, moves).await;
+        }
+        self.end_tasks().await;
+        Ok(exit.map_err(|why| self.end_with(&why))?.unwrap_or(Ok(()))?)
+    }
+
     async fn stop_if_requested(&self, host: &mut dyn ChildHost) {
         if host.wants_to_stop() {
             Box::pin(self.run_hooks(host, false)).await;
@@ -312,6 +337,7 @@ impl ChildActor {
     /// The overseer logs a hook that panics or takes too long.
     async fn run_hooks(&self, host: &mut dyn ChildHost, moves: bool) {
         let watched = &self.control.watched;
+        self.tasks.close();
         if moves {
             match watched.run(Activity::HandOver, host.hand_over()).within(self.control.stop_limit()).await {
                 Ok(Some(handed)) if handed.len() <= VALUE_LEN_MAX => {
@@ -325,7 +351,12 @@ impl ChildActor {
                 Err(_) => return,
             }
         }
-        drop(watched.run(Activity::Stop, host.stop()).within(self.control.stop_limit()).await);
+        drop(
+            watched
+                .run(Activity::Stop, Box::pin(self.tasks.stop_after(host.stop())))
+                .within(self.control.stop_limit())
+                .await,
+        );
     }
 
     fn end_with(&self, why: &Interrupted) -> ActorProcessingErr {

@@ -76,8 +76,8 @@ impl ChildControl {
         self.backlog_until.get().is_some()
     }
 
-    pub(super) fn may_begin_handler(&self, now: Instant) -> bool {
-        self.backlog_until.get().is_none_or(|until| now < *until) && !self.watched.is_replaced()
+    pub(super) fn may_begin_handler(&self) -> bool {
+        self.backlog_until.get().is_none_or(|until| Instant::now() < *until) && !self.watched.is_replaced()
     }
 
     /// Time for a step of the stop that begins now.

@@ -16,7 +16,6 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use ractor::message::SerializedMessage;
 use ractor::{ActorCell, ActorStatus};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -30,6 +29,7 @@ use crate::calls::mailbox::{Mailbox, Place};
 use crate::names::messenger::dropped::DropReason;
 use crate::supervision::{Interrupted, Overseer, Watched};
 use crate::task;
+use crate::tasks::send_marker;
 
 /// Time for which the reply port of a cast stays open after its handler, because an actor may fail if it can't reply.
 const LATE_REPLY_WITHIN: Duration = Duration::from_secs(5);
@@ -181,7 +181,7 @@ impl Hosted {
             return delivery.reply(Err(CallError::Fenced { changed: false }));
         }
         drop(delivery.take_body());
-        message.marker = self.send_marker();
+        message.marker = send_marker(&self.cell);
         if delivery.is_cast() {
             message.cast = Some(Box::new(SentCast { delivery, reply }));
             return;
@@ -194,19 +194,6 @@ impl Hosted {
             };
             delivery.reply(reply);
         });
-    }
-
-    /// `None`: the actor accepts no messages.
-    fn send_marker(&self) -> Option<oneshot::Receiver<Vec<u8>>> {
-        let (port, marker) = oneshot::channel();
-        // The proxy of a remote actor would forward the marker.
-        if self.cell.get_id().is_local() {
-            let reply = port.into();
-            let call =
-                SerializedMessage::Call { variant: String::new(), args: Vec::new(), reply, metadata: None };
-            self.cell.send_serialized(call).ok()?;
-        }
-        Some(marker)
     }
 
     /// The marker behind a cast is gone, either after the handler or with the whole mailbox.
@@ -225,7 +212,7 @@ impl Hosted {
 
     /// A failing actor closes its mailbox before it changes its status.
     fn has_ended(&self) -> bool {
-        self.send_marker().is_none() && self.cell.get_status() != ActorStatus::Draining
+        send_marker(&self.cell).is_none() && self.cell.get_status() != ActorStatus::Draining
     }
 
     /// ractor can end a handler only together with its actor. The actor's own supervisor may restart it.

@@ -129,14 +129,17 @@ impl PartitionWorker {
         let log = state.log.clone();
         let watched = self.watched.clone();
         let limit = self.start_limit(&state.failures);
+        let tasks = self.new_tasks(state);
+        let former_tasks = std::mem::replace(&mut state.tasks, tasks.clone());
         let start = Box::pin(async move {
             let group = info.partition().group;
             let hooks = pin!(async {
+                former_tasks.wait_for_aborted().await;
                 let mut worker = match factory {
                     WorkerFactory::Unreplicated(starter) => starter(info).await?,
                     WorkerFactory::Replicated(_) => create(info, log.as_ref())?,
                 };
-                worker.set_stop_signal(watched.stop_signal());
+                worker.connect(watched.stop_signal(), tasks);
                 worker.promote().await?;
                 log_changes(&mut *worker, log.as_ref())?;
                 Ok::<_, String>(worker)
@@ -162,6 +165,9 @@ impl PartitionWorker {
                 state.worker = worker;
                 state.life = Life::Running { since: Instant::now() };
                 state.slot.iter().for_each(|slot| slot.set_running(state.actor, true));
+                if state.tasks.has_news() {
+                    state.alarm.wake();
+                }
                 return self.announce_start(state);
             }
             Err(why @ (Interrupted::Restarted | Interrupted::Replaced | Interrupted::Killed)) => {
@@ -303,7 +309,10 @@ impl PartitionWorker {
     pub(super) async fn end(&self, state: &mut PartitionWorkerState) {
         if matches!(state.life, Life::Running { .. }) {
             let worker = &mut state.worker;
-            drop(self.watched.run(Activity::Stop, pin!(async { worker.stop().await })).await);
+            let tasks = &state.tasks;
+            drop(
+                self.watched.run(Activity::Stop, pin!(tasks.stop_after(async { worker.stop().await }))).await,
+            );
         }
         drop_instance(state);
     }
@@ -321,6 +330,7 @@ fn create(info: WorkerInfo, log: Option<&WorkerLog>) -> Result<Box<dyn RunningWo
 
 fn drop_instance(state: &mut PartitionWorkerState) {
     state.slot.iter().for_each(|slot| slot.set_running(state.actor, false));
+    state.tasks.end();
     let worker = std::mem::replace(&mut state.worker, Box::new(AbsentWorker));
     let life = std::mem::replace(&mut state.life, Life::Ended);
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop((worker, life)))) {

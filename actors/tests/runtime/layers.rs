@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// The modules, from the lowest to the highest.
 const ORDER: &str = "actor_port upkeep log_limit subscription restore_pause node_supervisor capacity crashes trace call_chain \
-                     supervision transport cluster alarm calls replication partitions entities names exchange node";
+                     supervision transport cluster alarm tasks calls replication partitions entities names exchange node";
 
 fn rank(module: &str) -> Option<usize> {
     ORDER.split(' ').position(|name| name == module)

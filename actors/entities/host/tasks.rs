@@ -1,0 +1,222 @@
+//! Connects active entities to their [linked tasks](crate::tasks). Like timers, the tasks outlive an object that a rollback
+//! drops.
+//!
+//! ```text
+//!  a task fails ─▶ all tasks end, the object is dropped ─▶ pause ─▶ `on_activate`, which can start them again
+//! ```
+
+use std::sync::Arc;
+use std::task::{Wake, Waker};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tumen_core::entities::requests::{CALL, Envelope, QUERY};
+use tumen_core::supervision::{ActorName, Supervision};
+
+use super::EntityHost;
+use super::activations::{Activation, Cause, Place};
+use super::partition::SLEEP_MAX;
+use crate::calls::delivery::Delivery;
+use crate::clock::random_u64;
+use crate::entities::kind::Trigger;
+use crate::supervision::{Count, Interrupted};
+use crate::tasks::{NEWS_AT_ONCE, News, Owner, Spawner, Tasks};
+
+/// Shortest interval at which an entity is checked for the end of its tasks.
+const CHECK_AFTER_MIN: Duration = Duration::from_secs(1);
+
+/// The ids of the entities whose tasks have news.
+pub(super) type Woken = Arc<Mutex<Vec<Arc<str>>>>;
+
+/// The tasks of an active entity. They end when this is dropped.
+pub(super) struct EntityTasks {
+    tasks: Tasks,
+    waker: Waker,
+    /// Number of their messages since other messages had a turn.
+    in_row: usize,
+    /// Number of restarts in a row.
+    failures: u32,
+    since: Instant,
+    /// Set from a failure until the entity has an object again.
+    restart_at: Option<Instant>,
+}
+
+struct EntityWaker {
+    id: Arc<str>,
+    woken: Woken,
+    host: Waker,
+}
+
+impl EntityHost {
+    /// Starts or discards the tasks of a handler that is logged.
+    #[inline]
+    pub(super) fn settle_tasks(&mut self, place: Place, has_succeeded: bool) {
+        let activation = &mut self.active[place];
+        match activation.entity.as_mut().map(|entity| entity.scope().spawner.used().cloned()) {
+            Some(Some(tasks)) => self.settle_used(place, tasks, has_succeeded),
+            // It was deleted or deactivated.
+            None if has_succeeded => activation.tasks = None,
+            None if activation.restart_at().is_some_and(|at| at <= self.partition.now.instant) => {
+                activation.postpone_restart(self.partition.now.instant);
+            }
+            _ => {}
+        }
+    }
+
+    fn settle_used(&mut self, place: Place, tasks: Tasks, has_succeeded: bool) {
+        let mut linked = self.active[place].tasks.take().unwrap_or_else(|| self.link_tasks(place, tasks));
+        linked.restart_at = None;
+        self.active[place].tasks = Some(linked);
+        match &mut self.active[place].entity {
+            Some(entity) if has_succeeded => entity.scope().spawner.commit(),
+            Some(entity) => entity.scope().spawner.roll_back(),
+            None => {}
+        }
+    }
+
+    fn link_tasks(&self, place: Place, tasks: Tasks) -> Box<EntityTasks> {
+        let Activation { id, kind, .. } = &self.active[place];
+        let host = self.alarm.context().waker().clone();
+        let waker =
+            Waker::from(Arc::new(EntityWaker { id: Arc::clone(id), woken: Arc::clone(&self.woken), host }));
+        let watched = self.partition.watched.clone();
+        tasks.attach(Owner { watched, label: Arc::clone(id), is_entity: true, waker: waker.clone() });
+        self.partition.slot.tasks().add(&tasks, kind.supervision.stop_limit());
+        let since = self.partition.now.instant;
+        Box::new(EntityTasks { tasks, waker, in_row: 0, failures: 0, since, restart_at: None })
+    }
+
+    pub(super) fn advance_woken(&mut self) {
+        let woken = std::mem::take(&mut *self.woken.lock());
+        for id in woken {
+            if let Some(place) = self.active.find(&id) {
+                self.advance(place, true);
+            }
+        }
+    }
+
+    /// Gives the tasks of a free entity a turn. Returns whether a handler has begun or was admitted.
+    pub(super) fn serve_tasks(&mut self, place: Place) -> bool {
+        let now = self.partition.now.instant;
+        if self.active[place].restart_at().is_some_and(|at| at <= now) && self.may_begin_timers() {
+            self.begin(place, Cause::Restart, Trigger::Restart);
+            return true;
+        }
+        while let Some(news) = self.active[place].tasks.as_mut().and_then(|linked| linked.take_news()) {
+            match news {
+                News::Message(message) => self.admit_from_task(place, message.into()),
+                News::Exit(exit) => {
+                    let entity = ActorName::entity(&self.active[place].id);
+                    let overseer = self.partition.watched.overseer();
+                    // An operator's restart is counted when it arrives.
+                    overseer.count_many(
+                        &entity,
+                        Count::Restart,
+                        u64::from(exit != Err(Interrupted::Restarted)),
+                    );
+                    if let Err(Interrupted::Failed(why)) = exit {
+                        overseer.record_failure(&entity, &why);
+                    }
+                    self.restart_tasks(place);
+                }
+            }
+            if self.active[place].running.is_some() {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn admit_from_task(&mut self, place: Place, mut delivery: Delivery) {
+        let Activation { id, kind, .. } = &self.active[place];
+        let mut body = Vec::new();
+        Envelope::begin(kind.name, &id[kind.name.len() + 1..], delivery.message, &mut body);
+        body.extend_from_slice(&delivery.body);
+        delivery.body = body.into();
+        if kind.code.handles(delivery.message) {
+            delivery.message = CALL;
+            self.admit_call(place, delivery);
+        } else if let Some(mailbox) = self.partition.slot.entity_worker() {
+            delivery.message = QUERY;
+            // A delivery that finds no room returns to the tasks' inbox.
+            drop(mailbox.deliver(vec![delivery]));
+        }
+    }
+
+    /// Ends the tasks of a free entity, drops its object, and plans its next activation.
+    fn restart_tasks(&mut self, place: Place) {
+        let now = self.partition.now.instant;
+        let mut next = self.link_tasks(place, Tasks::default());
+        let activation = &mut self.active[place];
+        let former = activation.tasks.take().filter(|former| now - former.since < Supervision::STABLE_AFTER);
+        next.failures = former.map_or(0, |former| former.failures);
+        activation.tasks = Some(next);
+        activation.postpone_restart(now);
+        if let Some(object) = activation.entity.take() {
+            activation.timers.begin(Some(&*object), false);
+        }
+    }
+}
+
+impl Activation {
+    /// The spawner for a new object.
+    pub(super) fn spawner(&self) -> Spawner {
+        self.tasks.as_ref().map(|linked| Spawner::of(linked.tasks.clone())).unwrap_or_default()
+    }
+
+    /// Time at which the host looks at the entity again, if tasks keep it active.
+    pub(super) fn next_task_check(&self, now: Instant) -> Option<Instant> {
+        let is_busy = self.stop.is_none() && !self.tasks.as_ref()?.tasks.is_idle();
+        let pause = self.kind.idle_after.clamp(CHECK_AFTER_MIN, SLEEP_MAX);
+        self.restart_at().or(is_busy.then_some(now + pause))
+    }
+
+    fn restart_at(&self) -> Option<Instant> {
+        self.tasks.as_ref()?.restart_at.filter(|_| self.stop.is_none())
+    }
+
+    /// An operator restarts the entity. That continues at its next turn, because a handler may still run.
+    pub(super) fn interrupt_tasks(&mut self) {
+        if let Some(linked) = self.tasks.as_mut().filter(|it| !it.tasks.is_idle() || it.restart_at.is_some())
+        {
+            linked.failures = 0;
+            linked.tasks.restart();
+        }
+    }
+
+    fn postpone_restart(&mut self, now: Instant) {
+        if let Some(linked) = &mut self.tasks {
+            linked.failures = linked.failures.saturating_add(1);
+            linked.restart_at = Some(now + self.kind.supervision.pause(linked.failures, random_u64()));
+        }
+    }
+}
+
+impl EntityTasks {
+    fn take_news(&mut self) -> Option<News> {
+        if !self.tasks.has_news() {
+            return None;
+        }
+        if self.in_row == NEWS_AT_ONCE {
+            self.in_row = 0;
+            self.waker.wake_by_ref();
+            return None;
+        }
+        self.in_row += 1;
+        self.tasks.take_news()
+    }
+}
+
+impl Drop for EntityTasks {
+    fn drop(&mut self) {
+        self.tasks.end();
+    }
+}
+
+impl Wake for EntityWaker {
+    fn wake(self: Arc<Self>) {
+        self.woken.lock().push(Arc::clone(&self.id));
+        self.host.wake_by_ref();
+    }
+}

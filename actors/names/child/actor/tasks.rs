@@ -1,0 +1,69 @@
+//! Connects an instance of a child to its [linked tasks](crate::tasks).
+
+use std::pin::pin;
+
+use tumen_core::call_chain::CallChain;
+
+use super::{ChildActor, ChildState};
+use crate::call_chain;
+use crate::supervision::Interrupted;
+use crate::tasks::News;
+
+impl ChildActor {
+    /// Handles the next message of the tasks. Returns the end that a task or a linked actor has caused.
+    pub(super) async fn serve_tasks(
+        &self,
+        state: &mut ChildState,
+    ) -> Result<Option<Result<(), String>>, Interrupted> {
+        if self.control.watched.is_replaced() {
+            self.tasks.close();
+        }
+        match self.tasks.take_news() {
+            Some(News::Message(message)) => {
+                call_chain::scope(
+                    state.label.clone(),
+                    CallChain::EMPTY,
+                    self.handle_delivery(state, message.into()),
+                )
+                .await?;
+                if self.tasks.has_news() {
+                    state.alarm.wake();
+                }
+                Ok(state.host.exit_request())
+            }
+            None => Ok(None),
+            Some(News::Exit(Ok(()))) => Ok(Some(Ok(()))),
+            Some(News::Exit(Err(Interrupted::Failed(why)))) => Ok(Some(Err(why))),
+            Some(News::Exit(Err(why))) => Err(why),
+        }
+    }
+
+    /// Handles the messages of the tasks until these have finished. Returns the end that a handler has requested.
+    pub(super) async fn finish_tasks(
+        &self,
+        state: &mut ChildState,
+    ) -> Result<Option<Result<(), String>>, Interrupted> {
+        if self.tasks.is_idle() || self.control.watched.is_replaced() || !self.lease_guard.is_open() {
+            return Ok(None);
+        }
+        let mut finished = pin!(self.tasks.finish(self.control.stop_limit()));
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut finished => return Ok(None),
+                () = self.tasks.wait_for_news() => {}
+            }
+            if let Some(exit) = self.serve_tasks(state).await? {
+                return Ok(Some(exit));
+            }
+            // A handler that sends to itself would otherwise keep the thread.
+            tokio::task::consume_budget().await;
+        }
+    }
+
+    /// Aborts all tasks and linked actors. The next instance must not start while a thread still polls one.
+    pub(super) async fn end_tasks(&self) {
+        self.tasks.end();
+        let _ = tokio::time::timeout(self.control.stop_limit(), self.tasks.wait_for_aborted()).await;
+    }
+}

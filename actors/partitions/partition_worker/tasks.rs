@@ -1,0 +1,42 @@
+//! Connects an instance of a worker to its [linked tasks](crate::tasks).
+
+use std::sync::atomic::Ordering;
+
+use super::life::Life;
+use super::{PartitionWorker, PartitionWorkerState};
+use crate::supervision::Interrupted;
+use crate::tasks::{NEWS_AT_ONCE, News, Owner, Tasks};
+
+impl PartitionWorker {
+    /// Creates the tasks of the next instance.
+    pub(super) fn new_tasks(&self, state: &PartitionWorkerState) -> Tasks {
+        let tasks = Tasks::default();
+        tasks.attach(Owner {
+            watched: self.watched.clone(),
+            label: state.label.clone(),
+            is_entity: false,
+            waker: state.alarm.context().waker().clone(),
+        });
+        state.slot.iter().for_each(|slot| slot.tasks().add(&tasks, self.watched.policy().stop_limit()));
+        tasks
+    }
+
+    /// Handles some messages of the tasks. An error ends the instance.
+    pub(super) async fn serve_tasks(&self, state: &mut PartitionWorkerState) -> Result<(), Interrupted> {
+        if !matches!(state.life, Life::Running { .. }) || self.stop_signal.is_stopping() {
+            return Ok(());
+        }
+        for _ in 0..NEWS_AT_ONCE {
+            match state.tasks.take_news() {
+                Some(News::Message(message)) => {
+                    self.waiting.fetch_add(1, Ordering::Relaxed);
+                    self.serve(state, vec![message.into()]).await?;
+                }
+                Some(News::Exit(exit)) => return exit,
+                None => return Ok(()),
+            }
+        }
+        state.alarm.wake();
+        Ok(())
+    }
+}

@@ -1,0 +1,240 @@
+//! The tasks and ractor actors that are linked to one instance of a worker, a child or an entity: their *owner*.
+//!
+//! ```text
+//!  handler ─▶ Spawner ─ the handler succeeds ─▶ Tasks ─▶ one tokio task for each, polled only under the lease
+//!     ▲                                           │
+//!     └──── take_news: their messages, and then the failure of one ◀┘
+//!
+//!  running ─ finish ─▶ signal raised, messages still handled ─ close ─▶ tasks aborted ─ stop hooks, end ─▶ actors ended
+//! ```
+//!
+//! Each instance has its own [`Tasks`] with its own inbox, so no message can reach a successor.
+
+mod group;
+mod inbox;
+mod linked_actor;
+mod members;
+mod spawner;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tumen_core::call_chain::ActorLabel;
+use tumen_core::supervision::ActorName;
+
+pub(crate) use self::group::TaskGroup;
+use self::inbox::Inbox;
+pub(crate) use self::inbox::TaskMessage;
+pub use self::linked_actor::LinkedActor;
+pub(crate) use self::linked_actor::send_marker;
+use self::members::Member;
+pub use self::spawner::Spawner;
+use crate::supervision::{Interrupted, StopSignal, Watched};
+
+/// Number of messages that an owner takes from its tasks before it reads its mailbox again.
+pub(crate) const NEWS_AT_ONCE: usize = 16;
+
+/// The linked tasks and actors of one instance. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Tasks(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    signal: StopSignal,
+    /// The owner reads this after each message, so it has no lock.
+    has_news: AtomicBool,
+    /// None of the application's code runs or is dropped under this lock.
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` before [`Tasks::attach`] and after [`Tasks::end`].
+    owner: Option<Owner>,
+    members: BTreeMap<Arc<str>, Member>,
+    /// Number of members, plus the aborted ones that a thread may still poll.
+    alive: usize,
+    last_id: u64,
+    inbox: Inbox,
+    exit: Option<Result<(), Interrupted>>,
+    /// True once no task begins and no message is accepted.
+    is_closed: bool,
+}
+
+/// The instance to which tasks are linked.
+#[derive(Clone)]
+pub(crate) struct Owner {
+    pub(crate) watched: Watched,
+    /// Its name in call chains. That of an entity is its id.
+    pub(crate) label: ActorLabel,
+    pub(crate) is_entity: bool,
+    /// Makes it call [`Tasks::take_news`].
+    pub(crate) waker: Waker,
+}
+
+/// An event that the owner has to handle.
+pub(crate) enum News {
+    Message(TaskMessage),
+    /// The owner has to end, in good order or with this failure.
+    Exit(Result<(), Interrupted>),
+}
+
+impl Tasks {
+    /// Creates the tasks of an instance. `signal` asks them to finish.
+    pub(crate) fn new(signal: StopSignal) -> Self {
+        Self(Arc::new(Shared {
+            signal,
+            has_news: AtomicBool::new(false),
+            state: Mutex::default(),
+            changed: Notify::new(),
+        }))
+    }
+
+    /// Names the owner. No task begins before this call.
+    pub(crate) fn attach(&self, owner: Owner) {
+        self.0.state.lock().owner = Some(owner);
+    }
+
+    /// Raised when the tasks should finish, and when their owner has ended.
+    pub fn signal(&self) -> &StopSignal {
+        &self.0.signal
+    }
+
+    /// Completes when the signal is raised, unless the owner has never had a task. An entity without tasks doesn't count as
+    /// stopping when it is only idle.
+    pub fn finishing(&self) -> impl Future<Output = ()> + Send + use<> {
+        let tasks = self.clone();
+        async move {
+            tasks.signal().stopping().await;
+            tasks.wait_until(|state| state.last_id > 0).await;
+        }
+    }
+
+    /// Returns whether [`Self::take_news`] may return anything.
+    #[inline]
+    pub(crate) fn has_news(&self) -> bool {
+        self.0.has_news.load(Ordering::Acquire)
+    }
+
+    /// The owner must handle or refuse each message before it takes the next one.
+    pub(crate) fn take_news(&self) -> Option<News> {
+        self.update(|state| match state.inbox.take(self) {
+            Some(message) => Some(News::Message(message)),
+            None => state.exit.take_if(|_| state.inbox.is_empty()).map(News::Exit),
+        })
+    }
+
+    /// Returns whether no task runs, and all their messages are answered. Linked actors don't count.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.0.state.lock().is_idle()
+    }
+
+    /// Completes once [`Self::has_news`] is true.
+    pub(crate) async fn wait_for_news(&self) {
+        self.wait_until(State::has_news).await;
+    }
+
+    /// Asks the tasks to finish, and aborts those that still run after half of the owner's stop time. The owner has to
+    /// handle their messages meanwhile.
+    pub(crate) async fn finish(&self, stop_limit: Duration) {
+        self.0.signal.request();
+        let limit = stop_limit / 2;
+        if tokio::time::timeout(limit, self.wait_until(State::is_idle)).await.is_err() {
+            self.update(|state| state.abort_late_tasks(limit));
+        }
+    }
+
+    /// Aborts the tasks and drops their messages. Linked actors stay for the owner's stop hooks.
+    pub(crate) fn close(&self) {
+        self.update(|state| {
+            state.close();
+            state.inbox.close();
+            state.exit = None;
+        });
+        self.0.signal.request();
+    }
+
+    /// Aborts the tasks for an operator. The owner receives that as their failure.
+    pub(crate) fn restart(&self) {
+        self.close();
+        self.update(|state| state.exit = Some(Err(Interrupted::Restarted)));
+    }
+
+    /// The owner has ended. Aborts everything.
+    pub(crate) fn end(&self) {
+        self.close();
+        self.update(|state| {
+            state.members.clear();
+            state.owner.take()
+        });
+    }
+
+    /// Waits until no thread polls a task or an actor that was aborted.
+    pub(crate) async fn wait_for_aborted(&self) {
+        self.wait_until(|state| state.alive == state.members.len()).await;
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.0.state.lock();
+        let result = change(&mut state);
+        let has_news = state.has_news();
+        let had_news = self.0.has_news.swap(has_news, Ordering::AcqRel);
+        if has_news && !had_news {
+            state.wake_owner();
+        }
+        drop(state);
+        self.0.changed.notify_waiters();
+        result
+    }
+
+    async fn wait_until(&self, is_reached: impl Fn(&State) -> bool) {
+        loop {
+            // This future exists before the state is read, so it misses no change.
+            let changed = self.0.changed.notified();
+            if is_reached(&self.0.state.lock()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
+impl fmt::Debug for Tasks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tasks").finish_non_exhaustive()
+    }
+}
+
+impl State {
+    fn close(&mut self) {
+        self.is_closed = true;
+        self.members.retain(|_, member| member.is_actor());
+    }
+
+    fn has_news(&self) -> bool {
+        self.inbox.is_ready() || (self.inbox.is_empty() && self.exit.is_some())
+    }
+
+    fn is_idle(&self) -> bool {
+        self.inbox.is_idle() && self.exit.is_none() && self.members.values().all(Member::is_actor)
+    }
+
+    fn wake_owner(&self) {
+        if let Some(owner) = &self.owner {
+            owner.waker.wake_by_ref();
+        }
+    }
+}
+
+impl Owner {
+    fn name(&self) -> ActorName {
+        if self.is_entity { ActorName::entity(&self.label) } else { self.watched.actor().clone() }
+    }
+}

@@ -1,0 +1,204 @@
+//! The messages of tasks for their owner. They keep their order and have no deadline: one that the owner can't handle now,
+//! as without a lease, returns to the front.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+
+use super::Tasks;
+use crate::alarm::LEASE_CHECK_EVERY;
+use crate::{call_chain, task, upkeep};
+
+/// Number of messages that can wait for one owner. Further ones return `Overloaded`.
+const INBOX_LEN_MAX: usize = 4096;
+
+#[derive(Default)]
+pub(super) struct Inbox {
+    waiting: VecDeque<Sent>,
+    /// Number of messages that the owner has taken and not answered.
+    unanswered: usize,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Open,
+    /// The owner has just returned a message.
+    Paused,
+    Closed,
+}
+
+struct Sent {
+    message: MessageId,
+    body: Bytes,
+    caller: Option<oneshot::Sender<Reply>>,
+}
+
+/// A message that the owner has taken, and has to answer.
+pub(crate) struct TaskMessage {
+    sent: Sent,
+    tasks: Tasks,
+}
+
+impl TaskMessage {
+    pub(crate) fn answer(self, reply: Reply) {
+        self.tasks.handle_answer(self.sent, reply);
+    }
+
+    pub(crate) const fn message(&self) -> MessageId {
+        self.sent.message
+    }
+
+    pub(crate) fn body(&self) -> Bytes {
+        self.sent.body.clone()
+    }
+}
+
+impl Tasks {
+    /// Sends the owner a message without waiting for its handler.
+    ///
+    /// # Errors
+    /// The inbox is full, or the owner has ended.
+    pub fn cast(&self, message: MessageId, body: Bytes) -> Result<(), CallError> {
+        self.push(Sent { message, body, caller: None })
+    }
+
+    /// Sends the owner a message once there is room, and waits for the reply.
+    pub async fn call(&self, message: MessageId, body: Bytes) -> Reply {
+        loop {
+            self.wait_for_room().await?;
+            let (caller, reply) = oneshot::channel();
+            match self.push(Sent { message, body: body.clone(), caller: Some(caller) }) {
+                Ok(()) => return reply.await.unwrap_or_else(|_| Err(owner_ended())),
+                // Another task has taken the room.
+                Err(CallError::Overloaded) => {}
+                Err(why) => return Err(why),
+            }
+        }
+    }
+
+    /// Waits until the inbox has room.
+    ///
+    /// # Errors
+    /// The owner has ended, or its own handler would wait for it.
+    pub async fn wait_for_room(&self) -> Result<(), CallError> {
+        self.check_caller()?;
+        self.wait_until(|state| state.is_closed || state.inbox.waiting.len() < INBOX_LEN_MAX).await;
+        self.check_caller()
+    }
+
+    fn check_caller(&self) -> Result<(), CallError> {
+        let state = self.0.state.lock();
+        if state.is_closed {
+            return Err(owner_ended());
+        }
+        let callers = call_chain::current();
+        // An entity becomes the owner only after the handler that first uses its tasks.
+        let owner = state.owner.as_ref().map(|owner| &owner.label).or(callers.actors().last());
+        owner.map_or(Ok(()), |owner| callers.check(owner))
+    }
+
+    fn push(&self, sent: Sent) -> Result<(), CallError> {
+        self.update(|state| {
+            if state.is_closed {
+                return Err(owner_ended());
+            }
+            if state.inbox.waiting.len() >= INBOX_LEN_MAX {
+                return Err(CallError::Overloaded);
+            }
+            state.inbox.waiting.push_back(sent);
+            Ok(())
+        })
+    }
+
+    fn handle_answer(&self, sent: Sent, reply: Reply) {
+        let is_passing = |why: &CallError| {
+            why.is_safe_to_retry() || matches!(why, CallError::NoQuorum | CallError::Overloaded)
+        };
+        if reply.as_ref().is_err_and(is_passing) {
+            return self.put_back(sent);
+        }
+        self.update(|state| state.inbox.unanswered -= 1);
+        match (sent.caller, reply) {
+            // The task may have ended.
+            (Some(caller), reply) => drop(caller.send(reply)),
+            (None, Err(error)) => {
+                let Some(owner) = self.0.state.lock().owner.clone() else { return };
+                let message_type = owner.watched.overseer().message_name(sent.message);
+                tracing::warn!(actor = %owner.name(), message_type, %error, "message of a task failed");
+            }
+            (None, Ok(_)) => {}
+        }
+    }
+
+    fn put_back(&self, sent: Sent) {
+        // The owner refuses in its own task. Only a late answer comes from a thread without a runtime.
+        let runtime = Handle::try_current().ok();
+        let is_paused = self.update(|state| state.inbox.put_back(sent, runtime.is_some()));
+        let Some(runtime) = runtime.filter(|_| is_paused) else { return };
+        let tasks = self.clone();
+        task::spawn_on(&runtime, async move {
+            upkeep::sleep(LEASE_CHECK_EVERY).await;
+            tasks.update(|state| state.inbox.resume());
+        });
+    }
+}
+
+impl Inbox {
+    pub(super) fn take(&mut self, tasks: &Tasks) -> Option<TaskMessage> {
+        while self.is_ready() {
+            let sent = self.waiting.pop_front()?;
+            // The call of an aborted task must not run after those of its replacement have begun.
+            if sent.caller.as_ref().is_some_and(oneshot::Sender::is_closed) {
+                continue;
+            }
+            self.unanswered += 1;
+            return Some(TaskMessage { sent, tasks: tasks.clone() });
+        }
+        None
+    }
+
+    pub(super) fn close(&mut self) {
+        self.stage = Stage::Closed;
+        self.waiting = VecDeque::new();
+    }
+
+    /// Returns whether a pause begins.
+    fn put_back(&mut self, sent: Sent, may_pause: bool) -> bool {
+        self.unanswered -= 1;
+        if self.stage != Stage::Closed {
+            self.waiting.push_front(sent);
+        }
+        let pauses = may_pause && self.stage == Stage::Open;
+        if pauses {
+            self.stage = Stage::Paused;
+        }
+        pauses
+    }
+
+    fn resume(&mut self) {
+        if self.stage == Stage::Paused {
+            self.stage = Stage::Open;
+        }
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.stage == Stage::Open && !self.is_empty()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.stage == Stage::Closed || (self.is_empty() && self.unanswered == 0)
+    }
+}
+
+fn owner_ended() -> CallError {
+    CallError::Rejected("this instance of the actor has ended; nothing changed; end the task".into())
+}

@@ -1,0 +1,271 @@
+//! Runs an unchanged ractor actor below an owner. A wrapper with the same types passes each of its functions through
+//! [`Watched::run`], so it pauses without a lease.
+//!
+//! The actors that it spawns itself have no such wrapper. So it is killed together with them when the lease ends.
+
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use ractor::message::SerializedMessage;
+use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use tokio::sync::oneshot;
+use tokio_util::task::AbortOnDropHandle;
+use tumen_core::supervision::Activity;
+
+use crate::alarm::LEASE_CHECK_EVERY;
+use crate::supervision::{Interrupted, Part, StopSignal, Watched};
+use crate::{task, upkeep};
+
+const LEASE_LOST: &str = "its node lost the lease, and the actors below it cannot pause";
+
+type Exit = Result<(), Interrupted>;
+
+/// A running ractor actor below an owner.
+pub struct LinkedActor<M> {
+    /// The actor.
+    pub actor: ActorRef<M>,
+    shared: Arc<Shared>,
+}
+
+/// The owner's hold on a linked actor.
+pub(super) struct ActorKeeper {
+    pub(super) actor: KillOnDrop,
+    pub(super) ended: BoxFuture<'static, Exit>,
+    /// True if the owner exists only to run this actor.
+    pub(super) is_owner: bool,
+}
+
+pub(super) struct KillOnDrop {
+    cell: ActorCell,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    owner: Watched,
+    /// Set by the start, which is the first to know the cell.
+    watched: OnceLock<Watched>,
+    /// Stays empty if the actor is killed.
+    exit: OnceLock<Exit>,
+}
+
+struct Wrapper<A> {
+    actor: A,
+    shared: Arc<Shared>,
+    /// The failure of an actor below it, if that was the last event. ractor's default is to stop in good order then.
+    failure_below: Mutex<Option<String>>,
+    lease_watch: OnceLock<AbortOnDropHandle<()>>,
+}
+
+impl<M: ractor::Message> LinkedActor<M> {
+    pub(super) async fn start<A: Actor<Msg = M>>(
+        owner: Watched,
+        actor: A,
+        arguments: A::Arguments,
+    ) -> Result<Self, String> {
+        let shared = Arc::new(Shared { owner, watched: OnceLock::new(), exit: OnceLock::new() });
+        let wrapper = Wrapper {
+            actor,
+            shared: Arc::clone(&shared),
+            failure_below: Mutex::default(),
+            lease_watch: OnceLock::new(),
+        };
+        match Actor::spawn(None, wrapper, arguments).await {
+            Ok((actor, _)) => Ok(Self { actor, shared }),
+            Err(SpawnErr::StartupFailed(why)) => Err(why.to_string()),
+            Err(why) => Err(why.to_string()),
+        }
+    }
+
+    /// Waits until the actor has handled the messages that are in its mailbox now, or has ended.
+    pub fn wait_until_handled(&self) -> impl Future<Output = ()> + Send + use<M> {
+        wait_until_handled(self.actor.get_cell())
+    }
+
+    /// Returns how the actor has ended, if it has.
+    pub fn exit(&self) -> Option<Result<(), String>> {
+        let has_ended =
+            self.shared.exit.get().is_some() || self.actor.get_status() >= ractor::ActorStatus::Stopping;
+        has_ended.then(|| self.shared.exit().map_err(|why| why.to_string()))
+    }
+
+    pub(super) fn keeper(&self, is_owner: bool) -> ActorKeeper {
+        let actor = KillOnDrop { cell: self.actor.get_cell(), shared: Arc::clone(&self.shared) };
+        let cell = self.actor.get_cell();
+        let shared = Arc::clone(&self.shared);
+        let ended = Box::pin(async move {
+            // Without a timeout the wait can't fail.
+            let _ = cell.wait(None).await;
+            shared.exit()
+        });
+        ActorKeeper { actor, ended, is_owner }
+    }
+}
+
+impl KillOnDrop {
+    /// Lets the actor handle its mailbox if the lease allows that, and stops it.
+    pub(super) fn stop(&self) -> impl Future<Output = ()> + Send + use<> {
+        let cell = self.cell.clone();
+        let shared = Arc::clone(&self.shared);
+        async move {
+            if shared.owner.is_replaced() || shared.owner.overseer().lease_left().is_zero() {
+                // This ends a handler that waits for the lease.
+                shared.watched(&cell).replace();
+            } else {
+                wait_until_handled(cell.clone()).await;
+            }
+            cell.stop(None);
+            let _ = cell.wait(None).await;
+        }
+    }
+}
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        kill_tree(&self.cell);
+    }
+}
+
+impl Shared {
+    fn watched(&self, cell: &ActorCell) -> &Watched {
+        self.watched.get_or_init(|| self.owner.watch_part(Part::Linked(cell.clone()), StopSignal::default()))
+    }
+
+    fn exit(&self) -> Exit {
+        self.exit.get().cloned().unwrap_or_else(|| Err(Interrupted::Failed("it was killed".into())))
+    }
+
+    /// Kills the actor at the first end of a lease at which it has actors below it.
+    async fn guard_lease(&self, cell: &ActorCell) {
+        loop {
+            let left = self.owner.overseer().lease_left();
+            if !left.is_zero() {
+                upkeep::sleep(left).await;
+            } else if cell.get_children().is_empty() {
+                upkeep::sleep(LEASE_CHECK_EVERY).await;
+            } else {
+                self.exit.get_or_init(|| Err(Interrupted::Failed(LEASE_LOST.into())));
+                return kill_tree(cell);
+            }
+        }
+    }
+}
+
+impl<A> Wrapper<A> {
+    async fn run<T>(
+        &self,
+        cell: ActorCell,
+        activity: Activity,
+        function: impl Future<Output = Result<T, ActorProcessingErr>>,
+    ) -> Result<T, ActorProcessingErr> {
+        let mut function = pin!(function);
+        let guarded = std::future::poll_fn(|cx| {
+            let polled = function.as_mut().poll(cx);
+            self.guard_actors_below(&cell);
+            polled
+        });
+        let why = match self.shared.watched(&cell).run(activity, guarded).await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(why)) => Interrupted::Failed(why.to_string()),
+            Err(why) => why,
+        };
+        self.shared.exit.get_or_init(|| Err(why.clone()));
+        Err(why.into())
+    }
+
+    /// Only an actor that has ever had actors below it pays for a timer.
+    fn guard_actors_below(&self, cell: &ActorCell) {
+        if self.lease_watch.get().is_none() && !cell.get_children().is_empty() {
+            let cell = cell.clone();
+            let shared = Arc::clone(&self.shared);
+            let watch = async move { shared.guard_lease(&cell).await };
+            self.lease_watch.get_or_init(|| AbortOnDropHandle::new(task::spawn(watch)));
+        }
+    }
+}
+
+impl<A: Actor> Actor for Wrapper<A> {
+    type Msg = A::Msg;
+    type State = A::State;
+    type Arguments = A::Arguments;
+
+    async fn pre_start(
+        &self,
+        myself: ActorRef<A::Msg>,
+        arguments: A::Arguments,
+    ) -> Result<A::State, ActorProcessingErr> {
+        self.run(myself.get_cell(), Activity::Start, self.actor.pre_start(myself, arguments)).await
+    }
+
+    async fn post_start(
+        &self,
+        myself: ActorRef<A::Msg>,
+        state: &mut A::State,
+    ) -> Result<(), ActorProcessingErr> {
+        self.run(myself.get_cell(), Activity::Other, self.actor.post_start(myself, state)).await
+    }
+
+    async fn handle(
+        &self,
+        myself: ActorRef<A::Msg>,
+        message: A::Msg,
+        state: &mut A::State,
+    ) -> Result<(), ActorProcessingErr> {
+        *self.failure_below.lock() = None;
+        self.run(myself.get_cell(), Activity::Other, self.actor.handle(myself, message, state)).await
+    }
+
+    async fn handle_supervisor_evt(
+        &self,
+        myself: ActorRef<A::Msg>,
+        event: SupervisionEvent,
+        state: &mut A::State,
+    ) -> Result<(), ActorProcessingErr> {
+        *self.failure_below.lock() = match &event {
+            SupervisionEvent::ActorFailed(_, why) => Some(format!("an actor below it failed: {why}")),
+            _ => None,
+        };
+        self.run(myself.get_cell(), Activity::Other, self.actor.handle_supervisor_evt(myself, event, state))
+            .await
+    }
+
+    async fn post_stop(
+        &self,
+        myself: ActorRef<A::Msg>,
+        state: &mut A::State,
+    ) -> Result<(), ActorProcessingErr> {
+        self.run(myself.get_cell(), Activity::Stop, self.actor.post_stop(myself, state)).await?;
+        let failure = self.failure_below.lock().take();
+        self.shared.exit.get_or_init(|| failure.map_or(Ok(()), |why| Err(Interrupted::Failed(why))));
+        Ok(())
+    }
+}
+
+/// Sends a serialised call without a variant. ractor drops it when its turn comes, because no actor can decode it, and
+/// that closes the returned channel. `None`: the actor accepts no messages.
+pub(crate) fn send_marker(cell: &ActorCell) -> Option<oneshot::Receiver<Vec<u8>>> {
+    let (port, marker) = oneshot::channel();
+    // The proxy of a remote actor would forward the marker.
+    if cell.get_id().is_local() {
+        let reply = port.into();
+        let call =
+            SerializedMessage::Call { variant: String::new(), args: Vec::new(), reply, metadata: None };
+        cell.send_serialized(call).ok()?;
+    }
+    Some(marker)
+}
+
+async fn wait_until_handled(cell: ActorCell) {
+    if let Some(marker) = send_marker(&cell) {
+        drop(marker.await);
+    }
+}
+
+/// ractor kills the actors below one only when that one is polled again.
+fn kill_tree(cell: &ActorCell) {
+    let mut below = cell.get_children();
+    below.sort_by_key(ActorCell::get_id);
+    cell.kill();
+    below.iter().for_each(kill_tree);
+}

@@ -1,0 +1,177 @@
+//! Starts each task, and passes its failure to the owner. A linked actor has a task that waits for its end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{AbortHandle, Abortable, BoxFuture, join_all};
+use tumen_core::supervision::Activity;
+
+use super::linked_actor::{ActorKeeper, KillOnDrop};
+use super::{Owner, State, Tasks};
+use crate::supervision::{Count, Interrupted, Part, StopSignal};
+use crate::task;
+
+/// The work of a member.
+pub(super) enum Job {
+    Task(BoxFuture<'static, Result<(), String>>),
+    Actor(ActorKeeper),
+}
+
+/// A running task or actor. Dropping this aborts it.
+pub(super) struct Member {
+    id: u64,
+    handle: Handle,
+}
+
+enum Handle {
+    Task(AbortHandle),
+    Actor(KillOnDrop),
+}
+
+/// Counts a member as alive until its tokio task is dropped.
+struct Alive {
+    tasks: Tasks,
+    name: Arc<str>,
+    id: u64,
+}
+
+impl Tasks {
+    /// Starts a member in place of the one with this name. Does nothing if the owner is ending.
+    pub(super) fn start(&self, name: Arc<str>, job: Job) {
+        let Some(owner) = self.0.state.lock().owner.clone() else { return };
+        match job {
+            Job::Task(future) => {
+                let (abort, registration) = AbortHandle::new_pair();
+                let Some(alive) = self.add(name, Handle::Task(abort)) else { return };
+                task::spawn(async move {
+                    let run = Abortable::new(alive.run_task(owner, future), registration);
+                    if let Ok(Err(why)) = run.await {
+                        alive.report("task", Err(why));
+                    }
+                });
+            }
+            Job::Actor(ActorKeeper { actor, ended, is_owner }) => {
+                let Some(alive) = self.add(name, Handle::Actor(actor)) else { return };
+                task::spawn(async move {
+                    let exit = ended.await;
+                    if exit.is_err() || is_owner {
+                        alive.report("actor", exit);
+                    }
+                });
+            }
+        }
+    }
+
+    /// Aborts the tasks, runs the owner's stop hook, and stops the linked actors in good order.
+    pub(crate) async fn stop_after(&self, hook: impl Future<Output = ()>) {
+        self.close();
+        hook.await;
+        let stop = |member: &Member| match &member.handle {
+            Handle::Actor(actor) => Some(actor.stop()),
+            Handle::Task(_) => None,
+        };
+        let stops: Vec<_> = self.0.state.lock().members.values().filter_map(stop).collect();
+        join_all(stops).await;
+        self.wait_for_aborted().await;
+    }
+
+    fn add(&self, name: Arc<str>, handle: Handle) -> Option<Alive> {
+        self.update(|state| {
+            if state.is_closed {
+                return None;
+            }
+            state.alive += 1;
+            state.last_id += 1;
+            state.members.insert(Arc::clone(&name), Member { id: state.last_id, handle });
+            Some(Alive { tasks: self.clone(), name, id: state.last_id })
+        })
+    }
+}
+
+impl Alive {
+    async fn run_task(
+        &self,
+        owner: Owner,
+        future: BoxFuture<'static, Result<(), String>>,
+    ) -> Result<(), Interrupted> {
+        // The task that this one replaces may be in a poll on another thread.
+        self.tasks.wait_for_aborted().await;
+        let Owner { watched, label, is_entity, .. } = owner;
+        let part = Part::Task { name: Arc::clone(&self.name), entity: is_entity.then(|| Arc::clone(&label)) };
+        let own = watched.watch_part(part, StopSignal::default());
+        drop(watched);
+        let run = own.run(Activity::Other, future);
+        let run = if is_entity { run.of_entity(&label, own.policy()) } else { run };
+        run.within(Duration::MAX).await?.map_err(Interrupted::Failed)
+    }
+
+    /// Ends the owner, unless it has cancelled this member or is stopping anyway.
+    fn report(&self, noun: &str, exit: Result<(), Interrupted>) {
+        let name = &*self.name;
+        let exit = match exit {
+            Ok(()) => Ok(()),
+            Err(Interrupted::Replaced) => return,
+            Err(Interrupted::Panicked(why)) => {
+                Err(Interrupted::Panicked(format!("in its {noun} {name:?}: {why}")))
+            }
+            Err(why) => Err(Interrupted::Failed(format!("its {noun} {name:?} failed: {why}"))),
+        };
+        let owner = self.tasks.update(|state| {
+            let owner = state.owner.as_ref().filter(|_| self.is_member_of(state))?.name();
+            if !state.is_closed && !self.tasks.signal().is_stopping() {
+                state.close();
+                state.exit = Some(exit.clone());
+            }
+            Some(owner)
+        });
+        let Some(actor) = owner else { return };
+        // A handler that waits for the signal would otherwise delay the restart.
+        self.tasks.signal().request();
+        if let Err(error) = exit {
+            tracing::warn!(%actor, name, %error, "linked {noun} failed");
+        }
+    }
+
+    fn is_member_of(&self, state: &State) -> bool {
+        state.members.get(&self.name).is_some_and(|member| member.id == self.id)
+    }
+}
+
+impl Drop for Alive {
+    fn drop(&mut self) {
+        self.tasks.update(|state| {
+            state.alive -= 1;
+            if self.is_member_of(state) {
+                state.members.remove(&self.name);
+            }
+        });
+    }
+}
+
+impl State {
+    pub(super) fn abort_late_tasks(&mut self, within: Duration) {
+        let Some(owner) = &self.owner else { return };
+        let actor = owner.name();
+        self.members.retain(|name, member| {
+            if !member.is_actor() {
+                owner.watched.overseer().count(&actor, Count::Kill);
+                tracing::warn!(%actor, name = &**name, ?within, "task aborted, it did not finish in time");
+            }
+            member.is_actor()
+        });
+    }
+}
+
+impl Member {
+    pub(super) const fn is_actor(&self) -> bool {
+        matches!(self.handle, Handle::Actor(_))
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        if let Handle::Task(task) = &self.handle {
+            task.abort();
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The part of a context that collects the tasks which a handler spawns and cancels, until the handler has succeeded.
+
+use std::collections::BTreeMap;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use ractor::Actor;
+
+use super::members::Job;
+use super::{LinkedActor, Tasks};
+use crate::supervision::catch_panic;
+
+/// Number of tasks and linked actors of one owner.
+const MEMBERS_MAX: usize = 1024;
+/// Length of a task's name, in bytes.
+const NAME_LEN_MAX: usize = 255;
+
+/// A handler's access to the tasks of its instance.
+#[derive(Default)]
+pub struct Spawner {
+    /// Most entities never need it.
+    tasks: OnceLock<Tasks>,
+    /// `None` cancels the task with that name. The lock is needed only because contexts are `Sync`.
+    staged: Mutex<BTreeMap<Arc<str>, Option<Job>>>,
+}
+
+// A panic ends the instance with its tasks.
+impl UnwindSafe for Spawner {}
+impl RefUnwindSafe for Spawner {}
+
+impl Spawner {
+    /// Creates the spawner for these tasks.
+    pub fn of(tasks: Tasks) -> Self {
+        Self { tasks: tasks.into(), staged: Mutex::default() }
+    }
+
+    /// Starts a task at the next [`Self::commit`].
+    ///
+    /// # Errors
+    /// The name is invalid, or the owner has too many tasks.
+    pub fn spawn(&mut self, name: &str, task: BoxFuture<'static, Result<(), String>>) -> Result<(), String> {
+        self.check_room(name)?;
+        self.staged.get_mut().insert(name.into(), Some(Job::Task(task)));
+        Ok(())
+    }
+
+    /// Starts an actor now. It is killed unless [`Self::commit`] follows. If it `is_owner`, the owner also ends when it stops
+    /// in good order.
+    ///
+    /// # Errors
+    /// As [`Self::spawn`], or its start failed.
+    pub async fn spawn_actor<A: Actor>(
+        &mut self,
+        name: &str,
+        actor: A,
+        arguments: A::Arguments,
+        is_owner: bool,
+    ) -> Result<LinkedActor<A::Msg>, String> {
+        self.check_room(name)?;
+        let owner = self.tasks().0.state.lock().owner.clone().ok_or("its owner has ended")?;
+        let linked = LinkedActor::start(owner.watched, actor, arguments).await?;
+        self.staged.get_mut().insert(name.into(), Some(Job::Actor(linked.keeper(is_owner))));
+        Ok(linked)
+    }
+
+    /// Aborts a task or an actor at the next [`Self::commit`]. Returns whether it exists.
+    pub fn cancel(&mut self, name: &str) -> bool {
+        let exists = self.has(name);
+        if exists {
+            self.staged.get_mut().insert(name.into(), None);
+        }
+        exists
+    }
+
+    /// The handler has succeeded.
+    #[inline]
+    pub fn commit(&mut self) {
+        if self.has_staged() {
+            self.apply_staged();
+        }
+    }
+
+    /// The handler has failed.
+    pub fn roll_back(&mut self) {
+        // The futures' destructors are the application's code.
+        drop(catch_panic(|| self.staged.get_mut().clear()));
+    }
+
+    #[inline]
+    pub(crate) fn has_staged(&mut self) -> bool {
+        !self.staged.get_mut().is_empty()
+    }
+
+    #[cold]
+    fn apply_staged(&mut self) {
+        let staged = std::mem::take(self.staged.get_mut());
+        let tasks = self.tasks();
+        // All are aborted first, so that no new task runs beside one of them.
+        tasks.update(|state| staged.keys().for_each(|name| drop(state.members.remove(name))));
+        for (name, job) in staged {
+            if let Some(job) = job {
+                drop(catch_panic(|| tasks.start(name, job)));
+            }
+        }
+    }
+
+    /// Returns whether a task or an actor with this name runs, or is about to.
+    pub fn has(&self, name: &str) -> bool {
+        let runs = || self.used().is_some_and(|tasks| tasks.0.state.lock().members.contains_key(name));
+        self.staged.lock().get(name).map_or_else(runs, Option::is_some)
+    }
+
+    /// The tasks of the instance.
+    pub fn tasks(&self) -> &Tasks {
+        self.tasks.get_or_init(Tasks::default)
+    }
+
+    /// Returns whether the tasks were asked to finish, or have ended with their owner.
+    pub fn is_stopping(&self) -> bool {
+        self.used().is_some_and(|tasks| tasks.signal().is_stopping())
+    }
+
+    /// The tasks, if anything has needed them.
+    #[inline]
+    pub(crate) fn used(&self) -> Option<&Tasks> {
+        self.tasks.get()
+    }
+
+    fn check_room(&self, name: &str) -> Result<(), String> {
+        if !(1..=NAME_LEN_MAX).contains(&name.len()) {
+            return Err(format!("its name must have 1 to {NAME_LEN_MAX} bytes"));
+        }
+        if self.has(name) {
+            return Ok(());
+        }
+        let staged = self.staged.lock();
+        let members = &self.tasks().0.state.lock().members;
+        let ending = staged.keys().filter(|name| members.contains_key(*name)).count();
+        if members.len() - ending + staged.values().flatten().count() >= MEMBERS_MAX {
+            return Err(format!(
+                "an actor has at most {MEMBERS_MAX} tasks; cancel one, or retry when one has ended"
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Spawner {
+    fn drop(&mut self) {
+        let Some(tasks) = self.used() else { return };
+        // A rollback drops the context of an entity, but not its tasks.
+        let outlives_context = tasks.0.state.lock().owner.as_ref().is_some_and(|owner| owner.is_entity);
+        if !outlives_context {
+            tasks.end();
+        }
+    }
+}

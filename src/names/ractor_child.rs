@@ -1,0 +1,118 @@
+//! Runs an unchanged ractor actor as a child. The child has the actor linked below it, and passes messages on.
+
+use std::any::Any;
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use ractor::{Actor, RpcReplyPort};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+use tumen_actors::tasks::LinkedActor;
+use tumen_core::supervision::Supervision;
+
+use super::{Child, ChildContext, Receive};
+use crate::error::{Error, Result};
+use crate::replies::ReplyTo;
+use crate::worker::Message;
+
+/// Time for which a reply port stays open after its caller has gone, because an actor may fail if it can't reply.
+const LATE_REPLY_WITHIN: Duration = Duration::from_secs(5);
+
+/// Describes how the cluster starts a ractor actor. [`Ractor<Self>`] is then a [`Child`].
+///
+/// Implement it for the actor's type, or for a type of your own if the actor comes from another crate.
+pub trait RactorChild: Sized + 'static {
+    /// See [`Child::KIND`].
+    const KIND: &'static str;
+    /// See [`Child::SUPERVISION`].
+    const SUPERVISION: Supervision = Supervision::new();
+    /// The actor, usually `Self`.
+    type Actor: Actor;
+    /// See [`Child::Args`].
+    type Args: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Returns the actor and the arguments of its `pre_start`, for each instance. The context has the fencing token and the
+    /// node's resources.
+    ///
+    /// # Errors
+    /// As [`Child::start`].
+    fn create(
+        args: Self::Args,
+        cx: &mut ChildContext<Ractor<Self>>,
+    ) -> Result<(Self::Actor, <Self::Actor as Actor>::Arguments)>;
+}
+
+/// Converts a message from any node into a message of a ractor actor.
+pub trait Forward<M: Message>: RactorChild {
+    /// The actor may keep the port and reply later. If the reply is `()`, the port may be dropped: the call then returns
+    /// when the actor has handled the message.
+    fn forward(message: M, reply: RpcReplyPort<M::Reply>) -> <Self::Actor as Actor>::Msg;
+}
+
+/// The child that runs the ractor actor of `K`. It fails and stops when the actor does, and the other way round. See
+/// [`ChildContext::spawn_actor`] for what holds without a lease.
+pub struct Ractor<K: RactorChild>(LinkedActor<<K::Actor as Actor>::Msg>);
+
+impl<K: RactorChild> Child for Ractor<K> {
+    const KIND: &'static str = K::KIND;
+    const SUPERVISION: Supervision = K::SUPERVISION;
+    type Args = K::Args;
+
+    async fn start(args: K::Args, cx: &mut ChildContext<Self>) -> Result<Self> {
+        let (actor, arguments) = K::create(args, cx)?;
+        cx.spawner.spawn_actor(K::KIND, actor, arguments, true).await.map(Self).map_err(Error::rejected)
+    }
+}
+
+impl<K: Forward<M>, M: Message> Receive<M> for Ractor<K> {
+    async fn receive(&mut self, message: M, cx: &mut ChildContext<Self>) -> Result<M::Reply> {
+        let caller = cx.keep_reply::<M::Reply>()?;
+        let (port, mut reply) = oneshot::channel();
+        let is_sent = self.0.actor.cast(K::forward(message, port.into())).is_ok();
+        // ractor's mailbox has no limit, so further messages wait in the child's.
+        self.0.wait_until_handled().await;
+        let exit = self.0.exit();
+        match &exit {
+            Some(Ok(())) => cx.stop(),
+            Some(Err(why)) => cx.fail(why),
+            None => {}
+        }
+        match (reply.try_recv(), exit) {
+            (Ok(value), _) => caller.send(value),
+            _ if !is_sent => caller.fail(Error::rejected("the actor has ended; nothing changed; retry")),
+            (_, Some(Err(why))) => caller.fail(Error::failed(why)),
+            (Err(TryRecvError::Closed), _) => match unit() {
+                Some(value) => caller.send(value),
+                None => caller.fail(Error::failed("the actor dropped the reply port")),
+            },
+            (Err(TryRecvError::Empty), _) => {
+                tokio::spawn(pass_on_later(reply, caller).boxed());
+                true
+            }
+        };
+        Err(Error::ReplyLater)
+    }
+}
+
+impl<K: RactorChild> fmt::Debug for Ractor<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Ractor({})", K::KIND)
+    }
+}
+
+/// Returns a value if `R` is `()`.
+fn unit<R: 'static>() -> Option<R> {
+    (&mut Some(()) as &mut dyn Any).downcast_mut::<Option<R>>()?.take()
+}
+
+async fn pass_on_later<R: Serialize>(mut reply: oneshot::Receiver<R>, caller: ReplyTo<R>) {
+    tokio::select! {
+        biased;
+        replied = &mut reply => if let Ok(value) = replied {
+            caller.send(value);
+        },
+        () = caller.abandoned() => drop(tokio::time::timeout(LATE_REPLY_WITHIN, reply).await),
+    }
+}

@@ -1,0 +1,75 @@
+//! Tasks and ractor actors that are linked to a worker, a child or an entity. They pause while their node has no lease, they
+//! end with the instance that started them, and their failure is that instance's failure.
+//!
+//! See [`Context::spawn`](crate::Context::spawn) and [`Myself`].
+
+mod myself;
+
+pub use myself::{Answers, AsChild, AsEntity, AsWorker, Handles, Myself};
+
+/// Defines the task methods of a context whose `Spawner` is in this field.
+macro_rules! task_methods {
+    ($actor:ident, $($spawner:ident).+) => {
+        /// Starts a task that is linked to this instance of the actor. It replaces a task with the same name.
+        ///
+        /// - The task begins when the handler has succeeded, so the handler must not wait for it. As with timers, a handler
+        ///   that fails starts and cancels nothing, unless it has committed a change.
+        /// - It is not polled while the node has no lease.
+        /// - Its panic or error is a failure of the actor, and aborts the actor's other tasks.
+        /// - Before a move or a stop, [`Self::stopping`] completes. The task then has half of the kind's stop time, 4 s by
+        ///   default, in which it can still call the actor. After that it is aborted.
+        /// - It is not stored: the next instance starts its own tasks. An entity stays active while it has a task.
+        ///
+        /// # Errors
+        /// The name is empty or longer than 255 bytes, or the actor has 1,024 tasks. The task was not started.
+        pub fn spawn(&mut self, name: &str, task: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
+            let task = Box::pin(async move { task.await.map_err(|why| why.to_string()) });
+            let spawned = self.$($spawner).+.spawn(name, task);
+            spawned.map_err(|why| $crate::Error::rejected(format!("the task {name:.255} was not started: {why}")))
+        }
+
+        /// Returns the reference through which a task reaches this instance, and never a later one.
+        pub fn myself(&self) -> $crate::Myself<$actor> {
+            $crate::Myself::new(self.$($spawner).+.tasks().clone())
+        }
+
+        /// Aborts a task or kills a linked actor, when the handler has succeeded. Returns whether it existed.
+        pub fn cancel_task(&mut self, name: &str) -> bool {
+            self.$($spawner).+.cancel(name)
+        }
+
+        /// Returns whether a task or a linked actor with this name runs, or is about to begin.
+        pub fn has_task(&self, name: &str) -> bool {
+            self.$($spawner).+.has(name)
+        }
+    };
+}
+pub(crate) use task_methods;
+
+/// Defines the methods that only the contexts of workers and children have.
+macro_rules! link_methods {
+    () => {
+        /// Starts a ractor actor on this node, linked to this instance. It replaces an actor or a task with the same name.
+        ///
+        /// It runs at once, and is killed if the handler fails. Its failure is this instance's failure. It is stopped after
+        /// `on_stop`. It pauses while the node has no lease. If it has actors below it, they are all killed instead, which is
+        /// a failure.
+        ///
+        /// # Errors
+        /// As [`Self::spawn`], or its `pre_start` failed.
+        pub async fn spawn_actor<A: ractor::Actor>(
+            &mut self,
+            name: &str,
+            actor: A,
+            arguments: A::Arguments,
+        ) -> Result<ractor::ActorRef<A::Msg>> {
+            match self.spawner.spawn_actor(name, actor, arguments, false).await {
+                Ok(linked) => Ok(linked.actor),
+                Err(why) => {
+                    Err($crate::Error::rejected(format!("the actor {name:.255} was not started: {why}")))
+                }
+            }
+        }
+    };
+}
+pub(crate) use link_methods;

@@ -1,0 +1,142 @@
+//! The reference of a task to its owner.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use tumen_actors::tasks::Tasks;
+use tumen_core::encoding::Encoding;
+use tumen_core::partitions::request::MessageId;
+
+use crate::entity::{EntityAsyncQuery, EntityHandler};
+use crate::error::{Error, Result};
+use crate::names::Receive;
+use crate::node::EncodedMessage;
+use crate::worker::{Handle, Message, Query, encode};
+
+/// A reference to one instance of the worker, child or entity `A`, for its tasks. `cx.myself()` returns it.
+///
+/// Messages arrive in the order in which they were sent, and wait while the node has no lease. Their types must be
+/// registered. Once the instance has ended they fail, so they never reach its successor.
+pub struct Myself<A> {
+    tasks: Tasks,
+    actor: PhantomData<fn() -> A>,
+}
+
+impl<A> Myself<A> {
+    pub(crate) const fn new(tasks: Tasks) -> Self {
+        Self { tasks, actor: PhantomData }
+    }
+
+    /// Calls a handler and waits for its reply, without a deadline. The reply of a replicated worker or an entity arrives
+    /// when its changes are stored.
+    ///
+    /// # Errors
+    /// The handler failed, the instance has ended, or one of its own handlers makes this call.
+    pub fn call<M: Message, R>(
+        &self,
+        message: M,
+    ) -> impl Future<Output = Result<M::Reply>> + Send + use<A, M, R>
+    where
+        A: Handles<M, R>,
+    {
+        request(self.tasks.clone(), message)
+    }
+
+    /// Calls a query, as [`Self::call`] calls a handler.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub fn query<M: Message, R>(
+        &self,
+        message: M,
+    ) -> impl Future<Output = Result<M::Reply>> + Send + use<A, M, R>
+    where
+        A: Answers<M, R>,
+    {
+        request(self.tasks.clone(), message)
+    }
+
+    /// Sends a message without waiting for its handler. The handler's error is logged. The message is not stored.
+    ///
+    /// # Errors
+    /// The instance has ended. [`CallError::Overloaded`](crate::CallError::Overloaded): 4,096 messages wait; see
+    /// [`Self::wait_for_room`].
+    pub fn cast_message<M: Message, R>(&self, message: M) -> Result<()>
+    where
+        A: Handles<M, R>,
+    {
+        Ok(self.tasks.cast(id_of::<M>(), body_of(message)?)?)
+    }
+
+    /// Waits until fewer than 4,096 messages of tasks wait for the instance.
+    ///
+    /// # Errors
+    /// The instance has ended, or one of its own handlers makes this call.
+    pub async fn wait_for_room(&self) -> Result<()> {
+        Ok(self.tasks.wait_for_room().await?)
+    }
+
+    /// Returns whether the tasks should finish, or the instance has ended.
+    pub fn is_stopping(&self) -> bool {
+        self.tasks.signal().is_stopping()
+    }
+
+    /// Completes once [`Self::is_stopping`] is true.
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<A> {
+        self.tasks.signal().stopping()
+    }
+}
+
+impl<A> Clone for Myself<A> {
+    fn clone(&self) -> Self {
+        Self::new(self.tasks.clone())
+    }
+}
+
+impl<A> fmt::Debug for Myself<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Myself({})", std::any::type_name::<A>())
+    }
+}
+
+async fn request<M: Message>(tasks: Tasks, message: M) -> Result<M::Reply> {
+    let reply = tasks.call(id_of::<M>(), body_of(message)?).await;
+    EncodedMessage::reply(Encoding::Named, reply).decode::<M>()
+}
+
+fn id_of<M: Message>() -> MessageId {
+    MessageId::of(M::name()).in_encoding(Encoding::Named)
+}
+
+fn body_of<M: Message>(message: M) -> Result<Bytes> {
+    let body = encode(&message, Encoding::Named);
+    drop(message);
+    body.map_err(|why| Error::rejected(format!("the message {:?} {why}", M::name())))
+}
+
+/// A worker, child or entity with a handler for `M`. The compiler infers `R`.
+#[diagnostic::on_unimplemented(message = "`{Self}` has no handler for `{M}`")]
+pub trait Handles<M, R> {}
+
+/// A replicated worker or an entity with a query for `M`. The compiler infers `R`.
+#[diagnostic::on_unimplemented(message = "`{Self}` has no query for `{M}`")]
+pub trait Answers<M, R> {}
+
+/// The `R` of [`Handles`] and [`Answers`] for a worker.
+#[non_exhaustive]
+pub struct AsWorker;
+
+/// The `R` of [`Handles`] for a child.
+#[non_exhaustive]
+pub struct AsChild;
+
+/// The `R` of [`Handles`] and [`Answers`] for an entity.
+#[non_exhaustive]
+pub struct AsEntity;
+
+impl<M: Message, W: Handle<M>> Handles<M, AsWorker> for W {}
+impl<M: Message, C: Receive<M>> Handles<M, AsChild> for C {}
+impl<M: Message, E: EntityHandler<M>> Handles<M, AsEntity> for E {}
+impl<M: Message, W: Query<M>> Answers<M, AsWorker> for W {}
+impl<M: Message, E: EntityAsyncQuery<M>> Answers<M, AsEntity> for E {}
