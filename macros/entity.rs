@@ -1,103 +1,39 @@
-//! `#[tumen::entity]`: sorts the items of an `impl` block, and implements the traits of an entity for them.
+//! `#[tumen::entity]`: implements the traits of an entity for the items of an `impl` block.
 //!
 //! ```text
-//!  constant of Entity, hook ─▶ impl Entity
+//!  create, migrate ──────────▶ impl Entity
 //!  method with #[returned] ──▶ Entity::on_returned
 //!  type Event ───────────────▶ impl EntityEvents
-//!  method with a receiver ───▶ struct of its parameters, handler, registration, typed calls
-//!  anything else ────────────▶ stays as it is
+//!  anything else ────────────▶ as in each block
 //! ```
-//!
-//! The generated types are inside `const _`, so they add no name to the user's module.
 
 mod calls;
 mod events;
-mod former_name;
-mod function;
-mod hook;
-mod method;
-mod question_marks;
 mod returned;
 
-use proc_macro2::{Span, TokenStream};
-use quote::{ToTokens, format_ident, quote, quote_spanned};
+use proc_macro2::TokenStream;
+use quote::quote_spanned;
 use syn::spanned::Spanned;
-use syn::{Error, Ident, ImplItem, ImplItemConst, ItemImpl, LitStr, Result, Type, Visibility};
+use syn::{ImplItem, ImplItemConst, ImplItemFn, ItemImpl, Result, Visibility};
 
 use self::events::Events;
-use self::method::Method;
 use self::returned::Returns;
-use crate::tokens::{Mistakes, at};
-
-/// The constants of the entity's traits, except `KIND` and `SUPERVISION`.
-const CONSTANTS: [&str; 6] =
-    ["STATE_VERSION", "IDLE_AFTER", "HANDLE_WITHIN", "RETRY_MESSAGES_FOR", "CHECKS_READ_BACK", events::KEPT];
-
-/// The entity that the block is for.
-struct Target {
-    kind: String,
-    ty: TokenStream,
-    /// Last segment of the type's path.
-    name: Ident,
-}
+use crate::block::actor::{Actor, ON_RETURNED};
+use crate::block::calls::replica_reads;
+use crate::block::function::Options;
+use crate::block::{self, Items, Target, TraitItem, hook};
+use crate::tokens::{Mistakes, at, copy};
 
 /// The items of the block that belong to the entity.
 #[derive(Default)]
 struct Parts {
-    /// Items of `impl Entity`.
-    entity_items: Vec<TokenStream>,
-    methods: Vec<Method>,
+    items: Items,
     returns: Returns,
     events: Events,
 }
 
 pub(crate) fn expand(kind: TokenStream, input: TokenStream) -> TokenStream {
-    let mut mistakes = Mistakes::default();
-    let kind = mistakes.check(parse_kind(kind)).unwrap_or_else(|| "invalid".into());
-    let expanded = match mistakes.check(parse_block(kind, input.clone())) {
-        Some((target, block)) => expand_block(&target, block, &mut mistakes),
-        None => input,
-    };
-    [mistakes.into_tokens(), expanded].into_iter().collect()
-}
-
-fn parse_kind(tokens: TokenStream) -> Result<String> {
-    let span = if tokens.is_empty() { Span::call_site() } else { tokens.span() };
-    let kind: LitStr = syn::parse2(tokens)
-        .map_err(|_| Error::new(span, "name the kind of entity, as in #[tumen::entity(\"account\")]"))?;
-    check_name(&kind, "a kind")
-}
-
-/// Checks a segment of a route, as `tumen_core::Kind` does.
-fn check_name(name: &LitStr, what: &str) -> Result<String> {
-    let text = name.value();
-    let is_valid = |letter: char| letter.is_ascii_alphanumeric() || "._-@:".contains(letter);
-    if !(1..=128).contains(&text.len()) || !text.chars().all(is_valid) {
-        return Err(Error::new_spanned(
-            name,
-            format!("the name of {what} has 1 to 128 letters, digits and ._-@:"),
-        ));
-    }
-    Ok(text)
-}
-
-fn parse_block(kind: String, input: TokenStream) -> Result<(Target, ItemImpl)> {
-    let misplaced = || {
-        Error::new(
-            Span::call_site(),
-            "#[tumen::entity] belongs on a block of methods, such as `impl Account { .. }`",
-        )
-    };
-    let syn::Item::Impl(block) = syn::parse2(input)? else { return Err(misplaced()) };
-    if !block.generics.params.is_empty() {
-        return Err(Error::new_spanned(
-            block.generics,
-            "an entity has one kind, so its block cannot be generic",
-        ));
-    }
-    let name =
-        function::last_segment(&block.self_ty).filter(|_| block.trait_.is_none()).ok_or_else(misplaced)?;
-    Ok((Target { kind, ty: block.self_ty.to_token_stream(), name: name.ident.clone() }, block))
+    block::expand(Actor::Entity, kind, input, expand_block)
 }
 
 fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -> TokenStream {
@@ -105,137 +41,80 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
     for item in std::mem::take(&mut block.items) {
         block.items.extend(parts.add(target, item, mistakes));
     }
-    let Parts { entity_items, methods, returns, events } = parts;
+    let Parts { items, returns, events } = parts;
     let on_returned = returns.expand();
     let (events, events_route) = events.expand(target, mistakes);
-    check_wire_names(&methods, mistakes);
     let Target { kind, ty, .. } = target;
-    let span = at(target.ty.span());
-    let messages = methods.iter().map(|method| method.message(target));
-    let registrations = methods.iter().map(|method| method.registration(target));
-    let calls = calls::expand(target, &methods);
-    let entity = quote_spanned! {span=>
+    let of_entity = &items.of_traits;
+    let registrations = items.registrations(target);
+    let traits = quote_spanned! {at(ty.span())=>
         impl ::tumen::Entity for #ty {
             const KIND: &'static str = #kind;
 
-            #(#entity_items)*
+            #(#of_entity)*
             #on_returned
 
             fn register_methods(handlers: ::tumen::EntityHandlers<Self>) -> ::tumen::EntityHandlers<Self> {
-                #(#registrations)*
+                #registrations
                 #events_route
                 handlers
             }
         }
-    };
-    quote! {
-        #block
 
-        #[allow(dead_code, non_camel_case_types, private_interfaces, unreachable_pub, clippy::too_many_arguments)]
-        const _: () = {
-            #entity
-            #events
-            #(#messages)*
-            #calls
-        };
-    }
+        #events
+    };
+    items.expand(target, &block, &traits, &[calls::expand, replica_reads], mistakes)
 }
 
 impl Parts {
     /// Returns the item if it stays in the user's block.
     fn add(&mut self, target: &Target, item: ImplItem, mistakes: &mut Mistakes) -> Option<ImplItem> {
         match item {
-            ImplItem::Const(constant) if constant.ident == "KIND" => {
-                mistakes.add(Error::new_spanned(
-                    constant.ident,
-                    "#[tumen::entity] has the kind; remove this constant",
-                ));
+            ImplItem::Const(constant) if constant.ident == events::KEPT => {
+                self.events.kept = Some(ImplItemConst { vis: Visibility::Inherited, ..constant });
                 None
-            }
-            ImplItem::Const(constant) if is_of_trait(&constant) => {
-                let constant = ImplItemConst { vis: Visibility::Inherited, ..constant };
-                match constant.ident == events::KEPT {
-                    true => self.events.kept = Some(constant),
-                    false => self.entity_items.push(constant.into_token_stream()),
-                }
-                None
-            }
-            ImplItem::Const(constant) => {
-                mistakes.check(check_spelling(&constant.ident, &CONSTANTS));
-                Some(ImplItem::Const(constant))
             }
             ImplItem::Fn(mut function) => {
-                let options = function::Options::take(&mut function);
-                if hook::is_hook(&function) {
-                    let hook = mistakes.check(hook::expand(target, &mut function, &options));
-                    match function.sig.ident == hook::ON_RETURNED {
-                        true => self.returns.hook = hook,
-                        false => self.entity_items.extend(hook),
-                    }
-                } else if !options.returned.is_empty() {
-                    mistakes.check(self.returns.add(target, &mut function, &options));
-                } else if function.sig.receiver().is_some() {
-                    self.methods.extend(mistakes.check(Method::parse(target, &mut function, &options)));
-                } else {
-                    mistakes.check(
-                        options.check_no_message("only a method with `&self` or `&mut self` is a message"),
-                    );
-                }
+                mistakes.check(self.add_function(target, &mut function));
                 Some(ImplItem::Fn(function))
             }
             ImplItem::Type(ty) => {
                 mistakes.check(self.events.set_type(ty));
                 None
             }
-            other => Some(other),
+            other => self.items.add(target, other, mistakes),
+        }
+    }
+
+    fn add_function(&mut self, target: &Target, function: &mut ImplItemFn) -> Result<()> {
+        let options = Options::take(function);
+        let name = function.sig.ident.clone();
+        if let Some(tokens) = constructor(function) {
+            self.items.of_traits.push(TraitItem { name, tokens });
+            hook::prepare(function, &options)
+        } else if name == ON_RETURNED.name {
+            self.returns.set_hook(target, function, &options)
+        } else if options.returned.is_empty() || target.actor.hooks().iter().any(|hook| name == hook.name) {
+            self.items.add_function(target, function, &options)
+        } else {
+            self.returns.add(target, function, &options)
         }
     }
 }
 
-impl Target {
-    /// Name of a generated item. Compile errors may show it.
-    fn item(&self, suffix: &str) -> Ident {
-        format_ident!("__{}{suffix}", self.name, span = Span::call_site())
-    }
-
-    /// Returns a type of the block for use outside of it.
-    fn resolve(&self, ty: &Type) -> TokenStream {
-        crate::tokens::replace_self(ty.to_token_stream(), &self.ty)
-    }
-}
-
-fn check_wire_names(methods: &[Method], mistakes: &mut Mistakes) {
-    // Methods under `#[cfg]` may exclude each other. The node checks them when it starts.
-    let methods: Vec<&Method> = methods.iter().filter(|method| method.cfg.is_empty()).collect();
-    for (at, method) in methods.iter().enumerate() {
-        let same = |other: &&&Method| other.wire_name == method.wire_name && other.name != method.name;
-        if let Some(other) = methods[..at].iter().find(same) {
-            let why =
-                format!("`{}` has the name {:?} on the wire too; check #[was]", other.name, other.wire_name);
-            mistakes.add(Error::new_spanned(&method.name, why));
-        }
-    }
-}
-
-/// Older programs may have a `SUPERVISION` of their own, so this one constant is also recognised by its type.
-fn is_of_trait(constant: &ImplItemConst) -> bool {
-    let is_policy = matches!(&constant.ty, Type::Path(ty) if ty.path.segments.last().is_some_and(|it| it.ident == "Supervision"));
-    CONSTANTS.iter().any(|name| constant.ident == name) || (constant.ident == "SUPERVISION" && is_policy)
-}
-
-/// Refuses a name that differs from a hook or a constant in one place, because the runtime would silently not use it.
-fn check_spelling(name: &Ident, known: &[&str]) -> Result<()> {
-    let text = name.to_string();
-    let is_near = |known: &&&str| {
-        let start = text.bytes().zip(known.bytes()).take_while(|(one, other)| one == other).count();
-        let ends = text.bytes().skip(start).rev().zip(known.bytes().skip(start).rev());
-        let end = ends.take_while(|(one, other)| one == other).count();
-        text.len().max(known.len()) - start - end <= 2
-    };
-    match known.iter().find(is_near) {
-        Some(known) => {
-            Err(Error::new_spanned(name, format!("did you mean `{known}`? If not, choose another name")))
-        }
-        None => Ok(()),
+/// Returns the trait's `create` or `migrate`, which calls the user's. With a receiver they are messages.
+fn constructor(function: &ImplItemFn) -> Option<TokenStream> {
+    let cfg = copy(&function.attrs, "cfg");
+    let span = at(function.sig.ident.span());
+    match &*function.sig.ident.to_string() {
+        _ if function.sig.receiver().is_some() => None,
+        "create" => Some(quote_spanned!(span=> #(#cfg)* fn create(key: &str) -> Self { Self::create(key) })),
+        "migrate" => Some(quote_spanned! {span=>
+            #(#cfg)*
+            fn migrate(version: u32, state: ::tumen::StoredState<'_>) -> ::tumen::Result<Self> {
+                Self::migrate(version, state).map_err(::tumen::__private::MethodError::into_error)
+            }
+        }),
+        _ => None,
     }
 }

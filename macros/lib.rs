@@ -1,8 +1,11 @@
 //! The attribute macros of tumen. The crate `tumen` exports and documents them, and has the traits that their output implements.
 
+mod block;
+mod child;
 mod entity;
 mod tokens;
 mod typed_error;
+mod worker;
 
 use proc_macro::TokenStream;
 
@@ -10,6 +13,18 @@ use proc_macro::TokenStream;
 #[allow(missing_docs, reason = "`tumen` documents it, where the examples compile")]
 pub fn entity(kind: TokenStream, block: TokenStream) -> TokenStream {
     entity::expand(kind.into(), block.into()).into()
+}
+
+#[proc_macro_attribute]
+#[allow(missing_docs, reason = "`tumen` documents it, where the examples compile")]
+pub fn child(kind: TokenStream, block: TokenStream) -> TokenStream {
+    child::expand(kind.into(), block.into()).into()
+}
+
+#[proc_macro_attribute]
+#[allow(missing_docs, reason = "`tumen` documents it, where the examples compile")]
+pub fn worker(kind: TokenStream, block: TokenStream) -> TokenStream {
+    worker::expand(kind.into(), block.into()).into()
 }
 
 #[proc_macro_attribute]

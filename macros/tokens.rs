@@ -1,4 +1,4 @@
-//! Helpers for attributes, spans and errors that both macros use.
+//! Helpers for attributes, spans and errors that all macros use.
 
 use proc_macro2::{Group, Span, TokenStream, TokenTree};
 use syn::{Attribute, Error, Expr, ExprLit, Lit, Meta, Result};

@@ -5,7 +5,7 @@ use quote::{quote, quote_spanned};
 use syn::spanned::Spanned;
 use syn::{Error, ImplItemConst, ImplItemType, Meta, Result, Visibility};
 
-use super::Target;
+use crate::block::Target;
 use crate::tokens::{Mistakes, at, copy, take};
 
 pub(super) const KEPT: &str = "EVENTS_KEPT";

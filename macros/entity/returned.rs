@@ -5,8 +5,9 @@ use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
 use syn::{Attribute, Error, ImplItemFn, Pat, Path, Result};
 
-use super::function::{self, Options};
-use super::{Target, question_marks};
+use crate::block::actor::ON_RETURNED;
+use crate::block::function::{self, Options};
+use crate::block::{Target, hook, question_marks};
 use crate::tokens::{at, copy, replace_self};
 
 const USAGE: &str = "name the method that was sent, as in #[returned(Account::deposit)]";
@@ -18,7 +19,7 @@ pub(super) struct Returns {
     /// The messages so far, as text.
     taken: Vec<String>,
     /// The call of the user's `on_returned`, which gets the other messages.
-    pub(super) hook: Option<TokenStream>,
+    hook: Option<TokenStream>,
 }
 
 impl Returns {
@@ -59,6 +60,15 @@ impl Returns {
                 }
             });
         }
+        Ok(())
+    }
+
+    pub(super) fn set_hook(&mut self, target: &Target, method: &mut ImplItemFn, options: &Options) -> Result<()> {
+        hook::prepare(method, options)?;
+        let parameter = function::parameters(&method.sig).find(|it| !function::is_context(it));
+        let call = ON_RETURNED.call(target, method, parameter.map(function::returned_argument))?;
+        let cfg = copy(&method.attrs, "cfg");
+        self.hook = Some(quote_spanned!(at(method.sig.ident.span())=> #(#cfg)* return #call;));
         Ok(())
     }
 

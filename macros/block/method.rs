@@ -1,6 +1,6 @@
-//! A method that is a message: the struct of its parameters, its handler and its registration.
+//! A method that is a message: its checks, and the struct of its parameters.
 
-use proc_macro2::{Span, TokenStream, TokenTree};
+use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens, format_ident, quote, quote_spanned};
 use syn::ext::IdentExt;
 use syn::spanned::Spanned;
@@ -11,70 +11,54 @@ use syn::{
 
 use super::former_name::{self, Form};
 use super::function::{self, Options, ParameterOptions};
-use super::{Target, check_name, check_spelling, hook, question_marks};
+use super::{Target, check_name, handler, question_marks};
+use super::actor::Actor;
 use crate::tokens::{at, at_most_one, copy, doc_text};
 
-/// The methods that Rust finds on an `EntityRef` before it looks at the typed calls.
-const RESERVED: [&str; 23] = [
-    "call",
-    "call_with",
-    "clone",
-    "clone_from",
-    "clone_into",
-    "into",
-    "key",
-    "last_event",
-    "query",
-    "query_for_watch",
-    "query_replica",
-    "replica",
-    "send",
-    "send_after",
-    "send_with",
-    "sender",
-    "sender_after",
-    "sender_with",
-    "to_owned",
-    "try_into",
-    "watch",
-    "with_idempotency_key",
-    "with_options",
-];
-
-pub(super) struct Method {
-    pub(super) name: Ident,
-    pub(super) wire_name: String,
-    pub(super) visibility: Visibility,
-    pub(super) cfg: Vec<Attribute>,
-    pub(super) doc: Vec<Attribute>,
-    pub(super) is_query: bool,
-    pub(super) parameters: Vec<Parameter>,
-    pub(super) form: Form,
-    routes: Vec<String>,
-    pub(super) signature: Signature,
+pub(crate) struct Method {
+    pub(crate) name: Ident,
+    pub(crate) wire_name: String,
+    pub(crate) visibility: Visibility,
+    pub(crate) cfg: Vec<Attribute>,
+    pub(crate) doc: Vec<Attribute>,
+    pub(crate) is_query: bool,
+    pub(crate) parameters: Vec<Parameter>,
+    pub(crate) form: Form,
+    pub(super) routes: Vec<String>,
+    pub(super) is_idempotent: bool,
+    /// True if the key of a call has to reach the handler.
+    pub(super) needs_key: bool,
+    /// The `T` of a parameter `ReplyTo<T>`.
+    pub(super) later_reply: Option<TokenStream>,
+    pub(crate) signature: Signature,
 }
 
-pub(super) struct Parameter {
-    pub(super) name: Ident,
-    pub(super) ty: TokenStream,
+pub(crate) struct Parameter {
+    pub(crate) name: Ident,
+    pub(crate) ty: TokenStream,
     /// Its field in the struct.
-    pub(super) member: Member,
-    wire_name: String,
+    pub(crate) member: Member,
+    pub(super) wire_name: String,
     default: Option<TokenStream>,
     serde: Vec<Attribute>,
-    doc: String,
+    pub(super) doc: String,
 }
 
 impl Method {
-    pub(super) fn parse(target: &Target, method: &mut ImplItemFn, options: &Options) -> Result<Self> {
+    pub(crate) fn parse(target: &Target, method: &mut ImplItemFn, options: &Options) -> Result<Self> {
+        let parsed = Self::parse_any(target, method, options);
+        Ok(Self { is_query: check_signature(target.actor, &method.sig)?, ..parsed? })
+    }
+
+    /// As [`Self::parse`], for a function with any name and receiver.
+    pub(crate) fn parse_any(target: &Target, method: &mut ImplItemFn, options: &Options) -> Result<Self> {
         question_marks::widen(method);
         method.attrs.push(parse_quote!(#[allow(clippy::needless_pass_by_value, clippy::unit_arg)]));
         let signature = &method.sig;
         let name = method.sig.ident.unraw().to_string();
-        let is_query = check_signature(signature)?;
         let sent: Vec<_> = function::parameters(signature)
             .zip(&options.parameters)
-            .filter(|(parameter, _)| !function::is_context(parameter))
+            .filter(|(parameter, _)| !function::is_context(parameter) && !handler::is_reply(target.actor, parameter))
             .collect();
         let (wire_name, form) = match at_most_one(&options.was)? {
             Some(was) => former_name::parse(was, &target.kind, !sent.is_empty())?,
@@ -93,7 +77,10 @@ impl Method {
             visibility: method.vis.clone(),
             cfg: copy(&method.attrs, "cfg"),
             doc: copy(&method.attrs, "doc"),
-            is_query,
+            is_query: false,
+            is_idempotent: is_idempotent(target.actor, options)?,
+            needs_key: handler::needs_key(target.actor, method),
+            later_reply: handler::later_reply(target, signature)?,
             parameters: parameters.collect::<Result<_>>()?,
             form,
             routes: options.http.iter().map(route).collect::<Result<_>>()?,
@@ -102,59 +89,16 @@ impl Method {
     }
 
     /// Name of the struct with the parameters.
-    pub(super) fn parameters_type(&self) -> Ident {
+    pub(crate) fn parameters_type(&self) -> Ident {
         format_ident!("__{}", self.name, span = at(self.name.span()))
     }
 
-    pub(super) fn message_type(&self, Target { ty, .. }: &Target) -> TokenStream {
+    pub(crate) fn message_type(&self, Target { ty, .. }: &Target) -> TokenStream {
         let parameters = self.parameters_type();
         quote!(::tumen::__private::MethodMessage<#ty, #parameters>)
     }
 
-    /// Returns the struct with the parameters, and the implementations that make it a message with a handler.
-    pub(super) fn message(&self, target: &Target) -> TokenStream {
-        let Self { cfg, wire_name, signature, .. } = self;
-        let ty = &target.ty;
-        let parameters = self.parameters_type();
-        let message = self.message_type(target);
-        let mut sent = self.parameters.iter().map(|Parameter { member, .. }| quote!(message.0.#member));
-        let arguments = function::parameters(signature).filter_map(|parameter| {
-            if function::is_context(parameter) { Some(quote!(cx)) } else { sent.next() }
-        });
-        let call = function::fallible_call(target, signature, &arguments.collect::<Vec<_>>());
-        let (handler, head) = match (self.is_query, signature.asyncness) {
-            (true, None) => (quote!(EntityQuery), quote!(fn query(&self, message: #message))),
-            (true, Some(_)) => (quote!(EntityAsyncQuery), quote!(async fn answer(&self, message: #message))),
-            (false, _) => (
-                quote!(EntityHandler),
-                quote!(async fn handle(&mut self, message: #message, cx: &mut ::tumen::EntityContext<Self>)),
-            ),
-        };
-        let head = located(head, at(self.name.span()));
-        let returns = function::returns(target, signature);
-        let declaration = self.declaration();
-        let span = function::output_span(signature);
-        quote_spanned! {span=>
-            #declaration
-
-            #(#cfg)*
-            impl ::tumen::__private::Method<#parameters> for #ty {
-                type Reply = #returns::Reply;
-                type Error = #returns::Error;
-                const NAME: &'static str = #wire_name;
-            }
-
-            #(#cfg)*
-            impl ::tumen::#handler<#message> for #ty {
-                #[allow(unused_variables)]
-                #head -> ::tumen::Result<<#message as ::tumen::Message>::Reply> {
-                    #call
-                }
-            }
-        }
-    }
-
-    fn declaration(&self) -> TokenStream {
+    pub(crate) fn declaration(&self) -> TokenStream {
         let Self { cfg, visibility, .. } = self;
         let name = self.parameters_type();
         let mut fields = Vec::new();
@@ -188,22 +132,6 @@ impl Method {
             #(#cfg)*
             impl #name { #(#defaults)* }
         }
-    }
-
-    /// Returns a statement that adds the message to `handlers`.
-    pub(super) fn registration(&self, target: &Target) -> TokenStream {
-        let Self { cfg, routes, .. } = self;
-        let message = self.message_type(target);
-        let (plain, http) = match self.is_query {
-            true => (quote!(queries), quote!(queries_http)),
-            false => (quote!(handles), quote!(handles_http)),
-        };
-        let text = doc_text(&self.doc);
-        let parameters = self.parameters_type();
-        let documented = self.parameters.iter().filter(|parameter| !parameter.doc.is_empty());
-        let documented = documented.map(|Parameter { wire_name, doc, .. }| quote!((#wire_name, #doc)));
-        let describe = quote!(describe::<#parameters>(#text, &[#(#documented),*]));
-        quote!(#(#cfg)* let handlers = handlers.#plain::<#message>() #(.#http::<#message>(#routes).#describe)*;)
     }
 }
 
@@ -257,19 +185,18 @@ impl Parameter {
     }
 }
 
-/// Returns whether the method is a query.
-fn check_signature(signature: &Signature) -> Result<bool> {
-    let name = &signature.ident;
-    if RESERVED.iter().any(|reserved| name.unraw() == reserved) {
-        return Err(Error::new_spanned(
-            name,
-            format!(
-                "EntityRef has a method `{name}`, so no call would reach this one; rename it. #[http(\"{name}\")] gives it \
-                 the route `{name}`"
-            ),
-        ));
+fn is_idempotent(actor: Actor, options: &Options) -> Result<bool> {
+    let Some(attribute) = at_most_one(&options.idempotent)? else { return Ok(false) };
+    if matches!(actor, Actor::Entity | Actor::ReplicatedWorker) {
+        let why = format!("calls to this {actor} are always repeated, and count once; remove this attribute");
+        return Err(Error::new_spanned(attribute, why));
     }
-    check_spelling(name, &hook::NAMES[2..])?;
+    attribute.meta.require_path_only().map(|_| true)
+}
+
+/// Returns whether the method is a query.
+fn check_signature(actor: Actor, signature: &Signature) -> Result<bool> {
+    actor.check_message_name(&signature.ident)?;
     if !signature.generics.params.is_empty() {
         return Err(Error::new_spanned(
             &signature.generics,
@@ -286,19 +213,27 @@ fn check_signature(signature: &Signature) -> Result<bool> {
             format!("a handler takes `&mut self`, and a query `&self`; {HELPERS}"),
         ));
     };
-    match function::parameters(signature).find(|parameter| function::is_context(parameter)) {
-        Some(context) if mutability.is_none() => Err(Error::new_spanned(
+    let only_reads = mutability.is_none();
+    match (actor, function::parameters(signature).find(|parameter| function::is_context(parameter))) {
+        (Actor::Entity, Some(context)) if only_reads => Err(Error::new_spanned(
             context,
             "a method with `&self` is a query, which has no context; take `&mut self`, or remove this parameter",
         )),
-        _ => Ok(mutability.is_none()),
+        (Actor::Entity, _) => Ok(only_reads),
+        (Actor::ReplicatedWorker, None) if only_reads => Ok(signature.asyncness.is_none()),
+        (Actor::ReplicatedWorker, None) => Err(Error::new_spanned(
+            signature.receiver(),
+            "a replicated worker keeps only what it changes with `cx.commit(self, change)`; take `cx: &mut Context<Self>`, \
+             or `&self` for a query",
+        )),
+        _ => Ok(false),
     }
 }
 
 const HELPERS: &str = "a method that is no message belongs in another `impl` block";
 
 /// Refuses references, lifetimes and `impl Trait` at any depth.
-fn check_owned(ty: TokenStream, what: &str) -> Result<()> {
+pub(crate) fn check_owned(ty: TokenStream, what: &str) -> Result<()> {
     ty.into_iter().try_for_each(|token| match &token {
         TokenTree::Group(group) => check_owned(group.stream(), what),
         _ if matches!(&*token.to_string(), "&" | "'" | "impl") => Err(Error::new_spanned(
@@ -309,11 +244,3 @@ fn check_owned(ty: TokenStream, what: &str) -> Result<()> {
     })
 }
 
-/// Moves the outer tokens to a place in the user's code.
-fn located(tokens: TokenStream, span: Span) -> TokenStream {
-    let locate = |mut token: TokenTree| {
-        token.set_span(span);
-        token
-    };
-    tokens.into_iter().map(locate).collect()
-}

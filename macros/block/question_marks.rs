@@ -10,7 +10,7 @@ use syn::{Expr, ExprTry, ImplItemFn, Item, ReturnType, Type};
 use super::function::last_segment;
 use crate::tokens::at;
 
-pub(super) fn widen(function: &mut ImplItemFn) {
+pub(crate) fn widen(function: &mut ImplItemFn) {
     if let ReturnType::Type(_, output) = &function.sig.output
         && last_segment(output).is_some_and(|segment| segment.ident == "Result")
     {

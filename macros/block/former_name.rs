@@ -10,14 +10,14 @@ const USAGE: &str = "name the former method, as in #[was(deposit)], or the forme
 
 /// The kind of struct that holds the parameters. Each has another encoding.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(crate) enum Form {
     Named,
     Tuple,
     Unit,
 }
 
 /// Returns the name and the form of the message.
-pub(super) fn parse(attribute: &Attribute, kind: &str, has_parameters: bool) -> Result<(String, Form)> {
+pub(crate) fn parse(attribute: &Attribute, kind: &str, has_parameters: bool) -> Result<(String, Form)> {
     let mistake = |why: &str| Error::new_spanned(attribute, why);
     let ((name, is_word), form) = attribute
         .parse_args_with(|input: ParseStream<'_>| Ok((parse_name(input)?, parse_form(input)?)))

@@ -9,23 +9,24 @@ use super::Target;
 use crate::tokens::{at, take};
 
 /// The attributes of a function that the macro reads and the compiler doesn't know.
-pub(super) struct Options {
-    pub(super) http: Vec<Attribute>,
-    pub(super) was: Vec<Attribute>,
-    pub(super) returned: Vec<Attribute>,
+pub(crate) struct Options {
+    pub(crate) http: Vec<Attribute>,
+    pub(crate) was: Vec<Attribute>,
+    pub(crate) idempotent: Vec<Attribute>,
+    pub(crate) returned: Vec<Attribute>,
     /// For each parameter after `self`.
-    pub(super) parameters: Vec<ParameterOptions>,
+    pub(crate) parameters: Vec<ParameterOptions>,
 }
 
-pub(super) struct ParameterOptions {
-    pub(super) default: Vec<Attribute>,
-    pub(super) was: Vec<Attribute>,
-    pub(super) serde: Vec<Attribute>,
-    pub(super) doc: Vec<Attribute>,
+pub(crate) struct ParameterOptions {
+    pub(crate) default: Vec<Attribute>,
+    pub(crate) was: Vec<Attribute>,
+    pub(crate) serde: Vec<Attribute>,
+    pub(crate) doc: Vec<Attribute>,
 }
 
 impl Options {
-    pub(super) fn take(function: &mut ImplItemFn) -> Self {
+    pub(crate) fn take(function: &mut ImplItemFn) -> Self {
         let parameters = function.sig.inputs.iter_mut().filter_map(|input| match input {
             FnArg::Typed(PatType { attrs, .. }) => Some(ParameterOptions {
                 default: take(attrs, "default"),
@@ -40,22 +41,23 @@ impl Options {
         Self {
             http: take(attributes, "http"),
             was: take(attributes, "was"),
+            idempotent: take(attributes, "idempotent"),
             returned: take(attributes, "returned"),
             parameters,
         }
     }
 
     /// Refuses the attributes of a message on a function that is none.
-    pub(super) fn check_no_message(&self, why: &str) -> Result<()> {
+    pub(crate) fn check_no_message(&self, why: &str) -> Result<()> {
         let of_parameters = self.parameters.iter().flat_map(|it| [&it.default, &it.was, &it.serde]);
-        match [&self.http, &self.was].into_iter().chain(of_parameters).flatten().next() {
+        match [&self.http, &self.was, &self.idempotent].into_iter().chain(of_parameters).flatten().next() {
             Some(attribute) => Err(Error::new_spanned(attribute, format!("{why}; remove this attribute"))),
             None => Ok(()),
         }
     }
 }
 
-pub(super) fn last_segment(ty: &Type) -> Option<&PathSegment> {
+pub(crate) fn last_segment(ty: &Type) -> Option<&PathSegment> {
     match ty {
         Type::Path(path) => path.path.segments.last(),
         Type::Group(group) => last_segment(&group.elem),
@@ -64,7 +66,7 @@ pub(super) fn last_segment(ty: &Type) -> Option<&PathSegment> {
 }
 
 /// The parameters after `self`.
-pub(super) fn parameters(signature: &Signature) -> impl Iterator<Item = &PatType> {
+pub(crate) fn parameters(signature: &Signature) -> impl Iterator<Item = &PatType> {
     signature.inputs.iter().filter_map(|input| match input {
         FnArg::Typed(parameter) => Some(parameter),
         FnArg::Receiver(_) => None,
@@ -72,22 +74,29 @@ pub(super) fn parameters(signature: &Signature) -> impl Iterator<Item = &PatType
 }
 
 /// True if the parameter has the type with this name, or is a reference to it.
-pub(super) fn has_type(parameter: &PatType, name: &str) -> bool {
+pub(crate) fn has_type(parameter: &PatType, name: &str) -> bool {
     let ty = if let Type::Reference(reference) = &*parameter.ty { &reference.elem } else { &parameter.ty };
     last_segment(ty).is_some_and(|segment| segment.ident == name)
 }
 
-pub(super) fn is_context(parameter: &PatType) -> bool {
-    has_type(parameter, "EntityContext")
+pub(crate) fn is_context(parameter: &PatType) -> bool {
+    // An application may have a `Context` of its own, which a message takes by value.
+    let is_reference = matches!(*parameter.ty, Type::Reference(_));
+    has_type(parameter, "EntityContext") || (is_reference && (has_type(parameter, "ChildContext") || has_type(parameter, "Context")))
+}
+
+/// Passes the variable `cx`, if the parameter is a context. The compiler reports that of another actor at the parameter.
+pub(crate) fn context_argument(parameter: &PatType) -> Option<TokenStream> {
+    is_context(parameter).then(|| quote_spanned!(at(parameter.ty.span())=> cx))
 }
 
 /// Passes the variable `returned` to a parameter that takes it by value or by reference.
-pub(super) fn returned_argument(parameter: &PatType) -> TokenStream {
+pub(crate) fn returned_argument(parameter: &PatType) -> TokenStream {
     if matches!(*parameter.ty, Type::Reference(_)) { quote!(&returned) } else { quote!(returned) }
 }
 
 /// Place of the return type, or of the name if there is none.
-pub(super) fn output_span(signature: &Signature) -> Span {
+pub(crate) fn output_span(signature: &Signature) -> Span {
     at(match &signature.output {
         ReturnType::Type(_, ty) => ty.span(),
         ReturnType::Default => signature.ident.span(),
@@ -95,7 +104,7 @@ pub(super) fn output_span(signature: &Signature) -> Span {
 }
 
 /// Returns `<T as Returns<..>>` for the return type. The compiler finds out whether that is a `Result`, so aliases work.
-pub(super) fn returns(target: &Target, signature: &Signature) -> TokenStream {
+pub(crate) fn returns(target: &Target, signature: &Signature) -> TokenStream {
     let ty = match &signature.output {
         ReturnType::Type(_, ty) => target.resolve(ty),
         ReturnType::Default => quote!(()),
@@ -109,15 +118,16 @@ pub(super) fn returns(target: &Target, signature: &Signature) -> TokenStream {
     }
 }
 
-/// Returns the call of a function with `self` and these arguments.
-pub(super) fn call(signature: &Signature, arguments: &[TokenStream]) -> TokenStream {
+/// Returns the call of a function with these arguments, after `self` if it has a receiver.
+pub(crate) fn call(signature: &Signature, arguments: &[TokenStream]) -> TokenStream {
     let name = &signature.ident;
     let wait = signature.asyncness.map(|_| quote!(.await));
-    quote_spanned!(at(name.span())=> Self::#name(self, #(#arguments),*) #wait)
+    let receiver = signature.receiver().map(|_| quote_spanned!(at(name.span())=> self,));
+    quote_spanned!(at(name.span())=> Self::#name(#receiver #(#arguments),*) #wait)
 }
 
 /// As [`call`], as an expression of the type `tumen::Result`.
-pub(super) fn fallible_call(
+pub(crate) fn fallible_call(
     target: &Target,
     signature: &Signature,
     arguments: &[TokenStream],

@@ -1,0 +1,170 @@
+//! The typed calls: each message as a method of the references to its actor.
+//!
+//! Only the user's crate may add methods to a type, and a trait would have to be imported. So the methods belong to two types of
+//! that crate:
+//!
+//! ```text
+//!  a reference R, such as EntityRef<Account> ─ Deref ─▶ dyn __AccountCalls<R>
+//!  cast, send_to, MESSAGES and the like ──────────────▶ __AccountMethods<V>, with one block of methods for each V
+//! ```
+
+use proc_macro2::TokenStream;
+use quote::{format_ident, quote, quote_spanned};
+
+use super::Target;
+use super::actor::Actor;
+use super::function::output_span;
+use super::method::{Method, Parameter};
+
+/// A block of methods that only some actors have.
+pub(crate) type Way = fn(&Target, &[Typed<'_>]) -> TokenStream;
+
+pub(super) fn expand(target: &Target, methods: &[Method], ways: &[Way]) -> TokenStream {
+    let ty = &target.ty;
+    let calls = target.item("Calls");
+    let via = target.item("Methods");
+    let all: Vec<Typed<'_>> = methods.iter().map(|method| Typed::of(target, method)).collect();
+    let reference = format_ident!("{}", target.actor.reference_name());
+    let references = [quote!(::tumen::#reference<#ty>)];
+    let direct = references.iter().map(|reference| direct(target, &all, reference));
+    let messages = all.iter().map(|typed| typed.method(&quote!(&self), &typed.method.message_type(target), &typed.message));
+    let delivered = all.iter().filter(|typed| !typed.is_entity_query).map(|typed| {
+        let message = &typed.message;
+        let message_type = typed.method.message_type(target);
+        let deliver = quote!(::tumen::__private::Deliver<#message_type>);
+        let output = quote!(<__Way as #deliver>::Output where __Way: #deliver);
+        typed.method(&quote!(self), &output, &quote!(<__Way as #deliver>::deliver(self.0.0, #message)))
+    });
+    let others = ways.iter().map(|way| way(target, &all));
+    let shared = quote!(::core::marker::Send + ::core::marker::Sync);
+    quote! {
+        /// The typed calls of the actor.
+        pub trait #calls<R>: #shared {
+            #[doc(hidden)]
+            fn __reference(&self) -> &R;
+        }
+
+        impl<R: #shared> #calls<R> for R {
+            #[inline]
+            fn __reference(&self) -> &R {
+                self
+            }
+        }
+
+        /// The messages of the actor, as methods.
+        #[must_use = "this does nothing until a method of the actor is called on it"]
+        pub struct #via<V>(V);
+
+        impl ::tumen::methods::ActorMethods for #ty {
+            type CallsOf<R> = dyn #calls<R>;
+            type MethodsVia<V> = #via<V>;
+
+            #[inline]
+            fn calls_of<R: #shared + 'static>(reference: &R) -> &Self::CallsOf<R> {
+                reference
+            }
+
+            #[inline]
+            fn methods_via<V>(via: V) -> #via<V> {
+                #via(via)
+            }
+        }
+
+        impl #ty {
+            /// Creates the messages of the methods as values.
+            pub const MESSAGES: #via<()> = #via(());
+        }
+
+        #(#direct)*
+        impl #via<()> { #(#messages)* }
+        impl<__Way> #via<::tumen::__private::Delivered<__Way>> { #(#delivered)* }
+        #(#others)*
+    }
+}
+
+/// Returns the calls of one type of reference.
+fn direct(target: &Target, all: &[Typed<'_>], reference: &TokenStream) -> TokenStream {
+    let calls = target.item("Calls");
+    let receiver = quote!(#calls::<#reference>::__reference(self));
+    let methods = all.iter().map(|typed| typed.call(&receiver, &quote!('_)));
+    quote!(impl dyn #calls<#reference> { #(#methods)* })
+}
+
+/// The queries, as reads of any replica.
+pub(crate) fn replica_reads(target: &Target, all: &[Typed<'_>]) -> TokenStream {
+    let ty = &target.ty;
+    let via = target.item("Methods");
+    let replica = if target.actor == Actor::Entity { quote!(Replica) } else { quote!(WorkerReplica) };
+    let methods = all.iter().filter(|typed| typed.method.is_query).map(|typed| {
+        let Typed { message, reply, .. } = &typed;
+        let future = typed.future(&quote!(::tumen::ReplicaRead<#reply>), &quote!('a));
+        typed.method(&quote!(&self), &future, &typed.with_error(&quote!(self.0.query(#message))))
+    });
+    quote!(impl<'a> #via<::tumen::__private::#replica<'a, #ty>> { #(#methods)* })
+}
+
+pub(crate) fn future(output: &TokenStream, lifetime: &TokenStream) -> TokenStream {
+    quote!(impl ::core::future::Future<Output = #output> + ::core::marker::Send + use<#lifetime>)
+}
+
+/// The parts of one method's typed calls.
+pub(crate) struct Typed<'a> {
+    pub(crate) method: &'a Method,
+    /// An expression that creates the message from the parameters.
+    pub(crate) message: TokenStream,
+    /// Such a query has no handler, and travels as another request.
+    is_entity_query: bool,
+    reply: TokenStream,
+    error: TokenStream,
+}
+
+impl<'a> Typed<'a> {
+    fn of(target: &Target, method: &'a Method) -> Self {
+        let ty = &target.ty;
+        let parameters = method.parameters_type();
+        let fields = method.parameters.iter().map(|Parameter { member, name, .. }| match member {
+            syn::Member::Named(_) => quote!(#name),
+            syn::Member::Unnamed(_) => quote!(#member: #name),
+        });
+        let declared = quote!(<#ty as ::tumen::__private::Method<#parameters>>);
+        Self {
+            method,
+ is_entity_query: method.is_query && target.actor == Actor::Entity,
+            message: quote!(::tumen::__private::MethodMessage::<#ty, _>::new(#parameters { #(#fields),* })),
+            reply: quote!(#declared::Reply),
+            error: quote!(#declared::Error),
+        }
+    }
+
+    /// Returns a method that calls through `receiver` and waits for the reply.
+    pub(crate) fn call(&self, receiver: &TokenStream, lifetime: &TokenStream) -> TokenStream {
+        let Self { message, reply, .. } = self;
+        let verb = if self.is_entity_query { quote!(query) } else { quote!(call) };
+        let body = self.with_error(&quote!(#receiver.#verb(#message)));
+        self.method(&quote!(&self), &self.future(reply, lifetime), &body)
+    }
+
+    /// Converts the error of a call. A type that is no such error is reported at the method's return type.
+    fn with_error(&self, call: &TokenStream) -> TokenStream {
+        quote_spanned!(output_span(&self.method.signature)=> ::tumen::__private::typed(#call))
+    }
+
+    fn future(&self, value: &TokenStream, lifetime: &TokenStream) -> TokenStream {
+        let error = &self.error;
+        future(&quote!(::core::result::Result<#value, #error>), lifetime)
+    }
+
+    pub(crate) fn method(&self, receiver: &TokenStream, output: &TokenStream, body: &TokenStream) -> TokenStream {
+        let Method { name, visibility, cfg, doc, parameters, .. } = self.method;
+        let parameters = parameters.iter().map(|Parameter { name, ty, .. }| quote!(#name: #ty));
+        quote! {
+            #(#cfg)*
+            #(#doc)*
+            #[inline]
+            #[allow(missing_docs, clippy::wrong_self_convention)]
+            #visibility fn #name(#receiver, #(#parameters),*) -> #output {
+                #body
+            }
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! `#[tumen::child]`: implements `Child` for the items of an `impl` block. The parameters of `start` are its `Args`.
+
+use proc_macro2::TokenStream;
+use quote::{ToTokens, format_ident, quote, quote_spanned};
+use syn::spanned::Spanned;
+use syn::{ImplItem, ImplItemFn, ItemImpl, parse_quote};
+
+use crate::block::actor::Actor;
+use crate::block::function::{self, Options};
+use crate::block::method::check_owned;
+use crate::block::{self, Items, Target, hook};
+use crate::tokens::{Mistakes, at, copy};
+
+pub(crate) fn expand(kind: TokenStream, input: TokenStream) -> TokenStream {
+    block::expand(Actor::Child, kind, input, expand_block)
+}
+
+fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -> TokenStream {
+    let Target { kind, ty, .. } = target;
+    let span = at(ty.span());
+    let mut items = Items::default();
+    let mut start = TokenStream::new();
+    for mut item in std::mem::take(&mut block.items) {
+        if let ImplItem::Fn(function) = &mut item
+            && function.sig.ident == "start"
+            && function.sig.receiver().is_none()
+        {
+            start.extend(expand_start(target, function, mistakes));
+            block.items.push(item);
+        } else {
+            block.items.extend(items.add(target, item, mistakes));
+        }
+    }
+    if start.is_empty() {
+        start = quote_spanned! {span=>
+            type Args = ();
+
+            async fn start((): (), _: &mut ::tumen::ChildContext<Self>) -> ::tumen::Result<Self> {
+                ::core::result::Result::Ok(<Self as ::tumen::__private::StartsAsDefault>::initial())
+            }
+        };
+    }
+    let of_child = &items.of_traits;
+    let registrations = items.registrations(target);
+    let traits = quote_spanned! {span=>
+        impl ::tumen::Child for #ty {
+            const KIND: &'static str = #kind;
+
+            #start
+            #(#of_child)*
+
+            fn register_child_methods(handlers: ::tumen::ChildHandlers<Self>) -> ::tumen::ChildHandlers<Self> {
+                #registrations
+                handlers
+            }
+        }
+
+        impl ::tumen::methods::Register for #ty {
+            fn register_with<__Config>(builder: ::tumen::Builder<__Config>) -> ::tumen::Builder<__Config> {
+                builder.child::<Self>(|handlers| handlers)
+            }
+        }
+    };
+    items.expand(target, &block, &traits, &[], mistakes)
+}
+
+/// Returns `Args`, and the trait's `start`, which calls the user's.
+fn expand_start(target: &Target, start: &mut ImplItemFn, mistakes: &mut Mistakes) -> TokenStream {
+    let options = Options::take(start);
+    mistakes.check(hook::prepare(start, &options));
+    start.attrs.push(parse_quote!(#[allow(clippy::needless_pass_by_value)]));
+    let mut types = Vec::new();
+    let mut names = Vec::new();
+    let mut arguments = Vec::new();
+    for parameter in function::parameters(&start.sig) {
+        arguments.push(function::context_argument(parameter).unwrap_or_else(|| {
+            mistakes.check(check_owned(parameter.ty.to_token_stream(), "an argument of `start`"));
+            let name = format_ident!("argument_{}", names.len());
+            types.push(&parameter.ty);
+            names.push(name.clone());
+            quote!(#name)
+        }));
+    }
+    let call = function::fallible_call(target, &start.sig, &arguments);
+    let cfg = copy(&start.attrs, "cfg");
+    // One type in parentheses is no tuple.
+    quote_spanned! {at(start.sig.ident.span())=>
+        #(#cfg)*
+        #[allow(unused_parens)]
+        type Args = (#(#types),*);
+
+        #(#cfg)*
+        #[allow(unused_parens, unused_variables)]
+        async fn start((#(#names),*): Self::Args, cx: &mut ::tumen::ChildContext<Self>) -> ::tumen::Result<Self> {
+            #call
+        }
+    }
+}

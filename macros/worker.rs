@@ -1,0 +1,104 @@
+//! `#[tumen::worker]`: implements `Worker` for the items of an `impl` block, and with `replicated` also `Replicated`.
+
+use proc_macro2::{TokenStream, TokenTree};
+use quote::{quote, quote_spanned};
+use syn::spanned::Spanned;
+use syn::{Error, ImplItem, ImplItemFn, ItemImpl, Visibility};
+
+use crate::block::actor::Actor;
+use crate::block::calls::replica_reads;
+use crate::block::function::{self, Options};
+use crate::block::{self, Items, Target, TraitItem, hook};
+use crate::tokens::{Mistakes, at, copy};
+
+/// The items of `Worker`. All others belong to `Replicated`.
+const OF_WORKER: [&str; 3] = ["SUPERVISION", "on_start", "on_stop"];
+
+pub(crate) fn expand(attribute: TokenStream, input: TokenStream) -> TokenStream {
+    match &attribute.clone().into_iter().collect::<Vec<_>>()[..] {
+        [kind, TokenTree::Punct(comma), TokenTree::Ident(word)] if comma.as_char() == ',' && word == "replicated" => {
+            block::expand(Actor::ReplicatedWorker, kind.clone().into(), input, expand_block)
+        }
+        _ => block::expand(Actor::Worker, attribute, input, expand_block),
+    }
+}
+
+fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -> TokenStream {
+    let is_replicated = target.actor == Actor::ReplicatedWorker;
+    let mut items = Items::default();
+    for item in std::mem::take(&mut block.items) {
+        match item {
+            ImplItem::Fn(function) if is_replicated && is_about_state(&function) => {
+                items.of_traits.push(state_function(function, mistakes));
+            }
+            ImplItem::Fn(function) if function.sig.ident == "start" && function.sig.receiver().is_none() => {
+                let why = "a worker has no `start`: it begins as its `Default`, and then runs `on_start(&mut self, cx)`. A \
+                           constructor for `Builder::worker_with` belongs in another `impl` block";
+                mistakes.add(Error::new_spanned(function.sig.ident, why));
+            }
+            other => block.items.extend(items.add(target, other, mistakes)),
+        }
+    }
+    let Target { kind, ty, .. } = target;
+    let (of_worker, of_replicated): (Vec<_>, Vec<_>) =
+        items.of_traits.iter().partition(|item| OF_WORKER.iter().any(|name| item.name == name));
+    let registrations = items.registrations(target);
+    let replicated = is_replicated.then(|| replicated(target, &of_replicated, mistakes));
+    let register = if is_replicated { quote!(replicated) } else { quote!(worker) };
+    // With `for`, a worker without `Default` is an error only where `register` is called. It has `worker_with`.
+    let traits = quote_spanned! {at(ty.span())=>
+        impl ::tumen::Worker for #ty {
+            const KIND: &'static str = #kind;
+
+            #(#of_worker)*
+
+            fn register_worker_methods(handlers: ::tumen::WorkerHandlers<Self>) -> ::tumen::WorkerHandlers<Self> {
+                #registrations
+                handlers
+            }
+        }
+
+        #replicated
+
+        impl ::tumen::methods::Register for #ty where for<'a> Self: ::core::default::Default {
+            fn register_with<__Config>(builder: ::tumen::Builder<__Config>) -> ::tumen::Builder<__Config> {
+                builder.#register::<Self>(|handlers| handlers)
+            }
+        }
+    };
+    items.expand(target, &block, &traits, &[replica_reads], mistakes)
+}
+
+fn replicated(Target { ty, .. }: &Target, items: &[&TraitItem], mistakes: &mut Mistakes) -> TokenStream {
+    let substitute = items.iter().all(|item| item.name != "apply").then(|| {
+        let why = "a replicated worker needs `fn apply(&mut self, change: Change)`, which changes its state on each replica";
+        mistakes.add(Error::new_spanned(ty, why));
+        quote! {
+            type Change = ();
+            fn apply(&mut self, (): ()) {}
+        }
+    });
+    quote_spanned!(at(ty.span())=> impl ::tumen::Replicated for #ty { #substitute #(#items)* })
+}
+
+/// True for the functions of `Replicated` that are no hooks.
+fn is_about_state(function: &ImplItemFn) -> bool {
+    let names = match function.sig.receiver() {
+        Some(_) => ["apply", "snapshot", "fork"],
+        None => ["needs_room", "restore", "migrate"],
+    };
+    names.iter().any(|name| function.sig.ident == name)
+}
+
+/// Moves such a function into the trait. The parameter of `apply` is the type `Change`.
+fn state_function(mut function: ImplItemFn, mistakes: &mut Mistakes) -> TraitItem {
+    let options = Options::take(&mut function);
+    mistakes.check(hook::prepare(&mut function, &options));
+    function.vis = Visibility::Inherited;
+    let change = (function.sig.ident == "apply").then(|| {
+        let cfg = copy(&function.attrs, "cfg");
+        let ty = function::parameters(&function.sig).next().map(|parameter| &parameter.ty);
+        quote_spanned!(at(function.sig.ident.span())=> #(#cfg)* #[allow(unused_parens)] type Change = (#ty);)
+    });
+    TraitItem { tokens: quote!(#change #function), name: function.sig.ident }
+}
