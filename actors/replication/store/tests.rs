@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tumen_core::Moment;
-use tumen_core::cluster::capacity::MemoryBudget;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::ids::{Boot, Epoch, Generation, Life, NodeBoot, NodeName};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::{Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{AckPolicy, Body, Config, Entry, ReplicaId};
+use tumen_core::storage::MemoryBudget;
 
 use super::journal::segments;
 use super::loading::{self, LoadFailure};
@@ -103,7 +103,8 @@ impl World {
             &self.dir(),
             &name(),
             &self.kinds,
-            (&Config::default(), MemoryBudget::default()),
+            &Config::default(),
+            MemoryBudget::default(),
             self.clock,
             None,
         )
@@ -112,7 +113,8 @@ impl World {
             (loaded.disk.map(|disk| Disk { limits: LIMITS, ..disk }), loaded.replicas);
         for (partition, replica) in &self.replicas {
             replica.set_mode(
-                (Generation::ZERO, Epoch(u64::MAX)),
+                Generation::ZERO,
+                Epoch(u64::MAX),
                 mode_of(*partition),
                 &mut ReplicaActions::default(),
             );
