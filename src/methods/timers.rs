@@ -1,0 +1,63 @@
+//! Methods as the messages of timers.
+
+use std::time::Duration;
+
+use super::ActorMethods;
+use super::delivery::{Deliver, Deliveries, deliveries};
+use crate::entity::{Entity, EntityContext, EntityHandler};
+use crate::error::Result;
+use crate::names::{Child, ChildContext, Receive};
+use crate::worker::{Context, Handle, Message, Worker};
+
+/// A timer of the context `X` that isn't set yet. See [`Context::timer`].
+#[must_use = "a timer needs a time and a method, as in `.every(period).tick()?`"]
+pub struct Timer<'a, X> {
+    cx: &'a mut X,
+    name: &'a str,
+}
+
+/// A timer that lacks only its message.
+pub struct Timed<'a, X> {
+    timer: Timer<'a, X>,
+    delay: Duration,
+    repeats: bool,
+}
+
+macro_rules! typed_timers {
+    ($($context:ident: $actor:ident, $handles:ident;)*) => {$(
+        impl<A: $actor + ActorMethods> $context<A> {
+            /// Sets a timer that calls a method: `cx.timer("tick").every(period).tick()?`. See [`Self::after`] for its
+            /// rules and errors.
+            pub const fn timer<'a>(&'a mut self, name: &'a str) -> Timer<'a, Self> {
+                Timer { cx: self, name }
+            }
+        }
+
+        impl<'a, A: ActorMethods> Timer<'a, $context<A>> {
+            /// Calls the method once, after a delay.
+            pub fn after(self, delay: Duration) -> Deliveries<A, Timed<'a, $context<A>>> {
+                deliveries::<A, _>(Timed { timer: self, delay, repeats: false })
+            }
+
+            /// Calls the method at an interval. Missed times count as one.
+            pub fn every(self, period: Duration) -> Deliveries<A, Timed<'a, $context<A>>> {
+                deliveries::<A, _>(Timed { timer: self, delay: period, repeats: true })
+            }
+        }
+
+        impl<M: Message, A: $handles<M>> Deliver<M> for Timed<'_, $context<A>> {
+            type Output = Result<()>;
+
+            fn deliver(self, message: M) -> Result<()> {
+                let Self { timer: Timer { cx, name }, delay, repeats } = self;
+                if repeats { cx.every(name, delay, message) } else { cx.after(name, delay, message) }
+            }
+        }
+    )*};
+}
+
+typed_timers! {
+    Context: Worker, Handle;
+    ChildContext: Child, Receive;
+    EntityContext: Entity, EntityHandler;
+}

@@ -1,0 +1,123 @@
+//! Calls and casts to one child through one node.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tumen_actors::partitions::router::CallOptions;
+use tumen_core::names::{Name, NameLenError};
+
+use super::child::{Child, Receive};
+use super::child_ref::ChildRef;
+use crate::error::Result;
+use crate::methods::ActorMethods;
+use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
+use crate::node::Node;
+use crate::worker::Message;
+
+/// A reference to a child or singleton of the kind `C`, with the child's [methods](macro@crate::child) as its own. It reaches
+/// the present instance, on whichever node that runs. To pass it in a message, send a [`ChildRef`].
+pub struct ChildClient<C> {
+    node: Node,
+    name: Result<Name, NameLenError>,
+    options: CallOptions,
+    child: PhantomData<fn() -> C>,
+}
+
+impl Node {
+    /// Returns a reference to the child or singleton with this name: `node.child::<Importer>("importer").report().await?`.
+    /// This sends and starts nothing. Calls check the name.
+    pub fn child<C: Child>(&self, name: impl AsRef<[u8]>) -> ChildClient<C> {
+        ChildClient::new(self, Name::new(name))
+    }
+}
+
+impl<C: Child> ChildRef<C> {
+    /// Returns a reference with the child's methods, which sends through `node`: `importer.via(&node).report().await?`.
+    pub fn via(&self, node: &Node) -> ChildClient<C> {
+        ChildClient::new(node, Ok(self.name().clone()))
+    }
+}
+
+impl<C: Child> ChildClient<C> {
+    fn new(node: &Node, name: Result<Name, NameLenError>) -> Self {
+        Self { node: node.clone(), name, options: node.call_options(), child: PhantomData }
+    }
+
+    /// Sends a hand-written message and waits for the reply.
+    ///
+    /// # Errors
+    /// As [`Node::call_name`].
+    pub async fn call<M: Message>(&self, message: M) -> Result<M::Reply>
+    where
+        C: Receive<M>,
+    {
+        self.node.call_named(name_of(self)?, message, self.options).await
+    }
+
+    /// Returns a reference whose calls have another deadline. They fail if the options have an idempotency key, because a
+    /// child stores none.
+    #[must_use]
+    pub fn with_options(&self, options: CallOptions) -> Self {
+        Self { options, ..self.clone() }
+    }
+}
+
+impl<C: ActorMethods> ChildClient<C> {
+    /// Sends a call of a method, and waits for no reply: `importer.cast().line(text)?`. See [`Node::cast_name`].
+    pub fn cast(&self) -> Deliveries<C, &Self> {
+        deliveries::<C, _>(self)
+    }
+
+    /// As [`Self::cast`], but waits up to `within` for room: `importer.cast_within(within).line(text).await?`.
+    pub fn cast_within(&self, within: Duration) -> Deliveries<C, CastWithin<'_, Self>> {
+        deliveries::<C, _>(CastWithin { receiver: self, within })
+    }
+}
+
+impl<C: ActorMethods> Deref for ChildClient<C> {
+    type Target = C::CallsOf<Self>;
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        C::calls_of(self)
+    }
+}
+
+impl<M: Message, C: Receive<M>> Deliver<M> for &ChildClient<C> {
+    type Output = Result<()>;
+
+    fn deliver(self, message: M) -> Result<()> {
+        self.node.cast_named(name_of(self)?, message)
+    }
+}
+
+impl<'a, M: Message, C: Receive<M>> Deliver<M> for CastWithin<'a, ChildClient<C>> {
+    type Output = BoxFuture<'a, Result<()>>;
+
+    fn deliver(self, message: M) -> Self::Output {
+        let Self { receiver, within } = self;
+        Box::pin(async move { receiver.node.cast_named_within(name_of(receiver)?, message, within).await })
+    }
+}
+
+impl<C> Clone for ChildClient<C> {
+    fn clone(&self) -> Self {
+        Self { node: self.node.clone(), name: self.name.clone(), ..*self }
+    }
+}
+
+impl<C> fmt::Debug for ChildClient<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.name {
+            Ok(name) => write!(f, "ChildClient({name})"),
+            Err(why) => write!(f, "ChildClient({why})"),
+        }
+    }
+}
+
+fn name_of<C>(client: &ChildClient<C>) -> Result<&Name, NameLenError> {
+    client.name.as_ref().map_err(|why| *why)
+}

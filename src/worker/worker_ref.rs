@@ -1,0 +1,194 @@
+//! Calls and casts to the worker of one key or partition.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, Either};
+use smallvec::SmallVec;
+use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
+use tumen_core::PartitionId;
+
+use super::handle::{Handle, Worker};
+use super::message::Message;
+use super::replicated::{Query, Replicated};
+use crate::error::{Error, Result};
+use crate::methods::ActorMethods;
+use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
+use crate::node::{Node, ReplicaRead};
+
+/// A reference to the worker of the kind `W` that serves a key or a partition, on whichever node it runs. It has the worker's
+/// [methods](macro@crate::worker) as its own.
+pub struct WorkerRef<W> {
+    node: Node,
+    address: Address,
+    options: CallOptions,
+    worker: PhantomData<fn() -> W>,
+}
+
+#[derive(Clone)]
+enum Address {
+    /// A short key is inline, so a reference for one call allocates nothing.
+    Key(SmallVec<[u8; 24]>),
+    Partition(PartitionId),
+}
+
+impl Node {
+    /// Returns a reference to the worker that serves a key: `node.worker::<Carts>("ann").add(item).await?`. This sends
+    /// nothing. Calls check the key.
+    pub fn worker<W: Worker>(&self, key: impl AsRef<[u8]>) -> WorkerRef<W> {
+        WorkerRef::new(self, Address::Key(SmallVec::from_slice(key.as_ref())))
+    }
+
+    /// Returns a reference to the worker of a partition, for requests that concern all its keys.
+    pub fn worker_of<W: Worker>(&self, partition: PartitionId) -> WorkerRef<W> {
+        WorkerRef::new(self, Address::Partition(partition))
+    }
+}
+
+impl<W: Worker> WorkerRef<W> {
+    fn new(node: &Node, address: Address) -> Self {
+        Self { node: node.clone(), address, options: node.call_options(), worker: PhantomData }
+    }
+
+    /// Sends a hand-written message and waits for the reply.
+    ///
+    /// # Errors
+    /// As [`Node::call`] and [`Node::call_partition`].
+    #[inline]
+    pub fn call<M: Message>(&self, message: M) -> impl Future<Output = Result<M::Reply>> + Send
+    where
+        W: Handle<M>,
+    {
+        match &self.address {
+            Address::Key(key) => Either::Left(self.node.call_with(key.as_slice(), message, self.options)),
+            // The box keeps the future of calls by key small.
+            Address::Partition(partition) => Either::Right(Box::pin(async move {
+                let reply = self.node.call_partition_with_position(*partition, message, self.options).await;
+                reply.map(|reply| reply.value)
+            })),
+        }
+    }
+
+    /// Returns a reference whose calls have another deadline, or an idempotency key.
+    #[must_use]
+    pub fn with_options(&self, options: CallOptions) -> Self {
+        Self { options, ..self.clone() }
+    }
+}
+
+impl<W: ActorMethods> WorkerRef<W> {
+    /// Sends a call of a method, and waits for no reply: `carts.cast().add(item)?`. See [`Node::cast`]. A cast with an
+    /// idempotency key fails.
+    pub fn cast(&self) -> Deliveries<W, &Self> {
+        deliveries::<W, _>(self)
+    }
+
+    /// As [`Self::cast`], but waits up to `within` for room: `carts.cast_within(within).add(item).await?`.
+    pub fn cast_within(&self, within: Duration) -> Deliveries<W, CastWithin<'_, Self>> {
+        deliveries::<W, _>(CastWithin { receiver: self, within })
+    }
+}
+
+impl<W: Replicated> WorkerRef<W> {
+    /// Calls with an idempotency key: `carts.with_idempotency_key(key).add(item)`. A repetition receives the first reply.
+    #[must_use]
+    pub fn with_idempotency_key(&self, key: IdempotencyKey) -> Self {
+        self.with_options(CallOptions { idempotency_key: Some(key), ..self.options })
+    }
+
+    /// Calls a query on a replica that is at most `max_age` old: `carts.replica(max_age).count()`. It needs a reference by
+    /// key. See [`Node::read_replica`].
+    pub fn replica(&self, max_age: Duration) -> W::MethodsVia<WorkerReplica<'_, W>>
+    where
+        W: ActorMethods,
+    {
+        W::methods_via(WorkerReplica { worker: self, max_age })
+    }
+}
+
+impl<W: ActorMethods> Deref for WorkerRef<W> {
+    type Target = W::CallsOf<Self>;
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        W::calls_of(self)
+    }
+}
+
+impl<M: Message, W: Handle<M>> Deliver<M> for &WorkerRef<W> {
+    type Output = Result<()>;
+
+    fn deliver(self, message: M) -> Result<()> {
+        match cast_address(self)? {
+            Address::Key(key) => self.node.cast(key, message),
+            Address::Partition(partition) => self.node.cast_partition(*partition, message),
+        }
+    }
+}
+
+impl<'a, M: Message, W: Handle<M>> Deliver<M> for CastWithin<'a, WorkerRef<W>> {
+    type Output = BoxFuture<'a, Result<()>>;
+
+    fn deliver(self, message: M) -> Self::Output {
+        let Self { receiver, within } = self;
+        let node = &receiver.node;
+        Box::pin(async move {
+            match cast_address(receiver)? {
+                Address::Key(key) => node.cast_within(key.as_slice(), message, within).await,
+                Address::Partition(partition) => node.cast_partition_within(*partition, message, within).await,
+            }
+        })
+    }
+}
+
+/// A cast would lose the idempotency key, and count again with each repetition.
+fn cast_address<W>(worker: &WorkerRef<W>) -> Result<&Address> {
+    match worker.options.idempotency_key {
+        Some(_) => Err(Error::rejected("a cast has no idempotency key, so it was not sent; call the method")),
+        None => Ok(&worker.address),
+    }
+}
+
+impl<W> Clone for WorkerRef<W> {
+    fn clone(&self) -> Self {
+        Self { node: self.node.clone(), address: self.address.clone(), ..*self }
+    }
+}
+
+impl<W: Worker> fmt::Debug for WorkerRef<W> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.address {
+            Address::Key(key) => write!(f, "WorkerRef({}, {:?})", W::KIND, String::from_utf8_lossy(key)),
+            Address::Partition(partition) => write!(f, "WorkerRef({}, {partition})", W::KIND),
+        }
+    }
+}
+
+/// See [`WorkerRef::replica`].
+pub struct WorkerReplica<'a, W> {
+    worker: &'a WorkerRef<W>,
+    max_age: Duration,
+}
+
+impl<'a, W> WorkerReplica<'a, W> {
+    /// Calls a query.
+    pub fn query<M: Message>(
+        &self,
+        message: M,
+    ) -> impl Future<Output = Result<ReplicaRead<M::Reply>>> + Send + use<'a, W, M>
+    where
+        W: Query<M>,
+    {
+        let Self { worker, max_age } = *self;
+        async move {
+            match &worker.address {
+                Address::Key(key) => worker.node.read_replica(key.as_slice(), message, max_age).await,
+                Address::Partition(_) => {
+                    Err(Error::rejected("a read from a replica needs a key; nothing was sent; use `node.worker(key)`"))
+                }
+            }
+        }
+    }
+}
