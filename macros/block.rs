@@ -107,7 +107,12 @@ fn parse_block(actor: Actor, kind: String, input: TokenStream) -> Result<(Target
 
 impl Items {
     /// Returns the item if it stays in the user's block.
-    pub(crate) fn add(&mut self, target: &Target, item: ImplItem, mistakes: &mut Mistakes) -> Option<ImplItem> {
+    pub(crate) fn add(
+        &mut self,
+        target: &Target,
+        item: ImplItem,
+        mistakes: &mut Mistakes,
+    ) -> Option<ImplItem> {
         let actor = target.actor;
         match item {
             ImplItem::Const(constant) if constant.ident == "KIND" => {
@@ -138,12 +143,20 @@ impl Items {
         }
     }
 
-    pub(crate) fn add_function(&mut self, target: &Target, function: &mut ImplItemFn, options: &Options) -> Result<()> {
+    pub(crate) fn add_function(
+        &mut self,
+        target: &Target,
+        function: &mut ImplItemFn,
+        options: &Options,
+    ) -> Result<()> {
         let name = function.sig.ident.clone();
         if let Some(hook) = target.actor.hooks().iter().find(|hook| name == hook.name) {
             self.of_traits.push(TraitItem { name, tokens: hook.expand(target, function, options)? });
         } else if let Some(returned) = options.returned.first() {
-            return Err(Error::new_spanned(returned, "messages return only to entities; remove this attribute"));
+            return Err(Error::new_spanned(
+                returned,
+                "messages return only to entities; remove this attribute",
+            ));
         } else if function.sig.receiver().is_some() {
             self.methods.push(Method::parse(target, function, options)?);
         } else {
@@ -212,4 +225,3 @@ fn check_wire_names(methods: &[Method], mistakes: &mut Mistakes) {
         }
     }
 }
-

@@ -16,7 +16,9 @@ const OF_WORKER: [&str; 3] = ["SUPERVISION", "on_start", "on_stop"];
 
 pub(crate) fn expand(attribute: TokenStream, input: TokenStream) -> TokenStream {
     match &attribute.clone().into_iter().collect::<Vec<_>>()[..] {
-        [kind, TokenTree::Punct(comma), TokenTree::Ident(word)] if comma.as_char() == ',' && word == "replicated" => {
+        [kind, TokenTree::Punct(comma), TokenTree::Ident(word)]
+            if comma.as_char() == ',' && word == "replicated" =>
+        {
             block::expand(Actor::ReplicatedWorker, kind.clone().into(), input, expand_block)
         }
         _ => block::expand(Actor::Worker, attribute, input, expand_block),

@@ -16,8 +16,8 @@ use tumen_core::encoding::Encoding;
 
 use self::schema::Schema;
 pub(crate) use self::text::{compact, embedded};
-use crate::entity::methods::errors::ErrorSchema;
 use crate::error::{Error, Result};
+use crate::methods::errors::ErrorSchema;
 use crate::node::KeyedContent;
 use crate::node::entity_copies::EntityCopy;
 use crate::worker::{Message, decode, decode_message, encode};
@@ -89,6 +89,30 @@ pub(crate) struct RouteDocs {
     pub(crate) parameters: &'static [(&'static str, &'static str)],
     pub(crate) error: ErrorSchema,
 }
+
+/// Defines the method `describe` for the handlers of `$actor`, which have the field `routes`.
+macro_rules! describe_route {
+    ($actor:ident) => {
+        /// Gives the last route the doc comments of its method and parameters. Only for the macro.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn describe<P>(
+            mut self,
+            text: &'static str,
+            parameters: &'static [(&'static str, &'static str)],
+        ) -> Self
+        where
+            $actor: $crate::__private::Method<P>,
+        {
+            if let Some(route) = self.routes.last_mut() {
+                let error = <$actor::Error as $crate::__private::MethodError>::SCHEMA;
+                route.docs = $crate::json::RouteDocs { text, parameters, error };
+            }
+            self
+        }
+    };
+}
+pub(crate) use describe_route;
 
 impl JsonRoute {
     pub(crate) fn of<M: Message>(receiver: Receiver, kind: &'static str, name: &'static str) -> Self {

@@ -32,8 +32,8 @@
 //! | you need | write | register and reach it with |
 //! |---|---|---|
 //! | stored state for each user, order or room, as above | an **entity**: [`#[tumen::entity]`](macro@entity) | [`Builder::register`], [`Node::entity`] |
-//! | one state, cache or connection for all keys of a partition | a **[worker](mod@worker)**: [`Worker`], and [`Replicated`] to store its state | [`Builder::worker`] or [`Builder::replicated`], [`Node::call`] |
-//! | a process that always runs on one node, such as a scheduler | a **[singleton or child](mod@names)**: [`Child`] | [`Builder::child`] and [`Builder::singleton`], [`Node::singleton`] |
+//! | one state, cache or connection for all keys of a partition | a **[worker](mod@worker)**: [`#[tumen::worker]`](macro@worker) | [`Builder::register`], [`Node::worker`] |
+//! | a process that always runs on one node, such as a scheduler | a **[singleton or child](mod@names)**: [`#[tumen::child]`](macro@child) | [`Builder::register`] and [`Builder::singleton`], [`Node::child`] |
 //!
 //! # Next steps
 //!
@@ -75,6 +75,7 @@ pub mod https;
 mod json;
 pub mod kv;
 pub mod logs;
+pub mod methods;
 pub mod names;
 pub mod node;
 mod old_names;
@@ -101,7 +102,8 @@ pub use error::{Error, Result};
 #[doc(hidden)]
 pub use http::shapes::Event;
 pub use names::{
-    Child, ChildContext, ChildError, ChildHandlers, ChildRef, ChildSpec, HostedActor, Receive, RemoteRef,
+    Child, ChildClient, ChildContext, ChildError, ChildHandlers, ChildRef, ChildSpec, HostedActor, Receive,
+    RemoteRef,
 };
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions delivered events in this form")]
@@ -170,13 +172,17 @@ pub use tumen_core::{
     Boot, ClusterId, ClusterName, ConfigVersion, Epoch, Generation, GroupId, Kind, NodeBoot, NodeName,
     PartitionId, Term, UnixMillis, Version,
 };
+#[doc = include_str!("names/macro.md")]
+pub use tumen_macros::child;
 #[doc = include_str!("entity/macro.md")]
 pub use tumen_macros::entity;
 #[doc = include_str!("error/macro.md")]
 pub use tumen_macros::typed_error;
+#[doc = include_str!("worker/macro.md")]
+pub use tumen_macros::worker;
 pub use worker::{
     Backup, Context, Handle, Merge, Message, Query, Replicated, StoredState, Worker, WorkerError,
-    WorkerHandlers, WorkerInfo,
+    WorkerHandlers, WorkerInfo, WorkerRef,
 };
 
 /// The examples of the README and the manual, compiled with the tests.

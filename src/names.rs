@@ -11,6 +11,7 @@
 //! majority pauses, and its children answer no messages. A *singleton* is a child that is always restarted.
 
 mod child;
+mod child_client;
 mod child_handlers;
 mod child_ref;
 mod context;
@@ -19,6 +20,7 @@ mod hosted;
 mod spec;
 
 pub use child::{Child, Receive};
+pub use child_client::ChildClient;
 pub use child_handlers::ChildHandlers;
 pub(crate) use child_handlers::{ChildKind, child_kind};
 pub use child_ref::ChildRef;

@@ -5,7 +5,7 @@
 //!        Result<u32>          ◀─ bytes ◀────────────────────────────────────────┘ one message at a time
 //! ```
 //!
-//! They consist of plain serde types and `async fn`s. They need no macros and no types of the runtime.
+//! [`#[tumen::worker]`](macro@crate::worker) writes them from methods. By hand they are plain serde types and `async fn`s.
 
 pub(crate) mod backup;
 mod context;
@@ -18,6 +18,7 @@ mod replicated;
 mod state_machine;
 pub(crate) mod stored;
 mod unknown;
+pub(crate) mod worker_ref;
 
 pub use backup::Backup;
 pub use context::Context;
@@ -31,6 +32,7 @@ pub use replicated::{Query, Replicated};
 pub(crate) use state_machine::replicated_kind;
 pub use stored::StoredState;
 pub use tumen_actors::calls::WorkerInfo;
+pub use worker_ref::WorkerRef;
 
 #[doc(inline)]
 pub use crate::error::WorkerError;

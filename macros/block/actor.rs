@@ -25,7 +25,9 @@ impl Actor {
         match self {
             Self::Entity => r#"#[tumen::entity("account")]"#,
             Self::Child => r#"#[tumen::child("importer")]"#,
-            Self::Worker | Self::ReplicatedWorker => r#"#[tumen::worker("cache")] or #[tumen::worker("carts", replicated)]"#,
+            Self::Worker | Self::ReplicatedWorker => {
+                r#"#[tumen::worker("cache")] or #[tumen::worker("carts", replicated)]"#
+            }
         }
     }
 
@@ -64,7 +66,14 @@ impl Actor {
     /// The constants of the actor's traits, except those of [`Self::has_constant`] and `KIND`.
     const fn constants(self) -> &'static [&'static str] {
         match self {
-            Self::Entity => &["STATE_VERSION", "IDLE_AFTER", "HANDLE_WITHIN", "RETRY_MESSAGES_FOR", "CHECKS_READ_BACK", "EVENTS_KEPT"],
+            Self::Entity => &[
+                "STATE_VERSION",
+                "IDLE_AFTER",
+                "HANDLE_WITHIN",
+                "RETRY_MESSAGES_FOR",
+                "CHECKS_READ_BACK",
+                "EVENTS_KEPT",
+            ],
             Self::Child | Self::Worker => &["SUPERVISION"],
             Self::ReplicatedWorker => &["SUPERVISION", "STATE_VERSION", "CHECKS_READ_BACK"],
         }
@@ -73,7 +82,9 @@ impl Actor {
     pub(super) fn has_constant(self, ImplItemConst { ident, ty, .. }: &ImplItemConst) -> bool {
         match self {
             // Older programs may have a `SUPERVISION` of their own.
-            Self::Entity if ident == "SUPERVISION" => last_segment(ty).is_some_and(|it| it.ident == "Supervision"),
+            Self::Entity if ident == "SUPERVISION" => {
+                last_segment(ty).is_some_and(|it| it.ident == "Supervision")
+            }
             // This name is too short for a check of spelling.
             Self::ReplicatedWorker if ident == "MODE" => true,
             _ => self.constants().iter().any(|name| ident == name),
@@ -91,7 +102,9 @@ impl Actor {
         let of_reference: &[&str] = match self {
             Self::Entity => &OF_ENTITY_REF,
             Self::Child => &["cast", "cast_within"],
-            Self::Worker | Self::ReplicatedWorker => &["cast", "cast_within", "replica", "with_idempotency_key"],
+            Self::Worker | Self::ReplicatedWorker => {
+                &["cast", "cast_within", "replica", "with_idempotency_key"]
+            }
         };
         if is_in(&OF_ALL_REFERENCES) || is_in(of_reference) {
             let reference = self.reference_name();
@@ -113,7 +126,10 @@ impl Actor {
         if self != Self::Entity && Self::ALL.into_iter().flat_map(known_to).any(|other| name == other) {
             let adjective = if self == Self::Worker { " without `replicated`" } else { "" };
             let start = if self == Self::Child && name == "on_start" { "start`, `" } else { "" };
-            let why = format!("a {self}{adjective} has no `{name}`; use `{start}{}`, or choose another name", known.join("`, `"));
+            let why = format!(
+                "a {self}{adjective} has no `{name}`; use `{start}{}`, or choose another name",
+                known.join("`, `")
+            );
             return Err(Error::new_spanned(name, why));
         }
         Ok(())
@@ -167,5 +183,22 @@ const REPLICATED_HOOKS: [Hook; 5] = [
 ];
 
 /// The methods that Rust finds on each reference before it looks at the typed calls.
-const OF_ALL_REFERENCES: [&str; 8] = ["call", "clone", "clone_from", "clone_into", "into", "to_owned", "try_into", "with_options"];
-const OF_ENTITY_REF: [&str; 15] = ["call_with", "key", "last_event", "query", "query_for_watch", "query_replica", "replica", "send", "send_after", "send_with", "sender", "sender_after", "sender_with", "watch", "with_idempotency_key"];
+const OF_ALL_REFERENCES: [&str; 8] =
+    ["call", "clone", "clone_from", "clone_into", "into", "to_owned", "try_into", "with_options"];
+const OF_ENTITY_REF: [&str; 15] = [
+    "call_with",
+    "key",
+    "last_event",
+    "query",
+    "query_for_watch",
+    "query_replica",
+    "replica",
+    "send",
+    "send_after",
+    "send_with",
+    "sender",
+    "sender_after",
+    "sender_with",
+    "watch",
+    "with_idempotency_key",
+];

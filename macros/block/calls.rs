@@ -27,7 +27,9 @@ pub(super) fn expand(target: &Target, methods: &[Method], ways: &[Way]) -> Token
     let reference = format_ident!("{}", target.actor.reference_name());
     let references = [quote!(::tumen::#reference<#ty>)];
     let direct = references.iter().map(|reference| direct(target, &all, reference));
-    let messages = all.iter().map(|typed| typed.method(&quote!(&self), &typed.method.message_type(target), &typed.message));
+    let messages = all
+        .iter()
+        .map(|typed| typed.method(&quote!(&self), &typed.method.message_type(target), &typed.message));
     let delivered = all.iter().filter(|typed| !typed.is_entity_query).map(|typed| {
         let message = &typed.message;
         let message_type = typed.method.message_type(target);
@@ -129,7 +131,7 @@ impl<'a> Typed<'a> {
         let declared = quote!(<#ty as ::tumen::__private::Method<#parameters>>);
         Self {
             method,
- is_entity_query: method.is_query && target.actor == Actor::Entity,
+            is_entity_query: method.is_query && target.actor == Actor::Entity,
             message: quote!(::tumen::__private::MethodMessage::<#ty, _>::new(#parameters { #(#fields),* })),
             reply: quote!(#declared::Reply),
             error: quote!(#declared::Error),
@@ -154,7 +156,12 @@ impl<'a> Typed<'a> {
         future(&quote!(::core::result::Result<#value, #error>), lifetime)
     }
 
-    pub(crate) fn method(&self, receiver: &TokenStream, output: &TokenStream, body: &TokenStream) -> TokenStream {
+    pub(crate) fn method(
+        &self,
+        receiver: &TokenStream,
+        output: &TokenStream,
+        body: &TokenStream,
+    ) -> TokenStream {
         let Method { name, visibility, cfg, doc, parameters, .. } = self.method;
         let parameters = parameters.iter().map(|Parameter { name, ty, .. }| quote!(#name: #ty));
         quote! {

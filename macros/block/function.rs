@@ -82,7 +82,8 @@ pub(crate) fn has_type(parameter: &PatType, name: &str) -> bool {
 pub(crate) fn is_context(parameter: &PatType) -> bool {
     // An application may have a `Context` of its own, which a message takes by value.
     let is_reference = matches!(*parameter.ty, Type::Reference(_));
-    has_type(parameter, "EntityContext") || (is_reference && (has_type(parameter, "ChildContext") || has_type(parameter, "Context")))
+    has_type(parameter, "EntityContext")
+        || (is_reference && (has_type(parameter, "ChildContext") || has_type(parameter, "Context")))
 }
 
 /// Passes the variable `cx`, if the parameter is a context. The compiler reports that of another actor at the parameter.

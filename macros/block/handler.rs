@@ -10,7 +10,8 @@ use super::{Target, function};
 use crate::tokens::{at, doc_text};
 
 /// Common methods of a worker's context that don't read the key of the call.
-const WITHOUT_KEY: [&str; 8] = ["commit", "durable", "epoch", "fence", "get", "node", "node_handle", "partition"];
+const WITHOUT_KEY: [&str; 8] =
+    ["commit", "durable", "epoch", "fence", "get", "node", "node_handle", "partition"];
 
 impl Method {
     /// Returns the struct with the parameters, and the implementations that make it a message with a handler.
@@ -64,11 +65,15 @@ impl Method {
         let query = quote!(fn query #reads);
         match target.actor {
             Actor::Entity if !self.is_query => implement("EntityHandler", handle),
-            Actor::Entity if signature.asyncness.is_some() => implement("EntityAsyncQuery", quote!(async fn answer #reads)),
+            Actor::Entity if signature.asyncness.is_some() => {
+                implement("EntityAsyncQuery", quote!(async fn answer #reads))
+            }
             Actor::Entity => implement("EntityQuery", query),
             Actor::Child => implement("Receive", quote!(async fn receive #changes)),
             // With a handler, a query can also be the message of a timer or a cast.
-            Actor::ReplicatedWorker if self.is_query => [implement("Query", query), implement("Handle", handle)].into_iter().collect(),
+            Actor::ReplicatedWorker if self.is_query => {
+                [implement("Query", query), implement("Handle", handle)].into_iter().collect()
+            }
             Actor::Worker | Actor::ReplicatedWorker => implement("Handle", handle),
         }
     }
@@ -149,7 +154,9 @@ fn may_read_key(code: TokenStream, context: &Ident) -> bool {
     let tokens: Vec<TokenTree> = code.into_iter().collect();
     (0..tokens.len()).any(|at| match &tokens[at..] {
         [TokenTree::Group(group), ..] => may_read_key(group.stream(), context),
-        [TokenTree::Ident(name), TokenTree::Punct(dot), TokenTree::Ident(method), ..] if dot.as_char() == '.' => {
+        [TokenTree::Ident(name), TokenTree::Punct(dot), TokenTree::Ident(method), ..]
+            if dot.as_char() == '.' =>
+        {
             name == context && !WITHOUT_KEY.iter().any(|known| method == known)
         }
         [TokenTree::Ident(name), ..] => name == context,

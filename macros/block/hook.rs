@@ -42,7 +42,12 @@ impl Hook {
     }
 
     /// Returns the trait's method, which calls the user's.
-    pub(super) fn expand(&self, target: &Target, hook: &mut ImplItemFn, options: &Options) -> Result<TokenStream> {
+    pub(super) fn expand(
+        &self,
+        target: &Target,
+        hook: &mut ImplItemFn,
+        options: &Options,
+    ) -> Result<TokenStream> {
         prepare(hook, options)?;
         let argument = self.parameter.map(|it| format_ident!("{}", it.name).into_token_stream());
         let call = self.call(target, hook, argument)?;
@@ -66,7 +71,12 @@ impl Hook {
     }
 
     /// Returns the call of the user's hook. `argument` is for its parameter that isn't the context.
-    pub(crate) fn call(&self, target: &Target, hook: &ImplItemFn, mut argument: Option<TokenStream>) -> Result<TokenStream> {
+    pub(crate) fn call(
+        &self,
+        target: &Target,
+        hook: &ImplItemFn,
+        mut argument: Option<TokenStream>,
+    ) -> Result<TokenStream> {
         let signature = &hook.sig;
         let mistake = |span| {
             let first = self.parameter.map(|Parameter { name, ty }| format!("`{name}: {ty}` and "));
@@ -80,7 +90,9 @@ impl Hook {
         };
         signature.receiver().ok_or_else(|| mistake(signature.ident.span()))?;
         let arguments = function::parameters(signature).map(|parameter| {
-            function::context_argument(parameter).or_else(|| argument.take()).ok_or_else(|| mistake(parameter.span()))
+            function::context_argument(parameter)
+                .or_else(|| argument.take())
+                .ok_or_else(|| mistake(parameter.span()))
         });
         let arguments = arguments.collect::<Result<Vec<_>>>()?;
         let call = function::call(signature, &arguments);
@@ -99,7 +111,9 @@ pub(crate) fn prepare(hook: &mut ImplItemFn, options: &Options) -> Result<()> {
     question_marks::widen(hook);
     options.check_no_message("a hook is no message")?;
     match options.returned.first() {
-        Some(returned) => Err(Error::new_spanned(returned, "a hook cannot have #[returned]; give the method another name")),
+        Some(returned) => {
+            Err(Error::new_spanned(returned, "a hook cannot have #[returned]; give the method another name"))
+        }
         None => Ok(()),
     }
 }

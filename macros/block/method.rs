@@ -9,10 +9,10 @@ use syn::{
     ReturnType, Signature, Visibility, parse_quote,
 };
 
+use super::actor::Actor;
 use super::former_name::{self, Form};
 use super::function::{self, Options, ParameterOptions};
 use super::{Target, check_name, handler, question_marks};
-use super::actor::Actor;
 use crate::tokens::{at, at_most_one, copy, doc_text};
 
 pub(crate) struct Method {
@@ -58,7 +58,9 @@ impl Method {
         let name = method.sig.ident.unraw().to_string();
         let sent: Vec<_> = function::parameters(signature)
             .zip(&options.parameters)
-            .filter(|(parameter, _)| !function::is_context(parameter) && !handler::is_reply(target.actor, parameter))
+            .filter(|(parameter, _)| {
+                !function::is_context(parameter) && !handler::is_reply(target.actor, parameter)
+            })
             .collect();
         let (wire_name, form) = match at_most_one(&options.was)? {
             Some(was) => former_name::parse(was, &target.kind, !sent.is_empty())?,
@@ -243,4 +245,3 @@ pub(crate) fn check_owned(ty: TokenStream, what: &str) -> Result<()> {
         _ => Ok(()),
     })
 }
-

@@ -76,4 +76,3 @@ fn returned(target: &Target, method: &Method) -> TokenStream {
         }
     }
 }
-

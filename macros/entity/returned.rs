@@ -63,7 +63,12 @@ impl Returns {
         Ok(())
     }
 
-    pub(super) fn set_hook(&mut self, target: &Target, method: &mut ImplItemFn, options: &Options) -> Result<()> {
+    pub(super) fn set_hook(
+        &mut self,
+        target: &Target,
+        method: &mut ImplItemFn,
+        options: &Options,
+    ) -> Result<()> {
         hook::prepare(method, options)?;
         let parameter = function::parameters(&method.sig).find(|it| !function::is_context(it));
         let call = ON_RETURNED.call(target, method, parameter.map(function::returned_argument))?;

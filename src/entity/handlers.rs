@@ -21,13 +21,11 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, run_handler};
 use super::events::{EntityEvents, event_as_json};
-use super::methods::errors::MethodError;
-use super::methods::message::Method;
 use super::sending::Returned;
 use super::state::{self, Surplus};
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
-use crate::json::{JsonEvents, JsonRoute, Receiver, RouteDocs};
+use crate::json::{JsonEvents, JsonRoute, Receiver, describe_route};
 use crate::node::entity_copies::EntityCopy;
 use crate::node::{Application, NodeCell};
 use crate::timers::Timers;
@@ -93,22 +91,7 @@ impl<E: Entity> EntityHandlers<E> {
         self.queries::<M>()
     }
 
-    /// Gives the last route the doc comments of its method and parameters. Only for the macro.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn describe<P>(
-        mut self,
-        text: &'static str,
-        parameters: &'static [(&'static str, &'static str)],
-    ) -> Self
-    where
-        E: Method<P>,
-    {
-        if let Some(route) = self.routes.last_mut() {
-            route.docs = RouteDocs { text, parameters, error: E::Error::SCHEMA };
-        }
-        self
-    }
+    describe_route!(E);
 
     /// Offers the entity's events as server-sent events at `GET /entities/{kind}/{key}/events`.
     #[must_use]

@@ -1,8 +1,6 @@
 //! Typed calls of entities whose messages are methods. The crate `tumen-macros` writes the methods, and this module has the
 //! ways in which they reach the entity.
 
-pub(crate) mod errors;
-pub(crate) mod message;
 pub(crate) mod sending;
 
 use std::ops::Deref;

@@ -189,7 +189,7 @@ pub(super) async fn echo(
     let (body, _permit) = kv::read_body(&app, body, TEXT_LEN_MAX, "the text").await?;
     let text =
         String::from_utf8(body.to_vec()).map_err(|_| ErrorResponse::bad_request("the text must be UTF-8"))?;
-    Ok(Json(app.node.call_named(&name, Say { text }).await?))
+    Ok(Json(app.node.call_name(name.as_bytes(), Say { text }).await?))
 }
 
 fn child_shape(child: &ChildInfo) -> shapes::Child {

@@ -13,7 +13,7 @@ use crate::json::schema_of;
 
 /// The error of a method: [`Error`], or an enum with [`typed_error`](crate::typed_error).
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot be the error of an entity's method",
+    message = "`{Self}` cannot be the error of a method",
     label = "callers cannot receive this error",
     note = "return `tumen::Result<T>`, in which `?` works on any error, or an enum with #[tumen::typed_error]"
 )]

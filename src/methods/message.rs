@@ -6,18 +6,21 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::errors::MethodError;
-use crate::entity::Entity;
 use crate::error::Error;
 use crate::worker::Message;
 
-/// The method of an entity whose parameters are the struct `P`.
-pub trait Method<P>: Entity {
+/// The method of an actor whose parameters are the struct `P`.
+pub trait Method<P>: 'static {
     /// The value that it returns.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
     /// The error that its callers receive.
     type Error: MethodError;
     /// See [`Message::name`].
     const NAME: &'static str;
+    /// See [`Message::IDEMPOTENT`].
+    const IDEMPOTENT: bool = false;
+    /// See [`Message::WITH_KEY`].
+    const WITH_KEY: bool = false;
 }
 
 /// A call of a method. It is encoded as its parameters are.
@@ -35,6 +38,9 @@ impl<E, P> MethodMessage<E, P> {
 
 impl<E: Method<P>, P: Serialize + DeserializeOwned + Send + 'static> Message for MethodMessage<E, P> {
     type Reply = E::Reply;
+
+    const IDEMPOTENT: bool = E::IDEMPOTENT;
+    const WITH_KEY: bool = E::WITH_KEY;
 
     fn name() -> &'static str {
         E::NAME
@@ -87,3 +93,32 @@ pub trait IsNoResult {
 }
 
 impl<T> IsNoResult for ReturnType<T> {}
+
+/// The value of a method that replies later. The trait exists for its error.
+#[diagnostic::on_unimplemented(
+    message = "a method with a `ReplyTo` cannot also return `{Self}`",
+    note = "return nothing or a `Result<()>`, and answer with `reply.send(value)`"
+)]
+pub trait NoReply: Sized {
+    /// Does nothing.
+    fn check(self) {}
+}
+
+impl NoReply for () {}
+
+/// A child without `start`. The trait exists for its error.
+#[diagnostic::on_unimplemented(
+    message = "the child `{Self}` has neither `start` nor `Default`",
+    note = "add `fn start(..) -> Self` to this block, or derive `Default`"
+)]
+pub trait StartsAsDefault {
+    /// Returns the default.
+    fn initial() -> Self;
+}
+
+#[diagnostic::do_not_recommend]
+impl<C: Default> StartsAsDefault for C {
+    fn initial() -> Self {
+        Self::default()
+    }
+}

@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_core::supervision::Supervision;
 
+use super::child_handlers::ChildHandlers;
 use super::context::ChildContext;
 use crate::error::Result;
 use crate::worker::Message;
@@ -46,7 +47,7 @@ use crate::worker::Message;
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a child",
     label = "not a child",
-    note = "write `impl Child for {Self}` with its `KIND`, `Args` and `start`"
+    note = "put #[tumen::child(\"kind\")] on its `impl` block, or write `impl Child for {Self}` with its `KIND`, `Args` and `start`"
 )]
 pub trait Child: Sized + Send + 'static {
     /// Name of the kind, unique in the cluster, such as `billing`: 1 to 128 letters, digits and `._-@:`. Call
@@ -59,6 +60,12 @@ pub trait Child: Sized + Send + 'static {
 
     /// Pauses between restarts, and time limits for the start, the handlers and the stop.
     const SUPERVISION: Supervision = Supervision::new();
+
+    /// Registers the messages that are methods. Only for the macro.
+    #[doc(hidden)]
+    fn register_child_methods(handlers: ChildHandlers<Self>) -> ChildHandlers<Self> {
+        handlers
+    }
 
     /// Starts an instance. By default it has to finish within [`START_WITHIN`](super::START_WITHIN). Other children can start
     /// at the same time.

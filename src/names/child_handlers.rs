@@ -22,7 +22,7 @@ use tumen_core::supervision::Supervision;
 use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, run_handler};
 use crate::error::{ChildError, Error};
-use crate::json::{ReadArgs, read_args};
+use crate::json::{JsonRoute, ReadArgs, Receiver, describe_route, read_args};
 use crate::node::{Application, NodeCell};
 use crate::worker::Message;
 use crate::worker::message_table::{MessageTable, SameName, SortedMessages, find_message, names_of};
@@ -30,11 +30,12 @@ use crate::worker::message_table::{MessageTable, SameName, SortedMessages, find_
 /// The messages that a child handles. The builder passes it to a closure: `.child::<Billing>(|c| c.receives::<Charge>())`.
 pub struct ChildHandlers<C> {
     table: MessageTable<RunHandler<C>>,
+    routes: Vec<JsonRoute>,
 }
 
 impl<C: Child> ChildHandlers<C> {
     const fn empty() -> Self {
-        Self { table: MessageTable::empty() }
+        Self { table: MessageTable::empty(), routes: Vec::new() }
     }
 
     /// Registers messages of type `M`. A repeated registration has no further effect.
@@ -46,6 +47,19 @@ impl<C: Child> ChildHandlers<C> {
         self.table.add::<M>(run_handler::<C, M>);
         self
     }
+
+    /// As [`Self::receives`], and accepts the message as JSON at `POST /children/{kind}/{name of the child}/{name}`. The
+    /// name has 1 to 128 letters, digits and `._-@:`.
+    #[must_use]
+    pub fn receives_http<M: Message>(mut self, name: &'static str) -> Self
+    where
+        C: Receive<M>,
+    {
+        self.routes.push(JsonRoute::of::<M>(Receiver::Child, C::KIND, name));
+        self.receives::<M>()
+    }
+
+    describe_route!(C);
 }
 
 impl<C> fmt::Debug for ChildHandlers<C> {
@@ -79,10 +93,14 @@ pub(crate) fn child_kind<C: Child>(
     register: impl FnOnce(ChildHandlers<C>) -> ChildHandlers<C>,
 ) -> Result<ChildKind, ChildError> {
     let kind = kind_of::<C>()?;
-    let table =
-        register(ChildHandlers::empty()).table.sorted().map_err(|SameName { name, first, second }| {
-            ChildError::Message { kind: C::KIND, name, first, second }
-        })?;
+    let ChildHandlers { table, routes } = register(C::register_child_methods(ChildHandlers::empty()));
+    application.json.routes.extend(routes);
+    let table = table.sorted().map_err(|SameName { name, first, second }| ChildError::Message {
+        kind: C::KIND,
+        name,
+        first,
+        second,
+    })?;
     application.message_names.push(names_of(&table));
     let node = application.node();
     let start = move |info: ChildStartInfo| -> BoxFuture<'static, Result<Box<dyn ChildHost>, FactoryError>> {

@@ -46,7 +46,7 @@ impl<C: Child> ChildRef<C> {
     where
         C: Receive<M>,
     {
-        node.call_named(&self.name, message).await
+        node.call_named(&self.name, message, node.call_options()).await
     }
 
     /// Sends the child a message through `node` and does not wait for a reply.

@@ -27,10 +27,11 @@ use super::handle::Node;
 use super::settings::{ChildRegistrations, RuntimeHooks};
 use super::singletons::Singleton;
 use crate::config::{Config, Layer, Source, Value};
-use crate::entity::{self, Entity, EntityHandlers, EntityMethods};
+use crate::entity::{self, Entity, EntityHandlers};
 use crate::error::{Error, Result};
 use crate::http::Role;
 use crate::kv::Kv;
+use crate::methods::Register;
 use crate::names::echo::Echo;
 use crate::names::{Child, ChildHandlers, ChildSpec, child_kind};
 use crate::worker::{Replicated, Worker, WorkerHandlers, WorkerKindResult, replicated_kind, worker_kind};
@@ -285,10 +286,10 @@ impl Builder<Config> {
 }
 
 impl<C> Builder<C> {
-    /// Registers a kind of entity with all its methods and routes. All nodes need the same registration. See
-    /// [`entity`](mod@entity) for an example.
-    pub fn register<E: EntityMethods>(self) -> Self {
-        self.entity::<E>(|handlers| handlers)
+    /// Registers a kind of [entity](macro@crate::entity), [child](macro@crate::child) or [worker](macro@crate::worker) with
+    /// all its methods and routes. All nodes need the same entities and workers.
+    pub fn register<E: Register>(self) -> Self {
+        E::register_with(self)
     }
 
     /// Gives the node a resource, such as a pool or a client. Its entities, workers and children receive it from

@@ -291,13 +291,18 @@ impl Node {
     /// ([`Message::IDEMPOTENT`]). Such a repetition may arrive after later messages.
     pub async fn call_name<M: Message>(&self, name: impl AsRef<[u8]>, message: M) -> Result<M::Reply> {
         let name = Name::new(name)?;
-        self.call_named(&name, message).await
+        self.call_named(&name, message, self.call_options()).await
     }
 
-    pub(crate) async fn call_named<M: Message>(&self, name: &Name, message: M) -> Result<M::Reply> {
+    pub(crate) async fn call_named<M: Message>(
+        &self,
+        name: &Name,
+        message: M,
+        options: CallOptions,
+    ) -> Result<M::Reply> {
         let encoded = EncodedMessage::new(self, &message)?;
         drop(message);
-        let options = with_idempotence::<M>(self.call_options());
+        let options = with_idempotence::<M>(options);
         let encoding = encoded.encoding();
         let call = |id, body| self.call_name_encoded(name, id, body, options);
         let reply = encoded.send_with(self, call, |result| result.as_ref().ok()?.as_ref().err()).await?;

@@ -5,6 +5,7 @@ use std::future::Future;
 use tumen_core::supervision::Supervision;
 
 use super::context::Context;
+use super::handlers::WorkerHandlers;
 use super::message::Message;
 use crate::error::Result;
 
@@ -15,7 +16,7 @@ use crate::error::Result;
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a worker",
     label = "not a worker",
-    note = "write `impl Worker for {Self}` with its `KIND`"
+    note = "put #[tumen::worker(\"kind\")] on its `impl` block, or write `impl Worker for {Self}` with its `KIND`"
 )]
 pub trait Worker: Sized + Send + 'static {
     /// Name of the kind, unique in the cluster, such as `carts`: 1 to 128 letters, digits and `._-@:`.
@@ -24,6 +25,12 @@ pub trait Worker: Sized + Send + 'static {
     /// The pauses between restarts, and the time limits of starts, handlers and stops. A worker that fails restarts alone, and
     /// is never given up.
     const SUPERVISION: Supervision = Supervision::new();
+
+    /// Registers the messages that are methods. Only for the macro.
+    #[doc(hidden)]
+    fn register_worker_methods(handlers: WorkerHandlers<Self>) -> WorkerHandlers<Self> {
+        handlers
+    }
 
     /// Called before the first message, and before [`Replicated::on_promote`](super::Replicated::on_promote). Set timers
     /// here.

@@ -31,7 +31,7 @@ use super::message_table::{MessageEntry, MessageTable, SameName, SortedMessages,
 use super::replicated::Query;
 use super::unknown::UnknownData;
 use crate::error::{Result, WorkerError};
-use crate::json::{JsonRoute, Receiver};
+use crate::json::{JsonRoute, Receiver, describe_route};
 use crate::node::Application;
 
 /// Answers a message of one type without changing the worker.
@@ -109,6 +109,8 @@ impl<W: Worker> WorkerHandlers<W> {
         self.routes.push(route);
         self.queries::<M>()
     }
+
+    describe_route!(W);
 
     /// Merges states of the worker that diverged in two clusters or on two sides of a network partition. See [`Merge`].
     #[must_use]
@@ -202,7 +204,7 @@ pub(super) fn prepare_kind<W: Worker>(
             .problems
             .push(format!("the KIND {kind} is reserved: give {} another one", type_name::<W>()));
     }
-    let handlers = handlers(WorkerHandlers::empty());
+    let handlers = handlers(W::register_worker_methods(WorkerHandlers::empty()));
     let merge = handlers.merge;
     application.json.routes.extend(handlers.routes);
     let table = handlers.table.sorted().map_err(|SameName { name, first, second }| WorkerError::Message {

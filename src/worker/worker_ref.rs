@@ -137,7 +137,9 @@ impl<'a, M: Message, W: Handle<M>> Deliver<M> for CastWithin<'a, WorkerRef<W>> {
         Box::pin(async move {
             match cast_address(receiver)? {
                 Address::Key(key) => node.cast_within(key.as_slice(), message, within).await,
-                Address::Partition(partition) => node.cast_partition_within(*partition, message, within).await,
+                Address::Partition(partition) => {
+                    node.cast_partition_within(*partition, message, within).await
+                }
             }
         })
     }
@@ -185,9 +187,9 @@ impl<'a, W> WorkerReplica<'a, W> {
         async move {
             match &worker.address {
                 Address::Key(key) => worker.node.read_replica(key.as_slice(), message, max_age).await,
-                Address::Partition(_) => {
-                    Err(Error::rejected("a read from a replica needs a key; nothing was sent; use `node.worker(key)`"))
-                }
+                Address::Partition(_) => Err(Error::rejected(
+                    "a read from a replica needs a key; nothing was sent; use `node.worker(key)`",
+                )),
             }
         }
     }

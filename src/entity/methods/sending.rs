@@ -8,9 +8,9 @@ use serde::de::DeserializeOwned;
 use tumen_actors::partitions::router::CallOptions;
 
 use super::EntityMethods;
-use super::message::{Method, MethodMessage};
 use crate::entity::{Entity, EntityContext, EntityHandler, EntityRef, Returned};
 use crate::error::{Error, Result};
+use crate::methods::message::{Method, MethodMessage};
 use crate::worker::Message;
 
 impl<E: Entity> EntityContext<E> {
@@ -84,7 +84,7 @@ impl<'a, E: Entity> Sender<'a, E> {
 }
 
 /// Returns the parameters of a message, if it called this method of this kind of entity.
-pub fn returned_parameters<E: Method<P>, P: Serialize + DeserializeOwned + Send + 'static>(
+pub fn returned_parameters<E: Entity + Method<P>, P: Serialize + DeserializeOwned + Send + 'static>(
     returned: &Returned,
 ) -> Option<P> {
     (returned.kind() == E::KIND).then(|| returned.message::<MethodMessage<E, P>>())?.map(|message| message.0)

@@ -19,7 +19,7 @@ impl A {
 
     fn take(&mut self, _value: Opaque) {} //~ Serialize
     fn give(&self) -> Opaque { Opaque } //~ Serialize
-    fn fail(&mut self) -> Result<(), String> { Ok(()) } //~ `String` cannot be the error of an entity's method
+    fn fail(&mut self) -> Result<(), String> { Ok(()) } //~ `String` cannot be the error of a method
 
     fn option(&mut self) -> Result<u64> {
         Ok(self.0.checked_sub(1)?) //~ turn an `Option` into a `Result`
