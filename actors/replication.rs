@@ -50,7 +50,7 @@ use tumen_core::cluster::member::Member;
 use tumen_core::cluster::recovery::{HeldReplica, Lineage};
 use tumen_core::cluster::release::Release;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::{GroupId, Kind, NodeName, PartitionId};
+use tumen_core::ids::{GroupId, Kind, PartitionId};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{Config, Phase};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};

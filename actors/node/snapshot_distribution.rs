@@ -65,7 +65,7 @@ async fn pull_snapshot(parts: Arc<NodeParts>, version: Version) {
         let deadline = tokio::time::Instant::now() + PULL_WITHIN;
         let request = ClusterRequest::PullSnapshot { known: parts.view.applied_version(&parts.id) };
         if let Ok(Ok(ClusterReply::NewerSnapshot(Some(snapshot)))) =
-            leader_requests::send_request(&parts.transport, &node, (None, &request), deadline).await
+            leader_requests::send_request(&parts.transport, &node, None, &request, deadline).await
         {
             accept_snapshot(&parts, snapshot);
         }

@@ -77,9 +77,15 @@ impl LocalAnswers {
         partition: PartitionId,
     ) -> Option<NodeName> {
         if member.info.release() >= Release::V0_1_1 {
-            let request = (Some(cluster), &ClusterRequest::ListReplicas);
-            let reply =
-                send_request(&self.transport, member.name(), request, Instant::now() + LIST_WITHIN).await;
+            let request = ClusterRequest::ListReplicas;
+            let reply = send_request(
+                &self.transport,
+                member.name(),
+                Some(cluster),
+                &request,
+                Instant::now() + LIST_WITHIN,
+            )
+            .await;
             if let Ok(Ok(ClusterReply::Replicas { replicas, .. })) = reply
                 && replicas.iter().all(|held| held.partition != partition)
             {

@@ -131,8 +131,8 @@ impl Relay {
     /// `None`: there is no relayed session with `to`.
     pub(super) fn cast(&self, to: &NodeName, channel: Channel, body: &[u8]) -> Option<Result<(), SendError>> {
         self.link(to)?;
-        let message = (channel as u8, Bytes::copy_from_slice(body));
-        let sent = lock(&self.state).logic.cast(to, message, |via, frame| self.send(via, frame));
+        let body = Bytes::copy_from_slice(body);
+        let sent = lock(&self.state).logic.cast(to, channel as u8, body, |via, frame| self.send(via, frame));
         sent.or(Some(Err(SendError::NoSession)))
     }
 
