@@ -83,6 +83,7 @@ impl Table {
             _ => next.runs.insert(0, Arc::new(run)),
         }
         rows.stored = Some(Arc::new(next));
+        rows.dead_ranges = rows.dead_ranges.take().map(|it| Arc::new(it.after_checkpoint(&frozen.buffer)));
         rows.frozen = None;
         Ok(rows.stored.clone())
     }

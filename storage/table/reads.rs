@@ -233,7 +233,8 @@ impl Table {
         buffer.collections.by_id.extend(record.collections().filter_map(shared));
         let frozen = rows.frozen.clone();
         let stored = rows.stored.clone();
-        let rows = Rows { buffer: Arc::new(buffer), frozen, stored, ..Rows::default() };
+        let dead_ranges = rows.dead_ranges.clone();
+        let rows = Rows { buffer: Arc::new(buffer), frozen, stored, dead_ranges, ..Rows::default() };
         let overlay = reader.contents.overlay.with_only(record.collections());
         self.detached(Contents { rows, overlay, ..Contents::default() })
     }

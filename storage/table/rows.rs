@@ -11,6 +11,7 @@ use tumen_core::table::{History, Part, Row, Write, put_sized, take_sized};
 use super::Lens;
 use super::buffer::Buffer;
 use super::collections::{self, Collections, is_resident};
+use super::scan::DeadRanges;
 use super::space::Space;
 use super::stored::Stored;
 
@@ -22,6 +23,8 @@ pub struct Rows {
     pub(super) frozen: Option<Frozen>,
     /// `None`: the buffer has all rows.
     pub(super) stored: Option<Arc<Stored>>,
+    /// `None` until a scan has found one.
+    pub(super) dead_ranges: Option<Arc<DeadRanges>>,
     /// The collections that stay in memory.
     pub(super) resident: Arc<Collections>,
     pub(super) keys: Arc<Keys>,

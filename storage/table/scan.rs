@@ -2,6 +2,8 @@
 //!
 //! So each step shows one moment. A scan of rows that nobody changes meanwhile is exact.
 
+mod dead_ranges;
+
 use std::collections::VecDeque;
 use std::ops::Bound::{self, Excluded, Included};
 use std::sync::Arc;
@@ -9,6 +11,8 @@ use std::sync::Arc;
 use tumen_core::entities::EntityRecord;
 use tumen_core::table::{CollectionId, Row};
 
+pub(super) use self::dead_ranges::DeadRanges;
+use self::dead_ranges::Stretch;
 use super::cell::{self, Cell, Cells, Key};
 use super::error::{Result, TableError};
 use super::layer::{self, Layers};
@@ -62,6 +66,8 @@ struct InFiles<R> {
     read: VecDeque<R>,
     /// `None` once all are read.
     unread: Option<Cells>,
+    /// Set in a scan of items.
+    stretch: Option<Stretch>,
 }
 
 impl<K: Keyspace> Scan<K> {
@@ -116,26 +122,65 @@ impl<K: Keyspace> Scan<K> {
     }
 
     fn read_files(&mut self, stored: &Arc<Stored>, bounds: Bounds<'_>) -> Result<()> {
-        let prefix = self.space.prefix();
-        let in_files = match &mut self.in_files {
+        let mut in_files = match self.in_files.take() {
             Some(in_files) => in_files,
-            none => {
-                let runs = self.space.collection().map_or(Ok(&*stored.runs), |id| stored.runs_of(id))?;
-                let unread = Some(stored.range(runs, &prefix, bounds, self.is_descending));
-                none.insert(InFiles { checkpoints: stored.checkpoints, read: VecDeque::new(), unread })
+            None => self.open_files(stored, bounds)?,
+        };
+        let mut cells = Vec::new();
+        let read = in_files.read_cells(self.step, &mut cells);
+        // Also after an error, so that reads from the caches get further each time.
+        if let Some(stretch) = &mut in_files.stretch {
+            stretch.handle_read(&cells, in_files.checkpoints, &mut self.table.lock().rows);
+        }
+        read?;
+        let prefix_len = self.space.prefix().len();
+        for Cell { key, value } in cells {
+            let Some(value) = value else { continue };
+            in_files
+                .read
+                .push_back(K::row_of(&key[prefix_len..], &value).ok_or_else(TableError::unreadable)?);
+        }
+        self.in_files = Some(in_files);
+        Ok(())
+    }
+
+    fn open_files(&self, stored: &Arc<Stored>, bounds: Bounds<'_>) -> Result<InFiles<K::Row>> {
+        let checkpoints = stored.checkpoints;
+        let is_descending = self.is_descending;
+        let prefix = self.space.prefix();
+        let collection = self.space.collection();
+        let runs = collection.map_or(Ok(&*stored.runs), |id| stored.runs_of(id))?;
+        let stretch = collection
+            .filter(|_| stored.readable.is_none())
+            .map(|id| Stretch::new(id, bounds, is_descending));
+        let dead_ranges = self.table.lock().rows.dead_ranges.clone();
+        let unread: Cells = match dead_ranges.zip(stretch.as_ref()) {
+            None => stored.range_with_deletions(runs, &prefix, bounds, is_descending),
+            Some((dead_ranges, stretch)) => {
+                let runs = runs.to_vec();
+                let stored = Arc::clone(stored);
+                Box::new(dead_ranges.parts_to_read(checkpoints, stretch).into_iter().flat_map(move |part| {
+                    let bounds = (Included(&part.start[..]), Excluded(&part.end[..]));
+                    stored.range_with_deletions(&runs, &[], bounds, is_descending)
+                }))
             }
         };
+        Ok(InFiles { checkpoints, read: VecDeque::new(), unread: Some(unread), stretch })
+    }
+}
+
+impl<R> InFiles<R> {
+    /// Reads up to `count` rows, and the deletions between them.
+    fn read_cells(&mut self, mut count: usize, into: &mut Vec<Cell>) -> Result<()> {
         let mut len = 0;
-        while in_files.read.len() < self.step && len < STEP_LEN {
-            let Some(Cell { key, value }) = in_files.unread.as_mut().and_then(Iterator::next).transpose()?
-            else {
-                in_files.unread = None;
+        while count > 0 && len < STEP_LEN {
+            let Some(cell) = self.unread.as_mut().and_then(Iterator::next).transpose()? else {
+                self.unread = None;
                 break;
             };
-            let row = K::row_of(&key[prefix.len()..], &value.unwrap_or_default())
-                .ok_or_else(TableError::unreadable)?;
-            len += row.stored_len();
-            in_files.read.push_back(row);
+            count -= usize::from(cell.value.is_some());
+            len += cell.len() as usize;
+            into.push(cell);
         }
         Ok(())
     }

@@ -181,6 +181,17 @@ impl Stored {
         &self,
         runs: &[Arc<Run>],
         prefix: &[u8],
+        bounds: super::Bounds<'_>,
+        is_descending: bool,
+    ) -> Cells {
+        let cells = self.range_with_deletions(runs, prefix, bounds, is_descending);
+        Box::new(cells.filter(|cell| cell.iter().all(|cell| cell.value.is_some())))
+    }
+
+    pub(super) fn range_with_deletions(
+        &self,
+        runs: &[Arc<Run>],
+        prefix: &[u8],
         (low, high): (Bound<&[u8]>, Bound<&[u8]>),
         is_descending: bool,
     ) -> Cells {
@@ -202,12 +213,10 @@ impl Stored {
         let is_within = move |cell: &Result<Cell>| {
             cell.iter().all(|cell| cell::is_reached(&cell.key, bound(&end), !is_descending))
         };
-        Box::new(cells.take_while(is_within).filter(move |cell| {
-            let is_deletion = cell.as_ref().is_ok_and(|cell| cell.value.is_none());
-            if is_deletion {
+        Box::new(cells.take_while(is_within).inspect(move |cell| {
+            if cell.as_ref().is_ok_and(|cell| cell.value.is_none()) {
                 skipped.fetch_add(1, Ordering::Relaxed);
             }
-            !is_deletion
         }))
     }
 }
