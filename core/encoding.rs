@@ -31,8 +31,8 @@ use std::fmt::{self, Display};
 pub use positional::{decode_positional, decode_prefix};
 pub use read::{DecodedValue, decode, decode_reporting_skipped};
 pub use unknown::{
-    KeptData, Rewrite, Rewrites, UnknownParts, has_unknown, keep_unknown, may_have_unknown,
-    resolve_duplicates, rewrite,
+    Container, KeptData, Outcome, Place, Rewrite, Rewrites, UnknownParts, has_unknown, keep_unknown,
+    keep_unknown_in, may_have_unknown, resolve_duplicates, rewrite,
 };
 pub use write::{encode, encode_into};
 

@@ -30,12 +30,14 @@
 //! handler that succeeds stores the items one by one.
 
 pub(crate) mod binding;
+pub(crate) mod handle;
 mod items;
-mod key;
+pub(crate) mod key;
 mod list;
 mod map;
 mod queue;
 mod sequence;
+pub(crate) mod unknown;
 
 pub use key::{AsKey, Key};
 pub use list::List;

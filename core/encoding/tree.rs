@@ -22,6 +22,8 @@ pub(super) struct Value {
     kept: OnceLock<Option<Arc<Kept>>>,
     /// See [`Self::seal`].
     holds_kept: AtomicBool,
+    /// True once its successor after a change is known.
+    is_carried: AtomicBool,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -68,7 +70,16 @@ impl Value {
         let hash = Self::combine(&form, children.iter().map(|child| (child.name_hash(), child.hash)), true);
         let unordered =
             Self::combine(&form, children.iter().map(|child| (child.name_hash(), child.unordered)), false);
-        Self { name: None, form, children, hash, unordered, kept: OnceLock::new(), holds_kept: false.into() }
+        Self {
+            name: None,
+            form,
+            children,
+            hash,
+            unordered,
+            kept: OnceLock::new(),
+            holds_kept: false.into(),
+            is_carried: false.into(),
+        }
     }
 
     /// Hash of a value whose children have these hashes of name and content.
@@ -171,6 +182,14 @@ impl Value {
 
     pub(super) fn is_settled(&self) -> bool {
         self.kept.get().is_some()
+    }
+
+    pub(super) fn set_carried(&self) {
+        self.is_carried.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_carried(&self) -> bool {
+        self.is_carried.load(Ordering::Relaxed)
     }
 
     /// Computes [`Self::holds_kept`] in the whole tree, after its notes were set, and returns it.

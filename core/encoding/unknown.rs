@@ -14,6 +14,7 @@
 //! | `sampling` | notices such data in a value that is too large for that |
 //! | `carry` | moves it into the changed value |
 //! | `lists` | decides which elements of two lists are the same |
+//! | `moves`, `origins` | follow values to other places, also between a state and its items |
 //! | `duplicates` | opens a state that has one field under two names |
 //! | `changes` | does all this for a state that a log of changes modifies |
 //! | `keys` | finds the keys under which a change stores its values |
@@ -24,6 +25,8 @@ mod compare;
 mod duplicates;
 mod keys;
 mod lists;
+mod moves;
+mod origins;
 mod sampling;
 #[cfg(test)]
 mod tests;
@@ -33,9 +36,9 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::carry::Carrier;
 pub use self::changes::{KeptData, Rewrites, UnknownParts};
 pub use self::duplicates::resolve_duplicates;
+pub use self::moves::{Container, Outcome, Place, keep_unknown_in};
 pub use self::sampling::may_have_unknown;
 use super::read::parse;
 use super::tree::Value;
@@ -65,12 +68,9 @@ pub fn has_unknown(stored: &[u8], known: &[u8], rewrite: Rewrite) -> bool {
 /// # Errors
 /// The data can't be kept with certainty, because the change is ambiguous. Or `stored` is no value of the type.
 pub fn keep_unknown(stored: &[u8], changed: Vec<u8>, rewrite: Rewrite) -> Result<Vec<u8>, Error> {
-    let Some(known) = compare::find_unknown(stored, &rewrite(stored)?, rewrite)? else { return Ok(changed) };
-    let tree = parse(&changed)?;
-    let mut carrier = Carrier::default();
-    carrier.carry(&known, &tree);
-    carrier.finish()?;
-    encode_checked(&tree, changed, rewrite)
+    let outcome = Outcome::Written(&changed);
+    let place = Place { container: Container::State, rewrite, stored: Some(stored), was_read: true, outcome };
+    Ok(keep_unknown_in(&[place])?.pop().flatten().unwrap_or(changed))
 }
 
 /// Encodes the tree of `changed` with its notes. The program must read the result as it reads `changed`.

@@ -11,6 +11,8 @@ use tumen_actors::table::Table;
 use tumen_core::entities::EntityRecord;
 use tumen_core::table::{CollectionId, Row};
 
+use super::unknown::{ChangedItems, SeenItems};
+
 /// The items of one entity's collections, apart from any table.
 pub(crate) type CopiedItems = BTreeMap<CollectionId, BTreeSet<Row>>;
 
@@ -22,8 +24,8 @@ pub(super) enum Binding {
     None,
     /// The state is only checked or compared. Its collections can't be read.
     Unread,
-    /// The state of this record is loaded, and its collections read the table.
-    Table(Table, EntityRecord),
+    /// The state of this record is loaded, and its collections read the table. Only handlers have `seen`.
+    Table { table: Table, record: EntityRecord, seen: Option<SeenItems> },
     /// The state is loaded, and its collections take their items from here.
     Copied(CopiedItems),
     /// The state is encoded after a handler.
@@ -31,9 +33,13 @@ pub(super) enum Binding {
 }
 
 /// Receives the collections of a state, and their changes.
-pub(super) struct Saving {
+pub(crate) struct Saving {
     pub(super) table: Table,
-    pub(super) saved: EncodedState,
+    /// It has no items yet.
+    pub(crate) saved: EncodedState,
+    pub(crate) changed: Vec<ChangedItems>,
+    /// `None`: the entity has had no collection so far.
+    pub(crate) seen: Option<SeenItems>,
 }
 
 thread_local! {
@@ -69,9 +75,14 @@ pub(crate) fn unread<T>(work: impl FnOnce() -> T) -> T {
 
 /// Decodes the state of a record, whose collections then read this table.
 #[inline]
-pub(crate) fn reading<T>(table: &Table, record: &EntityRecord, work: impl FnOnce() -> T) -> T {
+pub(crate) fn reading<T>(
+    table: &Table,
+    record: &EntityRecord,
+    seen: Option<SeenItems>,
+    work: impl FnOnce() -> T,
+) -> T {
     let binding = if record.has_collections() {
-        Binding::Table(table.clone(), record.clone())
+        Binding::Table { table: table.clone(), record: record.clone(), seen }
     } else {
         Binding::Unread
     };
@@ -88,11 +99,15 @@ pub(crate) fn copying<T>(items: CopiedItems, work: impl FnOnce() -> T) -> T {
 #[inline]
 pub(crate) fn saving<E>(
     table: &Table,
+    seen: Option<SeenItems>,
     encode: impl FnOnce() -> Result<Vec<u8>, E>,
-) -> Result<EncodedState, E> {
-    let saving = Saving { table: table.clone(), saved: EncodedState::default() };
+) -> Result<Saving, E> {
+    let saving = Saving { table: table.clone(), saved: EncodedState::default(), changed: Vec::new(), seen };
     match with(Binding::Saving(saving), encode) {
-        (bytes, Binding::Saving(Saving { saved, .. })) => Ok(EncodedState { bytes: bytes?, ..saved }),
+        (bytes, Binding::Saving(mut saving)) => {
+            saving.saved.bytes = bytes?;
+            Ok(saving)
+        }
         _ => unreachable!("a nested binding restores the former one"),
     }
 }

@@ -1,22 +1,26 @@
 //! The items of one collection as bytes: those in the table, and the changes of the running handler.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Bound::{self, Included, Unbounded};
 
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::clock::random_u64;
 use tumen_actors::table::{Bounds, Lookup, Table, TableError, is_empty};
-use tumen_core::encoding::{self, rewrite};
+use tumen_core::encoding::{self, Rewrite, rewrite};
 use tumen_core::partitions::entry::CHANGES_LEN_MAX;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::{CollectionId, Row, collections, merge};
 
 use super::binding::{self, Binding, Saving};
+use super::handle::{Handle, Shape};
+use super::unknown::{ChangedItems, SeenItems, StoredItem};
 use super::{ITEM_LEN_MAX, READ_LEN_MAX};
 use crate::error::{Error, Result};
-use crate::worker::stored::decode_state;
+use crate::worker::stored::{Reading, decode_state};
 
 const NOT_MOVABLE: &str =
     "a collection with stored items stays in its entity's state; read the items that you need";
@@ -45,6 +49,19 @@ struct Inner {
     changes: BTreeSet<Row>,
     /// Length of the changes in a log entry, in bytes.
     changes_len: usize,
+    /// See [`ChangedItems::replaced`].
+    replaced: BTreeMap<Row, StoredItem>,
+    seen: Option<SeenItems>,
+    /// For ascending and for descending reads. With them, a loop that takes items doesn't pass its own deletions again.
+    shortcuts: [Option<Box<Shortcut>>; 2],
+    /// True once the stored keys are known to have the map's type.
+    has_checked_keys: bool,
+}
+
+/// There is no item from `start` up to `first`.
+struct Shortcut {
+    start: Bound<Vec<u8>>,
+    first: Row,
 }
 
 /// What a state has in place of a collection.
@@ -55,44 +72,66 @@ pub(super) enum Encoded {
 }
 
 impl Items {
-    /// Reads a handle such as `tumen.list:ID:HEAD:LEN`.
-    pub(super) fn from_handle(shape: &str, handle: &str) -> Result<Self, String> {
-        let parse = || {
-            let mut parts = handle.strip_prefix("tumen.")?.strip_prefix(shape)?.strip_prefix(':')?.split(':');
-            let id = CollectionId::parse(parts.next()?)?;
-            let head: u64 = parts.next()?.parse().ok()?;
-            let len: u64 = parts.next()?.parse().ok()?;
-            head.checked_add(len).map(|_| (id, head, len))
-        };
-        let (id, head, len) =
-            parse().ok_or_else(|| format!("expected a {shape}, found a text or another collection"))?;
+    pub(super) fn from_handle(shape: Shape, handle: &str) -> Result<Self, String> {
+        let Handle { id, head, len, .. } = Handle::parse(handle)
+            .filter(|handle| handle.shape == shape)
+            .ok_or_else(|| format!("expected a {}, found a text or another collection", shape.name()))?;
         let inner = binding::current(|binding| match binding {
             Binding::Unread => Ok(Inner { id: Some(id), ..Inner::default() }),
-            Binding::Table(table, record) if record.owns(id) => {
-                Ok(Inner { id: Some(id), table: Some(table.clone()), ..Inner::default() })
+            Binding::Table { table, record, seen } if record.owns(id) => {
+                Ok(Inner { id: Some(id), table: Some(table.clone()), seen: seen.clone(), ..Inner::default() })
             }
             Binding::Copied(copied) => {
                 Ok(Inner { changes: copied.remove(&id).unwrap_or_default(), ..Inner::default() })
             }
-            Binding::None | Binding::Table(..) | Binding::Saving(_) => Err(NOT_MOVABLE),
+            Binding::None | Binding::Table { .. } | Binding::Saving(_) => Err(NOT_MOVABLE),
         })?;
         Ok(Self { head, len, inner: Mutex::new(inner) })
     }
 
-    pub(super) fn encode(&self, shape: &str) -> Result<Encoded, &'static str> {
+    pub(super) fn encode(&self, shape: Shape, rewrite: Rewrite) -> Result<Encoded, &'static str> {
         let mut inner = self.lock();
         binding::current(|binding| match binding {
             Binding::Saving(saving) => {
-                inner.save(saving);
+                inner.save(shape, rewrite, saving);
                 Ok(())
             }
             Binding::None if inner.id.is_some() => Err(NOT_MOVABLE),
             _ => Ok(()),
         })?;
         Ok(match inner.id {
-            Some(id) => Encoded::Handle(format!("tumen.{shape}:{id}:{}:{}", self.head, self.len)),
+            Some(id) => Encoded::Handle(Handle { shape, id, head: self.head, len: self.len }.to_string()),
             None => Encoded::Items(inner.changes.iter().cloned().collect()),
         })
+    }
+
+    /// Decodes an item for the application.
+    pub(super) fn decode<T: Serialize + DeserializeOwned>(&self, shape: Shape, row: &Row) -> Result<T> {
+        let (item, reading) = read_item(row)?;
+        let inner = self.lock();
+        if let Some((id, seen)) = inner.id.zip(inner.seen.as_ref()).filter(|_| !inner.changes.contains(row)) {
+            seen.add(StoredItem::new(shape.container(id), row, rewrite::<T>, reading));
+        }
+        Ok(item)
+    }
+
+    /// Puts an item in the place of `former`, whose unknown data it keeps.
+    pub(super) fn replace<T: Serialize + DeserializeOwned>(
+        &mut self,
+        shape: Shape,
+        former: Row,
+        row: Row,
+    ) -> Result<()> {
+        let is_stored = !self.inner.get_mut().changes.contains(&former);
+        self.write(row)?;
+        let inner = self.inner.get_mut();
+        if let Some(id) = inner.id.filter(|_| is_stored)
+            && let Ok((_, reading)) = read_item::<T>(&former)
+        {
+            let item = StoredItem::new(shape.container(id), &former, rewrite::<T>, reading);
+            inner.replaced.insert(former, item);
+        }
+        Ok(())
     }
 
     /// Puts or deletes an item.
@@ -105,6 +144,13 @@ impl Items {
     /// As [`Self::write`], for data that is in memory anyway.
     pub(super) fn write_unchecked(&mut self, row: Row) {
         let inner = self.inner.get_mut();
+        if row.is_deletion() {
+            inner.replaced.remove(&row);
+        } else {
+            let [ascending, descending] = &mut inner.shortcuts;
+            ascending.take_if(|shortcut| row < shortcut.first);
+            descending.take_if(|shortcut| row > shortcut.first);
+        }
         let former = if row.is_deletion() && inner.id.is_none() {
             inner.changes.take(&row)
         } else {
@@ -152,10 +198,50 @@ impl Items {
         is_descending: bool,
         limit: usize,
     ) -> Result<Vec<Row>> {
+        let start = if is_descending { bounds.1 } else { bounds.0 };
+        let shortcut = self.lock().shortcuts[usize::from(is_descending)].take();
+        let bounds = match shortcut.as_ref().filter(|it| it.start.as_ref().map(Vec::as_slice) == start) {
+            Some(shortcut) if is_descending => (bounds.0, Included(shortcut.first.key())),
+            Some(shortcut) => (Included(shortcut.first.key()), bounds.1),
+            None => bounds,
+        };
         if is_empty(bounds) {
             return Ok(Vec::new());
         }
         let changes = self.changes_in(bounds, is_descending, limit);
+        let rows = self.read_with(changes, bounds, is_descending, limit).await?;
+        let mut inner = self.lock();
+        if let Some(first) = rows.first().filter(|_| !inner.changes.is_empty()) {
+            let shortcut = Shortcut { start: start.map(<[u8]>::to_vec), first: first.clone() };
+            inner.shortcuts[usize::from(is_descending)] = Some(Box::new(shortcut));
+        }
+        Ok(rows)
+    }
+
+    /// Returns whether the first or the last stored key fits. Keys of one type lie together, so a map to which an earlier
+    /// version of tumen has added a second type stays open to both.
+    pub(super) async fn check_keys(&self, fits: impl Fn(&[u8]) -> bool) -> Result<bool> {
+        if self.lock().has_checked_keys {
+            return Ok(true);
+        }
+        for is_descending in [false, true] {
+            let end = self.read_with(Vec::new(), (Unbounded, Unbounded), is_descending, 1).await?;
+            if end.iter().all(|row| fits(row.key())) {
+                self.lock().has_checked_keys = true;
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// As [`Self::read`], after these changes.
+    async fn read_with(
+        &self,
+        changes: Vec<Row>,
+        bounds: Bounds<'_>,
+        is_descending: bool,
+        limit: usize,
+    ) -> Result<Vec<Row>> {
         let Some((id, table)) = self.stored()? else {
             return combine(std::iter::empty(), changes, is_descending, limit);
         };
@@ -214,25 +300,35 @@ impl Items {
 }
 
 impl Inner {
-    fn save(&mut self, Saving { table, saved }: &mut Saving) {
+    fn save(&mut self, shape: Shape, rewrite: Rewrite, saving: &mut Saving) {
+        let Saving { table, saved, changed, seen } = saving;
         if self.id.is_none() && self.changes.is_empty() {
             return;
         }
         let id = *self.id.get_or_insert_with(|| {
             let id = CollectionId((u128::from(random_u64()) << 64 | u128::from(random_u64())).to_be_bytes());
             self.table = Some(table.clone());
+            self.seen = Some(seen.get_or_insert_default().clone());
             saved.created.push(id);
             id
         });
         saved.collections.push(id);
-        let changes = std::mem::take(&mut self.changes);
-        if !changes.is_empty() {
-            let mut change = Vec::with_capacity(std::mem::take(&mut self.changes_len) + 32);
-            collections::put_items(&mut change, id, &changes);
-            saved
-                .items
-                .push((change.into(), changes.iter().filter(|row| !row.is_deletion()).map(change_len).sum()));
+        if !self.changes.is_empty() {
+            let rows = std::mem::take(&mut self.changes);
+            let replaced = std::mem::take(&mut self.replaced);
+            self.changes_len = 0;
+            self.shortcuts = [None, None];
+            changed.push(ChangedItems { id, container: shape.container(id), rewrite, rows, replaced });
         }
+    }
+}
+
+impl ChangedItems {
+    /// Returns the change for the log, and the length of the items that it puts.
+    pub(crate) fn encode(&self) -> (Bytes, usize) {
+        let mut change = Vec::with_capacity(self.rows.iter().map(change_len).sum::<usize>() + 32);
+        collections::put_items(&mut change, self.id, &self.rows);
+        (change.into(), self.puts().map(change_len).sum())
     }
 }
 
@@ -240,39 +336,34 @@ fn change_len(row: &Row) -> usize {
     4 + row.as_bytes().len()
 }
 
-/// Encodes an item. It keeps the data of `former` that its type doesn't know.
-pub(super) fn encode_item<T: Serialize + DeserializeOwned>(
-    key: &[u8],
-    item: &T,
-    former: Option<&Row>,
-) -> Result<Row> {
+pub(super) fn encode_item<T: Serialize + DeserializeOwned>(key: &[u8], item: &T) -> Result<Row> {
     let encode = || {
-        let mut bytes = encoding::encode(item).map_err(|why| format!("an item cannot be encoded: {why}"))?;
+        let bytes = encoding::encode(item).map_err(|why| format!("an item cannot be encoded: {why}"))?;
         encoding::decode::<T>(&bytes).map_err(|why| format!("an item would not read back: {why}"))?;
-        let lacks_data =
-            |former: &&[u8]| decode_state::<T>(former).is_ok_and(|(_, reading)| reading.may_lack_data());
-        if let Some(former) = former.map(Row::value).filter(lacks_data) {
-            let resolved = encoding::resolve_duplicates(former, rewrite::<T>);
-            bytes = encoding::keep_unknown(resolved.as_deref().unwrap_or(former), bytes, rewrite::<T>)
-                .map_err(|why| {
-                    format!("{why}; deploy the version that wrote this item, or remove it first")
-                })?;
-        }
-        match bytes.len() {
-            ..=ITEM_LEN_MAX => Ok(Row::put(key, &[&bytes])),
-            len => Err(format!("an item has at most {ITEM_LEN_MAX} bytes, not {len}")),
-        }
+        checked_row(key, &bytes)
     };
     binding::with(Binding::None, encode).0.map_err(Error::rejected)
 }
 
-pub(super) fn decode_item<T: Serialize + DeserializeOwned>(row: &Row) -> Result<T> {
+pub(super) fn checked_row(key: &[u8], value: &[u8]) -> Result<Row, String> {
+    match value.len() {
+        ..=ITEM_LEN_MAX => Ok(Row::put(key, &[value])),
+        len => Err(format!("an item has at most {ITEM_LEN_MAX} bytes, not {len}")),
+    }
+}
+
+fn read_item<T: Serialize + DeserializeOwned>(row: &Row) -> Result<(T, Reading)> {
     let (decoded, _) = binding::with(Binding::None, || decode_state(row.value()));
-    decoded.map(|(item, _)| item).map_err(|why| {
-        Error::rejected(format!(
+    decoded.map_err(|why| {
+        unreadable(format!(
             "an item cannot be read: {why}; it stays stored; deploy a version that reads it, or remove it"
         ))
     })
+}
+
+/// The error for stored data that another version of the application can read.
+pub(super) fn unreadable(text: String) -> Error {
+    Error::rejected(text)
 }
 
 /// The runtime must not repeat the call, because the handler may have acted outside of its entity.

@@ -33,6 +33,38 @@ pub trait Key: AsKey + Sized {
     fn read_key(from: &mut &[u8]) -> Option<Self>;
 }
 
+/// A part of a stored key.
+pub(crate) enum KeyPart {
+    Integer(i128),
+    Text(String),
+    Bytes(Vec<u8>),
+}
+
+/// Reads a key without its type. `None`: that type writes bytes of its own.
+pub(crate) fn parts_of(mut key: &[u8]) -> Option<Vec<KeyPart>> {
+    let mut parts = Vec::new();
+    while let Some(tag) = key.first() {
+        parts.push(match tag {
+            b's' => KeyPart::Text(String::read_key(&mut key)?),
+            b'b' => KeyPart::Bytes(Vec::read_key(&mut key)?),
+            _ => KeyPart::Integer(read_integer(&mut key)?),
+        });
+    }
+    Some(parts)
+}
+
+/// Returns whether the types of two keys differ at most in the widths of their integers.
+pub(super) fn have_same_parts(one: &[u8], other: &[u8]) -> bool {
+    parts_of(one).zip(parts_of(other)).is_some_and(|(one, other)| {
+        one.iter().map(std::mem::discriminant).eq(other.iter().map(std::mem::discriminant))
+    })
+}
+
+/// Reads a key that takes all these bytes.
+pub(super) fn read_whole<K: Key>(mut bytes: &[u8]) -> Option<K> {
+    K::read_key(&mut bytes).filter(|_| bytes.is_empty())
+}
+
 macro_rules! integer_keys {
     ($($type:ty),*) => {$(
         impl AsKey for $type {

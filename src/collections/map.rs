@@ -8,20 +8,23 @@ use std::ops::{Bound, RangeBounds};
 use serde::de::{self, DeserializeOwned, MapAccess, Visitor};
 use serde::ser::{self, SerializeMap};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tumen_core::encoding::rewrite;
 use tumen_core::table::Row;
 
 use super::KEY_LEN_MAX;
 use super::binding::{self, Binding};
-use super::items::{Encoded, Items, decode_item, encode_item};
-use super::key::{AsKey, Key};
+use super::handle::Shape;
+use super::items::{Encoded, Items, encode_item, unreadable};
+use super::key::{AsKey, Key, have_same_parts, read_whole};
 use crate::error::{Error, Result};
 
-const SHAPE: &str = "map";
+const SHAPE: Shape = Shape::Map;
 
 /// An ordered map inside an entity. See the [module](super) for an example.
 ///
 /// # Errors
 /// A method fails, and changes nothing, if an item can't be encoded or decoded, or if it exceeds a [limit](super#constants).
+/// It also fails if another version has stored keys of another type.
 pub struct Map<K, V> {
     items: Items,
     item: PhantomData<fn() -> (K, V)>,
@@ -55,7 +58,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.items.get(&bytes_of(key)).await?.as_ref().map(decode_item).transpose()
+        self.find(&bytes_of(key)).await?.map(|row| self.items.decode(SHAPE, &row)).transpose()
     }
 
     /// Returns whether a key has a value.
@@ -63,7 +66,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        Ok(self.items.get(&bytes_of(key)).await?.is_some())
+        Ok(self.find(&bytes_of(key)).await?.is_some())
     }
 
     /// Sets the value of a key. Returns whether the key is new.
@@ -72,8 +75,13 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
         K: Borrow<Q>,
     {
         let key = bytes_of(key);
-        let (row, is_new) = Self::row_for(&key, value, self.items.get(&key).await?.as_ref())?;
-        self.items.write(row)?;
+        let former = self.find(&key).await?;
+        let is_new = former.is_none();
+        let row = Self::row_for(&key, value)?;
+        match former {
+            Some(former) => self.items.replace::<V>(SHAPE, former, row)?,
+            None => self.items.write(row)?,
+        }
         self.items.len += u64::from(is_new);
         Ok(is_new)
     }
@@ -83,7 +91,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Some(former) = self.items.get(&bytes_of(key)).await? else { return Ok(false) };
+        let Some(former) = self.find(&bytes_of(key)).await? else { return Ok(false) };
         self.items.write(Row::deletion(former.key()))?;
         self.items.len -= 1;
         if self.is_empty() {
@@ -109,18 +117,42 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
         limit: usize,
     ) -> Result<Vec<(K, V)>> {
         let bounds = (start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice));
-        self.items.read(bounds, is_descending, limit).await?.iter().map(decode_entry).collect()
+        let rows = self.items.read(bounds, is_descending, limit).await?;
+        if let (Bound::Included(key) | Bound::Excluded(key), _)
+        | (_, Bound::Included(key) | Bound::Excluded(key)) = bounds
+            && rows.is_empty()
+        {
+            self.check_key_type(key).await?;
+        }
+        rows.iter().map(|row| self.decode_entry(row)).collect()
     }
 
-    /// Returns the row that sets a key, and whether the key is new.
-    fn row_for(key: &[u8], value: &V, former: Option<&Row>) -> Result<(Row, bool)> {
+    async fn find(&self, key: &[u8]) -> Result<Option<Row>> {
+        let found = self.items.get(key).await?;
+        if found.is_none() {
+            self.check_key_type(key).await?;
+        }
+        Ok(found)
+    }
+
+    /// A key may be absent only because the stored ones have another type. No type is stored, so they themselves show it.
+    async fn check_key_type(&self, absent: &[u8]) -> Result<()> {
+        let fits = |stored: &[u8]| read_whole::<K>(stored).is_some() || have_same_parts(stored, absent);
+        if self.items.check_keys(fits).await? { Ok(()) } else { Err(other_key_type::<K>()) }
+    }
+
+    fn decode_entry(&self, row: &Row) -> Result<(K, V)> {
+        Ok((read_whole(row.key()).ok_or_else(other_key_type::<K>)?, self.items.decode(SHAPE, row)?))
+    }
+
+    fn row_for(key: &[u8], value: &V) -> Result<Row> {
         if key.len() > KEY_LEN_MAX {
             return Err(Error::rejected(format!(
                 "the key of a map has at most {KEY_LEN_MAX} bytes, not {}",
                 key.len()
             )));
         }
-        Ok((encode_item(key, value, former)?, former.is_none()))
+        encode_item(key, value)
     }
 }
 
@@ -134,15 +166,12 @@ fn bytes_of<Q: AsKey + ?Sized>(key: &Q) -> Vec<u8> {
     bytes
 }
 
-fn decode_entry<K: Key, V: Serialize + DeserializeOwned>(row: &Row) -> Result<(K, V)> {
-    let mut bytes = row.key();
-    let key = K::read_key(&mut bytes).filter(|_| bytes.is_empty()).ok_or_else(|| {
-        Error::rejected(format!(
-            "a key of the map is no {}; deploy the version that wrote it",
-            std::any::type_name::<K>()
-        ))
-    })?;
-    Ok((key, decode_item(row)?))
+fn other_key_type<K>() -> Error {
+    unreadable(format!(
+        "a key of the map is no {}; the map is unchanged; deploy the version that wrote it, and put keys of a new type \
+         into a new field",
+        std::any::type_name::<K>()
+    ))
 }
 
 impl<K, V> Default for Map<K, V> {
@@ -159,12 +188,12 @@ impl<K, V> fmt::Debug for Map<K, V> {
 
 impl<K: Key + Serialize, V: Serialize + DeserializeOwned> Serialize for Map<K, V> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        match self.items.encode(SHAPE).map_err(ser::Error::custom)? {
+        match self.items.encode(SHAPE, rewrite::<V>).map_err(ser::Error::custom)? {
             Encoded::Handle(handle) => to.serialize_str(&handle),
             Encoded::Items(rows) => {
                 let mut entries = to.serialize_map(Some(rows.len()))?;
                 for row in &rows {
-                    let (key, value) = decode_entry::<K, V>(row).map_err(ser::Error::custom)?;
+                    let (key, value) = self.decode_entry(row).map_err(ser::Error::custom)?;
                     entries.serialize_entry(&key, &value)?;
                 }
                 entries.end()
@@ -198,8 +227,8 @@ impl<'de, K: Key + DeserializeOwned, V: Serialize + DeserializeOwned> Visitor<'d
     fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {
         while let Some((key, value)) = entries.next_entry::<K, V>()? {
             let key = bytes_of(&key);
-            let (row, is_new) = Map::<K, V>::row_for(&key, &value, self.0.items.get_unstored(&key).as_ref())
-                .map_err(de::Error::custom)?;
+            let is_new = self.0.items.get_unstored(&key).is_none();
+            let row = Map::<K, V>::row_for(&key, &value).map_err(de::Error::custom)?;
             self.0.items.write_unchecked(row);
             self.0.items.len += u64::from(is_new);
         }

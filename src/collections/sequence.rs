@@ -7,13 +7,15 @@ use std::ops::{Bound, Range, RangeBounds};
 use serde::de::{self, DeserializeOwned, SeqAccess, Visitor};
 use serde::ser::{self, SerializeSeq};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tumen_core::encoding::rewrite;
 use tumen_core::table::Row;
 
 use super::binding::{self, Binding};
-use super::items::{Encoded, Items, decode_item, encode_item};
+use super::handle::Shape;
+use super::items::{Encoded, Items, encode_item};
 use crate::error::{Error, Result};
 
-const SHAPE: &str = "list";
+const SHAPE: Shape = Shape::List;
 /// Length of the change that deletes one item, in bytes.
 const DELETION_LEN: usize = 17;
 
@@ -43,7 +45,8 @@ impl<T> Sequence<T> {
         for index in (0..kept.start).chain(kept.end..self.len()) {
             self.items.write_unchecked(Row::deletion(&self.key(index)));
         }
-        (self.items.head, self.items.len) = (self.items.head + kept.start as u64, kept.len() as u64);
+        self.items.head += kept.start as u64;
+        self.items.len = kept.len() as u64;
         Ok(())
     }
 
@@ -79,7 +82,7 @@ impl<T> Sequence<T> {
 
 impl<T: Serialize + DeserializeOwned> Sequence<T> {
     pub(super) fn push(&mut self, item: &T) -> Result<()> {
-        self.items.write(encode_item(&self.key(self.len()), item, None)?)?;
+        self.items.write(encode_item(&self.key(self.len()), item)?)?;
         self.items.len += 1;
         Ok(())
     }
@@ -89,14 +92,15 @@ impl<T: Serialize + DeserializeOwned> Sequence<T> {
             self.rows((Bound::Included(index), Bound::Included(index))).await?.pop().ok_or_else(|| {
                 Error::rejected(format!("the list has {} items, and none with the index {index}", self.len()))
             })?;
-        self.items.write(encode_item(former.key(), item, Some(&former))?)
+        let row = encode_item(former.key(), item)?;
+        self.items.replace::<T>(SHAPE, former, row)
     }
 
     pub(super) async fn range(&self, range: impl RangeBounds<usize>) -> Result<Vec<T>> {
         self.rows((range.start_bound().cloned(), range.end_bound().cloned()))
             .await?
             .iter()
-            .map(decode_item)
+            .map(|row| self.items.decode(SHAPE, row))
             .collect()
     }
 
@@ -107,12 +111,14 @@ impl<T: Serialize + DeserializeOwned> Sequence<T> {
 
 impl<T: Serialize + DeserializeOwned> Serialize for Sequence<T> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        match self.items.encode(SHAPE).map_err(ser::Error::custom)? {
+        match self.items.encode(SHAPE, rewrite::<T>).map_err(ser::Error::custom)? {
             Encoded::Handle(handle) => to.serialize_str(&handle),
             Encoded::Items(rows) => {
                 let mut items = to.serialize_seq(Some(rows.len()))?;
                 for row in &rows {
-                    items.serialize_element(&decode_item::<T>(row).map_err(ser::Error::custom)?)?;
+                    items.serialize_element(
+                        &self.items.decode::<T>(SHAPE, row).map_err(ser::Error::custom)?,
+                    )?;
                 }
                 items.end()
             }
@@ -142,8 +148,7 @@ impl<'de, T: Serialize + DeserializeOwned> Visitor<'de> for Sequence<T> {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Self, A::Error> {
         while let Some(item) = items.next_element::<T>()? {
-            self.items
-                .write_unchecked(encode_item(&self.key(self.len()), &item, None).map_err(de::Error::custom)?);
+            self.items.write_unchecked(encode_item(&self.key(self.len()), &item).map_err(de::Error::custom)?);
             self.items.len += 1;
         }
         Ok(self)

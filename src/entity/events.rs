@@ -109,5 +109,5 @@ impl<E: EntityEvents> EntityRef<E> {
 /// Converts a stored event into JSON.
 pub(super) fn event_as_json<E: EntityEvents>(event: &[u8]) -> Result<String, String> {
     let event: E::Event = decode(event, Encoding::Named).map_err(|why| why.to_string())?;
-    serde_json::to_string(&event).map_err(|why| why.to_string())
+    crate::json::untyped::to_string(&event)
 }

@@ -24,11 +24,10 @@ use super::events::{EntityEvents, event_as_json};
 use super::methods::errors::MethodError;
 use super::methods::message::Method;
 use super::sending::Returned;
-use super::state::{self, Surplus};
+use super::state::{self, Surplus, state_as_json};
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
 use crate::json::{JsonEvents, JsonRoute, Receiver, RouteDocs};
-use crate::node::entity_copies::EntityCopy;
 use crate::node::{Application, NodeCell};
 use crate::timers::Timers;
 use crate::worker::message_table::{MessageTable, SameName, SortedMessages, find_message, names_of};
@@ -171,12 +170,6 @@ pub(crate) fn register<E: Entity>(
     Ok(())
 }
 
-fn state_as_json<E: Entity>(copy: EntityCopy) -> Result<Vec<u8>> {
-    let record = copy.record.clone();
-    serde_json::to_vec(&state::read_copy::<E>(copy)?)
-        .map_err(|why| Error::rejected(format!("the state of {:?} has no JSON form: {why}", record.id())))
-}
-
 fn unknown_message(kind: &str, message: MessageId, method: &str) -> CallError {
     CallError::Rejected(format!(
         "{kind} does not accept messages of type {message}; nothing changed; register them with `.{method}()` on all nodes"
@@ -265,7 +258,7 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
     }
 
     fn encode(&self, stored: Option<&EntityRecord>) -> Result<EncodedState, String> {
-        state::write(&self.state, &self.cx.scope, stored, self.surplus)
+        state::write(&self.state, &self.cx.scope, stored, &self.surplus)
     }
 
     fn scope(&mut self) -> &mut EntityScope {

@@ -1,19 +1,23 @@
 //! Reads and writes the state of an entity, which another version of the application may have stored.
 
+use std::cell::{Cell, OnceCell};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use tumen_actors::entities::{EncodedState, EntityScope};
 use tumen_actors::table::Table;
 use tumen_core::cluster::format::needs_upgrade;
-use tumen_core::encoding::{self, Encoding, rewrite};
+use tumen_core::encoding::{self, Container, Encoding, Outcome, Place, rewrite};
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::events::holds_events;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;
 
 use super::traits::Entity;
-use crate::collections::binding;
+use crate::collections::binding::{self, Saving};
+use crate::collections::unknown::{ChangedItems, SeenItems};
+use crate::error::Error;
+use crate::json::untyped;
 use crate::node::entity_copies::EntityCopy;
 use crate::worker::StoredState;
 use crate::worker::stored::{Reading, decode_state};
@@ -23,15 +27,17 @@ use crate::worker::stored::{Reading, decode_state};
 const ALWAYS_COMPARED_LEN_MAX: usize = 64 << 10;
 
 /// What an active entity's stored state has besides the data of its type.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(super) struct Surplus {
-    has_unknown: bool,
+    has_unknown: Cell<bool>,
     has_duplicates: bool,
+    /// Set once the entity has a collection.
+    seen: OnceCell<SeenItems>,
 }
 
 /// Decodes a stored state, and migrates it if it is older.
 pub(super) fn read<E: Entity>(record: &EntityRecord, table: &Table) -> Result<E, CallError> {
-    binding::reading(table, record, || decode(record))
+    binding::reading(table, record, None, || decode(record))
         .map(|(state, _)| state)
         .map_err(|why| unreadable(record, &why))
 }
@@ -43,6 +49,16 @@ pub(super) fn read_copy<E: Entity>(EntityCopy { record, items }: EntityCopy) -> 
         .map_err(|why| unreadable(&record, &why))
 }
 
+/// Converts a state into JSON. If this program can't read one of its items, the result is the state as it is stored.
+pub(super) fn state_as_json<E: Entity>(copy: EntityCopy) -> Result<Vec<u8>, Error> {
+    let record = copy.record.clone();
+    let state = read_copy::<E>(EntityCopy { record: record.clone(), items: copy.items.clone() })?;
+    untyped::to_whole_string(&state)
+        .or_else(|_| untyped::with_items(copy).map(|json| json.to_string()))
+        .map(String::into_bytes)
+        .map_err(|why| Error::rejected(format!("the state of {:?} has no JSON form: {why}", record.id())))
+}
+
 /// Returns the reason if a state can't be read.
 pub(super) fn check<E: Entity>(record: &EntityRecord) -> Result<(), String> {
     binding::unread(|| decode::<E>(record)).map(drop)
@@ -50,8 +66,9 @@ pub(super) fn check<E: Entity>(record: &EntityRecord) -> Result<(), String> {
 
 /// Decodes a state for handlers.
 pub(super) fn load<E: Entity>(record: &EntityRecord, table: &Table) -> Result<(E, Surplus), CallError> {
-    let (state, reading) =
-        binding::reading(table, record, || decode::<E>(record)).map_err(|why| unreadable(record, &why))?;
+    let seen = record.has_collections().then(SeenItems::default);
+    let (state, reading) = binding::reading(table, record, seen.clone(), || decode::<E>(record))
+        .map_err(|why| unreadable(record, &why))?;
     let stored = record.state();
     let has_duplicates = reading.has_duplicates;
     if has_duplicates {
@@ -65,7 +82,8 @@ pub(super) fn load<E: Entity>(record: &EntityRecord, table: &Table) -> Result<(E
                 encoding::encode(&state)
                     .is_ok_and(|known| encoding::has_unknown(stored, &known, rewrite::<E>))
             });
-    Ok((state, Surplus { has_unknown, has_duplicates }))
+    let seen = seen.map_or_else(OnceCell::new, OnceCell::from);
+    Ok((state, Surplus { has_unknown: has_unknown.into(), has_duplicates, seen }))
 }
 
 fn decode<E: Entity>(record: &EntityRecord) -> Result<(E, Reading), String> {
@@ -95,11 +113,13 @@ pub(super) fn write<E: Entity>(
     state: &E,
     scope: &EntityScope,
     stored: Option<&EntityRecord>,
-    surplus: Surplus,
+    surplus: &Surplus,
 ) -> Result<EncodedState, String> {
-    let mut saved =
-        binding::saving(&scope.table, || encoding::encode(state)).map_err(|why| why.to_string())?;
-    saved.bytes = binding::unread(|| complete::<E>(saved.bytes, stored.map(EntityRecord::state), surplus))?;
+    let mut saving = binding::saving(&scope.table, surplus.seen.get().cloned(), || encoding::encode(state))
+        .map_err(|why| why.to_string())?;
+    binding::unread(|| complete::<E>(&mut saving, stored, surplus))?;
+    let mut saved = saving.saved;
+    saved.items = saving.changed.iter().map(ChangedItems::encode).collect();
     if !saved.collections.is_empty() || stored.is_some_and(EntityRecord::has_collections) {
         check_collections(&mut saved, scope, stored)?;
     }
@@ -139,19 +159,45 @@ fn check_collections(
     Ok(())
 }
 
-/// Checks an encoded state, and adds the data of `stored` that `E` doesn't know.
-fn complete<E: Entity>(bytes: Vec<u8>, stored: Option<&[u8]>, surplus: Surplus) -> Result<Vec<u8>, String> {
-    if E::CHECKS_READ_BACK && stored != Some(&bytes) {
-        encoding::decode::<E>(&bytes).map_err(|why| {
+/// Checks an encoded state, and adds the stored data that this version doesn't know to it and its changed items.
+fn complete<E: Entity>(
+    saving: &mut Saving,
+    stored: Option<&EntityRecord>,
+    surplus: &Surplus,
+) -> Result<(), String> {
+    let Saving { saved, changed, seen, .. } = saving;
+    let seen = seen.take().map(|seen| surplus.seen.get_or_init(|| seen).take()).unwrap_or_default();
+    let stored = stored.filter(|stored| stored.version() == E::STATE_VERSION).map(EntityRecord::state);
+    let is_unchanged = stored == Some(&saved.bytes[..]);
+    if E::CHECKS_READ_BACK && !is_unchanged {
+        encoding::decode::<E>(&saved.bytes).map_err(|why| {
             format!(
                 "it would not read back: {why}; a field with skip_serializing_if needs #[serde(default)] too"
             )
         })?;
     }
-    let Some(stored) = stored.filter(|_| surplus.has_unknown) else { return Ok(bytes) };
-    let resolved =
-        surplus.has_duplicates.then(|| encoding::resolve_duplicates(stored, rewrite::<E>)).flatten();
-    encoding::keep_unknown(resolved.as_deref().unwrap_or(stored), bytes, rewrite::<E>).map_err(|why| {
-        format!("{why}; deploy the version that wrote this data, or raise STATE_VERSION to drop it")
-    })
+    if is_unchanged && changed.is_empty() || !surplus.has_unknown.get() && !seen.has_unknown(changed) {
+        return Ok(());
+    }
+    let resolved = stored
+        .filter(|_| surplus.has_duplicates)
+        .and_then(|it| encoding::resolve_duplicates(it, rewrite::<E>));
+    let place = Place {
+        container: Container::State,
+        rewrite: rewrite::<E>,
+        stored: resolved.as_deref().or(stored),
+        was_read: true,
+        outcome: Outcome::Written(&saved.bytes),
+    };
+    let completed = seen.complete(place, &saved.collections, changed).map_err(|why| {
+        format!(
+            "{why}; deploy the version that wrote this data, or raise STATE_VERSION to drop it from the state; an item \
+             drops a field that it declares with #[serde(default, skip_serializing)]"
+        )
+    })?;
+    if let Some(bytes) = completed {
+        surplus.has_unknown.set(true);
+        saved.bytes = bytes;
+    }
+    Ok(())
 }

@@ -27,6 +27,10 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
     let reminders: Vec<_> =
         reminders.iter().map(|it| json!({ "name": it.name, "due_unix_ms": it.due.0 })).collect();
     let partition = app.node.partition_for_key(key).ok();
+    // Collections that are too large to read at once are shown as their handles.
+    let copy = app.node.entity_copies().copy_entity(record.clone(), READ_LEN_MAX).await.ok().flatten();
+    let item_bytes: Option<usize> =
+        copy.as_ref().map(|copy| copy.items.values().flatten().map(|item| item.as_bytes().len()).sum());
     let mut shown = json!({
         "kind": kind,
         "key": key,
@@ -34,12 +38,12 @@ pub(super) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
         "node": partition.as_ref().map(|partition| &partition.primary_node),
         "waiting_messages": app.node.letters().backlog_of(kind, key).await.ok(),
         "state_bytes": record.state().len(),
-        "item_bytes": item_bytes(&app, &record).await,
+        "item_bytes": item_bytes,
         "state_version": record.version(),
         "unreadable": app.node.entity_client().check_readable(&record).err(),
         "reminders": reminders,
     });
-    match untyped::to_json(record.state()) {
+    match copy.map_or_else(|| untyped::to_json(record.state()), untyped::with_items) {
         Ok(state) => shown["state"] = state,
         Err(_) => shown["bytes"] = record.state().into(),
     }
@@ -57,12 +61,6 @@ pub(super) async fn delete(State(app): State<AppState>, uri: Uri) -> Result<Stat
     let (kind, key) = record.kind_and_key();
     app.node.entity_client().delete_entity(kind, key).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-/// Returns the size of an entity's collections and events, unless they are too large to read at once.
-async fn item_bytes(app: &AppState, record: &EntityRecord) -> Option<usize> {
-    let copy = app.node.entity_copies().copy_entity(record.clone(), READ_LEN_MAX).await.ok()??;
-    Some(copy.items.values().flatten().map(|item| item.as_bytes().len()).sum())
 }
 
 async fn find(app: &AppState, uri: &Uri) -> Result<EntityRecord, ErrorResponse> {

@@ -1,78 +1,195 @@
-//! Shows an encoded value as JSON without its type, for an operator.
+//! Shows any encoded value as JSON, without its type. Keys that are no texts, and numbers that JSON lacks, become texts.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Value};
+use serde::{Serialize, Serializer, ser};
+use serde_json::Value;
 use tumen_core::encoding;
+use tumen_core::table::Row;
 
-/// Converts a value with field names. Keys that are no texts, and numbers that JSON lacks, become texts.
+use crate::collections::binding::CopiedItems;
+use crate::collections::handle::{Handle, Shape};
+use crate::collections::key::{KeyPart, parts_of};
+use crate::node::entity_copies::EntityCopy;
+
+/// Converts a value with field names, for an operator.
 pub(crate) fn to_json(bytes: &[u8]) -> Result<Value, encoding::Error> {
-    encoding::decode(bytes).map(|Untyped(value)| value)
+    encoding::decode(bytes).map(Untyped::into_json)
 }
 
-struct Untyped(Value);
+/// Converts a state as it is stored, with the items of its collections.
+pub(crate) fn with_items(copy: EntityCopy) -> Result<Value, encoding::Error> {
+    let EntityCopy { record, mut items } = copy;
+    let mut state: Untyped = encoding::decode(record.state())?;
+    state.insert_items(&mut items)?;
+    Ok(state.into_json())
+}
+
+/// As `serde_json::to_string`, but maps may have any keys.
+pub(crate) fn to_string(value: &impl Serialize) -> Result<String, String> {
+    serde_json::to_string(value).or_else(|_| through_encoding(value))
+}
+
+/// As [`to_string`], and it keeps the numbers that aren't finite, for which `serde_json` writes `null`.
+pub(crate) fn to_whole_string(value: &impl Serialize) -> Result<String, String> {
+    match serde_json::to_string(value) {
+        Ok(json) if json.contains("null") => Ok(through_encoding(value).unwrap_or(json)),
+        Ok(json) => Ok(json),
+        Err(_) => through_encoding(value),
+    }
+}
+
+fn through_encoding(value: &impl Serialize) -> Result<String, String> {
+    let untyped = encoding::encode(value).and_then(|bytes| encoding::decode::<Untyped>(&bytes));
+    serde_json::to_string(&untyped.map_err(|why| why.to_string())?).map_err(|why| why.to_string())
+}
+
+/// Unlike a [`Value`], it keeps the order of fields and the digits of all numbers.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Untyped {
+    Plain(Value),
+    Unsigned(u128),
+    Signed(i128),
+    Short(f32),
+    List(Vec<Self>),
+    #[serde(serialize_with = "serialize_entries")]
+    Map(Vec<(Untyped, Untyped)>),
+}
+
+impl Untyped {
+    /// Replaces each handle by the items of its collection.
+    fn insert_items(&mut self, items: &mut CopiedItems) -> Result<(), encoding::Error> {
+        match self {
+            Self::List(elements) => elements.iter_mut().try_for_each(|it| it.insert_items(items))?,
+            Self::Map(entries) => entries.iter_mut().try_for_each(|(_, it)| it.insert_items(items))?,
+            Self::Plain(Value::String(text)) => {
+                if let Some(handle) = Handle::parse(text)
+                    && let Some(rows) = items.remove(&handle.id)
+                {
+                    *self = Self::of_items(handle.shape, &rows)?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn of_items(shape: Shape, rows: &BTreeSet<Row>) -> Result<Self, encoding::Error> {
+        let values: Vec<Self> =
+            rows.iter().map(|row| encoding::decode(row.value())).collect::<Result<_, _>>()?;
+        Ok(match shape {
+            Shape::List => Self::List(values),
+            Shape::Map => Self::Map(rows.iter().map(|row| Self::of_key(row.key())).zip(values).collect()),
+        })
+    }
+
+    fn of_key(key: &[u8]) -> Self {
+        let Some(parts) = parts_of(key) else { return Self::Plain(key.into()) };
+        let parts = parts.into_iter().map(|part| match part {
+            KeyPart::Integer(number) => Self::Signed(number),
+            KeyPart::Text(text) => Self::Plain(text.into()),
+            KeyPart::Bytes(bytes) => Self::Plain(bytes.into()),
+        });
+        <[Self; 1]>::try_from(parts.collect::<Vec<_>>()).map_or_else(Self::List, |[only]| only)
+    }
+
+    fn into_json(self) -> Value {
+        match self {
+            Self::Plain(value) => value,
+            Self::Unsigned(number) => number.to_string().into(),
+            Self::Signed(number) => number.to_string().into(),
+            Self::Short(number) => number.into(),
+            Self::List(elements) => elements.into_iter().map(Self::into_json).collect(),
+            Self::Map(entries) => {
+                let keys = key_texts(&entries).unwrap_or_default();
+                keys.into_iter().zip(entries).map(|(key, (_, value))| (key, value.into_json())).collect()
+            }
+        }
+    }
+}
+
+fn serialize_entries<S: Serializer>(entries: &[(Untyped, Untyped)], to: S) -> Result<S::Ok, S::Error> {
+    let keys = key_texts(entries).map_err(<S::Error as ser::Error>::custom)?;
+    to.collect_map(keys.iter().zip(entries.iter().map(|(_, value)| value)))
+}
+
+/// A key that is no text is written as its JSON. Readers drop repeated keys, so the second of `7` and `"7"` gets a suffix.
+fn key_texts(entries: &[(Untyped, Untyped)]) -> serde_json::Result<Vec<String>> {
+    let mut taken = BTreeSet::new();
+    let text_of = |(key, _): &(Untyped, Untyped)| {
+        let mut text = match key {
+            Untyped::Plain(Value::String(text)) => text.clone(),
+            other => serde_json::to_string(other)?,
+        };
+        while !taken.insert(text.clone()) {
+            text.push_str("~duplicate");
+        }
+        Ok(text)
+    };
+    entries.iter().map(text_of).collect()
+}
 
 impl<'de> Deserialize<'de> for Untyped {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(AnyValue).map(Self)
+        from.deserialize_any(AnyValue)
     }
 }
 
 struct AnyValue;
 
 macro_rules! visit {
-    ($($name:ident($value:ident: $type:ty) => $json:expr;)*) => {$(
-        fn $name<E: Error>(self, $value: $type) -> Result<Value, E> {
-            Ok($json.into())
+    ($($name:ident($($value:ident: $type:ty)?) => $untyped:expr;)*) => {$(
+        fn $name<E: Error>(self, $($value: $type)?) -> Result<Untyped, E> {
+            Ok($untyped)
         }
     )*};
 }
 
+fn plain(value: impl Into<Value>) -> Untyped {
+    Untyped::Plain(value.into())
+}
+
 impl<'de> Visitor<'de> for AnyValue {
-    type Value = Value;
+    type Value = Untyped;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("any value")
     }
 
     visit! {
-        visit_bool(flag: bool) => flag;
-        visit_u64(number: u64) => number;
-        visit_i64(number: i64) => number;
-        visit_u128(number: u128) => number.to_string();
-        visit_i128(number: i128) => number.to_string();
-        visit_f64(number: f64) => if number.is_finite() { Value::from(number) } else { number.to_string().into() };
-        visit_str(text: &str) => text;
-        visit_bytes(bytes: &[u8]) => bytes;
+        visit_unit() => plain(Value::Null);
+        visit_none() => plain(Value::Null);
+        visit_bool(flag: bool) => plain(flag);
+        visit_u64(number: u64) => plain(number);
+        visit_i64(number: i64) => plain(number);
+        visit_u128(number: u128) => Untyped::Unsigned(number);
+        visit_i128(number: i128) => Untyped::Signed(number);
+        visit_f32(number: f32) => if number.is_finite() { Untyped::Short(number) } else { plain(number.to_string()) };
+        visit_f64(number: f64) => if number.is_finite() { plain(number) } else { plain(number.to_string()) };
+        visit_str(text: &str) => plain(text);
+        visit_bytes(bytes: &[u8]) => plain(bytes);
     }
 
-    fn visit_unit<E: Error>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_none<E: Error>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
+    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<Untyped, D::Error> {
         from.deserialize_any(self)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Untyped, A::Error> {
         let mut elements = Vec::new();
-        while let Some(Untyped(element)) = seq.next_element()? {
+        while let Some(element) = seq.next_element()? {
             elements.push(element);
         }
-        Ok(elements.into())
+        Ok(Untyped::List(elements))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        let mut entries = Map::new();
-        while let Some(Untyped(key)) = map.next_key()? {
-            let key = if let Value::String(text) = key { text } else { key.to_string() };
-            entries.insert(key, map.next_value::<Untyped>()?.0);
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Untyped, A::Error> {
+        let mut entries = Vec::new();
+        while let Some(entry) = map.next_entry()? {
+            entries.push(entry);
         }
-        Ok(entries.into())
+        Ok(Untyped::Map(entries))
     }
 }

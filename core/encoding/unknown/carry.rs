@@ -7,8 +7,12 @@ use super::lists;
 use crate::encoding::Error;
 use crate::encoding::tree::{Form, Kept, Value};
 
+/// Returns whether the second value has come from elsewhere, and is not the first one after a change.
+type HasArrived<'a> = &'a dyn Fn(&Value, &Value) -> bool;
+
 #[derive(Default)]
-pub(super) struct Carrier {
+pub(super) struct Carrier<'a> {
+    has_arrived: Option<HasArrived<'a>>,
     /// Values that have left their places.
     removed: Vec<Arc<Value>>,
     /// Values that are new in their places.
@@ -19,7 +23,11 @@ pub(super) struct Carrier {
     path: Vec<Arc<str>>,
 }
 
-impl Carrier {
+impl<'a> Carrier<'a> {
+    pub(super) fn with_arrivals(has_arrived: HasArrived<'a>) -> Self {
+        Self { has_arrived: Some(has_arrived), ..Self::default() }
+    }
+
     /// Settles `changed` and the values inside it, unless they are settled already. `known` is sealed.
     pub(super) fn carry(&mut self, known: &Arc<Value>, changed: &Arc<Value>) {
         if changed.is_settled() {
@@ -27,10 +35,10 @@ impl Carrier {
         }
         let is_equal = known.hash == changed.hash;
         match known.kept().map(|kept| (kept, &**kept)) {
-            None if is_equal && !known.holds_kept() => return changed.walk(&mut |value| value.settle(None)),
+            None if is_equal && !known.holds_kept() => return settle_whole(known, changed),
             Some((kept, Kept::Instead(_) | Kept::Absent)) if is_equal => {
                 changed.settle(Some(Arc::clone(kept)));
-                return changed.walk(&mut |value| value.settle(None));
+                return settle_whole(known, changed);
             }
             Some((_, Kept::Instead(_))) => {
                 if known.unordered == changed.unordered {
@@ -38,7 +46,10 @@ impl Carrier {
                 }
                 return self.replace(known, changed);
             }
-            _ if !known.is_like(changed) || is_other_tag(known, changed) => {
+            _ if !known.is_like(changed)
+                || is_other_tag(known, changed)
+                || !is_equal && self.has_arrived.is_some_and(|has_arrived| has_arrived(known, changed)) =>
+            {
                 return self.replace(known, changed);
             }
             Some((kept, Kept::More(_))) if !is_cleared(known, changed) => {
@@ -46,6 +57,7 @@ impl Carrier {
             }
             _ => changed.settle(None),
         }
+        known.set_carried();
         self.path.extend(known.name.clone());
         self.carry_children(known, changed);
         self.path.truncate(self.path.len() - usize::from(known.name.is_some()));
@@ -81,6 +93,11 @@ impl Carrier {
         self.doubt.get_or_insert_with(|| path.fold(Error::new(why), |why, name| why.in_field(name)));
     }
 
+    /// Returns the values that are new in their places, unless the change is ambiguous.
+    pub(super) fn into_added(self) -> Result<Vec<Arc<Value>>, Error> {
+        self.doubt.map_or(Ok(self.added), Err)
+    }
+
     /// Follows the values that have moved to another place unchanged.
     ///
     /// # Errors
@@ -105,6 +122,12 @@ impl Carrier {
         }
         self.doubt.map_or(Ok(()), Err)
     }
+}
+
+/// Ends the work on two equal values that have no notes inside.
+fn settle_whole(known: &Arc<Value>, changed: &Arc<Value>) {
+    known.walk(&mut |value| value.set_carried());
+    changed.walk(&mut |value| value.settle(None));
 }
 
 /// True if both are variants of an enum with `tag`, and differ. serde writes the tag as a text in the first field.

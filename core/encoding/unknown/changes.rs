@@ -207,7 +207,13 @@ impl Places {
 
     /// Carries the notes of a change's values to their places in the state. Returns whether the whole value, or the payload
     /// of its variant, has a place.
-    fn place(&mut self, value: &Arc<Value>, keys: &Keys, is_payload: bool, carrier: &mut Carrier) -> bool {
+    fn place(
+        &mut self,
+        value: &Arc<Value>,
+        keys: &Keys,
+        is_payload: bool,
+        carrier: &mut Carrier<'_>,
+    ) -> bool {
         for (path, is_in_list) in
             keys.paths_of(value).into_iter().flat_map(|path| [(path, false), (path, true)])
         {

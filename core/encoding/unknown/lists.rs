@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::encoding::tree::{Form, Value};
 
 /// Number of new elements with which a missing one is compared.
-const CANDIDATES_MAX: usize = 64;
+pub(super) const CANDIDATES_MAX: usize = 64;
 
 type Pair<'a> = (&'a Arc<Value>, &'a Arc<Value>);
 
@@ -168,7 +168,7 @@ fn count_by(elements: &[Arc<Value>], key: impl Fn(&Value) -> Option<u64>) -> BTr
 }
 
 /// The fields of an element, or of its variant.
-fn parts(element: &Value) -> &[Arc<Value>] {
+pub(super) fn parts(element: &Value) -> &[Arc<Value>] {
     match (&element.form, &element.children[..]) {
         (Form::Variant(_), [payload]) if !payload.children.is_empty() => &payload.children,
         (_, children) => children,
@@ -176,17 +176,17 @@ fn parts(element: &Value) -> &[Arc<Value>] {
 }
 
 /// Hash of an element's field `id` or `key`.
-fn id(element: &Value) -> Option<u64> {
+pub(super) fn id(element: &Value) -> Option<u64> {
     parts(element).iter().find(|part| matches!(part.field_name(), "id" | "key")).map(|part| part.hash)
 }
 
 /// Hash of the part that most likely identifies an element: its id, or its first text.
-fn label(element: &Value) -> Option<u64> {
+pub(super) fn label(element: &Value) -> Option<u64> {
     let text = || parts(element).iter().find(|part| matches!(part.form, Form::Text(_))).map(|part| part.hash);
     id(element).or_else(text)
 }
 
-fn count_equal_parts(one: &Value, other: &Value) -> usize {
+pub(super) fn count_equal_parts(one: &Value, other: &Value) -> usize {
     parts(one).iter().zip(parts(other)).filter(|(one, other)| one.hash == other.hash).count()
 }
 

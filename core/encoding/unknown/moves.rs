@@ -1,0 +1,149 @@
+//! Follows values that a handler moves or copies between separately stored ones: a state and the items of its collections.
+//!
+//! ```text
+//!  1. in each place    the notes stay where they are, unless a value from elsewhere has arrived there
+//!  2. each new value   takes the notes of its origin: an equal value, or one with the same label
+//!  3. what is left     a value that has vanished with its notes and resembles a new one is an error
+//! ```
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::carry::Carrier;
+use super::compare::find_unknown;
+use super::origins::{Arrival, Origins, Site};
+use super::{Rewrite, encode_checked};
+use crate::encoding::Error;
+use crate::encoding::read::parse;
+use crate::encoding::tree::Value;
+
+/// A separately stored value that a handler has read or written.
+#[derive(Clone, Copy, Debug)]
+pub struct Place<'a> {
+    /// The part of the entity that holds it.
+    pub container: Container,
+    /// Its type.
+    pub rewrite: Rewrite,
+    /// The value before the handler, if there was one.
+    pub stored: Option<&'a [u8]>,
+    /// False if the handler has not seen that value, which therefore can't have moved.
+    pub was_read: bool,
+    /// The handler's effect.
+    pub outcome: Outcome<'a>,
+}
+
+/// The state, or a collection with its id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Container {
+    /// The state.
+    State,
+    /// A list or a queue.
+    List([u8; 16]),
+    /// A map.
+    Map([u8; 16]),
+}
+
+/// The effect of a handler on a [`Place`].
+#[derive(Clone, Copy, Debug)]
+pub enum Outcome<'a> {
+    /// The value stays as it is stored.
+    Unchanged,
+    /// The value was removed.
+    Removed,
+    /// The program has written this value.
+    Written(&'a [u8]),
+}
+
+/// A place with its values as trees.
+pub(super) struct Trees {
+    pub(super) site: Site,
+    pub(super) known: Option<Arc<Value>>,
+    pub(super) changed: Option<Arc<Value>>,
+    /// Hashes of all values in `changed`.
+    pub(super) hashes: BTreeSet<u64>,
+}
+
+/// As [`keep_unknown`](super::keep_unknown), for several places. Returns for each one the bytes to store, if its written value
+/// lacks data. Equal values move in the order of their places.
+///
+/// # Errors
+/// The change is ambiguous, or a value doesn't have its type.
+pub fn keep_unknown_in(places: &[Place<'_>]) -> Result<Vec<Option<Vec<u8>>>, Error> {
+    let all: Vec<_> =
+        places.iter().enumerate().map(|(at, it)| Trees::of(at, it)).collect::<Result<_, _>>()?;
+    if !all.iter().flat_map(|trees| &trees.known).any(|known| known.holds_kept()) {
+        return Ok(vec![None; places.len()]);
+    }
+    let mut origins = Origins::of(places, &all);
+    let added: Vec<_> = all.iter().map(|trees| trees.carry_in_place(&origins)).collect::<Result<_, _>>()?;
+    for (trees, values) in all.iter().zip(added) {
+        values.iter().try_for_each(|value| follow(value, trees.site, &mut origins))?;
+    }
+    if !origins.are_certain() {
+        return Err(unclear());
+    }
+    let encode = |(place, trees): (&Place<'_>, &Trees)| match (place.outcome, &trees.changed) {
+        (Outcome::Written(bytes), Some(tree)) if tree.seal() => {
+            encode_checked(tree, bytes.to_vec(), place.rewrite).map(Some)
+        }
+        _ => Ok(None),
+    };
+    places.iter().zip(&all).map(encode).collect()
+}
+
+impl Trees {
+    fn of(at: usize, place: &Place<'_>) -> Result<Self, Error> {
+        let read = |stored| {
+            let known = (place.rewrite)(stored)?;
+            find_unknown(stored, &known, place.rewrite)?.map_or_else(|| parse(&known), Ok)
+        };
+        let known = place.stored.map(read).transpose()?;
+        let mut changed = None;
+        let mut hashes = BTreeSet::new();
+        match place.outcome {
+            Outcome::Unchanged => known.iter().for_each(|known| known.walk(&mut |it| it.set_carried())),
+            Outcome::Removed => {}
+            Outcome::Written(bytes) => changed
+                .insert(parse(bytes)?)
+                .walk(&mut |value| hashes.extend((!value.is_leaf()).then_some(value.hash))),
+        }
+        Ok(Self { site: Site { at, container: place.container }, known, changed, hashes })
+    }
+
+    /// Returns the values that are new in this place.
+    fn carry_in_place(&self, origins: &Origins) -> Result<Vec<Arc<Value>>, Error> {
+        let (Some(known), Some(changed)) = (&self.known, &self.changed) else {
+            return Ok(Vec::from_iter(self.changed.clone()));
+        };
+        let is_unclear = Cell::new(false);
+        let has_arrived = |known: &Value, changed: &Value| {
+            let arrival = origins.arrival(known, changed, self.site);
+            is_unclear.set(is_unclear.get() || arrival == Arrival::Unclear);
+            arrival == Arrival::FromElsewhere
+        };
+        let mut carrier = Carrier::with_arrivals(&has_arrived);
+        carrier.carry(known, changed);
+        if is_unclear.get() { Err(unclear()) } else { carrier.into_added() }
+    }
+}
+
+/// Gives a new value the notes of its origin. Without one, the values inside it may have origins.
+fn follow(value: &Arc<Value>, site: Site, origins: &mut Origins) -> Result<(), Error> {
+    let mut inside = value.children.clone();
+    if let Some(origin) = origins.take(value, site) {
+        let mut carrier = Carrier::default();
+        carrier.carry(&origin, value);
+        if value.is_settled() {
+            inside = carrier.into_added()?;
+        }
+    }
+    inside.iter().filter(|value| !value.is_leaf()).try_for_each(|value| follow(value, site, origins))
+}
+
+fn unclear() -> Error {
+    Error::new(
+        "an item has data that this version doesn't know, and it is unclear where the change has moved it (a field `id` \
+         would identify it)",
+    )
+}
