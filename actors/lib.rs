@@ -45,6 +45,6 @@ pub mod trace;
 pub mod transport;
 pub mod upkeep;
 
-use tumen_base::task;
+pub use tumen_base::task;
 pub use tumen_base::{clock, codec, histogram, platform, private_files, watch};
 pub use tumen_storage::{store, table};

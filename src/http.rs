@@ -11,6 +11,7 @@
 //!
 //! The body of every error response is JSON and says whether anything changed. See [`shapes::ErrorBody`].
 
+mod access;
 mod actors;
 mod app;
 mod audit_layer;
@@ -43,7 +44,9 @@ mod metrics;
 mod name_events;
 mod nesting;
 mod openapi;
+mod operations;
 mod own_routes;
+mod parameters;
 mod process;
 mod recovery;
 mod registry;
@@ -73,6 +76,8 @@ use tokio_util::sync::CancellationToken;
 /// Only for the package `tumen-cli`; they may change in every version.
 #[doc(hidden)]
 pub use self::{backup::lost_rows, backup::salvage, console::files::console_file, guard::is_foreign};
+pub use access::Access;
+pub(crate) use access::AccessRules;
 pub(crate) use health::reason_shape;
 pub use role::Role;
 pub(crate) use {own_routes::OwnRoutes, routes::routes, server::Server};

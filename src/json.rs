@@ -18,6 +18,7 @@ use self::schema::Schema;
 pub(crate) use self::text::{compact, embedded};
 use crate::entity::methods::errors::ErrorSchema;
 use crate::error::{Error, Result};
+use crate::http::AccessRules;
 use crate::node::KeyedContent;
 use crate::node::entity_copies::EntityCopy;
 use crate::worker::{Message, decode, decode_message, encode};
@@ -36,6 +37,7 @@ pub(crate) struct JsonInterface {
     pub(crate) states: BTreeMap<&'static str, WriteState>,
     /// By kind of entity.
     pub(crate) events: BTreeMap<&'static str, JsonEvents>,
+    pub(crate) access: AccessRules,
 }
 
 /// The events of a kind of entity that clients can watch.
@@ -151,7 +153,7 @@ impl JsonInterface {
                 return Err(Error::Registration(format!("the route {path} is registered twice")));
             }
         }
-        Ok(())
+        self.access.check()
     }
 }
 

@@ -125,7 +125,7 @@ impl Overseer {
     }
 
     /// Sets the last error that the tree shows for an actor.
-    pub(crate) fn remember_error(&self, actor: &ActorName, why: &str) {
+    pub fn remember_error(&self, actor: &ActorName, why: &str) {
         self.0.history.lock().entry(actor).last_error = Some(shortened(why));
     }
 

@@ -1,14 +1,17 @@
-//! `/cluster/actors`: the actors that hang, fail or do not run, and their restart.
+//! `/cluster/actors`: the actors that hang, fail or do not run, and their restart. `/cluster/tree`: all actors.
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
+use axum::http::Uri;
 use tumen_core::cluster::release::Release;
 
 use super::app::AppState;
+use super::entities::query;
 use super::error_response::ErrorResponse;
 use super::kv;
 use super::shapes::{ActorRestarted, TroubledActors};
+use crate::supervision::ClusterTree;
 
 /// Maximum size of an order in bytes.
 const ORDER_LEN_MAX: usize = 16 << 10;
@@ -20,6 +23,11 @@ pub(super) async fn list(State(app): State<AppState>) -> Json<TroubledActors> {
     let silent = members.filter(|it| it.info.release() < Release::V0_1_4 || !live.contains(it.name()));
     let unreported = silent.map(|it| it.name().clone()).collect();
     Json(TroubledActors { actors: app.node.admin().troubled_actors(), unreported })
+}
+
+pub(super) async fn tree(State(app): State<AppState>, uri: Uri) -> Result<Json<ClusterTree>, ErrorResponse> {
+    let query = query(&uri)?;
+    Ok(Json(app.node.admin().tree(query).await?))
 }
 
 pub(super) async fn restart(

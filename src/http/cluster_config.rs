@@ -12,7 +12,7 @@ use axum::Json;
 use axum::extract::{Request, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderMap, HeaderValue, IF_NONE_MATCH};
 use axum::http::{StatusCode, Uri};
-use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::sse::Event;
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use serde::Serialize;
@@ -26,7 +26,7 @@ use tumen_core::cluster::configuration::{
 use super::app::AppState;
 use super::condition::Condition;
 use super::error_response::ErrorResponse;
-use super::events::{KEEP_ALIVE, reserve_slot};
+use super::events::{event_stream, reserve_slot};
 use super::kv;
 use super::responses::{contains_tag, tagged_by_content};
 use super::settings;
@@ -216,7 +216,7 @@ fn watch(app: AppState, prefix: String, headers: &HeaderMap) -> Result<Response,
             Some((Ok::<_, Infallible>(sse_event(&cluster, event)), (changes, slot)))
         }
     });
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response())
+    Ok(event_stream(events))
 }
 
 /// Returns the last change that a reconnecting client received. Numbers from another cluster are ignored.

@@ -8,10 +8,12 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 use super::error_response::ErrorResponse;
+use super::parameters;
 
-/// Middleware for all routes that read bodies.
-pub(super) async fn check(request: Request, next: Next) -> Response {
-    match check_headers(request.method(), request.headers()) {
+/// Middleware for all routes. It checks their parameters too.
+pub(super) async fn check(mut request: Request, next: Next) -> Response {
+    match check_headers(request.method(), request.headers()).or_else(|| parameters::check(&mut request).err())
+    {
         Some(rejection) => rejection.into_response(),
         None => next.run(request).await,
     }

@@ -1,7 +1,7 @@
 //! `GET /entities/{kind}/{key}/events`: the events of one entity as server-sent events.
 //!
-//! The stream begins after `Last-Event-ID`, else after `?after=ID`, else at the entity's present. A browser gives up after any
-//! status but 200, so a failover only makes the stream wait, and a later error is an event.
+//! The stream begins after `Last-Event-ID` or `?lastEventId=ID`, else after `?after=ID`, else at the entity's present. A browser
+//! gives up after any status but 200, so a failover only makes the stream wait, and a later error is an event.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
-use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::sse::Event;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
@@ -18,13 +18,12 @@ use serde_json::json;
 use super::app::AppState;
 use super::entities::query;
 use super::error_response::ErrorResponse;
-use super::events::KEEP_ALIVE;
+use super::events::event_stream;
 use super::messages::segment;
 use super::routes::wrong_method;
 use super::server::Limits;
 use super::shapes::ErrorBody;
 use crate::entity::{EventId, Watched};
-use crate::error::Error;
 use crate::node::Node;
 
 /// Time after which a browser connects again.
@@ -43,7 +42,7 @@ pub(super) fn with_event_id(mut response: Response, id: Option<EventId>) -> Resp
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 struct WatchQuery {
     after: Option<String>,
 }
@@ -78,26 +77,34 @@ pub(super) async fn watch(
     let watched = app.node.event_requests().watch_entity(&kind, &key, after);
     let events = stream::unfold(Some((watched, after.is_none(), slot)), move |next| async move {
         let (mut watched, is_first, slot) = next?;
-        let event = watched.next().await?.and_then(|watched| match watched {
-            Watched::Missed { id } => Ok(Event::default()
+        let event = match watched.next().await? {
+            Ok(Watched::Missed { id }) => Event::default()
                 .event(if is_first { "start" } else { "missed" })
                 .id(id.to_string())
-                .data("{}")),
-            Watched::Event { id, event } => write(&event)
-                .map(|json| Event::default().id(id.to_string()).data(json))
-                .map_err(|why| Error::rejected(format!("this node cannot read the event {id}: {why}"))),
-        });
-        // The client connects again, and continues after the last event that it has.
-        Some(match event {
-            Ok(event) => (event, Some((watched, false, slot))),
-            Err(why) => {
-                let body = json!(ErrorBody::unchanged(why.code(), why.to_string()));
-                (Event::default().event("failed").data(body.to_string()), None)
-            }
-        })
+                .data("{}"),
+            Ok(Watched::Event { id, event }) => match write(&event) {
+                Ok(json) => Event::default().id(id.to_string()).data(json),
+                Err(why) => Event::default()
+                    .event("missed")
+                    .id(id.to_string())
+                    .data(json!({ "unreadable": why }).to_string()),
+            },
+            // The client connects again, and continues after the last event that it has.
+            Err(why) => return Some((failed(why.code(), why.to_string()), None)),
+        };
+        Some((event, Some((watched, false, slot))))
     });
     let events =
         stream::iter([Event::default().retry(RECONNECT_AFTER)]).chain(events).map(Ok::<_, Infallible>);
     let events = events.take_until(app.stopping.cancelled_owned());
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response())
+    Ok(event_stream(events))
+}
+
+/// Returns a stream that has only an error. A browser connects again after it.
+pub(super) fn connect_again(code: &str, message: String) -> Response {
+    event_stream(stream::iter([Ok(failed(code, message))]))
+}
+
+fn failed(code: &str, message: String) -> Event {
+    Event::default().event("failed").data(json!(ErrorBody::unchanged(code, message)).to_string())
 }

@@ -19,7 +19,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use futures_util::stream;
+use futures_util::{Stream, stream};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::app::AppState;
@@ -84,7 +84,15 @@ pub(super) async fn events(
             Some((Ok::<_, Infallible>(event), (listener, names, slot)))
         }
     });
-    Ok(Sse::new(stream).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response())
+    Ok(event_stream(stream))
+}
+
+/// Returns a stream of events. Without the header, nginx holds them back until its buffer is full.
+pub(super) fn event_stream(
+    events: impl Stream<Item = Result<Event, Infallible>> + Send + 'static,
+) -> Response {
+    ([("x-accel-buffering", "no")], Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)))
+        .into_response()
 }
 
 /// Returns the number in `from=N` or `from=BOOT-N`, if the query has one. The inner value is `None` if the number is from

@@ -4,6 +4,7 @@
 //! machine lets them send requests to `http://127.0.0.1`. The node therefore rejects requests from pages of another origin.
 //! It also rejects requests for a host name that an attacker may have pointed to this machine.
 
+mod browsers;
 mod web_sockets;
 mod wrong_tokens;
 
@@ -21,6 +22,7 @@ use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 use tumen_actors::log_limit::LogLimit;
 
+pub(super) use self::browsers::cors;
 use self::wrong_tokens::{WINDOW, WRONG_MAX, WrongTokens};
 use super::audit_layer::{self, ClientIdentity, Encrypted};
 use super::console::files::console_file;
@@ -56,6 +58,11 @@ enum Port {
 impl Guard {
     /// Creates the guard of a node's own port.
     pub(super) fn of(node: &Node) -> Self {
+        if node.json().access.hook.is_some() && node.secrets().tokens(Role::Operate).is_none() {
+            tracing::warn!(
+                "node has an authorize hook but no HTTP token, a proxy on this machine reaches all states and orders"
+            );
+        }
         Self::new(node.secrets().clone(), Port::Node { requires_https: node.config().requires_https() })
     }
 
@@ -89,6 +96,15 @@ impl Guard {
             "wrong_role",
             &format!("this token has the role {role}; use one with the role {required}"),
         ))
+    }
+
+    /// Returns whether a token or the application's server grants a required role. Being on this machine is not enough, because
+    /// a proxy is too.
+    fn has_credentials(&self, request: &Request, required: &[Role]) -> bool {
+        matches!(
+            self.authorize(request, required),
+            Ok(ClientIdentity::Token(_) | ClientIdentity::Application)
+        )
     }
 
     fn identify(&self, request: &Request) -> Result<(Role, ClientIdentity), ErrorResponse> {
@@ -178,6 +194,9 @@ pub(super) async fn guard(
         return file;
     }
     let required = required_roles(request.method(), request.uri(), &node.json().routes);
+    if let Some(target) = browsers::ruled_target(&node, &request) {
+        return Box::pin(browsers::serve(&guard, node, target, required, request, next)).await;
+    }
     match guard.authorize(&request, required) {
         Ok(client) => audit_layer::handle_and_audit(client, required, request, next).await,
         Err(rejection) => guard.reject(&request, rejection),
@@ -222,12 +241,13 @@ fn without_byte_order_mark(token: &[u8]) -> &[u8] {
 
 /// Returns whether a request may come from another site's web page.
 pub fn is_foreign(headers: &HeaderMap) -> bool {
+    headers.get(HOST).is_some_and(|host| !host.to_str().is_ok_and(is_address)) || is_of_other_origin(headers)
+}
+
+fn is_of_other_origin(headers: &HeaderMap) -> bool {
     let header = |name| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
-    let host = header(HOST);
-    let named = host.is_some_and(|host| !is_address(host));
-    let other_page =
-        header(ORIGIN).is_some_and(|origin| origin.split_once("://").map(|(_, host)| host) != host);
-    named || other_page
+    header(ORIGIN)
+        .is_some_and(|origin| origin.split_once("://").is_none_or(|(_, host)| Some(host) != header(HOST)))
 }
 
 /// Returns whether a `Host` header contains no host name that a DNS server could point to this machine.

@@ -1,71 +1,109 @@
 //! `GET /openapi.json`: an OpenAPI 3.1 description of the built-in routes and of those that the application registered.
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Map, Value, json};
 
 use super::app::AppState;
-use crate::json::{JsonRoute, Receiver, RouteDocs};
-
-/// The built-in routes. A parameter with a capital is a header, and one that ends with `!` is required.
-const OPERATIONS: &str = include_str!("openapi/operations.txt");
-const ERROR_FIELDS: &str = "code:string message:string changed";
+use super::operations::{MESSAGE_PARAMETERS, OPERATIONS, Operation, WATCH_PARAMETERS};
+use super::parameters::LAST_EVENT_ID;
+use crate::json::{JsonInterface, JsonRoute, Receiver, RouteDocs};
 
 pub(super) async fn show(State(app): State<AppState>) -> Json<Value> {
-    let mut description = describe(&app.node.json().routes);
-    for (kind, events) in &app.node.json().events {
-        let path = format!("/entities/{kind}/{{key}}/events");
-        let summary = format!("Follow the events of {kind}");
-        let stream = json!({ "text/event-stream": { "schema": (events.schema)() } });
-        description["paths"][&path]["get"] =
-            operation(&path, "after Last-Event-ID", [None, Some(stream)], &summary);
-    }
-    Json(description)
+    Json(describe(app.node.json()))
 }
 
 /// Returns the path of each built-in operation.
 pub(super) fn built_in_paths() -> impl Iterator<Item = &'static str> {
-    OPERATIONS.lines().skip(1).filter_map(|line| line.split(' ').nth(1))
+    OPERATIONS.iter().map(|operation| operation.path).collect::<Vec<_>>().into_iter()
 }
 
-fn describe(routes: &[JsonRoute]) -> Value {
-    let mut paths = json!({});
-    for line in OPERATIONS.lines().skip(1) {
-        let columns: Vec<&str> = line.split('|').map(str::trim).collect();
-        let [route, parameters, request, response, summary] = columns[..] else { continue };
-        let Some((method, path)) = route.split_once(' ') else { continue };
-        paths[path][method.to_lowercase()] =
-            operation(path, parameters, [request, response].map(content), summary);
+#[derive(Default)]
+struct Paths {
+    json: Value,
+    ids: BTreeSet<String>,
+}
+
+impl Paths {
+    /// Adds an operation. Its id, from which generators name a function, is `words` in camel case, numbered if that is taken.
+    fn add(&mut self, method: &str, path: &str, words: &str, mut operation: Value) {
+        let mut stem = String::new();
+        for word in words.split(|it: char| !it.is_ascii_alphanumeric()).filter(|word| !word.is_empty()) {
+            let (first, rest) = word.split_at(1);
+            let first = if stem.is_empty() { first.to_lowercase() } else { first.to_uppercase() };
+            stem.extend([first.as_str(), rest]);
+        }
+        let mut ids =
+            std::iter::once(stem.clone()).chain((2..u32::MAX).map(|number| format!("{stem}{number}")));
+        operation["operationId"] = json!(ids.find(|id| self.ids.insert(id.to_lowercase())));
+        self.json[path][method] = operation;
     }
-    for route in routes {
-        let bodies = route.schemas().map(|schema| json!({ "application/json": { "schema": schema } }));
-        let parameters = if route.receiver == Receiver::EntityQuery { "" } else { "Idempotency-Key" };
-        let sends = if route.receiver == Receiver::EntityHandler { "send delay_ms" } else { "" };
-        let parameters = &format!("{parameters} {sends}");
-        let summary = format!("Send {} to {}", route.name, route.kind);
-        paths[route.path()]["post"] = operation(&route.path(), parameters, bodies.map(Some), &summary);
-        add_docs(&mut paths[route.path()]["post"], &route.docs);
+}
+
+fn describe(application: &JsonInterface) -> Value {
+    let mut paths = Paths::default();
+    for &Operation { method, path, parameters, request, response, summary } in OPERATIONS.iter() {
+        let method = method.to_lowercase();
+        let mut operation = operation(path, parameters, [request, response].map(content), summary);
+        if request.contains('!') {
+            operation["requestBody"]["required"] = true.into();
+        }
+        let ending = if path.ends_with('/') { "keys" } else { "" };
+        paths.add(&method, path, &format!("{method} {} {ending}", path.replace('{', "by ")), operation);
     }
-    let error = json!({ "type": "object", "properties": { "error": object(ERROR_FIELDS) } });
+    for route in &application.routes {
+        paths.add("post", &route.path(), &format!("{} {}", route.kind, route.name), message(route));
+    }
+    for (kind, events) in &application.events {
+        let path = format!("/entities/{kind}/{{key}}/events");
+        let stream = json!({ "text/event-stream": { "schema": (events.schema)() } });
+        let operation =
+            operation(&path, WATCH_PARAMETERS, [None, Some(stream)], &format!("Follow the events of {kind}"));
+        paths.add("get", &path, &format!("{kind} events"), operation);
+    }
     json!({
         "openapi": "3.1.0",
         "info": { "title": "tumen", "version": env!("CARGO_PKG_VERSION") },
         "security": [{ "token": [] }, {}],
-        "paths": paths,
+        "paths": paths.json,
         "components": {
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
             "responses": { "Error": {
                 "description": "The request failed. `changed` is true, false, or null if the node cannot know.",
-                "content": { "application/json": { "schema": error } },
+                "content": error_content(&error_fields("")),
             } },
         },
     })
 }
 
+fn message(route: &JsonRoute) -> Value {
+    let parameters = match route.receiver {
+        Receiver::EntityHandler => MESSAGE_PARAMETERS,
+        Receiver::Worker => "Idempotency-Key",
+        Receiver::EntityQuery | Receiver::Child => "",
+    };
+    let bodies = route.schemas().map(|schema| Some(json!({ "application/json": { "schema": schema } })));
+    let mut operation =
+        operation(&route.path(), parameters, bodies, &format!("Send {} to {}", route.name, route.kind));
+    let [request, _] = route.schemas();
+    let is_value = request.get("type").is_some_and(|it| it != "object" && it != "null");
+    operation["requestBody"]["required"] = (is_value || request.get("required").is_some()).into();
+    // Generators take the type of the reply from the lowest exact status.
+    operation["responses"]["200"] = operation["responses"]["2XX"].clone();
+    if route.receiver == Receiver::EntityHandler {
+        operation["responses"]["202"] =
+            json!({ "description": "With send=true: the message is stored. The body is empty." });
+    }
+    add_docs(&mut operation, &route.docs);
+    operation
+}
+
 fn operation(path: &str, parameters: &str, [request, response]: [Option<Value>; 2], summary: &str) -> Value {
-    let parameter = |name: &str, place: &str, required: bool| json!({ "name": name, "in": place, "required": required, "schema": { "type": "string" } });
     let in_path = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
-    let others = parameters.split_whitespace().map(|name| {
+    let last_event = parameters.contains("Last-Event-ID").then_some(LAST_EVENT_ID);
+    let others = parameters.split_whitespace().chain(last_event).map(|name| {
         let place = if name.starts_with(char::is_uppercase) { "header" } else { "query" };
         parameter(name.trim_end_matches('!'), place, name.ends_with('!'))
     });
@@ -84,6 +122,15 @@ fn operation(path: &str, parameters: &str, [request, response]: [Option<Value>; 
     operation
 }
 
+fn parameter(name: &str, place: &str, required: bool) -> Value {
+    let kind = match name {
+        "send" | "force" | "lost" | "watch" | "retain" | "local" | "names" | "gaps" | "check" => "boolean",
+        "delay_ms" | "max_age_ms" | "limit" | "add" => "integer",
+        _ => "string",
+    };
+    json!({ "name": name, "in": place, "required": required, "schema": { "type": kind } })
+}
+
 /// Adds the doc comments of a method and its typed error. The first paragraph of the comment is the summary.
 fn add_docs(operation: &mut Value, RouteDocs { text, parameters, error }: &RouteDocs) {
     if let Some(summary) = text.split("\n\n").next().filter(|summary| !summary.is_empty()) {
@@ -97,15 +144,25 @@ fn add_docs(operation: &mut Value, RouteDocs { text, parameters, error }: &Route
         }
     }
     if let Some((name, schema)) = error {
-        let mut fields = object(ERROR_FIELDS);
-        fields["properties"]["type"] = json!({ "type": "string" });
-        fields["properties"]["value"] =
-            json!({ "anyOf": [schema(), { "description": "A value of another type" }] });
+        let mut typed = error_fields("type! value!");
+        typed["properties"]["type"] = json!({ "type": "string", "enum": [name] });
+        typed["properties"]["value"] = schema();
         operation["responses"]["default"] = json!({
             "description": format!("The request failed. If `type` is `{name}`, `value` is the method's own error."),
-            "content": { "application/json": { "schema": { "type": "object", "properties": { "error": fields } } } },
+            "content": error_content(&json!({ "anyOf": [typed, error_fields("")] })),
         });
     }
+}
+
+fn error_fields(further: &str) -> Value {
+    let mut fields = object(&format!("code:string! message:string! changed! {further}"));
+    fields["properties"]["changed"] = json!({ "type": ["boolean", "null"] });
+    fields
+}
+
+fn error_content(error: &Value) -> Value {
+    let schema = json!({ "type": "object", "properties": { "error": error }, "required": ["error"] });
+    json!({ "application/json": { "schema": schema } })
 }
 
 fn content(body: &str) -> Option<Value> {
@@ -121,14 +178,22 @@ fn content(body: &str) -> Option<Value> {
     Some(json!({ media_type: { "schema": {} } }))
 }
 
-/// The schema of an object with these fields, each as `name` or `name:type`.
+/// The schema of an object with these fields, as an [`Operation`] lists them.
 fn object(fields: &str) -> Value {
     let mut properties = Map::new();
-    properties.extend(fields.split_whitespace().map(|field| match field.split_once(':') {
-        Some((name, kind)) => (name.to_owned(), json!({ "type": kind })),
-        None => (field.to_owned(), json!({})),
-    }));
-    json!({ "type": "object", "properties": properties })
+    let mut required = Vec::new();
+    for field in fields.split_whitespace() {
+        let bare = field.trim_end_matches('!');
+        let (name, kind) = bare.split_once(':').unwrap_or((bare, ""));
+        let schema = match kind {
+            "" => json!({}),
+            "array" => json!({ "type": kind, "items": {} }),
+            _ => json!({ "type": kind }),
+        };
+        properties.insert(name.to_owned(), schema);
+        required.extend(field.ends_with('!').then_some(name));
+    }
+    json!({ "type": "object", "properties": properties, "required": required })
 }
 
 #[cfg(test)]
@@ -137,7 +202,7 @@ mod tests {
 
     #[test]
     fn the_description_has_exactly_the_routes_of_the_router() {
-        let mut paths = describe(&[])["paths"].as_object().unwrap().clone();
+        let mut paths = describe(&JsonInterface::default())["paths"].as_object().unwrap().clone();
         let (router, _) = include_str!("routes.rs").split_once(".fallback(").unwrap();
         for route in router.split(".route(").skip(1) {
             let path = route.split('"').nth(1).unwrap().replace('*', "");

@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::extract::{FromRequestParts, MatchedPath, Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode};
+use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
@@ -109,11 +109,12 @@ async fn serve(State(shared): State<Shared>, mut request: Request, next: Next) -
     }
     request.extensions_mut().insert(shared.node);
     request.extensions_mut().insert(shared.guard);
-    let response = next.run(request).await;
+    let mut response = next.run(request).await;
     let content_type = response.headers().get(CONTENT_TYPE);
     if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream")) {
         return response;
     }
+    response.headers_mut().entry("x-accel-buffering").or_insert(HeaderValue::from_static("no"));
     // A stream without an end would delay each stop until its deadline.
     response
         .map(|body| Body::from_stream(body.into_data_stream().take_until(shared.stopping.cancelled_owned())))

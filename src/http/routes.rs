@@ -29,7 +29,7 @@ use super::error_response::ErrorResponse;
 use super::events::{self, LISTENERS_MAX};
 use super::exchange;
 use super::founding;
-use super::guard::{Guard, guard};
+use super::guard::{Guard, cors, guard};
 use super::health;
 use super::kv;
 use super::letters;
@@ -84,7 +84,7 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
         routes = routes.route("/children/{kind}/{key}/{message}", post(messages::call));
     }
     // The guard serves the files. Their routes only keep these paths from the application.
-    console::files::reserved_paths()
+    routes = console::files::reserved_paths()
         .fold(routes, |routes, path| routes.route_service(path, any(unknown_route)))
         .route("/health", get(alive))
         .route("/health/cluster", get(health::cluster))
@@ -100,6 +100,7 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
         .route("/cluster/set-aside/{node}/{name}", get(set_aside::streams::files).delete(set_aside::remove))
         .route("/cluster/set-aside/{node}/{name}/restored", post(set_aside::mark_restored))
         .route("/cluster/storage", get(storage::list))
+        .route("/cluster/tree", get(actors::tree))
         .route("/cluster/views", get(health::views))
         .route("/cluster/settings", get(settings::list))
         .route("/cluster/settings/{name}", put(settings::put))
@@ -191,17 +192,19 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
         .method_not_allowed_fallback(wrong_method)
         .layer(from_fn(content::check))
         .layer(from_fn(measuring::trace))
-        .layer(from_fn_with_state((access_guard, node.clone()), guard))
-        .layer(from_fn_with_state(Arc::clone(&durations), measuring::time))
-        .with_state(AppState {
-            node,
-            stopping,
-            listeners,
-            watchers,
-            bodies,
-            durations,
-            loads: Arc::default(),
-        })
+        .layer(from_fn_with_state((access_guard, node.clone()), guard));
+    if !node.json().access.origins.is_empty() {
+        routes = routes.layer(from_fn_with_state(node.clone(), cors));
+    }
+    routes.layer(from_fn_with_state(Arc::clone(&durations), measuring::time)).with_state(AppState {
+        node,
+        stopping,
+        listeners,
+        watchers,
+        bodies,
+        durations,
+        loads: Arc::default(),
+    })
 }
 
 async fn alive(State(app): State<AppState>) -> Json<shapes::Health> {

@@ -1,6 +1,6 @@
 //! JSON Schemas of serde types, found by watching what their `Deserialize` asks for. A schema is right or left open.
 //!
-//! That doesn't show which fields have defaults, so no field is marked as required. A type that accepts any form of input
+//! A field is required if the type reports it as missing. A type that accepts any form of input
 //! (`untagged`, `tag`) gets the schema that allows everything, and so does a type within itself.
 
 mod probe;
@@ -81,10 +81,7 @@ impl Walk {
             Shape::Map => {
                 json!({ "type": "object", "additionalProperties": self.describe_step(Step::MapValue) })
             }
-            Shape::Struct(fields) => {
-                let fields = fields.iter().map(|name| ((*name).to_owned(), self.describe_field(name)));
-                json!({ "type": "object", "properties": fields.collect::<Map<_, _>>() })
-            }
+            Shape::Struct(fields) => self.describe_struct(fields),
             Shape::Enum(variants) => self.describe_variants(variants),
         }
     }
@@ -103,15 +100,65 @@ impl Walk {
         if second.is_none() || second == first { self.describe_step(Step::Element(0)) } else { json!({}) }
     }
 
-    fn describe_field(&mut self, name: &'static str) -> Value {
-        let mut schema = self.describe_step(Step::Field(name));
-        if let Outcome::DuplicateField(main) = self.probe(Some(Step::FieldTwice(name)))
-            && main != name
+    fn describe_struct(&mut self, names: &[&'static str]) -> Value {
+        let mut required = self.required_fields(names);
+        let mut fields = Map::new();
+        for &name in names {
+            let mut schema = self.describe_step(Step::Field(name));
+            if let Some(main) = self.main_name(name).filter(|main| *main != name) {
+                schema["deprecated"] = true.into();
+                schema["description"] = format!("Another name of {main}. Send only one of them.").into();
+                required.retain(|it| *it != main);
+            }
+            fields.insert(name.to_owned(), schema);
+        }
+        // An enum with `tag` and `content` looks like this, and only some of its variants need the content.
+        if let [tag, content] = *names
+            && fields[tag].get("anyOf").is_some()
+            && fields[content] == json!({})
         {
-            schema["deprecated"] = true.into();
-            schema["description"] = format!("Another name of {main}. Send only one of them.").into();
+            required.retain(|it| *it != content);
+        }
+        let mut schema = json!({ "type": "object", "properties": fields });
+        if !required.is_empty() {
+            schema["required"] = required.into();
         }
         schema
+    }
+
+    /// A type reports only its first missing field, so each is supplied in turn. The search ends at one that takes no sample.
+    fn required_fields(&self, names: &[&'static str]) -> Vec<&'static str> {
+        let mut required = Vec::new();
+        let mut path = self.path.clone();
+        path.push(Step::OnlyGiven);
+        let mut outcome = (self.follow)(&path);
+        while let Outcome::MissingField(name) = outcome
+            && names.contains(&name)
+            && !required.contains(&name)
+        {
+            required.push(name);
+            for text in sample::TEXTS {
+                path.push(Step::Given { name, text });
+                outcome = (self.follow)(&path);
+                if matches!(outcome, Outcome::MissingField(_)) {
+                    break;
+                }
+                path.pop();
+            }
+        }
+        required
+    }
+
+    /// Supplies a field twice, so that the error contains its main name.
+    fn main_name(&mut self, name: &'static str) -> Option<&'static str> {
+        self.probes += 1;
+        sample::TEXTS.into_iter().find_map(|text| {
+            let given = Step::Given { name, text };
+            match (self.follow)(&[&self.path[..], &[Step::OnlyGiven, given, given]].concat()) {
+                Outcome::DuplicateField(main) => Some(main),
+                _ => None,
+            }
+        })
     }
 
     fn describe_variants(&mut self, names: &[&'static str]) -> Value {
@@ -138,7 +185,7 @@ impl Walk {
     fn request(&mut self, step: Option<Step>) -> Option<Request> {
         match self.probe(step) {
             Outcome::Reached(request) => Some(request),
-            Outcome::DuplicateField(_) | Outcome::Unknown => None,
+            Outcome::DuplicateField(_) | Outcome::MissingField(_) | Outcome::Unknown => None,
         }
     }
 

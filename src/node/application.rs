@@ -10,7 +10,7 @@ use tumen_actors::entities::EntityKind;
 use super::handle::{Inner, Node};
 use super::resources::Providers;
 use crate::error::{Error, Result};
-use crate::http::OwnRoutes;
+use crate::http::{AccessRules, OwnRoutes};
 use crate::json::JsonInterface;
 
 pub(crate) struct Application {
@@ -40,7 +40,12 @@ pub(crate) struct OwnNode(Option<Node>);
 
 impl Application {
     pub(super) const fn new() -> Self {
-        let json = JsonInterface { routes: Vec::new(), states: BTreeMap::new(), events: BTreeMap::new() };
+        let json = JsonInterface {
+            routes: Vec::new(),
+            states: BTreeMap::new(),
+            events: BTreeMap::new(),
+            access: AccessRules::NONE,
+        };
         Self {
             node: None,
             entities: Vec::new(),

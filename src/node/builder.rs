@@ -29,7 +29,7 @@ use super::singletons::Singleton;
 use crate::config::{Config, Layer, Source, Value};
 use crate::entity::{self, Entity, EntityHandlers, EntityMethods};
 use crate::error::{Error, Result};
-use crate::http::Role;
+use crate::http::{Access, Role};
 use crate::kv::Kv;
 use crate::names::echo::Echo;
 use crate::names::{Child, ChildHandlers, ChildSpec, child_kind};
@@ -484,6 +484,37 @@ impl<C> Builder<C> {
     /// A browser presents the token of a WebSocket as `new WebSocket(url, ["bearer", token])`.
     pub fn routes_for(mut self, role: Role, routes: axum::Router) -> Self {
         self.application.own_routes.add(Some(role), routes);
+        self
+    }
+
+    /// Lets pages of these origins, such as `https://shop.example`, send the application's HTTP messages and watch its events,
+    /// with their cookies. They still need a token if the node has one, or the consent of [`Self::authorize`]. All other routes
+    /// stay closed to them.
+    pub fn allow_origins(mut self, origins: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.application.json.access.origins.extend(origins.into_iter().map(Into::into));
+        self
+    }
+
+    /// Sets the hook that admits clients without a token to the application's HTTP messages and events, and to nothing else.
+    /// A token keeps the permissions of its role. Give the node one before a proxy leads to it, because a node without a token
+    /// serves all its other routes to its machine.
+    ///
+    /// The hook receives no request of a foreign page, unless [`Self::allow_origins`] lists it. It has the time of a call, and
+    /// decides again every 30 s on an open stream. An error or a panic admits nobody.
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # async fn user_of(_session: &str) -> Result<String> { Ok(String::new()) }
+    /// Node::builder("shop", "node-1").authorize(|access| async move {
+    ///     let Some(session) = access.cookie("session") else { return Ok(false) };
+    ///     Ok(access.kind() == "cart" && access.key() == user_of(session).await?)
+    /// });
+    /// ```
+    pub fn authorize<F>(mut self, hook: impl Fn(Access) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<bool>> + Send + 'static,
+    {
+        self.application.json.access.hook = Some(Arc::new(move |access| Box::pin(hook(access))));
         self
     }
 

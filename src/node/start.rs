@@ -44,7 +44,7 @@ use super::subscription::{AssignmentsUpdated, Subscription};
 use crate::config::{Address, Config};
 use crate::error::{ChildError, Error, Result};
 use crate::http;
-use crate::supervision::CallbackGuard;
+use crate::supervision::{CallbackGuard, follow_failures};
 
 /// Starts a node. After an error, all ports are closed again.
 ///
@@ -174,6 +174,7 @@ async fn start_node(
     let settings = cluster_settings::watch_settings(node.clone(), node.subscribe());
     tokio::spawn(stopping.clone().run_until_cancelled_owned(settings));
     tokio::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
+    tokio::spawn(stopping.clone().run_until_cancelled_owned(follow_failures(node.clone())));
     if http.is_some() {
         tokio::spawn(stopping.clone().run_until_cancelled_owned(round_trips::measure(node.clone())));
     }

@@ -23,8 +23,13 @@ pub(super) enum Step {
     Element(usize),
     MapValue,
     Field(&'static str),
-    /// Supplies the field twice, so that the error contains its main name.
-    FieldTwice(&'static str),
+    /// Supplies a struct with only the fields that the remaining steps give.
+    OnlyGiven,
+    /// A field whose value is a sample with this text.
+    Given {
+        name: &'static str,
+        text: &'static str,
+    },
     Variant(&'static str),
 }
 
@@ -64,6 +69,7 @@ pub(super) struct Request {
 pub(super) enum Outcome {
     Reached(Request),
     DuplicateField(&'static str),
+    MissingField(&'static str),
     /// The type did not follow the path.
     Unknown,
 }
@@ -71,6 +77,10 @@ pub(super) enum Outcome {
 impl de::Error for Outcome {
     fn custom<T: Display>(_: T) -> Self {
         Self::Unknown
+    }
+
+    fn missing_field(field: &'static str) -> Self {
+        Self::MissingField(field)
     }
 
     fn duplicate_field(field: &'static str) -> Self {
@@ -101,11 +111,10 @@ impl Probe<'_> {
                 visitor.visit_seq(Elements { before: Some(before), rest })
             }
             (Shape::Map, Step::MapValue) => visitor.visit_map(MapValue(Some(rest))),
-            (Shape::Struct(_), Step::Field(name)) => {
-                visitor.visit_map(Field { name, left: 1, rest: Some(rest) })
-            }
-            (Shape::Struct(_), Step::FieldTwice(name)) => {
-                visitor.visit_map(Field { name, left: 2, rest: None })
+            (Shape::Struct(_), Step::Field(_)) => visitor.visit_map(Fields(self.0)),
+            // The value is dropped, so that no outer struct reports its own missing fields.
+            (Shape::Struct(_), Step::OnlyGiven) => {
+                visitor.visit_map(Fields(rest.0)).and(Err(Outcome::Unknown))
             }
             (Shape::Enum(_), Step::Variant(name)) => visitor.visit_enum(Variant { name, rest }),
             _ => Err(Outcome::Unknown),
@@ -163,7 +172,7 @@ impl<'de> SeqAccess<'de> for Elements<'_> {
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Outcome> {
         let Some(before) = self.before else { return Ok(None) };
         self.before = before.checked_sub(1);
-        if before == 0 { seed.deserialize(self.rest) } else { sample::of(seed) }.map(Some)
+        if before == 0 { seed.deserialize(self.rest) } else { sample::of(seed, sample::TEXTS[0]) }.map(Some)
     }
 }
 
@@ -191,26 +200,25 @@ impl<'de> MapAccess<'de> for MapValue<'_> {
     }
 }
 
-/// One field, `left` times. Its value continues the path, or else is a sample.
-struct Field<'a> {
-    name: &'static str,
-    left: u8,
-    rest: Option<Probe<'a>>,
-}
+/// The fields at the beginning of a path: given ones, or one whose value continues the path.
+struct Fields<'a>(&'a [Step]);
 
-impl<'de> MapAccess<'de> for Field<'_> {
+impl<'de> MapAccess<'de> for Fields<'_> {
     type Error = Outcome;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Outcome> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
-        self.left = left;
-        seed.deserialize(StrDeserializer::new(self.name)).map(Some)
+        let [Step::Field(name) | Step::Given { name, .. }, ..] = self.0 else { return Ok(None) };
+        seed.deserialize(StrDeserializer::new(name)).map(Some)
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Outcome> {
-        match self.rest {
-            Some(rest) => seed.deserialize(rest),
-            None => sample::of(seed),
+        match std::mem::take(&mut self.0) {
+            [Step::Given { text, .. }, rest @ ..] => {
+                self.0 = rest;
+                sample::of(seed, text)
+            }
+            [_, rest @ ..] => seed.deserialize(Probe(rest)).and(Err(Outcome::Unknown)),
+            [] => Err(Outcome::Unknown),
         }
     }
 }

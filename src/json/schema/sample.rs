@@ -10,12 +10,29 @@ use super::probe::Outcome;
 /// Number of nested values that a sample may have. It ends a recursion.
 const VALUES_MAX: usize = 64;
 
-pub(super) fn of<'de, S: DeserializeSeed<'de>>(seed: S) -> Result<S::Value, Outcome> {
-    seed.deserialize(Sample { values_left: &Cell::new(VALUES_MAX) })
+/// Texts of which common types accept one: numbers, ids, times and addresses.
+pub(super) const TEXTS: [&str; 10] = [
+    "a",
+    "1",
+    "00000000-0000-4000-8000-000000000000",
+    "2000-01-01T00:00:00Z",
+    "2000-01-01T00:00:00",
+    "2000-01-01",
+    "127.0.0.1",
+    "127.0.0.1:1",
+    "https://a.example",
+    "a@a.example",
+];
+
+/// Makes up a value whose strings are all `text`.
+pub(super) fn of<'de, S: DeserializeSeed<'de>>(seed: S, text: &str) -> Result<S::Value, Outcome> {
+    // A field that the sample lacks is none of the probed type.
+    seed.deserialize(Sample { text, values_left: &Cell::new(VALUES_MAX) }).map_err(|_| Outcome::Unknown)
 }
 
 #[derive(Clone, Copy)]
 struct Sample<'a> {
+    text: &'a str,
     values_left: &'a Cell<usize>,
 }
 
@@ -38,15 +55,31 @@ impl<'de> Deserializer<'de> for Sample<'_> {
     type Error = Outcome;
 
     constants! {
-        deserialize_any deserialize_ignored_any deserialize_unit => visit_unit();
+        deserialize_ignored_any deserialize_unit => visit_unit();
         deserialize_bool => visit_bool(false);
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128 => visit_i64(1);
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 => visit_u64(1);
         deserialize_f32 deserialize_f64 => visit_f64(1.0);
-        deserialize_char deserialize_str deserialize_string deserialize_identifier => visit_str("a");
+        deserialize_char deserialize_identifier => visit_str("a");
         deserialize_bytes deserialize_byte_buf => visit_bytes(&[]);
         deserialize_option => visit_none();
         deserialize_map => visit_map(MapDeserializer::new(std::iter::empty::<((), ())>()));
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Outcome> {
+        match self.text {
+            "a" => visitor.visit_unit(),
+            "1" => visitor.visit_u64(1),
+            text => visitor.visit_str(text),
+        }
+    }
+
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Outcome> {
+        visitor.visit_str(self.text)
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Outcome> {
+        visitor.visit_str(self.text)
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Outcome> {

@@ -1,0 +1,171 @@
+//! The application's own rules for its messages and events: the pages that may use them, and the hook that admits clients.
+
+use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
+
+use axum::http::Method;
+use axum::http::header::{COOKIE, HeaderMap, ORIGIN};
+use axum::http::request::Parts;
+use axum::http::uri::{Authority, Uri};
+use futures_util::future::BoxFuture;
+use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
+
+use super::messages::segment;
+use crate::error::{Error, Result};
+use crate::json::{JsonInterface, Receiver};
+use crate::node::Node;
+
+type Hook = Arc<dyn Fn(Access) -> BoxFuture<'static, Result<bool>> + Send + Sync>;
+
+/// A client's request to send a message or to watch events. The hook of [`Builder::authorize`](crate::Builder::authorize)
+/// decides on it.
+#[derive(Clone)]
+pub struct Access {
+    pub(super) node: Node,
+    pub(super) request: Parts,
+    pub(super) target: Target,
+}
+
+impl Access {
+    /// The receiver's role: [`Role::Entity`], [`Role::Worker`], or [`Role::Child`], which includes singletons.
+    pub const fn role(&self) -> Role {
+        self.target.role
+    }
+
+    /// The receiver's kind.
+    pub const fn kind(&self) -> &str {
+        self.target.kind
+    }
+
+    /// The key, or the name of a child, without the escapes of a URL.
+    pub fn key(&self) -> &str {
+        &self.target.key
+    }
+
+    /// The name of the message in the path. `None`: the client wants to watch the events.
+    pub const fn message(&self) -> Option<&str> {
+        self.target.message
+    }
+
+    /// Returns whether it is a query or a watch, which change nothing.
+    pub const fn is_read_only(&self) -> bool {
+        self.target.is_read_only
+    }
+
+    /// The value of a cookie. `None` also if it has different values, because a page of a sibling domain can add one.
+    pub fn cookie(&self, name: &str) -> Option<&str> {
+        let lines = self.request.headers.get_all(COOKIE).iter();
+        let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        let mut values =
+            pairs.filter_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="));
+        let first = values.next()?;
+        std::str::from_utf8(first).ok().filter(|_| values.all(|other| other == first))
+    }
+
+    /// The value of a header.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.request.headers.get(name)?.to_str().ok()
+    }
+
+    /// The request without its body.
+    pub const fn request(&self) -> &Parts {
+        &self.request
+    }
+
+    /// The node, for example to look up a session.
+    pub const fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Runs the hook.
+    pub(super) async fn is_allowed(self) -> Result<bool> {
+        let node = self.node.clone();
+        let Some(hook) = &node.json().access.hook else { return Ok(false) };
+        let name = ActorName::new(Role::Callback, "authorize", "");
+        let watched = node.runtime().lease_guard().overseer().watch(name, Supervision::new());
+        let decision = pin!(async { hook(self).await });
+        let decided =
+            watched.run(Activity::Other, decision).without_lease().within(node.config().call_deadline).await;
+        // The text of a panic is in the log. It is not for a client that nobody has admitted.
+        decided.unwrap_or_else(|_| Err(CallError::NotReady.into()))
+    }
+}
+
+/// Leaves the request out, because it contains secrets.
+impl fmt::Debug for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Access").field("target", &self.target).finish_non_exhaustive()
+    }
+}
+
+/// A message or a stream of events that the application has registered for HTTP.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    role: Role,
+    kind: &'static str,
+    key: String,
+    message: Option<&'static str>,
+    is_read_only: bool,
+}
+
+impl Target {
+    /// Decodes the path as its handler does. `None`: the request is for anything else.
+    pub(super) fn of(method: &Method, uri: &Uri, json: &JsonInterface) -> Option<Self> {
+        let ["", root, _, _, _] = uri.path().split('/').collect::<Vec<_>>()[..] else { return None };
+        let kind = segment(uri, 1).ok()?;
+        let key = segment(uri, 2).ok()?;
+        let name = segment(uri, 3).ok()?;
+        if method == Method::GET && root == "entities" && name == "events" {
+            let (&kind, _) = json.events.get_key_value(kind.as_str())?;
+            return Some(Self { role: Role::Entity, kind, key, message: None, is_read_only: true });
+        }
+        if method != Method::POST {
+            return None;
+        }
+        let route = json.routes.iter().find(|it| it.root() == root && it.kind == kind && it.name == name)?;
+        let role = match route.receiver {
+            Receiver::Worker => Role::Worker,
+            Receiver::Child => Role::Child,
+            Receiver::EntityHandler | Receiver::EntityQuery => Role::Entity,
+        };
+        Some(Self { role, kind: route.kind, key, message: Some(route.name), is_read_only: route.is_query })
+    }
+}
+
+/// The rules that an application has passed to its builder.
+#[derive(Default)]
+pub(crate) struct AccessRules {
+    pub(crate) origins: Vec<String>,
+    pub(crate) hook: Option<Hook>,
+}
+
+impl AccessRules {
+    pub(crate) const NONE: Self = Self { origins: Vec::new(), hook: None };
+
+    /// Refuses an origin that no browser would send.
+    pub(crate) fn check(&self) -> Result<()> {
+        let Some(wrong) = self.origins.iter().find(|origin| !is_origin(origin)) else { return Ok(()) };
+        Err(Error::Registration(format!(
+            "{wrong:?} is no origin; write each as a browser sends it, such as \"https://shop.example\" or \
+             \"http://localhost:5173\", without a wildcard, a path, a final slash or the default port"
+        )))
+    }
+
+    /// Returns whether a request comes from a page of an allowed origin.
+    pub(super) fn lists_origin(&self, headers: &HeaderMap) -> bool {
+        let is_sender = |origin: &String| {
+            headers.get(ORIGIN).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(origin.as_bytes()))
+        };
+        self.origins.iter().any(is_sender)
+    }
+}
+
+fn is_origin(text: &str) -> bool {
+    let Some((scheme, host)) = text.split_once("://") else { return false };
+    let Ok(authority) = host.parse::<Authority>() else { return false };
+    !scheme.is_empty()
+        && !text.contains(['*', '@', ',', ' '])
+        && !matches!((scheme, authority.port_u16()), ("http", Some(80)) | ("https", Some(443)))
+}

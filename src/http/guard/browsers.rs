@@ -1,0 +1,151 @@
+//! Applies the application's [rules](crate::http::access) to its messages and events. No other route passes through here.
+//!
+//! ```text
+//!  listed origin? ─▶ CORS ─▶ from a page that is trusted? ─▶ hook ─ allows ─▶ handler
+//!                                    └ no ─────────────────────┴ refuses ─▶ only with a token
+//! ```
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::header::{ACCESS_CONTROL_REQUEST_METHOD, HeaderMap, HeaderName, ORIGIN, RETRY_AFTER};
+use axum::http::{Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt;
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
+use tokio_util::task::AbortOnDropHandle;
+use tower_http::cors::{AllowHeaders, AllowOrigin, Cors};
+
+use super::{Guard, forbidden, is_of_other_origin};
+use crate::http::access::{Access, Target};
+use crate::http::entity_events;
+use crate::http::error_response::ErrorResponse;
+use crate::http::role::Role;
+use crate::node::Node;
+
+/// Time for which a browser keeps the answer to a preflight request.
+const PREFLIGHT_VALID_FOR: Duration = Duration::from_secs(600);
+/// Interval at which the hook decides again on an open stream, whose user may have logged out.
+const DECIDE_AGAIN_EVERY: Duration = Duration::from_secs(30);
+
+/// Middleware outside the guard, so that a page can also read its refusals.
+pub(in crate::http) async fn cors(State(node): State<Node>, request: Request, next: Next) -> Response {
+    let announced =
+        request.headers().get(ACCESS_CONTROL_REQUEST_METHOD).filter(|_| request.method() == Method::OPTIONS);
+    let announced = announced.and_then(|method| Method::from_bytes(method.as_bytes()).ok());
+    let method = announced.unwrap_or_else(|| request.method().clone());
+    if !node.json().access.lists_origin(request.headers())
+        || Target::of(&method, request.uri(), node.json()).is_none()
+    {
+        return next.run(request).await;
+    }
+    let cors = Cors::new(next)
+        .allow_origin(AllowOrigin::mirror_request())
+        .allow_credentials(true)
+        .allow_methods([method])
+        .allow_headers(AllowHeaders::mirror_request())
+        .expose_headers([HeaderName::from_static("tumen-event-id"), RETRY_AFTER])
+        .max_age(PREFLIGHT_VALID_FOR);
+    let response = TowerToHyperService::new(cors).call(request);
+    let Ok(response) = response.await;
+    response
+}
+
+/// Returns the target of a request to which the application's rules apply.
+pub(super) fn ruled_target(node: &Node, request: &Request) -> Option<Target> {
+    let rules = &node.json().access;
+    if rules.hook.is_none() && !rules.lists_origin(request.headers()) {
+        return None;
+    }
+    Target::of(request.method(), request.uri(), node.json())
+}
+
+/// Serves a request if the rules or a token allow it.
+pub(super) async fn serve(
+    guard: &Guard,
+    node: Node,
+    target: Target,
+    required: &[Role],
+    mut request: Request,
+    next: Next,
+) -> Response {
+    if let Err(rejection) = guard.check_tls(&request) {
+        return guard.reject(&request, rejection);
+    }
+    if node.json().access.hook.is_none() {
+        // The origin is listed, so its page counts as any other client does.
+        request.headers_mut().remove(ORIGIN);
+        return match guard.authorize(&request, required) {
+            Ok(_) => next.run(request).await,
+            Err(rejection) => guard.reject(&request, rejection),
+        };
+    }
+    // A browser adds its cookies to the requests of any page, so the hook must never see those of a foreign one.
+    let is_trusted =
+        node.json().access.lists_origin(request.headers()) || !is_of_other_page(request.headers());
+    let (head, body) = request.into_parts();
+    let access = Access { node, request: head.clone(), target };
+    let request = Request::from_parts(head, body);
+    let watch = access.message().is_none().then(|| access.clone());
+    // The hook comes first, so that the application's own bearer tokens don't count as wrong ones.
+    let decision = if is_trusted { access.is_allowed().await } else { Ok(false) };
+    if matches!(decision, Ok(true)) {
+        let response = next.run(request).await;
+        return match watch {
+            Some(access) if response.status() == StatusCode::OK => while_allowed(response, access),
+            _ => response,
+        };
+    }
+    if guard.has_credentials(&request, required) {
+        return next.run(request).await;
+    }
+    let rejection = match decision {
+        Ok(_) if is_trusted => forbidden(
+            "forbidden",
+            "the application does not allow this request; log in, or use a token that permits it",
+        ),
+        Ok(_) => forbidden(
+            "foreign",
+            "the request comes from a page of another origin; list it with Builder::allow_origins",
+        ),
+        Err(why) => {
+            let code = why.code().to_owned();
+            let response = why.into_response();
+            if response.status().is_client_error() {
+                return response;
+            }
+            let message =
+                format!("the application could not decide whether it allows this request ({code}); retry");
+            if watch.is_some() {
+                return entity_events::connect_again("not_ready", message);
+            }
+            ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", message)
+        }
+    };
+    guard.reject(&request, rejection)
+}
+
+/// The browser's own statement comes first, because a proxy may have replaced `Host`.
+fn is_of_other_page(headers: &HeaderMap) -> bool {
+    match headers.get("sec-fetch-site") {
+        Some(site) => site != "same-origin" && site != "none",
+        None => is_of_other_origin(headers),
+    }
+}
+
+/// Ends a stream once the hook no longer allows it. The client then connects again, with its present cookies.
+fn while_allowed(response: Response, access: Access) -> Response {
+    // In a task, because the stream of a client that doesn't read is not polled.
+    let refused = AbortOnDropHandle::new(tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(DECIDE_AGAIN_EVERY).await;
+            if !matches!(access.clone().is_allowed().await, Ok(true)) {
+                return;
+            }
+        }
+    }));
+    response.map(|body| Body::from_stream(body.into_data_stream().take_until(refused)))
+}

@@ -1,0 +1,60 @@
+//! The list of tumen's routes, for their description and for the check of their parameters.
+
+use std::sync::LazyLock;
+
+use axum::http::Method;
+
+/// Parameters of the application's messages. Only some messages support each.
+pub(super) const MESSAGE_PARAMETERS: &str = "Idempotency-Key send delay_ms";
+/// Parameters of the events of an entity.
+pub(super) const WATCH_PARAMETERS: &str = "after Last-Event-ID";
+
+/// The built-in routes.
+pub(super) static OPERATIONS: LazyLock<Vec<Operation>> = LazyLock::new(|| {
+    include_str!("openapi/operations.txt").lines().skip(1).filter_map(Operation::parse).collect()
+});
+
+/// One line of the list. A parameter or field that ends with `!` is required.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Operation {
+    pub(super) method: &'static str,
+    pub(super) path: &'static str,
+    /// One with a capital is a header.
+    pub(super) parameters: &'static str,
+    /// A type of content, or the fields of an object, each as `name` or `name:type`.
+    pub(super) request: &'static str,
+    pub(super) response: &'static str,
+    pub(super) summary: &'static str,
+}
+
+impl Operation {
+    fn parse(line: &'static str) -> Option<Self> {
+        let columns: Vec<&str> = line.split('|').map(str::trim).collect();
+        let [route, parameters, request, response, summary] = columns[..] else { return None };
+        let (method, path) = route.split_once(' ')?;
+        Some(Self { method, path, parameters, request, response, summary })
+    }
+
+    /// Finds the operation of a request. That of a message or of events has only parameters.
+    pub(super) fn find(method: &Method, path: &str) -> Option<Self> {
+        let method = if method == Method::HEAD { "GET" } else { method.as_str() };
+        let mut segments: Vec<&str> = path.split('/').collect();
+        match segments[..] {
+            [_, "entities" | "workers" | "children", _, _, _] => {
+                let parameters = if method == "GET" { WATCH_PARAMETERS } else { MESSAGE_PARAMETERS };
+                return Some(Self { parameters, ..Self::default() });
+            }
+            // Their keys may contain slashes.
+            [_, "kv" | "config", ..] => segments.truncate(3),
+            _ => {}
+        }
+        let matching = OPERATIONS.iter().filter(|it| it.method == method && it.has_path(&segments));
+        matching.min_by_key(|it| it.path.matches('{').count()).copied()
+    }
+
+    fn has_path(&self, segments: &[&str]) -> bool {
+        let own = self.path.split('/');
+        own.clone().zip(segments).all(|(own, other)| own == *other || own.starts_with('{'))
+            && own.count() == segments.len()
+    }
+}

@@ -1,0 +1,188 @@
+//! The supervision trees of all nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::broadcast::error::RecvError;
+use tumen_actors::names::child::actor_name;
+use tumen_actors::supervision::{TreeEntry, TreeQuery, TreeRole};
+use tumen_actors::task;
+use tumen_actors::transport::Service;
+use tumen_core::NodeName;
+use tumen_core::cluster::release::Release;
+use tumen_core::names::directory::DirectoryEvent;
+use tumen_core::names::{Name, Reason};
+use tumen_core::supervision::{Case, Finding, Role, Trouble};
+
+use crate::error::{Error, Result};
+use crate::node::{Admin, ChildInfo, Node};
+
+/// Beginning of a request for a node's tree. The query follows as JSON.
+pub(crate) const ASK_TREE: &[u8] = b"tree ";
+/// Maximum wait for one of several nodes, so that a frozen one does not hide the others for a second.
+const ALL_WITHIN: Duration = Duration::from_millis(900);
+/// Maximum wait for the node that a query names.
+const ONE_WITHIN: Duration = Duration::from_secs(4);
+
+/// The supervision tree of one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeTree {
+    /// The node.
+    pub node: NodeName,
+    /// Its `NodeSupervisor`, if it has answered.
+    pub root: Option<TreeEntry>,
+    /// Why it has not, for people.
+    pub error: Option<String>,
+}
+
+/// The supervision trees of a cluster. As JSON it is the response to `GET /cluster/tree`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterTree {
+    /// The members, sorted by name.
+    pub nodes: Vec<NodeTree>,
+}
+
+impl ClusterTree {
+    /// Returns the first entry with this name on any node.
+    pub fn find(&self, name: &str) -> Option<&TreeEntry> {
+        self.nodes.iter().find_map(|node| node.root.as_ref()?.find(name))
+    }
+}
+
+impl Admin<'_> {
+    /// Returns each member's supervision tree, with its actors grouped by kind.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]: the query names a node that is no member.
+    pub async fn tree(self, query: TreeQuery) -> Result<ClusterTree> {
+        let node = self.node;
+        let mut names = vec![node.name().clone()];
+        if let Some(snapshot) = node.snapshot() {
+            names.extend(snapshot.members.iter().map(|member| member.name().clone()));
+        }
+        names.sort();
+        names.dedup();
+        if let Some(wanted) = &query.node {
+            names.retain(|name| name.as_str() == wanted);
+            if names.is_empty() {
+                return Err(Error::NotFound(format!("no member is named {wanted:?}")));
+            }
+        }
+        let trees: Vec<_> = names.iter().map(|name| ask(node, name, &query)).collect();
+        let trees = join_all(trees).await;
+        let nodes = names.into_iter().zip(trees).map(|(node, tree)| match tree {
+            Ok(root) => NodeTree { node, root: Some(root), error: None },
+            Err(why) => NodeTree { node, root: None, error: Some(why) },
+        });
+        Ok(ClusterTree { nodes: nodes.collect() })
+    }
+}
+
+async fn ask(node: &Node, name: &NodeName, query: &TreeQuery) -> Result<TreeEntry, String> {
+    if name == node.name() {
+        return own_tree(node.clone(), query.clone()).await.ok_or_else(|| "it is stopping".to_owned());
+    }
+    let release = node.live_node_infos().iter().find(|it| it.name() == name).map(|it| it.release());
+    if release.ok_or("it is unreachable")? < Release::V0_1_5 {
+        return Err("it runs a version before 0.1.5, which shows no tree".to_owned());
+    }
+    let within = if query.node.is_some() { ONE_WITHIN } else { ALL_WITHIN };
+    let request = [ASK_TREE, serde_json::json!(query).to_string().as_bytes()].concat();
+    let transport = node.runtime().transport();
+    let answer = transport.call(name, Service::Load, within, |body| body.extend_from_slice(&request)).await;
+    answer.ok().and_then(|answer| serde_json::from_slice(&answer).ok()).ok_or_else(|| {
+        format!(
+            "it did not answer within {within:?}; `tumen actors` shows whether a handler blocks its threads"
+        )
+    })
+}
+
+/// Answers another node's request.
+pub(crate) async fn answer_tree(node: Node, request: Vec<u8>) -> Vec<u8> {
+    let query = serde_json::from_slice(&request[ASK_TREE.len()..]).unwrap_or_default();
+    serde_json::to_vec(&own_tree(node, query).await).unwrap_or_default()
+}
+
+async fn own_tree(node: Node, query: TreeQuery) -> Option<TreeEntry> {
+    task::spawn_blocking(move || survey(&node, &query)).await.ok()
+}
+
+fn survey(node: &Node, query: &TreeQuery) -> TreeEntry {
+    let reports = node.runtime().health().actor_reports();
+    let mut troubles = Vec::new();
+    for (reporter, report) in &reports {
+        for kind in &report.kinds {
+            for Case { actor, detail, age } in kind.cases() {
+                // A directory reports the failures of a child that may run on another node.
+                let is_of_instance = matches!(kind.trouble, Trouble::Stuck | Trouble::Blocking);
+                let child = child_named(node, actor.role, &actor.name).filter(|_| !is_of_instance);
+                let host = child.as_ref().and_then(|it| it.stage.node()).map_or(reporter, |it| &it.node);
+                if host == node.name() {
+                    troubles.push(Finding { actor, trouble: kind.trouble, detail, age: *age });
+                }
+            }
+        }
+    }
+    let mut root = node.runtime().lease_guard().overseer().tree(query, &troubles);
+    add_restarts(node, &mut root);
+    root
+}
+
+/// Only its directory knows how often a child has started on other nodes.
+fn add_restarts(node: &Node, entry: &mut TreeEntry) {
+    if let TreeRole::Actor(role) = entry.role
+        && let Some(child) = child_named(node, role, &entry.name)
+    {
+        entry.restarts = child.restarts.into();
+    }
+    entry.below.iter_mut().for_each(|entry| add_restarts(node, entry));
+}
+
+fn child_named(node: &Node, role: Role, escaped: &str) -> Option<ChildInfo> {
+    if !matches!(role, Role::Child | Role::Singleton) {
+        return None;
+    }
+    node.child_info(&Name::new(unescaped(escaped)?).ok()?)
+}
+
+/// Reverses the escapes with which a [`Name`] is displayed.
+fn unescaped(text: &str) -> Option<Vec<u8>> {
+    let mut rest = text.bytes();
+    let mut bytes = Vec::new();
+    while let Some(byte) = rest.next() {
+        if byte != b'\\' {
+            bytes.push(byte);
+            continue;
+        }
+        bytes.push(match rest.next()? {
+            b'n' => b'\n',
+            b'r' => b'\r',
+            b't' => b'\t',
+            b'x' => u8::from_str_radix(std::str::from_utf8(&[rest.next()?, rest.next()?]).ok()?, 16).ok()?,
+            other => other,
+        });
+    }
+    Some(bytes)
+}
+
+/// Remembers the errors of all children, because the next instance of any may start on this node.
+pub(crate) async fn follow_failures(node: Node) {
+    let mut failures = node.names().events();
+    loop {
+        let event = match failures.recv().await {
+            Ok(event) => event,
+            Err(RecvError::Lagged(_)) => continue,
+            Err(RecvError::Closed) => return,
+        };
+        if let DirectoryEvent::Unregistered { name, reason, .. } = Arc::as_ref(&event)
+            && let Reason::Crashed(why) | Reason::StartFailed(why) = reason
+            && let Some(child) = node.child_info(name)
+        {
+            node.runtime().lease_guard().overseer().remember_error(&actor_name(name, &child.spec), why);
+        }
+    }
+}
