@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -273,6 +274,12 @@ impl Overseer {
         self.0.is_lease_awaited.store(true, Ordering::SeqCst);
         // A lease that arrived just now has not seen the flag.
         self.has_lease()
+    }
+
+    /// Time until the lease ends. Zero without one.
+    pub(crate) fn lease_left(&self) -> Duration {
+        let end = self.0.lease_end.load(Ordering::SeqCst);
+        Duration::from_nanos(end.saturating_sub(self.0.lease_clock.now().as_nanos()))
     }
 
     fn has_lease(&self) -> bool {

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use tumen_core::supervision::{Case, Finding, Trouble, TroubleReport, TroubledKind};
 
 use super::overseer::Overseer;
+use super::part::Part;
 use super::watched::Instance;
 
 /// A poll of this length blocks its thread. A node whose threads are all blocked ends its sessions after 10 s, and the report
@@ -84,7 +85,9 @@ impl Watchdog {
         let now = Instant::now();
         let mut cases = Vec::new();
         // A task may wait for as long as its owner lives.
-        for instance in busy.iter().filter(|it| it.link.is_none()) {
+        for instance in
+            busy.iter().filter(|it| it.link.as_ref().is_none_or(|link| matches!(link.part, Part::Linked(_))))
+        {
             for (_, waiter) in &instance.waiting.lock().waiters {
                 let age = waiter.age(now);
                 if age >= waiter.stuck_limit {

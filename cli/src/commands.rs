@@ -45,6 +45,7 @@ mod settings;
 mod state;
 mod storage;
 mod transfers;
+mod tree;
 mod upgrade;
 mod watch;
 

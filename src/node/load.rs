@@ -16,7 +16,7 @@ use tumen_actors::transport::{IncomingRequest, Service};
 
 use super::handle::Node;
 use super::set_aside::ASK_SET_ASIDE;
-use crate::supervision::ASK_RESTART;
+use crate::supervision::{ASK_RESTART, ASK_TREE, answer_tree};
 
 /// Maximum wait for another node's load.
 const LOAD_WITHIN: Duration = Duration::from_millis(400);
@@ -48,6 +48,10 @@ impl Node {
                     }
                     asked if asked.starts_with(ASK_SET_ASIDE) => {
                         let answer = node.clone().answer_set_aside(asked.to_vec());
+                        tokio::spawn(async move { reply.send(&answer.await) });
+                    }
+                    asked if asked.starts_with(ASK_TREE) => {
+                        let answer = answer_tree(node.clone(), asked.to_vec());
                         tokio::spawn(async move { reply.send(&answer.await) });
                     }
                     asked if asked.starts_with(ASK_RESTART) => {

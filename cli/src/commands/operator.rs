@@ -14,7 +14,8 @@ use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
 use super::upgrade::{data_format, format_text};
 use super::{
     actors, backup, check, cluster, configuration, doctor, draining, entity, exchange, founding, health,
-    messages, names, partition, process, restore, set_aside, settings, state, storage, transfers, watch,
+    messages, names, partition, process, restore, set_aside, settings, state, storage, transfers, tree,
+    watch,
 };
 
 /// The operator commands.
@@ -165,6 +166,10 @@ pub(super) enum OperatorCommand {
     State(state::StateCommand),
     /// List the actors that are stuck, keep failing or are given up, or restart an actor.
     Actors(actors::ActorsArgs),
+    /// Show each node's supervision tree: actors and tasks with their mailboxes, messages, restarts and last errors.
+    ///
+    /// Actors are grouped by kind, and the troubled ones come first.
+    Tree(tree::TreeArgs),
     /// List or remove the data that nodes have set aside, such as damaged files and replicas that were given up.
     #[command(subcommand)]
     SetAside(set_aside::SetAsideCommand),
@@ -251,6 +256,7 @@ impl OperatorCommand {
             Self::Topics(_) => exchange::topics(&client, common.json),
             Self::Publish(args) => exchange::publish(&client, args),
             Self::Groups(args) => exchange::groups(&client, args),
+            Self::Tree(args) => args.run(&client),
             Self::Actors(args) => args.run(&client),
             Self::SetAside(command) => command.run(&client),
             Self::State(command) => command.run(&client),
@@ -306,6 +312,7 @@ impl OperatorCommand {
             Self::Messages { command } => command.common(),
             Self::Publish(args) => &args.common,
             Self::Groups(args) => &args.common,
+            Self::Tree(args) => &args.common,
             Self::Actors(args) => args.common(),
             Self::SetAside(command) => command.common(),
             Self::State(command) => command.common(),

@@ -30,6 +30,7 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("playground.js"),
     script!("search.js"),
     script!("timeline.js"),
+    script!("tree.js"),
 ];
 
 /// Returns the paths that an application cannot take: all but `/`.

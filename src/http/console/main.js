@@ -10,6 +10,7 @@ import { showNodes } from "./nodes.js";
 import { openPlayground } from "./playground.js";
 import { refreshSearch } from "./search.js";
 import { showTimeline } from "./timeline.js";
+import { refreshTree } from "./tree.js";
 
 /** The newest value of each part of the frames, and the rates by node. */
 let state = {};
@@ -29,6 +30,7 @@ function onFrame(frame, isFirst) {
   showNodes(state);
   showBusyKeys(state);
   showTimeline(frame.events, frame.now, isFirst);
+  refreshTree();
   refreshSearch(source.kinds, isFirst || frame.events.length > 0);
 }
 

@@ -13,6 +13,18 @@ const ACTIONS = {
   heal: ["Heal", "It catches up and gets its share back."],
 };
 
+/** The effect of each button of the actors. */
+const ACTOR_ACTIONS = {
+  "crash-loop": "The loop of one reader panics. Its worker restarts, and spawns a new loop.",
+  "crash-singleton": "The singleton reporter panics. The cluster starts it again.",
+  "hang-singleton": "The singleton reporter hangs. It is stuck after 3 s, and restarted after 20 s.",
+};
+
+async function breakActor({ target }) {
+  if (!target.matches("button")) return;
+  show("actor-result", await json(`demo?action=${target.name}`, "POST").then(() => ACTOR_ACTIONS[target.name], (error) => error.message));
+}
+
 function showButtons({ nodes, has_load }) {
   const group = ({ name, fault }) => {
     // A disabled button would lose the focus.
@@ -35,6 +47,8 @@ export function openPlayground(reconnect) {
   const showError = (error) => show("action-result", error.message);
   json("demo").then(showButtons, showError);
   openBank();
+  byId("actor-faults").hidden = false;
+  byId("actor-faults").onclick = breakActor;
   byId("playground").onclick = async ({ target }) => {
     if (!target.matches("button:not([aria-disabled=true])")) return;
     const { name: action, value: node } = target;
