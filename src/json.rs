@@ -17,6 +17,7 @@ use tumen_core::encoding::Encoding;
 use self::schema::Schema;
 pub(crate) use self::text::{compact, embedded};
 use crate::error::{Error, Result};
+use crate::http::AccessRules;
 use crate::methods::errors::ErrorSchema;
 use crate::node::KeyedContent;
 use crate::node::entity_copies::EntityCopy;
@@ -36,6 +37,7 @@ pub(crate) struct JsonInterface {
     pub(crate) states: BTreeMap<&'static str, WriteState>,
     /// By kind of entity.
     pub(crate) events: BTreeMap<&'static str, JsonEvents>,
+    pub(crate) access: AccessRules,
 }
 
 /// The events of a kind of entity that clients can watch.
@@ -175,7 +177,7 @@ impl JsonInterface {
                 return Err(Error::Registration(format!("the route {path} is registered twice")));
             }
         }
-        Ok(())
+        self.access.check()
     }
 }
 
