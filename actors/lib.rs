@@ -41,10 +41,11 @@ pub mod replication;
 pub mod restore_pause;
 pub mod subscription;
 pub mod supervision;
+pub mod tasks;
 pub mod trace;
 pub mod transport;
 pub mod upkeep;
 
-use tumen_base::task;
+pub use tumen_base::task;
 pub use tumen_base::{clock, codec, histogram, platform, private_files, watch};
 pub use tumen_storage::{store, table};

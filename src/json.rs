@@ -16,8 +16,9 @@ use tumen_core::encoding::Encoding;
 
 use self::schema::Schema;
 pub(crate) use self::text::{compact, embedded};
-use crate::entity::methods::errors::ErrorSchema;
 use crate::error::{Error, Result};
+use crate::http::AccessRules;
+use crate::methods::errors::ErrorSchema;
 use crate::node::KeyedContent;
 use crate::node::entity_copies::EntityCopy;
 use crate::worker::{Message, decode, decode_message, encode};
@@ -36,6 +37,7 @@ pub(crate) struct JsonInterface {
     pub(crate) states: BTreeMap<&'static str, WriteState>,
     /// By kind of entity.
     pub(crate) events: BTreeMap<&'static str, JsonEvents>,
+    pub(crate) access: AccessRules,
 }
 
 /// The events of a kind of entity that clients can watch.
@@ -89,6 +91,30 @@ pub(crate) struct RouteDocs {
     pub(crate) parameters: &'static [(&'static str, &'static str)],
     pub(crate) error: ErrorSchema,
 }
+
+/// Defines the method `describe` for the handlers of `$actor`, which have the field `routes`.
+macro_rules! describe_route {
+    ($actor:ident) => {
+        /// Gives the last route the doc comments of its method and parameters. Only for the macro.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn describe<P>(
+            mut self,
+            text: &'static str,
+            parameters: &'static [(&'static str, &'static str)],
+        ) -> Self
+        where
+            $actor: $crate::__private::Method<P>,
+        {
+            if let Some(route) = self.routes.last_mut() {
+                let error = <$actor::Error as $crate::__private::MethodError>::SCHEMA;
+                route.docs = $crate::json::RouteDocs { text, parameters, error };
+            }
+            self
+        }
+    };
+}
+pub(crate) use describe_route;
 
 impl JsonRoute {
     pub(crate) fn of<M: Message>(receiver: Receiver, kind: &'static str, name: &'static str) -> Self {
@@ -151,7 +177,7 @@ impl JsonInterface {
                 return Err(Error::Registration(format!("the route {path} is registered twice")));
             }
         }
-        Ok(())
+        self.access.check()
     }
 }
 

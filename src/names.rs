@@ -11,20 +11,25 @@
 //! majority pauses, and its children answer no messages. A *singleton* is a child that is always restarted.
 
 mod child;
+mod child_client;
 mod child_handlers;
 mod child_ref;
 mod context;
 pub mod echo;
 mod hosted;
+mod monitors;
+mod ractor_child;
 mod spec;
 mod tree;
 
 pub use child::{Child, Receive};
+pub use child_client::ChildClient;
 pub use child_handlers::ChildHandlers;
 pub(crate) use child_handlers::{ChildKind, child_kind};
 pub use child_ref::ChildRef;
 pub use context::ChildContext;
 pub use hosted::{HostedActor, RemoteRef};
+pub use ractor_child::{Forward, Ractor, RactorChild};
 pub use spec::ChildSpec;
 pub(crate) use tree::tree_error;
 /// Reason why a name was not claimed, or a child was not started. Used in [`Error::Name`](crate::Error::Name).

@@ -41,6 +41,7 @@ use crate::actor_port::ActorPort;
 use crate::calls::delivery::Delivery;
 use crate::supervision::StopSignal;
 use crate::task;
+use crate::tasks::Tasks;
 use crate::upkeep;
 
 /// Interval at which unanswered messages are repeated.
@@ -214,6 +215,7 @@ impl DistributedSupervisor {
                         effects.extend(more);
                         continue;
                     };
+                    let stop_signal = StopSignal::default();
                     let start_info = ChildStartInfo {
                         name,
                         number: instance.number,
@@ -221,7 +223,8 @@ impl DistributedSupervisor {
                         actor: self.shared.actors.next_number(),
                         args: spec.args.clone(),
                         handed,
-                        stop_signal: StopSignal::default(),
+                        tasks: Tasks::new(stop_signal.clone()),
+                        stop_signal,
                     };
                     self.spawn(myself, state, instance, &spec, start_info, factory);
                 }
@@ -267,7 +270,8 @@ impl DistributedSupervisor {
             start_info.stop_signal.clone(),
         );
         let control = Arc::new(ChildControl::new(watched, self.shared.node_deadline.clone()));
-        let child = ChildActor { name, lease_guard, factory, control: Arc::clone(&control) };
+        let tasks = start_info.tasks.clone();
+        let child = ChildActor { tasks, name, lease_guard, factory, control: Arc::clone(&control) };
         let actor = start_info.actor;
         // The start takes this lock first. So the child is a local actor before it can join a group.
         let before_start = control.outcome.lock();
