@@ -83,7 +83,8 @@ pub(crate) fn is_context(parameter: &PatType) -> bool {
     // An application may have a `Context` of its own, which a message takes by value.
     let is_reference = matches!(*parameter.ty, Type::Reference(_));
     has_type(parameter, "EntityContext")
-        || (is_reference && (has_type(parameter, "ChildContext") || has_type(parameter, "Context")))
+        || (is_reference
+            && ["ChildContext", "Context", "EffectContext"].iter().any(|name| has_type(parameter, name)))
 }
 
 /// Passes the variable `cx`, if the parameter is a context. The compiler reports that of another actor at the parameter.
