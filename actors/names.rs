@@ -57,6 +57,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
 use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::placement_registry::PlacementRegistry;
+use tumen_core::names::request::Request;
 use tumen_core::names::{ActorAddress, Claim, FencingToken, Meta, Name, Reason, Spec};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
@@ -400,6 +401,23 @@ impl Names {
         within: Duration,
     ) -> BoxFuture<'a, Result<FencingToken, NameFailure>> {
         Box::pin(self.parts.directories.put_meta(key, value, within))
+    }
+
+    /// Stores the record of a child's schedules for its instance with this number.
+    ///
+    /// # Errors
+    /// That instance has been replaced, or as [`Self::put_meta`].
+    pub fn put_schedules(
+        &self,
+        child: &Name,
+        number: FencingToken,
+        value: Bytes,
+        within: Duration,
+    ) -> BoxFuture<'_, Result<(), NameFailure>> {
+        let request = Request::PutSchedules { name: child.clone(), number, value };
+        Box::pin(async move {
+            self.parts.directories.send(&request, Deadline::after(within).instant()).await.map(drop)
+        })
     }
 
     /// Removes the metadata of a key. Returns whether there was any.

@@ -102,6 +102,7 @@ pub use error::{Error, Result};
 pub use http::shapes::Event;
 pub use names::{
     Child, ChildContext, ChildError, ChildHandlers, ChildRef, ChildSpec, HostedActor, Receive, RemoteRef,
+    Schedule, ScheduledRun,
 };
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions delivered events in this form")]

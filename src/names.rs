@@ -16,6 +16,7 @@ mod child_ref;
 mod context;
 pub mod echo;
 mod hosted;
+mod schedules;
 mod spec;
 
 pub use child::{Child, Receive};
@@ -24,6 +25,7 @@ pub(crate) use child_handlers::{ChildKind, child_kind};
 pub use child_ref::ChildRef;
 pub use context::ChildContext;
 pub use hosted::{HostedActor, RemoteRef};
+pub use schedules::{Schedule, ScheduledRun};
 pub use spec::ChildSpec;
 /// Reason why a name was not claimed, or a child was not started. Used in [`Error::Name`](crate::Error::Name).
 pub use tumen_actors::names::NameFailure;

@@ -6,6 +6,7 @@ mod control;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -79,6 +80,11 @@ pub trait ChildHost: Send + 'static {
     /// failure.
     fn exit_request(&mut self) -> Option<Result<(), String>> {
         None
+    }
+
+    /// The start has succeeded. `waker` makes the actor read [`Self::next_timer`] again.
+    fn handle_started(&mut self, waker: Waker) {
+        drop(waker);
     }
 
     /// Time at which the child's first timer is due.

@@ -8,9 +8,10 @@
 use std::any::type_name;
 use std::fmt;
 use std::sync::Arc;
+use std::task::Waker;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use tokio::time::Instant;
 use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::names::child::{ChildFactory, ChildHost, ChildStartInfo, FactoryError};
@@ -21,6 +22,7 @@ use tumen_core::supervision::Supervision;
 
 use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, run_handler};
+use super::schedules::run_offered;
 use crate::error::{ChildError, Error};
 use crate::json::{ReadArgs, read_args};
 use crate::node::{Application, NodeCell};
@@ -141,11 +143,19 @@ impl<C: Child> ChildHost for TypedChild<C> {
         self.cx.replies.take_present()
     }
 
+    fn handle_started(&mut self, waker: Waker) {
+        self.cx.start_schedules(waker);
+    }
+
     fn next_timer(&self) -> Option<Instant> {
-        self.cx.timers.next_due()
+        let timer = self.cx.timers.next_due();
+        self.cx.schedules.due_before(timer).or(timer)
     }
 
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
+        if self.cx.schedules.due_before(self.cx.timers.next_due()).is_some() {
+            return run_offered(&mut self.child, &mut self.cx);
+        }
         match self.cx.timers.fire() {
             Some((handler, body)) => Box::pin(async move {
                 let reply = handler(&mut self.child, &mut self.cx, body, Encoding::Named).await;
@@ -164,6 +174,9 @@ impl<C: Child> ChildHost for TypedChild<C> {
     }
 
     fn stop(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(async move { self.child.on_stop(&mut self.cx).await })
+        let stored = self.cx.schedules.finish(C::SUPERVISION.stop_limit() / 2);
+        Box::pin(async move {
+            join(self.child.on_stop(&mut self.cx), stored).await;
+        })
     }
 }

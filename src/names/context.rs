@@ -13,6 +13,7 @@ use tumen_core::names::{FencingToken, Name};
 use tumen_core::partitions::request::Reply;
 
 use super::child::Receive;
+use super::schedules::Schedules;
 use crate::error::Result;
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, has_failed};
@@ -25,16 +26,24 @@ pub(super) type RunHandler<C> =
 
 /// Context of an instance of a child. It stays the same from the start to the end of the instance.
 pub struct ChildContext<C> {
-    info: ChildStartInfo,
+    pub(super) info: ChildStartInfo,
     requested_end: Option<Result<(), String>>,
-    node: OwnNode,
+    pub(super) node: OwnNode,
     pub(super) timers: Timers<RunHandler<C>>,
     pub(crate) replies: Replies,
+    pub(super) schedules: Schedules<C>,
 }
 
 impl<C> ChildContext<C> {
     pub(super) const fn new(info: ChildStartInfo, node: OwnNode) -> Self {
-        Self { info, requested_end: None, node, timers: Timers::new(), replies: Replies::new() }
+        Self {
+            info,
+            requested_end: None,
+            node,
+            timers: Timers::new(),
+            replies: Replies::new(),
+            schedules: Schedules::new(),
+        }
     }
 
     /// Ends the child in good order after it has answered the present message. [`Child::on_stop`](super::Child::on_stop) is
@@ -103,7 +112,7 @@ impl<C> ChildContext<C> {
 
     /// Delivers a message to this child at the times of a cron expression in UTC, as [`Self::every`] does at an interval.
     /// `"30 4 * * MON"` is each Monday at 04:30, and a sixth field in front is the second. A time at which no instance of
-    /// the child runs is skipped. Needs the feature `cron`.
+    /// the child runs is skipped; [`Self::schedule_message`] makes it up. Needs the feature `cron`.
     ///
     /// # Errors
     /// As [`Self::after`], or the expression is invalid or never matches.

@@ -29,12 +29,13 @@ impl CronSchedule {
     /// Returns the time until the next match, if there is one.
     pub(super) fn next_delay(&mut self) -> Option<Duration> {
         let now = Duration::from_millis(self.clock.unix().0);
-        let next = self.next_after(now.as_secs().try_into().ok()?)?;
-        self.last = if next == self.last { self.next_after(next)? } else { next };
+        let next = next_after(&self.cron, now.as_secs().try_into().ok()?)?;
+        self.last = if next == self.last { next_after(&self.cron, next)? } else { next };
         Some(Duration::from_secs(self.last.try_into().ok()?).saturating_sub(now))
     }
+}
 
-    fn next_after(&self, seconds: i64) -> Option<i64> {
-        Some(self.cron.find_next_occurrence(&DateTime::from_timestamp(seconds, 0)?, false).ok()?.timestamp())
-    }
+/// Returns the first match after a time, both in seconds since 1970.
+pub(crate) fn next_after(cron: &Cron, seconds: i64) -> Option<i64> {
+    Some(cron.find_next_occurrence(&DateTime::from_timestamp(seconds, 0)?, false).ok()?.timestamp())
 }

@@ -94,7 +94,7 @@ impl Actor for ChildActor {
         // Until a start has used the data, it is still good for the next instance.
         self.control.outcome.lock().handed = start_info.handed.clone();
         let mut deferred = None;
-        let host: Box<dyn ChildHost> = if self.lease_guard.restore_pause().blocks_calls() {
+        let mut host: Box<dyn ChildHost> = if self.lease_guard.restore_pause().blocks_calls() {
             deferred = Some(self.defer_start(myself.clone(), start_info));
             Box::new(NotStarted)
         } else {
@@ -102,6 +102,7 @@ impl Actor for ChildActor {
             started.inspect_err(|why| self.control.outcome.lock().start_error = Some(why.clone()))?
         };
         let mut alarm = Alarm::new(myself, || ChildMsg::Alarm);
+        host.handle_started(alarm.context().waker().clone());
         alarm.set(host.next_timer());
         Ok(ChildState { host, deferred, label, alarm, returns_messages: false })
     }
@@ -119,7 +120,10 @@ impl Actor for ChildActor {
         let may_start = || !self.lease_guard.restore_pause().blocks_calls() && !self.control.is_stopping();
         if let Some(deferred) = state.deferred.take_if(|_| may_start()) {
             match Box::pin(self.start(&state.label, deferred.start_info)).await {
-                Ok(started) => state.host = started,
+                Ok(started) => {
+                    state.host = started;
+                    state.host.handle_started(state.alarm.context().waker().clone());
+                }
                 Err(ChildStartError::Ignored) => myself.stop(None),
                 Err(why) => return Err(why.into()),
             }

@@ -1,0 +1,194 @@
+//! The durable schedules of a child. A task stores their progress, so the child's mailbox never waits for its directory.
+//!
+//! ```text
+//!  schedule_message ─▶ Board ◀─ driver: wait ─▶ store "begun" ─▶ offer ─▶ the child runs it as a timer ─▶ store "ended"
+//! ```
+
+mod driver;
+mod times;
+
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use tumen_core::Kind;
+use tumen_core::cluster::release::Release;
+use tumen_core::encoding::Encoding;
+use tumen_core::names::schedules::{Times, key_of};
+use tumen_core::partitions::request::Reply;
+
+use self::driver::{Board, Driver, Offer, SCHEDULES_MAX};
+pub use self::times::{Schedule, ScheduledRun};
+use super::child::Receive;
+use super::context::{ChildContext, RunHandler, run_handler};
+use crate::error::{Error, Result};
+use crate::worker::{Message, encode};
+
+/// The part of a context that has the schedules.
+pub(super) struct Schedules<C> {
+    /// Wakes the child's actor. Set once the child has started.
+    waker: Option<Waker>,
+    /// Created for the first schedule. A context can be used inside `catch_unwind`.
+    active: Option<Box<AssertUnwindSafe<Active<C>>>>,
+}
+
+struct Active<C> {
+    messages: BTreeMap<String, ScheduledMessage<C>>,
+    board: Arc<Board>,
+    driver: Option<AbortOnDropHandle<()>>,
+    running: Option<ScheduledRun>,
+}
+
+struct ScheduledMessage<C> {
+    handler: RunHandler<C>,
+    body: Bytes,
+}
+
+impl<C> ChildContext<C> {
+    /// Delivers a message to this child at a period, or at the times of a cron expression. The cluster stores the last run under
+    /// the schedule's name, so moves, deploys and failovers neither skip a run nor restart the wait. Each instance has to set
+    /// the schedule, so call this in [`Child::start`](super::Child::start).
+    ///
+    /// A run that fails or is interrupted is repeated with the same [id](ScheduledRun::id), until it has had 5 attempts and the
+    /// next one is due. The last of several missed runs is made up, unless [`Schedule::skip_if_later_than`] forbids it.
+    ///
+    /// # Errors
+    /// The schedule was not set: its times or its name (1 to 128 letters, digits and `._-@:`) are invalid, the message cannot be
+    /// encoded, the child has 32 schedules, or it has stored none yet and a member is older than 0.1.5.
+    pub fn schedule_message<M: Message>(
+        &mut self,
+        name: &str,
+        times: impl Into<Schedule>,
+        message: M,
+    ) -> Result<()>
+    where
+        C: Receive<M>,
+    {
+        let body = encode(&message, Encoding::Named).map_err(|why| format!("its message {why}"));
+        drop(message);
+        body.and_then(|body| {
+            self.add_schedule(name, times.into(), ScheduledMessage { handler: run_handler::<C, M>, body })
+        })
+        .map_err(|why| Error::rejected(format!("the schedule {name:?} was not set: {why}")))
+    }
+
+    /// Ends a schedule that this instance has set, and forgets its last run. Returns whether it existed.
+    pub fn cancel_schedule(&mut self, name: &str) -> bool {
+        let Some(active) = &mut self.schedules.active else { return false };
+        active.board.remove(name);
+        active.messages.remove(name).is_some()
+    }
+
+    /// Returns the run that the present handler carries out. `None` if its message came from elsewhere.
+    pub fn scheduled_run(&self) -> Option<&ScheduledRun> {
+        self.schedules.active.as_ref()?.running.as_ref()
+    }
+
+    fn add_schedule(
+        &mut self,
+        name: &str,
+        times: Schedule,
+        message: ScheduledMessage<C>,
+    ) -> Result<(), String> {
+        Kind::new(name).map_err(|why| format!("its name is invalid: {why}"))?;
+        let times = times.check()?;
+        let node = self.node_handle();
+        let now = node.runtime().lease_guard().clock().unix().0;
+        if times.after(now, now) == u64::MAX {
+            return Err("it would never run".into());
+        }
+        // An older node that joins later must not keep the child from starting.
+        if let Some(older) =
+            node.snapshot().and_then(|snapshot| snapshot.members_before(Release::V0_1_5).pop())
+            && node.names().meta(&key_of(self.name())).is_none()
+        {
+            return Err(format!("schedules need tumen 0.1.5 on all nodes; upgrade {older} first"));
+        }
+        let active = self.schedules.active.get_or_insert_with(|| {
+            Box::new(AssertUnwindSafe(Active {
+                messages: BTreeMap::new(),
+                board: Arc::default(),
+                driver: None,
+                running: None,
+            }))
+        });
+        if active.messages.len() >= SCHEDULES_MAX && !active.messages.contains_key(name) {
+            return Err(format!("a child has at most {SCHEDULES_MAX} schedules; cancel one"));
+        }
+        active.messages.insert(name.to_owned(), message);
+        active.board.set(name, times);
+        self.start_driver();
+        Ok(())
+    }
+
+    /// The child has started, so its runs may begin.
+    pub(super) fn start_schedules(&mut self, waker: Waker) {
+        self.schedules.waker = Some(waker);
+        self.start_driver();
+    }
+
+    fn start_driver(&mut self) {
+        if let Schedules { waker: Some(waker), active: Some(active) } = &mut self.schedules
+            && active.driver.is_none()
+        {
+            let driver =
+                Driver::new(self.node.get().clone(), &self.info, Arc::clone(&active.board), waker.clone());
+            active.driver = Some(AbortOnDropHandle::new(tokio::spawn(driver.run())));
+        }
+    }
+}
+
+impl<C> Schedules<C> {
+    pub(super) const fn new() -> Self {
+        Self { waker: None, active: None }
+    }
+
+    /// Time since which a run waits for the child, unless this timer is due earlier.
+    #[inline]
+    pub(super) fn due_before(&self, timer: Option<Instant>) -> Option<Instant> {
+        self.active.as_ref()?.board.offered_at().filter(|at| timer.is_none_or(|timer| *at <= timer))
+    }
+
+    /// Begins no further run. The future waits until the end of the last one is stored, so that a move doesn't repeat it.
+    pub(super) fn finish(&mut self, within: Duration) -> impl Future<Output = ()> + Send + use<C> {
+        self.waker = None;
+        let driver = self.active.as_mut().and_then(|active| {
+            active.board.finish();
+            active.driver.take()
+        });
+        async move {
+            if let Some(driver) = driver {
+                drop(Box::pin(timeout(within, driver)).await);
+            }
+        }
+    }
+}
+
+/// Carries out the run that waits. If the future is dropped, that counts as a failed attempt.
+pub(super) fn run_offered<'a, C: Send>(
+    child: &'a mut C,
+    cx: &'a mut ChildContext<C>,
+) -> BoxFuture<'a, Reply> {
+    let offer = cx.schedules.active.as_ref().and_then(|active| active.board.take_offer());
+    Box::pin(async move {
+        if let Some(Offer { run, done, .. }) = offer
+            && let Some(active) = &mut cx.schedules.active
+            && let Some(message) = active.messages.get(run.schedule())
+        {
+            let handler = message.handler;
+            let body = message.body.clone();
+            active.running = Some(run);
+            let reply = handler(child, cx, body, Encoding::Named).await;
+            cx.schedules.active.iter_mut().for_each(|active| active.running = None);
+            // The driver reports a failure.
+            drop(done.send(cx.replies.without_caller(reply)));
+        }
+        Ok(Bytes::new())
+    })
+}

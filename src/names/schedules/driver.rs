@@ -1,0 +1,331 @@
+//! The task that runs the schedules of one instance. Each round begins with the stored record, which a restore may change.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep_until};
+use tumen_actors::cluster::LeaseGuard;
+use tumen_actors::names::NameFailure;
+use tumen_actors::names::child::{ChildStartInfo, actor_name};
+use tumen_actors::supervision::{Reported, StopSignal};
+use tumen_actors::transport::Deadline;
+use tumen_actors::upkeep;
+use tumen_core::NodeBoot;
+use tumen_core::backoff::Backoff;
+use tumen_core::names::directory::Refused;
+use tumen_core::names::schedules::{Progress, Turn, key_of};
+use tumen_core::names::{FencingToken, Name};
+use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::supervision::{ActorName, Trouble};
+
+use super::times::{CheckedTimes, ScheduledRun};
+use crate::node::Node;
+
+/// Number of schedules of one child. Their record fits into one value of metadata.
+pub(super) const SCHEDULES_MAX: usize = 32;
+/// Interval at which a waiting driver notices a jump of the wall clock, or a restored record.
+const REVIEW_EVERY: Duration = Duration::from_secs(5);
+/// Pauses while the record can't be read or written.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+/// Health shows this many failures in a row.
+const FAILURES_SHOWN: u32 = 3;
+
+/// The stored form, as JSON.
+type Record = BTreeMap<String, Progress>;
+
+/// The state that a child shares with its driver.
+#[derive(Default)]
+pub(super) struct Board {
+    state: Mutex<BoardState>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct BoardState {
+    declared: BTreeMap<String, Declared>,
+    last_serial: u64,
+    offer: Option<Offer>,
+    is_finishing: bool,
+}
+
+#[derive(Clone)]
+struct Declared {
+    times: Arc<CheckedTimes>,
+    /// Tells a schedule from a cancelled one with the same name.
+    serial: u64,
+}
+
+/// A run whose beginning is stored.
+pub(super) struct Offer {
+    pub(super) run: ScheduledRun,
+    pub(super) done: oneshot::Sender<Reply>,
+    at: Instant,
+}
+
+impl Board {
+    pub(super) fn set(&self, name: &str, times: CheckedTimes) {
+        let mut state = self.state.lock();
+        state.last_serial += 1;
+        let serial = state.declared.get(name).map_or(state.last_serial, |before| before.serial);
+        state.declared.insert(name.to_owned(), Declared { times: Arc::new(times), serial });
+        self.changed.notify_one();
+    }
+
+    pub(super) fn remove(&self, name: &str) {
+        self.state.lock().declared.remove(name);
+        self.changed.notify_one();
+    }
+
+    pub(super) fn finish(&self) {
+        let mut state = self.state.lock();
+        state.is_finishing = true;
+        state.offer = None;
+        self.changed.notify_one();
+    }
+
+    pub(super) fn take_offer(&self) -> Option<Offer> {
+        self.state.lock().offer.take()
+    }
+
+    pub(super) fn offered_at(&self) -> Option<Instant> {
+        self.state.lock().offer.as_ref().map(|offer| offer.at)
+    }
+
+    fn offer(&self, run: ScheduledRun) -> oneshot::Receiver<Reply> {
+        let (done, result) = oneshot::channel();
+        let mut state = self.state.lock();
+        state.offer = (!state.is_finishing).then(|| Offer { run, done, at: Instant::now() });
+        result
+    }
+}
+
+pub(super) struct Driver {
+    node: Node,
+    boot: NodeBoot,
+    child: Name,
+    key: Name,
+    number: FencingToken,
+    stop_signal: StopSignal,
+    board: Arc<Board>,
+    waker: Waker,
+    /// The schedules of the last round that was stored.
+    known: BTreeMap<String, Declared>,
+    /// A run whose success is not stored yet.
+    succeeded: Option<ScheduledRun>,
+    /// Keeps failing schedules in the cluster's health.
+    failing: BTreeMap<String, Reported>,
+}
+
+/// What follows a round.
+enum Next {
+    Run(ScheduledRun),
+    Wait(Duration),
+}
+
+impl Driver {
+    pub(super) fn new(node: Node, info: &ChildStartInfo, board: Arc<Board>, waker: Waker) -> Self {
+        Self {
+            node,
+            boot: info.node.clone(),
+            child: info.name.clone(),
+            key: key_of(&info.name),
+            number: info.number,
+            stop_signal: info.stop_signal.clone(),
+            board,
+            waker,
+            known: BTreeMap::new(),
+            succeeded: None,
+            failing: BTreeMap::new(),
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        let mut pause = PAUSES.first;
+        loop {
+            let is_last = self.board.state.lock().is_finishing;
+            let next = match self.own_actor() {
+                Some(actor) => self.round(&actor, !is_last && !self.stop_signal.is_stopping()).await,
+                None => None,
+            };
+            if is_last {
+                return;
+            }
+            pause = if next.is_some() { PAUSES.first } else { PAUSES.next(pause) };
+            match next {
+                Some(Next::Run(run)) => self.carry_out(run).await,
+                Some(Next::Wait(wait)) => self.wait(wait, REVIEW_EVERY).await,
+                None => self.wait(Duration::MAX, pause).await,
+            }
+        }
+    }
+
+    async fn wait(&self, wait: Duration, review_after: Duration) {
+        tokio::select! {
+            biased;
+            () = self.board.changed.notified() => {}
+            () = sleep_until(Deadline::after(wait).instant()) => {}
+            () = upkeep::sleep(review_after) => {}
+        }
+    }
+
+    /// Returns the child's name for reports, if this node's table has it here. Claim and record share a log, so a table with the
+    /// present number has all writes of earlier instances. The directory refuses any other number.
+    fn own_actor(&mut self) -> Option<ActorName> {
+        let claim =
+            self.node.names().table().claim(&self.child).filter(|claim| claim.node() == Some(&self.boot))?;
+        // A running child gets another number when its node joins another cluster. A replaced one must not take its successor's.
+        if !self.stop_signal.is_stopping() {
+            self.number = claim.number;
+        }
+        Some(actor_name(&self.child, &claim.child()?.spec))
+    }
+
+    /// Brings the record up to date and stores it. `None`: that is not allowed now.
+    async fn round(&mut self, actor: &ActorName, may_begin: bool) -> Option<Next> {
+        let lease_guard = self.lease_guard();
+        if !lease_guard.allows_timers_at(lease_guard.now()) {
+            return None;
+        }
+        let now = lease_guard.clock().unix().0;
+        let declared = self.board.state.lock().declared.clone();
+        let stored = self.read();
+        let mut record = stored.clone();
+        self.update(&mut record, &declared, now);
+        let next = may_begin.then(|| self.take_turn(&mut record, &declared, now)).flatten();
+        if record != stored {
+            self.store(actor, &record).await?;
+        }
+        self.succeeded = None;
+        self.failing.retain(|name, _| declared.contains_key(name));
+        self.known = declared;
+        Some(match next {
+            // The write has taken some of the time.
+            Some(Next::Wait(wait)) => {
+                let taken = self.lease_guard().clock().unix().0.saturating_sub(now);
+                Next::Wait(wait.saturating_sub(Duration::from_millis(taken)))
+            }
+            next => next.unwrap_or(Next::Wait(Duration::MAX)),
+        })
+    }
+
+    fn read(&self) -> Record {
+        let Some(meta) = self.node.names().meta(&self.key) else { return Record::new() };
+        serde_json::from_slice(&meta.value).unwrap_or_else(|error| {
+            tracing::warn!(key = %self.key, %error, "record of schedules is unreadable, their waits begin again");
+            Record::new()
+        })
+    }
+
+    fn update(&self, record: &mut Record, declared: &BTreeMap<String, Declared>, now: u64) {
+        let serial = |all: &BTreeMap<String, Declared>, name: &str| all.get(name).map(|it| it.serial);
+        record.retain(|name, _| {
+            !self.known.contains_key(name) || serial(&self.known, name) == serial(declared, name)
+        });
+        for (name, Declared { times, .. }) in declared {
+            let progress = record.entry(name.clone()).or_insert_with(|| Progress::new(&**times, now));
+            if let Some(run) = self.succeeded.as_ref().filter(|run| run.schedule() == name) {
+                progress.handle_ended(&**times, run.due_ms);
+            }
+            progress.adjust(&**times, now);
+        }
+        // The schedules of other versions of the program stay while there is room, because a deploy moves the child back and forth.
+        if record.len() > SCHEDULES_MAX {
+            record.retain(|name, _| declared.contains_key(name));
+        }
+    }
+
+    /// Decides about the schedule that is ready first. `None`: there is none.
+    fn take_turn(
+        &self,
+        record: &mut Record,
+        declared: &BTreeMap<String, Declared>,
+        now: u64,
+    ) -> Option<Next> {
+        let all = record
+            .iter_mut()
+            .filter_map(|(name, progress)| Some((name, progress, &*declared.get(name)?.times)));
+        let (schedule, progress, times) = all.min_by_key(|(_, progress, times)| progress.ready_at(*times))?;
+        let wait = Duration::from_millis(progress.ready_at(times).saturating_sub(now));
+        if wait.is_zero() {
+            match progress.take_turn(times, now) {
+                Turn::Begun { due_ms, attempt } => {
+                    return Some(Next::Run(ScheduledRun::new(&self.child, schedule, due_ms, attempt)));
+                }
+                Turn::Skipped => {
+                    tracing::info!(name = %self.child, %schedule, "scheduled run is too late, skipped")
+                }
+                Turn::GivenUp => {
+                    tracing::warn!(name = %self.child, %schedule, "scheduled run given up, the next one is due")
+                }
+            }
+        }
+        Some(Next::Wait(wait))
+    }
+
+    /// Repeats the same write until its outcome is known, so that an attempt counts once. `None`: the number is outdated, or a
+    /// restore has begun.
+    async fn store(&self, actor: &ActorName, record: &Record) -> Option<()> {
+        let value = Bytes::from(serde_json::to_vec(record).expect("text and numbers"));
+        let within = self.node.config().call_deadline;
+        let mut failures = 0_u32;
+        let mut reported = None;
+        while !self.lease_guard().restore_pause().blocks_calls() {
+            let why = match self
+                .node
+                .names()
+                .put_schedules(&self.child, self.number, value.clone(), within)
+                .await
+            {
+                Ok(()) => return Some(()),
+                Err(NameFailure::Refused(Refused::NotFound(_))) => break,
+                Err(NameFailure::Call(CallError::Rejected(why))) => {
+                    format!("all nodes need tumen 0.1.5 ({why})")
+                }
+                Err(why) => why.to_string(),
+            };
+            failures = failures.saturating_add(1);
+            if failures == FAILURES_SHOWN {
+                tracing::warn!(name = %self.child, error = why, "schedules cannot be stored, their runs wait");
+                reported.replace(
+                    self.report(actor.clone(), format!("its schedules wait until they can be stored: {why}")),
+                );
+            }
+            upkeep::sleep(PAUSES.after(failures)).await;
+        }
+        None
+    }
+
+    async fn carry_out(&mut self, run: ScheduledRun) {
+        let result = self.board.offer(run.clone());
+        self.waker.wake_by_ref();
+        match result.await {
+            Ok(Ok(_)) => {
+                self.failing.remove(run.schedule());
+                self.succeeded = Some(run);
+            }
+            Ok(Err(error)) => {
+                tracing::warn!(name = %self.child, run = run.id(), attempt = run.attempt(), %error, "scheduled run failed");
+                if let Some(actor) = self.own_actor().filter(|_| run.attempt() >= FAILURES_SHOWN) {
+                    let reported =
+                        self.report(actor, format!("its schedule {} fails: {error}", run.schedule()));
+                    self.failing.insert(run.schedule().to_owned(), reported);
+                }
+            }
+            // The handler did not begin, or the overseer has reported its interruption.
+            Err(_) => {}
+        }
+    }
+
+    fn report(&self, actor: ActorName, detail: String) -> Reported {
+        self.lease_guard().overseer().report(actor, Trouble::KeepsFailing, detail)
+    }
+
+    fn lease_guard(&self) -> &LeaseGuard {
+        self.node.runtime().lease_guard()
+    }
+}

@@ -1,0 +1,171 @@
+//! The times of a schedule, and one of its runs.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tumen_core::names::Name;
+use tumen_core::names::schedules::Times;
+use tumen_core::wire::stable_hash;
+
+/// Shortest period and lateness. Each run costs two replicated writes.
+const PERIOD_MIN: Duration = Duration::from_millis(100);
+const EXPRESSION_LEN_MAX: usize = 200;
+
+/// The times at which a child's [durable schedule](crate::ChildContext::schedule_message) runs. A `Duration` converts to
+/// a period, and a `&str` to a cron expression.
+#[derive(Clone, Debug)]
+pub struct Schedule {
+    source: Source,
+    lateness_max: Duration,
+}
+
+#[derive(Clone, Debug)]
+enum Source {
+    Every(Duration),
+    Cron(String),
+}
+
+impl Schedule {
+    /// Runs at a period of at least 100 ms, counted from the time at which the child first set the schedule.
+    pub const fn every(period: Duration) -> Self {
+        Self { source: Source::Every(period), lateness_max: Duration::MAX }
+    }
+
+    /// Runs at the times of a cron expression in UTC. `"30 4 * * MON"` is each Monday at 04:30, and a sixth field in front is
+    /// the second. Needs the feature `cron`.
+    pub fn cron(expression: impl Into<String>) -> Self {
+        Self { source: Source::Cron(expression.into()), lateness_max: Duration::MAX }
+    }
+
+    /// Skips a run that can't begin within this time after it was due, and repeats none after that time. By default the last of
+    /// the missed runs is made up. The time is at least 100 ms; allow some seconds for a failover.
+    #[must_use]
+    pub fn skip_if_later_than(self, lateness: Duration) -> Self {
+        Self { lateness_max: lateness, ..self }
+    }
+
+    pub(super) fn check(self) -> Result<CheckedTimes, String> {
+        let lateness_max = self.lateness_max;
+        if lateness_max < PERIOD_MIN {
+            return Err(format!("it would skip punctual runs; allow a lateness of at least {PERIOD_MIN:?}"));
+        }
+        match self.source {
+            Source::Every(period) if period < PERIOD_MIN => {
+                Err(format!("its period is below {PERIOD_MIN:?}; use a timer"))
+            }
+            Source::Every(period) => {
+                let millis = period.as_millis().try_into().unwrap_or(u64::MAX);
+                Ok(CheckedTimes {
+                    text: format!("every {millis} ms"),
+                    rule: Rule::Every { millis },
+                    lateness_max,
+                })
+            }
+            Source::Cron(text) if text.len() > EXPRESSION_LEN_MAX => {
+                Err(format!("a cron expression has at most {EXPRESSION_LEN_MAX} bytes"))
+            }
+            #[cfg(feature = "cron")]
+            Source::Cron(text) => {
+                let rule = Rule::Cron(Box::new(text.parse().map_err(|why| {
+                    format!("{text:?} is no cron expression: {why}; \"30 4 * * MON\" is an example")
+                })?));
+                Ok(CheckedTimes { text, rule, lateness_max })
+            }
+            #[cfg(not(feature = "cron"))]
+            Source::Cron(_) => {
+                Err("cron expressions need tumen's feature `cron`; enable it in Cargo.toml".into())
+            }
+        }
+    }
+}
+
+impl From<Duration> for Schedule {
+    fn from(period: Duration) -> Self {
+        Self::every(period)
+    }
+}
+
+impl From<&str> for Schedule {
+    fn from(expression: &str) -> Self {
+        Self::cron(expression)
+    }
+}
+
+impl From<String> for Schedule {
+    fn from(expression: String) -> Self {
+        Self::cron(expression)
+    }
+}
+
+/// A valid schedule.
+pub(super) struct CheckedTimes {
+    text: String,
+    rule: Rule,
+    lateness_max: Duration,
+}
+
+enum Rule {
+    Every {
+        millis: u64,
+    },
+    #[cfg(feature = "cron")]
+    Cron(Box<croner::Cron>),
+}
+
+impl Times for CheckedTimes {
+    fn text(&self) -> &str {
+        &self.text
+    }
+
+    fn after(&self, phase: u64, time: u64) -> u64 {
+        match &self.rule {
+            Rule::Every { millis } => {
+                let into_period = (i128::from(time) - i128::from(phase)).rem_euclid(i128::from(*millis));
+                time.saturating_add(millis - into_period as u64)
+            }
+            #[cfg(feature = "cron")]
+            Rule::Cron(cron) => crate::timers::cron::next_after(cron, (time / 1000) as i64)
+                .map_or(u64::MAX, |seconds| seconds as u64 * 1000),
+        }
+    }
+
+    fn lateness_max(&self) -> Duration {
+        self.lateness_max
+    }
+}
+
+/// One run of a schedule. See [`ChildContext::scheduled_run`](crate::ChildContext::scheduled_run).
+#[derive(Clone, Debug)]
+pub struct ScheduledRun {
+    id: String,
+    schedule: String,
+    pub(super) due_ms: u64,
+    attempt: u32,
+}
+
+impl ScheduledRun {
+    pub(super) fn new(child: &Name, schedule: &str, due_ms: u64, attempt: u32) -> Self {
+        let id = format!("{schedule}-{due_ms}-{:016x}", stable_hash(child.as_bytes()));
+        Self { id, schedule: schedule.to_owned(), due_ms, attempt }
+    }
+
+    /// Returns an id that is the same for all attempts of this run, and differs for other runs, schedules and children. It can
+    /// serve as an idempotency key.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns the name of the schedule.
+    pub fn schedule(&self) -> &str {
+        &self.schedule
+    }
+
+    /// Returns the time at which the run was due. It is the same for all attempts.
+    pub fn due(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.due_ms)
+    }
+
+    /// Returns the number of this attempt, from 1. Earlier ones may have done none, some or all of the work.
+    pub const fn attempt(&self) -> u32 {
+        self.attempt
+    }
+}
