@@ -21,14 +21,11 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, run_handler};
 use super::events::{EntityEvents, event_as_json};
-use super::methods::errors::MethodError;
-use super::methods::message::Method;
 use super::sending::Returned;
-use super::state::{self, Surplus};
+use super::state::{self, Surplus, state_as_json};
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
-use crate::json::{JsonEvents, JsonRoute, Receiver, RouteDocs};
-use crate::node::entity_copies::EntityCopy;
+use crate::json::{JsonEvents, JsonRoute, Receiver, describe_route};
 use crate::node::{Application, NodeCell};
 use crate::timers::Timers;
 use crate::worker::message_table::{MessageTable, SameName, SortedMessages, find_message, names_of};
@@ -93,22 +90,7 @@ impl<E: Entity> EntityHandlers<E> {
         self.queries::<M>()
     }
 
-    /// Gives the last route the doc comments of its method and parameters. Only for the macro.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn describe<P>(
-        mut self,
-        text: &'static str,
-        parameters: &'static [(&'static str, &'static str)],
-    ) -> Self
-    where
-        E: Method<P>,
-    {
-        if let Some(route) = self.routes.last_mut() {
-            route.docs = RouteDocs { text, parameters, error: E::Error::SCHEMA };
-        }
-        self
-    }
+    describe_route!(E);
 
     /// Offers the entity's events as server-sent events at `GET /entities/{kind}/{key}/events`.
     #[must_use]
@@ -169,12 +151,6 @@ pub(crate) fn register<E: Entity>(
         counters: EntityCounters::default(),
     }));
     Ok(())
-}
-
-fn state_as_json<E: Entity>(copy: EntityCopy) -> Result<Vec<u8>> {
-    let record = copy.record.clone();
-    serde_json::to_vec(&state::read_copy::<E>(copy)?)
-        .map_err(|why| Error::rejected(format!("the state of {:?} has no JSON form: {why}", record.id())))
 }
 
 fn unknown_message(kind: &str, message: MessageId, method: &str) -> CallError {
@@ -260,12 +236,13 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
                     .map_err(|why| cx.fail(why))
             }),
             Trigger::Reminder(name) => async move { as_reply(state.on_reminder(&name, cx).await) }.boxed(),
+            Trigger::Restart => ready(Ok(Bytes::new())).boxed(),
             Trigger::Deactivate => state.on_deactivate(cx).map(|()| Ok(Bytes::new())).boxed(),
         }
     }
 
     fn encode(&self, stored: Option<&EntityRecord>) -> Result<EncodedState, String> {
-        state::write(&self.state, &self.cx.scope, stored, self.surplus)
+        state::write(&self.state, &self.cx.scope, stored, &self.surplus)
     }
 
     fn scope(&mut self) -> &mut EntityScope {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_actors::names::child::ChildStartInfo;
+use tumen_actors::tasks::Spawner;
 use tumen_core::NodeName;
 use tumen_core::encoding::Encoding;
 use tumen_core::names::{FencingToken, Name};
@@ -17,6 +18,7 @@ use super::schedules::Schedules;
 use crate::error::Result;
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, has_failed};
+use crate::tasks::{link_methods, task_methods};
 use crate::timers::{Schedule, Timers, timer_methods};
 use crate::worker::{Message, decode_message};
 
@@ -29,15 +31,18 @@ pub struct ChildContext<C> {
     pub(super) info: ChildStartInfo,
     requested_end: Option<Result<(), String>>,
     pub(super) node: OwnNode,
+    pub(super) spawner: Spawner,
     pub(super) timers: Timers<RunHandler<C>>,
     pub(crate) replies: Replies,
     pub(super) schedules: Schedules<C>,
 }
 
 impl<C> ChildContext<C> {
-    pub(super) const fn new(info: ChildStartInfo, node: OwnNode) -> Self {
+    pub(super) fn new(info: ChildStartInfo, node: OwnNode) -> Self {
+        let spawner = Spawner::of(info.tasks.clone());
         Self {
             info,
+            spawner,
             requested_end: None,
             node,
             timers: Timers::new(),
@@ -108,6 +113,8 @@ impl<C> ChildContext<C> {
         self.node_handle().resource()
     }
 
+    task_methods!(C, spawner);
+    link_methods!();
     timer_methods!(C: Receive, run_handler);
 
     /// Delivers a message to this child at the times of a cron expression in UTC, as [`Self::every`] does at an interval.
@@ -158,7 +165,9 @@ pub(super) fn run_handler<'a, C: Receive<M>, M: Message>(
         let result = child.receive(message, cx).await;
         if has_failed(&result) {
             cx.timers.roll_back(timers);
+            cx.spawner.roll_back();
         }
+        cx.spawner.commit();
         cx.replies.finish::<M>(result, encoding)
     })
 }

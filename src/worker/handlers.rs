@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::supervision::StopSignal;
+use tumen_actors::tasks::{Spawner, Tasks};
 use tumen_core::Kind;
 use tumen_core::cluster::restore::Clear;
 use tumen_core::encoding::Encoding;
@@ -31,7 +32,7 @@ use super::message_table::{MessageEntry, MessageTable, SameName, SortedMessages,
 use super::replicated::Query;
 use super::unknown::UnknownData;
 use crate::error::{Result, WorkerError};
-use crate::json::{JsonRoute, Receiver};
+use crate::json::{JsonRoute, Receiver, describe_route};
 use crate::node::Application;
 
 /// Answers a message of one type without changing the worker.
@@ -109,6 +110,8 @@ impl<W: Worker> WorkerHandlers<W> {
         self.routes.push(route);
         self.queries::<M>()
     }
+
+    describe_route!(W);
 
     /// Merges states of the worker that diverged in two clusters or on two sides of a network partition. See [`Merge`].
     #[must_use]
@@ -202,7 +205,7 @@ pub(super) fn prepare_kind<W: Worker>(
             .problems
             .push(format!("the KIND {kind} is reserved: give {} another one", type_name::<W>()));
     }
-    let handlers = handlers(WorkerHandlers::empty());
+    let handlers = handlers(W::register_worker_methods(WorkerHandlers::empty()));
     let merge = handlers.merge;
     application.json.routes.extend(handlers.routes);
     let table = handlers.table.sorted().map_err(|SameName { name, first, second }| WorkerError::Message {
@@ -235,12 +238,17 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
         }
     }
 
-    fn set_stop_signal(&mut self, signal: StopSignal) {
+    fn connect(&mut self, signal: StopSignal, tasks: Tasks) {
         self.cx.stop_signal = signal;
+        self.cx.spawner = Spawner::of(tasks);
     }
 
     fn promote(&mut self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async { self.worker.on_start(&mut self.cx).await.map_err(|why| why.to_string()) })
+        Box::pin(async {
+            self.worker.on_start(&mut self.cx).await.map_err(|why| why.to_string())?;
+            self.cx.spawner.commit();
+            Ok(())
+        })
     }
 
     fn set_key(&mut self, key: Option<Bytes>) {
@@ -266,7 +274,6 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
     }
 
     fn stop(&mut self) -> BoxFuture<'_, ()> {
-        self.cx.end.0.request();
         Box::pin(self.worker.on_stop(&mut self.cx))
     }
 }

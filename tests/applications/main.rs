@@ -42,6 +42,7 @@ mod idempotency_keys;
 mod kinds;
 mod kinds_on_disk;
 mod large_tables;
+mod later_replies;
 mod lost_nodes;
 mod mailboxes;
 mod message_names;
@@ -53,6 +54,7 @@ mod registry;
 mod releases;
 mod reminder_clocks;
 mod restores;
+mod schedules;
 mod sending;
 mod slow_handlers;
 mod slow_links;
@@ -67,6 +69,7 @@ mod troubled_actors;
 mod unknown_changes;
 mod unreadable;
 mod watching;
+mod worker_casts;
 
 use std::time::Duration;
 

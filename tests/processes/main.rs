@@ -54,6 +54,7 @@ mod replicated_history;
 mod replicated_joiner;
 mod restart;
 mod scaling;
+mod schedules;
 mod security;
 mod signals;
 mod state;
