@@ -39,6 +39,7 @@ mod lost_partitions;
 mod message_check;
 mod message_names;
 mod meta;
+mod monitors;
 mod name_events;
 mod names;
 mod old_methods;
@@ -81,13 +82,14 @@ pub(crate) use events::NotStored;
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions delivered events in this form")]
 pub use events::record::EventRecord;
-pub use group::{CastReport, Group, GroupReplies};
+pub use group::{CastReport, Group, GroupEvent, GroupReplies};
 pub use handle::Node;
 pub(crate) use keyed_calls::KeyedContent;
 pub use leader_requests::{CreateOutcome, RebalanceOutcome};
 pub use letters::{MessageBacklog, UndeliveredMessage};
 pub use message_check::{MessageCheck, MessageGap};
 pub(crate) use message_names::{Address, Forms, is_unknown_type, readdressed, with_message_name};
+pub use monitors::Down;
 pub use name_events::NameEvent;
 pub use names::{ChildCounts, ChildInfo, Registration};
 pub use partition::{Partition, PartitionStats, Replicas};

@@ -1,0 +1,100 @@
+//! Monitors of workers, children and entities. Each is a linked task that turns events into messages.
+
+use tumen_core::names::Name;
+use tumen_core::wire::stable_hash;
+
+use super::ChildContext;
+use crate::entity::{Entity, EntityContext};
+use crate::error::Result;
+use crate::node::{Down, Subscription};
+use crate::tasks::{Handles, Myself};
+use crate::worker::{Context, Message};
+
+/// Length up to which a name is part of its monitor's name, in bytes.
+const SHOWN_LEN_MAX: usize = 200;
+
+macro_rules! monitor_methods {
+    ($actor:ident) => {
+        /// Sends this instance the message `into(down)` each time that the holder of a name ends, as
+        /// [`Node::monitor`](crate::Node::monitor) reports it. It replaces a monitor of the same name.
+        ///
+        /// A monitor is a [linked task](Self::spawn), so the next instance has to set its own.
+        ///
+        /// # Errors
+        /// The name is invalid, or as [`Self::spawn`].
+        pub fn monitor<M: Message, R: 'static>(
+            &mut self,
+            name: impl AsRef<[u8]>,
+            into: impl Fn(Down) -> M + Send + 'static,
+        ) -> Result<()>
+        where
+            $actor: Handles<M, R>,
+        {
+            let downs = self.node_handle().monitor(&name)?;
+            self.forward::<Down, M, R>(&task_name(&Name::new(name)?), downs, into)
+        }
+
+        /// Ends the monitor of a name. Returns whether there was one. A message that it has sent still arrives.
+        pub fn demonitor(&mut self, name: impl AsRef<[u8]>) -> bool {
+            Name::new(name).is_ok_and(|name| self.cancel_task(&task_name(&name)))
+        }
+
+        /// Starts a [linked task](Self::spawn) that sends this instance the message `into(event)` for each event, such as
+        /// those of [`Group::events`](crate::Group::events). An error of the handler is logged.
+        ///
+        /// # Errors
+        /// As [`Self::spawn`].
+        pub fn forward<T: Send + 'static, M: Message, R: 'static>(
+            &mut self,
+            task: &str,
+            events: Subscription<T>,
+            into: impl Fn(T) -> M + Send + 'static,
+        ) -> Result<()>
+        where
+            $actor: Handles<M, R>,
+        {
+            self.spawn(task, forward::<$actor, T, M, R>(events, self.myself(), into))
+        }
+    };
+}
+
+impl<C: 'static> ChildContext<C> {
+    monitor_methods!(C);
+}
+
+impl<W: 'static> Context<W> {
+    monitor_methods!(W);
+}
+
+impl<E: Entity> EntityContext<E> {
+    monitor_methods!(E);
+}
+
+fn task_name(name: &Name) -> String {
+    match std::str::from_utf8(name.as_bytes()) {
+        Ok(text) if text.len() <= SHOWN_LEN_MAX => format!("tumen.monitor:{text}"),
+        _ => format!("tumen.monitor#{:016x}", stable_hash(name.as_bytes())),
+    }
+}
+
+async fn forward<A: Handles<M, R>, T, M: Message, R>(
+    mut events: Subscription<T>,
+    myself: Myself<A>,
+    into: impl Fn(T) -> M,
+) -> Result<()> {
+    loop {
+        let event = tokio::select! {
+            biased;
+            () = myself.stopping() => None,
+            event = events.next() => event,
+        };
+        let Some(event) = event else { return Ok(()) };
+        // A call, so that events wait in their subscription, which has a limit.
+        let call = myself.call::<M, R>(into(event));
+        if let Err(error) = call.await
+            && !myself.is_stopping()
+        {
+            tracing::warn!(message_type = M::name(), %error, "handler of a forwarded event failed");
+        }
+    }
+}
