@@ -104,7 +104,7 @@ pub use error::{Error, Result};
 pub use http::shapes::Event;
 pub use names::{
     Child, ChildClient, ChildContext, ChildError, ChildHandlers, ChildRef, ChildSpec, Forward, HostedActor,
-    Ractor, RactorChild, Receive, RemoteRef,
+    Ractor, RactorChild, Receive, RemoteRef, Schedule, ScheduledRun,
 };
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions delivered events in this form")]
@@ -202,6 +202,8 @@ mod manual {
     struct Workers;
     #[doc = include_str!("../docs/guide/supervision.md")]
     struct Supervision;
+    #[doc = include_str!("../docs/guide/schedules.md")]
+    struct Schedules;
     #[doc = include_str!("../docs/guide/names-and-topics.md")]
     struct NamesAndTopics;
     #[doc = include_str!("../docs/guide/web.md")]
