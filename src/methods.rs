@@ -4,6 +4,7 @@
 pub(crate) mod delivery;
 pub(crate) mod errors;
 pub(crate) mod message;
+mod myself;
 pub(crate) mod timers;
 
 pub use self::timers::Timer;

@@ -25,7 +25,7 @@ pub(super) fn expand(target: &Target, methods: &[Method], ways: &[Way]) -> Token
     let via = target.item("Methods");
     let all: Vec<Typed<'_>> = methods.iter().map(|method| Typed::of(target, method)).collect();
     let reference = format_ident!("{}", target.actor.reference_name());
-    let references = [quote!(::tumen::#reference<#ty>)];
+    let references = [quote!(::tumen::#reference<#ty>), quote!(::tumen::Myself<#ty>)];
     let direct = references.iter().map(|reference| direct(target, &all, reference));
     let messages = all
         .iter()

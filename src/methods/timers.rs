@@ -1,4 +1,4 @@
-//! Methods as the messages of timers.
+//! Methods as the messages of timers and schedules.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::ActorMethods;
 use super::delivery::{Deliver, Deliveries, deliveries};
 use crate::entity::{Entity, EntityContext, EntityHandler};
 use crate::error::Result;
-use crate::names::{Child, ChildContext, Receive};
+use crate::names::{Child, ChildContext, Receive, Schedule};
 use crate::worker::{Context, Handle, Message, Worker};
 
 /// A timer of the context `X` that isn't set yet. See [`Context::timer`].
@@ -60,4 +60,31 @@ typed_timers! {
     Context: Worker, Handle;
     ChildContext: Child, Receive;
     EntityContext: Entity, EntityHandler;
+}
+
+impl<C: Child + ActorMethods> ChildContext<C> {
+    /// Calls a method at a period, or at the times of a cron expression, also across moves, deploys and failovers:
+    /// `cx.schedule("report", "0 3 * * *").report()?`. See [`Self::schedule_message`] for its rules and errors.
+    pub fn schedule<'a>(
+        &'a mut self,
+        name: &'a str,
+        times: impl Into<Schedule>,
+    ) -> Deliveries<C, Scheduled<'a, C>> {
+        deliveries::<C, _>(Scheduled { cx: self, name, times: times.into() })
+    }
+}
+
+/// A schedule that lacks only its message.
+pub struct Scheduled<'a, C> {
+    cx: &'a mut ChildContext<C>,
+    name: &'a str,
+    times: Schedule,
+}
+
+impl<M: Message, C: Receive<M>> Deliver<M> for Scheduled<'_, C> {
+    type Output = Result<()>;
+
+    fn deliver(self, message: M) -> Result<()> {
+        self.cx.schedule_message(self.name, self.times, message)
+    }
 }
