@@ -134,13 +134,13 @@ impl ChildSpec {
     pub(crate) fn of(self, kind: Kind, args: Bytes) -> Result<(Spec, Bytes)> {
         let Self { restart, restarts_max, window, placing, value, rules } = self;
         if rules != Rules::default() {
-            return Err(Error::rejected(
+            return Err(Error::refused(
                 "`escalate` and `all_for_one` need an owner; nothing changed; start the child with `cx.start_child_with`",
             ));
         }
         let RestartLimit { restarts_max, window } = RestartLimit::stored(restarts_max, window);
         let placing =
-            placing.map_err(|why| Error::rejected(format!("the child's placement is invalid: {why}")))?;
+            placing.map_err(|why| Error::refused(format!("the child's placement is invalid: {why}")))?;
         for len in [args.len(), value.len()] {
             if len > VALUE_LEN_MAX {
                 return Err(Error::Name(Refused::TooLong(len).into()));
@@ -151,9 +151,9 @@ impl ChildSpec {
 
     /// Returns the same for the kind `C` with these arguments.
     pub(crate) fn of_child<C: Child>(self, args: &C::Args) -> Result<(Spec, Bytes)> {
-        let kind = kind_of::<C>().map_err(Error::rejected)?;
+        let kind = kind_of::<C>().map_err(Error::refused)?;
         let args = encode(args, Encoding::Positional)
-            .map_err(|why| Error::rejected(format!("the child's arguments {why}")))?;
+            .map_err(|why| Error::refused(format!("the child's arguments {why}")))?;
         self.of(kind, args)
     }
 }

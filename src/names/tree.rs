@@ -104,6 +104,6 @@ pub(crate) fn tree_error(failure: TreeFailure) -> Error {
     match failure {
         TreeFailure::OlderNodes(older) => AskError::OlderNodes(older).into(),
         TreeFailure::Name(failure) => failure.into(),
-        TreeFailure::TooDeep | TreeFailure::OwnerEnds => Error::rejected(failure),
+        TreeFailure::TooDeep | TreeFailure::OwnerEnds => Error::refused(failure),
     }
 }

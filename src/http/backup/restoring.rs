@@ -48,7 +48,7 @@ pub(super) fn parse_records<T: DeserializeOwned>(lines: &[u8]) -> Result<Vec<T>>
         .enumerate()
         .map(|(at, line)| {
             serde_json::from_slice(line)
-                .map_err(|why| Error::rejected(format!("record {} cannot be read: {why}", at + 1)))
+                .map_err(|why| Error::refused(format!("record {} cannot be read: {why}", at + 1)))
         })
         .collect()
 }
@@ -81,7 +81,7 @@ pub(super) async fn restore(
             records.retain(|record| selection.has_name(&record.name.0));
             write_each(records, |record| restore_child(node, record, existing)).await
         }
-        Subject::Names | Subject::Worker(..) | Subject::Cut(..) => Err(without_records(Error::rejected(
+        Subject::Names | Subject::Worker(..) | Subject::Cut(..) => Err(without_records(Error::refused(
             "names cannot be restored, because each belongs to the actor that registered it",
         ))),
     }
@@ -136,7 +136,7 @@ async fn restore_config(
 ) -> Result<(String, PresentValue, bool)> {
     let text = |bytes: &[u8]| {
         String::from_utf8(bytes.to_vec())
-            .map_err(|_| Error::rejected("keys and values of the configuration must be UTF-8 text"))
+            .map_err(|_| Error::refused("keys and values of the configuration must be UTF-8 text"))
     };
     let key = text(&record.key.0)?;
     let value = text(&record.value.0)?;
@@ -151,7 +151,7 @@ async fn restore_config(
     let written = must_write(&present, existing);
     if written {
         serde_json::from_str::<serde::de::IgnoredAny>(&value)
-            .map_err(|why| Error::rejected(format!("the value of {key} is not valid JSON: {why}")))?;
+            .map_err(|why| Error::refused(format!("the value of {key} is not valid JSON: {why}")))?;
         let json = Json::new(&value).map_err(tumen_actors::node::ConfigFailure::from)?;
         let expected =
             if existing == Existing::Keep { ExpectedVersion::Nothing } else { ExpectedVersion::Anything };
