@@ -10,6 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::ids::{Kind, PartitionId};
 use crate::names::Name;
+use crate::partitions::refusal::refused;
 use crate::partitions::request::{CallError, MessageId};
 use crate::trace_context::TraceContext;
 
@@ -129,7 +130,7 @@ impl CallChain {
 /// The error for a call from the last of these actors to the first, where each waits for the next.
 pub fn cycle_error(cycle: &[ActorLabel]) -> CallError {
     let actors: Vec<String> = cycle.iter().chain(cycle.first()).map(|actor| format!("{actor:?}")).collect();
-    CallError::Rejected(format!(
+    refused(format!(
         "call cycle {}: each handler waits for the next; the last call was not carried out; make one of these calls \
          outside of a handler, or return the data in a reply",
         actors.join(" -> ")

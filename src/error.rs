@@ -17,7 +17,7 @@ use tumen_core::ids::NameError;
 use tumen_core::names::NameLenError;
 use tumen_core::names::directory::Refused;
 use tumen_core::names::placement_registry::NameTaken;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::refusal::{self, Refusal};
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::{KEY_LEN_MAX, RouteError};
 use tumen_core::partitions::session::keys::KEYS_FULL;
@@ -217,13 +217,41 @@ impl Error {
     /// assert!(parse("seven").is_err());
     /// ```
     pub fn rejected(why: impl Display) -> Self {
-        Self::Call(CallError::Rejected(why.to_string()))
+        Self::Call(CallError::Rejected(refusal::escape(why.to_string())))
+    }
+
+    /// Creates a refusal of the runtime. Callers see it as a rejection, but a handler that passes it on has rejected nothing.
+    #[cold]
+    pub(crate) fn refused(why: impl Display) -> Self {
+        Self::Call(refusal::refused(why.to_string()))
+    }
+
+    /// As [`Self::refused`], for a fault of the node. Callers see it as a failure.
+    pub(crate) fn unable(why: impl Display) -> Self {
+        Self::Call(CallError::WorkerFailed(refusal::mark(why.to_string())))
+    }
+
+    /// True if an application's handler has rejected its message, so that another try would be useless.
+    pub(crate) fn is_rejection(&self) -> bool {
+        matches!(self, Self::Typed(_) | Self::Call(CallError::Rejected(_))) && !self.is_refusal()
+    }
+
+    /// True if the runtime has refused something, and nothing changed. A handler that returns this error counts as not run:
+    /// its idempotency key stays unused, and its sent message waits.
+    pub(crate) fn is_refusal(&self) -> bool {
+        match self {
+            Self::Typed(_) => false,
+            Self::Call(failure @ (CallError::Rejected(_) | CallError::WorkerFailed(_))) => {
+                Refusal::of(failure).is_some()
+            }
+            other => other.changed() == Some(false),
+        }
     }
 
     /// Creates an error for handlers that failed and may have changed something. The caller receives it as
     /// [`CallError::WorkerFailed`]. The worker keeps running; a panic would restart it.
     pub fn failed(why: impl Display) -> Self {
-        Self::Call(CallError::WorkerFailed(why.to_string()))
+        Self::Call(CallError::WorkerFailed(refusal::escape(why.to_string())))
     }
 
     /// Creates an error for [`Child::start`](crate::Child::start) if the child is not to run. Its name becomes free again.
@@ -373,7 +401,7 @@ impl Error {
     /// Converts a refusal of the runtime.
     pub(crate) fn from_refusal(refusal: CallError) -> Self {
         match refusal {
-            CallError::Rejected(why) if why.starts_with(entities::mail::BACKLOG_FULL) => {
+            CallError::Rejected(why) if Refusal::parse(&why) == Some(Refusal::BacklogFull) => {
                 Self::BacklogFull(why)
             }
             CallError::Rejected(why) if Refusal::parse(&why) == Some(Refusal::NodeFull) => {
@@ -390,10 +418,20 @@ impl Error {
     pub(crate) fn into_call_error(self) -> CallError {
         match self {
             Self::Typed(typed) => CallError::Rejected(typed.encode()),
-            Self::Call(CallError::Rejected(why)) => CallError::Rejected(typed::escape(why)),
+            Self::Call(CallError::Rejected(why)) => match Refusal::parse(&why) {
+                None => CallError::Rejected(typed::escape(why)),
+                Some(Refusal::BacklogFull | Refusal::NodeFull | Refusal::NotRunning) => {
+                    CallError::Rejected(why)
+                }
+                Some(_) => refusal::refused(why),
+            },
+            Self::BacklogFull(why) | Self::NodeFull(why) | Self::NotRunning(why) => {
+                CallError::Rejected(typed::escape(why))
+            }
+            Self::Storage(CallError::WorkerFailed(why)) => CallError::WorkerFailed(refusal::mark(why)),
             Self::Storage(failure) | Self::Call(failure @ CallError::WorkerFailed(_)) => failure,
             Self::ReplyLater => CallError::WorkerFailed(self.to_string()),
-            other if other.changed() == Some(false) => CallError::Rejected(typed::escape(other.to_string())),
+            other if other.changed() == Some(false) => refusal::refused(other.to_string()),
             other => CallError::WorkerFailed(other.to_string()),
         }
     }

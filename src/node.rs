@@ -14,6 +14,7 @@ mod builder;
 mod calls;
 mod casts;
 mod certificates;
+mod changed_methods;
 mod cluster_event;
 mod cluster_settings;
 mod cluster_view;
@@ -72,6 +73,7 @@ pub(crate) use application::{Application, NodeCell, OwnNode};
 pub use builder::{Builder, Settings};
 pub(crate) use calls::EncodedMessage;
 pub(crate) use casts::wait_for_room;
+pub(crate) use changed_methods::call_instead;
 pub use cluster_event::{
     ClusterEvent, EventKind, MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
 };

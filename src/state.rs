@@ -172,7 +172,7 @@ impl ClusterState {
     pub fn check(&self) -> Result<()> {
         if self.format > FORMAT {
             let format = self.format;
-            return Err(Error::rejected(format!(
+            return Err(Error::refused(format!(
                 "the state has format {format}, but this version of tumen reads formats up to {FORMAT}; use a newer version"
             )));
         }
@@ -341,7 +341,7 @@ impl Node {
         }
         match example {
             None => Ok(()),
-            Some(entry) => Err(Error::rejected(format!(
+            Some(entry) => Err(Error::refused(format!(
                 "{count} of the keys already have a value, such as {:?}; nothing was changed; set overwrite to replace the values",
                 entry.key
             ))),
@@ -384,7 +384,7 @@ impl Node {
         let request = CompareAndSet { key: key.clone(), expected: Precondition::Nothing, value: Some(value) };
         match self.call(key.clone(), request).await? {
             Compared::Stored(stored) => Ok(stored.new),
-            Compared::Differs(_) | Compared::Removed => Err(Error::rejected(format!(
+            Compared::Differs(_) | Compared::Removed => Err(Error::refused(format!(
                 "another client has meanwhile written the key {key:?}; its value was kept; set overwrite to replace it"
             ))),
         }

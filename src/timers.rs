@@ -80,7 +80,7 @@ impl<F: Copy> Timers<F> {
         message: impl Message,
         handler: F,
     ) -> Result<()> {
-        let refused = |why: &str| Error::rejected(format!("the timer {name:?} was not set: {why}"));
+        let refused = |why: &str| Error::refused(format!("the timer {name:?} was not set: {why}"));
         if matches!(schedule, Schedule::Every(Duration::ZERO)) {
             return Err(refused("its period is zero"));
         }
@@ -190,7 +190,7 @@ impl<F: Copy + Send + Sync + 'static> EntityTimers for TimerList<F> {
 
 /// Defines the timer methods of a context with the field `timers`, for actors `$actor` with handlers of the trait `$handles`.
 macro_rules! timer_methods {
-    ($actor:ident: $handles:ident, $run:ident) => {
+    ($actor:ident: $handles:ident, $run:ident $(, $check:ident)?) => {
         /// Delivers a message to this actor once, after a delay. The timer replaces one with the same name.
         ///
         /// Timers are not stored: they end with this instance of the actor, and they pause while its node has no lease. The
@@ -206,6 +206,7 @@ macro_rules! timer_methods {
         where
             $actor: $handles<M>,
         {
+            $(self.$check("a timer")?;)?
             self.timers.set(name, Schedule::After(delay), message, $run::<$actor, M>)
         }
 
@@ -217,6 +218,7 @@ macro_rules! timer_methods {
         where
             $actor: $handles<M>,
         {
+            $(self.$check("a timer")?;)?
             self.timers.set(name, Schedule::Every(period), message, $run::<$actor, M>)
         }
 

@@ -17,6 +17,7 @@ use tumen_core::entities::events::collection_of;
 use tumen_core::entities::mail::Tray;
 use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::entry::Changes;
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::Activity;
 
@@ -168,7 +169,7 @@ async fn handle(
         (_, Err(_)) => {
             return Ok(HandlerResult { reply, update: None, entity: None, ending });
         }
-        (Err(why), Ok(_)) => return Err(CallError::Rejected(format!("{why}; the entity is unchanged"))),
+        (Err(why), Ok(_)) => return Err(refused(format!("{why}; the entity is unchanged"))),
     };
     let stays = !is_last && (reply.is_ok() || !needs_success) && !entity.scope().is_deleted;
     Ok(HandlerResult { reply, update, entity: stays.then_some(entity), ending })

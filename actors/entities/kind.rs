@@ -12,6 +12,7 @@ use tumen_core::entities::mail::Letter;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, Reminders};
 use tumen_core::partitions::fence::Fence;
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Activity, Supervision};
 use tumen_core::table::CollectionId;
@@ -108,7 +109,7 @@ impl EntityKinds {
     /// This node has no such kind.
     pub fn get(&self, name: &str) -> Result<&Arc<EntityKind>, CallError> {
         self.all.iter().find(|kind| kind.name == name).ok_or_else(|| {
-            CallError::Rejected(format!(
+            refused(format!(
                 "the kind of entity {name:?} is not registered; nothing changed; register it with Builder::entity on all nodes"
             ))
         })

@@ -17,6 +17,7 @@ use tumen_core::entities::requests::{
     CALL, COUNT, EXPORT, Envelope, GET, Page, QUERY, RESTORE, SCAN, Scan, WAITERS,
 };
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Activity, ActorName};
 use tumen_core::table::Part;
@@ -79,7 +80,7 @@ impl EntityStore {
                 return answer();
             };
             let work = Work::of_entity(query.id, activity, fingerprint(query.body));
-            crashes.run(&work, answer).map_err(|why| CallError::Rejected(why.to_string()))?
+            crashes.run(&work, answer).map_err(|why| refused(why.to_string()))?
         };
         let answered =
             match overseer.and_then(Overseer::injector).and_then(|inject| inject(&entity(), activity)) {
@@ -185,11 +186,11 @@ impl RunningWorker for EntityStore {
 }
 
 pub(super) fn malformed() -> CallError {
-    CallError::Rejected("the request for an entity is malformed; nothing changed".into())
+    refused("the request for an entity is malformed; nothing changed")
 }
 
 pub(super) fn encode_reply(value: &impl Serialize) -> Reply {
     let mut bytes = BytesMut::new();
-    codec::encode_body_into(value, &mut bytes).map_err(|why| CallError::Rejected(why.to_string()))?;
+    codec::encode_body_into(value, &mut bytes).map_err(|why| refused(why.to_string()))?;
     Ok(bytes.freeze())
 }

@@ -2,6 +2,9 @@
 //!
 //! [`CallError`] is public, exhaustive and stored in logs, so it can't gain a variant. A refusal travels as the text of
 //! [`CallError::Rejected`]. Other releases parse these texts, so they never change.
+//!
+//! An application's rejection travels in the same way. Its text gains a leading space if it looks like a refusal ([`escape`]).
+//! A refusal without a fixed text ends in a mark ([`refused`]). People see neither ([`readable`]).
 
 use super::identity::Fingerprint;
 use super::request::CallError;
@@ -15,6 +18,21 @@ use crate::entities::mail::requests::{CUT_LOST, NEEDS_CUT, NO_SUCH_LETTER};
 pub const NOT_RUNNING: &str = "a worker does not run";
 /// Precedes the id of a message type that the receiver doesn't know.
 pub const BEFORE_ID: &str = "messages of type ";
+
+/// Begins the text of an application's typed rejection, which continues with JSON.
+pub const TYPED: &str = "typed error ";
+/// Ends the text of [`Refusal::Other`].
+const MARK: &str = " (refused by tumen)";
+
+/// Parts of refusals that have no mark, because they come from a release before 0.1.5 or are rewritten by their caller.
+const UNMARKED: [&str; 6] = [
+    "; it stays stored; deploy a version that can read it",
+    "; nothing changed; register it with Builder::entity",
+    "; if the receiver has this type under a former name",
+    "; the entity is unchanged",
+    "the entities of this partition have reached ",
+    "the entity is not activated: ",
+];
 
 pub(super) const UNDECIDED: &str = "this idempotency key was used for another request, or for this one with other bytes; a release \
     before 0.1.2 took part in the first call and stored too little to tell; nothing changed now; check whether the first call \
@@ -52,18 +70,59 @@ pub enum Refusal {
     NeedsCut,
     /// The partition no longer has the requested cut.
     CutLost,
+    /// Any other refusal, also one that a handler has received and passed on.
+    Other,
+}
+
+/// Creates a refusal that has no fixed text.
+#[cold]
+pub fn refused(why: impl Into<String>) -> CallError {
+    CallError::Rejected(mark(why.into()))
+}
+
+/// Makes a text that of [`Refusal::Other`].
+pub fn mark(text: String) -> String {
+    if text.ends_with(MARK) { text } else { text + MARK }
+}
+
+/// Keeps an application's text, which may repeat a client's input, from passing for a refusal.
+pub fn escape(text: String) -> String {
+    if needs_escape(&text) { format!(" {text}") } else { text }
+}
+
+/// Returns a text as it was before [`escape`] or [`mark`].
+pub fn readable(text: &str) -> &str {
+    match text.strip_prefix(' ') {
+        Some(original) if needs_escape(original) => original,
+        _ if is_from_application(text) => text,
+        _ => text.strip_suffix(MARK).unwrap_or(text),
+    }
+}
+
+fn needs_escape(text: &str) -> bool {
+    Refusal::parse(text.trim_start_matches(' ')).is_some()
+}
+
+fn is_from_application(text: &str) -> bool {
+    text.starts_with(' ') || text.starts_with(TYPED)
 }
 
 impl Refusal {
     /// Returns the refusal that an error carries.
     pub fn of(error: &CallError) -> Option<Self> {
-        let CallError::Rejected(text) = error else { return None };
-        Self::parse(text)
+        match error {
+            CallError::Rejected(text) => Self::parse(text),
+            CallError::WorkerFailed(text) => Self::parse(text).filter(|_| text.ends_with(MARK)),
+            _ => None,
+        }
     }
 
     /// Reads the text of a rejection.
     pub fn parse(text: &str) -> Option<Self> {
         Some(match text {
+            _ if is_from_application(text) => return None,
+            // The mark comes first: a refusal that a handler has passed on is not about its caller's key or message.
+            _ if text.ends_with(MARK) => Self::Other,
             KEYS_FULL => Self::KeysFull,
             KEY_REUSED => Self::KeyReused,
             NO_SUCH_LETTER => Self::NoSuchLetter,
@@ -72,7 +131,11 @@ impl Refusal {
             _ if text.starts_with(NODE_FULL) => Self::NodeFull,
             _ if text.starts_with(BACKLOG_FULL) => Self::BacklogFull,
             _ if text.starts_with(NOT_RUNNING) => Self::NotRunning,
-            _ if text.starts_with("the message ") => Self::UnreadableMessage,
+            _ if text.starts_with("the message \"") && text.contains("\" cannot be read: ") => {
+                Self::UnreadableMessage
+            }
+            _ if UNMARKED.iter().any(|part| text.contains(part)) => Self::Other,
+            _ if Self::split_at_unknown_id(text).is_some() => Self::Other,
             _ => {
                 Self::KeyUndecided(Fingerprint(u64::from_str_radix(text.strip_prefix(UNDECIDED)?, 16).ok()?))
             }
@@ -86,6 +149,9 @@ impl Refusal {
 
     /// If the text refuses an unknown message type, returns its parts before [`BEFORE_ID`] and after the id.
     pub fn split_at_unknown_id(text: &str) -> Option<(&str, &str)> {
+        if is_from_application(text) || text.ends_with(MARK) {
+            return None;
+        }
         let (before, rest) = text.split_once(BEFORE_ID)?;
         let (id, after) = rest.split_at_checked(16)?;
         id.bytes().all(|digit| digit.is_ascii_hexdigit()).then_some((before, after))
@@ -93,7 +159,8 @@ impl Refusal {
 
     /// Returns whether a stored reply is a refusal by a release before 0.1.2.
     pub(super) fn is_former(error: &CallError) -> bool {
-        matches!(error, CallError::Rejected(text) if FORMER_REFUSALS.iter().any(|part| text.contains(part)))
+        let CallError::Rejected(text) = error else { return false };
+        !is_from_application(text) && FORMER_REFUSALS.iter().any(|part| text.contains(part))
     }
 }
 
@@ -141,6 +208,12 @@ mod tests {
         ];
         for (text, refusal) in texts {
             assert_eq!(Refusal::of(&CallError::Rejected(text.into())), Some(refusal));
+            for own in [text.to_owned(), format!(" {text}"), mark(text.into())] {
+                assert_eq!(Refusal::parse(&escape(own.clone())), None);
+                assert_eq!(readable(&escape(own.clone())), own);
+            }
+            assert_eq!(Refusal::of(&refused(text)), Some(Refusal::Other));
+            assert_eq!(readable(&mark(text.into())), text);
             let quoted = format!("rejected: {text}");
             assert_eq!(Refusal::parse(&quoted), None);
             assert_eq!(

@@ -144,10 +144,10 @@ pub enum CallError {
         maybe_applied: bool,
     },
     /// The worker rejected the call. The text is meant for the caller.
-    #[error("rejected: {0}")]
+    #[error("rejected: {}", super::refusal::readable(.0))]
     Rejected(String),
     /// The worker panicked or could not be started.
-    #[error("the worker failed, and the call may have been carried out: {0}")]
+    #[error("the worker failed, and the call may have been carried out: {}", super::refusal::readable(.0))]
     WorkerFailed(String),
 }
 

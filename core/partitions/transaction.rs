@@ -1,6 +1,7 @@
 //! The writes of one handler to its partition's table. Entities and the key-value store both collect them here.
 
 use super::entry::{Changes, KindId};
+use super::refusal::refused;
 use super::request::CallError;
 use crate::entities::EntityRecord;
 use crate::entities::mail::Moves;
@@ -113,11 +114,11 @@ fn partition_full(part: Part) -> CallError {
             "the entities of this partition have reached their largest size, or its table is full; nothing changed; delete entities"
         }
     };
-    CallError::Rejected(format!("{why}, or restore a backup into a cluster with more partitions"))
+    refused(format!("{why}, or restore a backup into a cluster with more partitions"))
 }
 
 fn too_long() -> CallError {
     let why = "a handler may write at most 8 MiB: state, items, messages and events together; nothing changed; write them \
                in several calls";
-    CallError::Rejected(why.into())
+    refused(why)
 }

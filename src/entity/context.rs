@@ -87,9 +87,11 @@ impl<E: Entity> EntityContext<E> {
     /// The reminder is stored with the state, and replaces one with the same name. It follows the nodes' wall clocks.
     ///
     /// # Errors
-    /// The name is empty or longer than 255 bytes, or the entity has [`REMINDERS_MAX`](super::REMINDERS_MAX) reminders.
+    /// The name is empty or longer than 255 bytes, the entity has [`REMINDERS_MAX`](super::REMINDERS_MAX) reminders, or this
+    /// handler has [deleted](Self::delete) it.
     pub fn remind(&mut self, name: &str, delay: Duration) -> Result<()> {
-        self.scope.reminders.set(self.scope.clock.unix(), name, delay, false).map_err(Error::rejected)
+        self.check_not_deleted("a reminder")?;
+        self.scope.reminders.set(self.scope.clock.unix(), name, delay, false).map_err(Error::refused)
     }
 
     /// Sets a reminder that fires at an interval until it is cancelled. Times that were missed count as one.
@@ -97,7 +99,8 @@ impl<E: Entity> EntityContext<E> {
     /// # Errors
     /// As [`Self::remind`], or the period is zero.
     pub fn remind_every(&mut self, name: &str, period: Duration) -> Result<()> {
-        self.scope.reminders.set(self.scope.clock.unix(), name, period, true).map_err(Error::rejected)
+        self.check_not_deleted("a reminder")?;
+        self.scope.reminders.set(self.scope.clock.unix(), name, period, true).map_err(Error::refused)
     }
 
     /// Returns the time at which a reminder fires next, or `None` if it isn't set.
@@ -111,6 +114,7 @@ impl<E: Entity> EntityContext<E> {
     }
 
     /// Deletes the entity with its collections, reminders and timers, if the handler returns `Ok`. The next message finds a new entity.
+    /// Setting a reminder or a timer afterwards is an error.
     pub const fn delete(&mut self) {
         self.scope.is_deleted = true;
     }
@@ -126,15 +130,24 @@ impl<E: Entity> EntityContext<E> {
 
     /// Converts a handler's error, and notes whether another try could help.
     pub(super) fn fail(&mut self, error: Error) -> CallError {
-        self.scope.has_rejected = matches!(error, Error::Typed(_) | Error::Call(CallError::Rejected(_)));
+        self.scope.has_rejected = error.is_rejection();
         // An idempotency key stays unused, so that the caller can retry with it.
-        self.scope.has_handler_begun &=
-            !matches!(error, Error::BacklogFull(_) | Error::NodeFull(_) | Error::Storage(_));
+        self.scope.has_handler_begun &= !error.is_refusal();
         error.into_call_error()
     }
 
     task_methods!(E, scope.spawner);
-    timer_methods!(E: EntityHandler, run_handler);
+    /// Refuses to begin something that the deletion would end before it runs.
+    pub(crate) fn check_not_deleted(&self, what: &str) -> Result<()> {
+        if !self.scope.is_deleted {
+            return Ok(());
+        }
+        Err(Error::refused(format_args!(
+            "{what} would never run, because this handler has deleted its entity; nothing changed; delete it in a later handler"
+        )))
+    }
+
+    timer_methods!(E: EntityHandler, run_handler, check_not_deleted);
 }
 
 impl<E> fmt::Debug for EntityContext<E> {

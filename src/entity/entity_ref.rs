@@ -5,16 +5,19 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
+use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::MessageId;
 
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
 use crate::node::{
-    Address, EncodedMessage, Forms, KeyedContent, Node, ReplicaRead, readdressed, with_message_name,
+    Address, EncodedMessage, Forms, KeyedContent, Node, ReplicaRead, call_instead, is_unknown_type,
+    readdressed, with_message_name,
 };
 use crate::worker::{Message, encode_named_after};
 
@@ -80,13 +83,13 @@ impl<E: Entity> EntityRef<E> {
         self.request(QUERY, message, self.node.call_options())
     }
 
-    /// Reads at the primary with another deadline. A query needs no idempotency key.
+    /// Reads at the primary with another deadline. An idempotency key counts only where the query is a handler.
     pub(super) fn query_with<M: Message>(
         &self,
         message: M,
         options: CallOptions,
     ) -> impl Future<Output = Result<M::Reply>> + Send {
-        self.request(QUERY, message, CallOptions { idempotency_key: None, ..options })
+        self.request(QUERY, message, options)
     }
 
     /// Reads from a replica that is at most `max_age` old. See [`Node::read_replica`].
@@ -108,7 +111,7 @@ impl<E: Entity> EntityRef<E> {
             node.runtime().replica_reads().read(&self.key, QUERY, body, max_age, node.config().call_deadline)
         };
         let read = match moved {
-            None => read(body).await,
+            None => read(body.clone()).await,
             Some(name) => {
                 let read = |_, id| read(readdressed(QUERY, &body, id).1);
                 Box::pin(
@@ -118,6 +121,14 @@ impl<E: Entity> EntityRef<E> {
                 .await
             }
         };
+        if read.as_ref().is_err_and(is_unknown_type) {
+            let position = Mutex::default();
+            if let Some(reply) = call_instead(node, body, None, node.call_options(), Some(&position)).await {
+                let value = EncodedMessage::reply(Encoding::Named, reply).decode::<M>()?;
+                let LogPosition { epoch, sequence } = position.into_inner();
+                return Ok(ReplicaRead { value, epoch, sequence, age: Duration::ZERO });
+            }
+        }
         let read = read.map_err(|failure| with_message_name(failure, M::name()))?;
         let value = EncodedMessage::reply(Encoding::Named, Ok(read.body)).decode::<M>()?;
         Ok(ReplicaRead { value, epoch: read.position.epoch, sequence: read.position.sequence, age: read.age })
@@ -133,29 +144,41 @@ impl<E: Entity> EntityRef<E> {
         let keyed = options.idempotency_key.map(|_| KeyedContent::for_entity(&message)).transpose();
         let prepared = self
             .envelope(&message)
-            .and_then(|(body, moved)| Ok((body, Forms::of(keyed?, moved))))
+            .and_then(|(body, moved)| {
+                let mut keyed = keyed?;
+                let forms = Forms::of(keyed.take_if(|_| request == CALL), moved);
+                Ok((body, forms, keyed))
+            })
             .map_err(Box::new);
         drop(message);
         async move {
             let node = &self.node;
             let key = &*self.key;
-            let (body, forms) = prepared.map_err(|error| *error)?;
+            let (body, forms, keyed) = prepared.map_err(|error| *error)?;
             node.partition_client().check_served(|| node.partition_client().partition_of(key))?;
-            let reply = match forms {
+            let query = (request == QUERY).then(|| body.clone());
+            let first = || CallOptions {
+                idempotency_key: options.idempotency_key.filter(|_| request == CALL),
+                ..options
+            };
+            let mut reply = match forms {
                 Some(forms) => {
                     node.message_sender()
                         .call_in_forms(
                             Target::Key(key),
                             (request, body, Encoding::Named),
                             forms,
-                            options,
+                            first(),
                             None,
                         )
                         .await
                         .0
                 }
-                None => node.runtime().router().call(key, request, body, options).await,
+                None => node.runtime().router().call(key, request, body, first()).await,
             };
+            if let Some(query) = query.filter(|_| reply.as_ref().is_err_and(is_unknown_type)) {
+                reply = call_instead(node, query, keyed, options, None).await.unwrap_or(reply);
+            }
             node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
             EncodedMessage::reply(Encoding::Named, reply).decode::<M>()
         }
@@ -168,7 +191,7 @@ impl<E: Entity> EntityRef<E> {
         let Address { id, moved } = self.node.message_sender().message_address(M::name(), Encoding::Named);
         encode_named_after(|buffer| Envelope::begin(E::KIND, key, id, buffer), message)
             .map(|body| (body, moved))
-            .map_err(|why| Error::rejected(format!("the message {:?} cannot be encoded: {why}", M::name())))
+            .map_err(|why| Error::refused(format!("the message {:?} cannot be encoded: {why}", M::name())))
     }
 }
 

@@ -17,6 +17,7 @@ use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::requests::Envelope;
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, run_handler};
@@ -36,10 +37,27 @@ const WAITING_QUERY: &str =
 
 type AnswerQuery<E> = fn(&E, &[u8]) -> Reply;
 
+/// Runs a query that was called or sent by a release in which it is a handler.
+fn run_query<'a, E: EntityAsyncQuery<M>, M: Message>(
+    entity: &'a mut E,
+    cx: &'a mut EntityContext<E>,
+    body: Bytes,
+) -> BoxFuture<'a, Reply> {
+    Box::pin(async move {
+        let message = decode_message::<M>(&body, Encoding::Named)?;
+        cx.scope.has_handler_begun = true;
+        let answer = entity.answer(message);
+        let reply = answer.await.map_err(|why| cx.fail(why))?;
+        encode_reply::<M>(&reply, Encoding::Named)
+    })
+}
+
 /// The messages that an entity handles. The builder passes it to a closure: `.entity::<Cart>(|e| e.handles::<Add>())`.
 pub struct EntityHandlers<E> {
     handlers: MessageTable<RunHandler<E>>,
     queries: MessageTable<AnswerQuery<E>>,
+    /// The queries again. See [`run_query`].
+    called_queries: MessageTable<RunHandler<E>>,
     routes: Vec<JsonRoute>,
     events: Option<JsonEvents>,
 }
@@ -61,9 +79,10 @@ impl<E: Entity> EntityHandlers<E> {
     where
         E: EntityAsyncQuery<M>,
     {
+        self.called_queries.add::<M>(run_query::<E, M>);
         self.queries.add::<M>(|entity, body| {
             let reply = entity.answer(decode_message::<M>(body, Encoding::Named)?).now_or_never();
-            let reply = reply.ok_or_else(|| CallError::Rejected(WAITING_QUERY.into()))?;
+            let reply = reply.ok_or_else(|| refused(WAITING_QUERY))?;
             encode_reply::<M>(&reply.map_err(Error::into_call_error)?, Encoding::Named)
         });
         self
@@ -125,10 +144,12 @@ pub(crate) fn register<E: Entity>(
     let empty = EntityHandlers {
         handlers: MessageTable::empty(),
         queries: MessageTable::empty(),
+        called_queries: MessageTable::empty(),
         routes: Vec::new(),
         events: None,
     };
-    let EntityHandlers { handlers, queries, routes, events } = messages(E::register_methods(empty));
+    let EntityHandlers { handlers, queries, called_queries, routes, events } =
+        messages(E::register_methods(empty));
     let same_name = |SameName { name, first, second }| {
         format!(
             "{kind} handles {first} and {second}, which have the same name {name:?}: give one of them another Message::name"
@@ -136,8 +157,9 @@ pub(crate) fn register<E: Entity>(
     };
     let handlers = handlers.sorted().map_err(same_name)?;
     let queries = queries.sorted().map_err(same_name)?;
+    let called_queries = called_queries.sorted().map_err(same_name)?;
     application.message_names.extend([names_of(&handlers), names_of(&queries)]);
-    let code = Box::new(TypedKind { handlers, queries, node: application.node() });
+    let code = Box::new(TypedKind { handlers, queries, called_queries, node: application.node() });
     application.json.routes.extend(routes);
     application.json.events.extend(events.map(|events| (E::KIND, events)));
     application.entities.push(Arc::new(EntityKind {
@@ -161,6 +183,7 @@ fn unknown_message(kind: &str, message: MessageId, method: &str) -> CallError {
 
 struct TypedKind<E> {
     handlers: SortedMessages<RunHandler<E>>,
+    called_queries: SortedMessages<RunHandler<E>>,
     queries: SortedMessages<AnswerQuery<E>>,
     node: NodeCell,
 }
@@ -178,7 +201,8 @@ impl<E: Entity> EntityType for TypedKind<E> {
                 None => (E::create(cx.key()), Surplus::default()),
             };
             let handlers = Arc::clone(&self.handlers);
-            Ok(Box::new(TypedEntity { state, cx, handlers, surplus }) as Box<dyn LiveEntity>)
+            let called_queries = Arc::clone(&self.called_queries);
+            Ok(Box::new(TypedEntity { state, cx, handlers, called_queries, surplus }) as Box<dyn LiveEntity>)
         })
     }
 
@@ -204,18 +228,21 @@ struct TypedEntity<E> {
     state: E,
     cx: EntityContext<E>,
     handlers: SortedMessages<RunHandler<E>>,
+    called_queries: SortedMessages<RunHandler<E>>,
     surplus: Surplus,
 }
 
 impl<E: Entity> LiveEntity for TypedEntity<E> {
     fn handle(&mut self, trigger: Trigger) -> BoxFuture<'_, Reply> {
-        let Self { state, cx, handlers, .. } = self;
+        let Self { state, cx, handlers, called_queries, .. } = self;
         let as_reply = |result: Result<()>| result.map(|()| Bytes::new()).map_err(Error::into_call_error);
         match trigger {
-            Trigger::Message(message, body) => match find_message(handlers, message) {
-                Some(handler) => (handler.function)(state, cx, body),
-                None => ready(Err(unknown_message(E::KIND, message, "handles"))).boxed(),
-            },
+            Trigger::Message(message, body) => {
+                match find_message(handlers, message).or_else(|| find_message(called_queries, message)) {
+                    Some(handler) => (handler.function)(state, cx, body),
+                    None => ready(Err(unknown_message(E::KIND, message, "handles"))).boxed(),
+                }
+            }
             Trigger::Timer => match cx.timers.fire() {
                 Some((handler, body)) => handler(state, cx, body),
                 None => ready(Ok(Bytes::new())).boxed(),

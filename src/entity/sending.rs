@@ -115,12 +115,12 @@ impl Outgoing {
         let name = M::name();
         let id = node.message_sender().message_address(M::name(), Encoding::Named).id;
         if node.entity_client().entity_kinds().get(kind).is_ok_and(|own| !own.code.handles(id)) {
-            return Err(Error::rejected(format!(
+            return Err(Error::refused(format!(
                 "{kind} has no registered handler for {name}; nothing changed; register it with `.handles()`"
             )));
         }
         let body = encode_named_after(|_| {}, &message)
-            .map_err(|why| Error::rejected(format!("the message {name:?} cannot be encoded: {why}")))?;
+            .map_err(|why| Error::refused(format!("the message {name:?} cannot be encoded: {why}")))?;
         Ok(Self { to: [kind, "/", key].concat(), message: id, name, body })
     }
 

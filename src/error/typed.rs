@@ -10,12 +10,11 @@ use std::fmt::{self, Display};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use tumen_core::partitions::refusal::{self, TYPED};
 use tumen_core::partitions::request::CallError;
 
 use super::Error;
 
-/// Begins the text of a typed rejection, which continues with JSON.
-const MARKER: &str = "typed error ";
 /// Maximum length of that JSON in bytes.
 const LEN_MAX: usize = 64 << 10;
 const STATUS_OF_REJECTIONS: u16 = 422;
@@ -57,18 +56,18 @@ impl TypedError {
 
     /// Reads the text of a rejection.
     pub(crate) fn decode(text: &str) -> Option<Self> {
-        serde_json::from_str(text.strip_prefix(MARKER)?).ok()
+        serde_json::from_str(text.strip_prefix(TYPED)?).ok()
     }
 
     /// Returns the text of a rejection for people, whether it is typed or not.
     pub(crate) fn readable(text: &str) -> String {
-        Self::decode(text).map_or_else(|| text.to_owned(), |typed| typed.message)
+        Self::decode(text).map_or_else(|| refusal::readable(text).to_owned(), |typed| typed.message)
     }
 
     /// Returns the text of its rejection.
     pub(super) fn encode(&self) -> String {
         serde_json::to_string(self)
-            .map_or_else(|_| escape(self.message.clone()), |json| format!("{MARKER}{json}"))
+            .map_or_else(|_| escape(refusal::escape(self.message.clone())), |json| format!("{TYPED}{json}"))
     }
 }
 
@@ -80,7 +79,7 @@ impl Display for TypedError {
 
 /// Keeps the text of a plain rejection, which may repeat a client's input, from passing for a typed one.
 pub(super) fn escape(text: String) -> String {
-    if text.starts_with(MARKER) { format!(" {text}") } else { text }
+    if text.starts_with(TYPED) { format!(" {text}") } else { text }
 }
 
 impl Error {

@@ -18,10 +18,11 @@ use super::app::AppState;
 use super::entities::query;
 use super::entity_events::with_event_id;
 use super::error_response::ErrorResponse;
+use super::role::MayChange;
 use super::{child_messages, kv};
 use crate::error::Error;
 use crate::json::{JsonRoute, Receiver};
-use crate::node::{Address, Forms, is_unknown_type, with_message_name};
+use crate::node::{Address, Forms, call_instead, is_unknown_type, with_message_name};
 use crate::text;
 use crate::worker::check_key;
 
@@ -31,6 +32,7 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
     let delay = sending_delay(route, request.uri())?;
     let mut options = kv::change_options(&app, request.headers())?;
     options.idempotent = route.is_idempotent;
+    let may_change = request.extensions().get::<MayChange>().is_some();
     let (json, _permit) = kv::read_body(&app, request.into_body(), BODY_LEN_MAX, "the message").await?;
     let json =
         text::decode(json.into()).map_err(|why| ErrorResponse::bad_request(format!("the message {why}")))?;
@@ -48,10 +50,7 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
         let reply = child_messages::call(&app.node, route, &key, body, encoding, options).await?;
         return respond(route, reply, encoding);
     }
-    if route.is_query {
-        // Some clients send a key with every POST, and a query needs none.
-        options.idempotency_key = None;
-    }
+
     let mut keyed =
         options.idempotency_key.map(|_| (route.read_content)(route.receiver, &body, encoding)).transpose()?;
     if let Some(keyed) = &mut keyed {
@@ -82,8 +81,15 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
     let node = &app.node;
     node.partition_client().check_served(|| node.partition_client().partition_of(key))?;
     let target = if route.receiver == Receiver::Worker { Target::SentKey(key) } else { Target::Key(key) };
+    let query = (message == QUERY && may_change).then(|| body.clone());
+    let call_options = options;
+    // Some clients send a key with every POST. A query needs it only if it is repeated as a call.
+    let unused_key = keyed.take_if(|_| route.is_query);
+    if route.is_query {
+        options.idempotency_key = None;
+    }
     let mut last_event = None;
-    let (reply, encoding) = match Forms::of(keyed, moved) {
+    let (mut reply, encoding) = match Forms::of(keyed, moved) {
         None if message == QUERY && node.json().events.contains_key(route.kind) => {
             let router = node.runtime().router();
             let mut reply = router.call(key, QUERY_FOR_WATCH, body.clone(), options).await;
@@ -99,6 +105,9 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
             node.message_sender().call_in_forms(target, (message, body, encoding), forms, options, None).await
         }
     };
+    if let Some(query) = query.filter(|_| reply.as_ref().is_err_and(is_unknown_type)) {
+        reply = call_instead(node, query, unused_key, call_options, None).await.unwrap_or(reply);
+    }
     node.partition_client().check_cause(&reply, || node.partition_client().partition_of(key))?;
     Ok(with_event_id(respond(route, reply, encoding)?, last_event))
 }

@@ -40,6 +40,10 @@ impl Role {
     }
 }
 
+/// Marks a query whose client may also call handlers. During a deploy the same method can be a handler on the primary.
+#[derive(Clone, Copy)]
+pub(super) struct MayChange;
+
 /// Returns the least roles that permit a request to one of tumen's routes. One of them is enough.
 pub(super) fn required_roles(method: &Method, uri: &Uri, routes: &[JsonRoute]) -> &'static [Role] {
     let is_get = matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS);

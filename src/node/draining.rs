@@ -157,7 +157,7 @@ impl Admin<'_> {
     pub async fn set_weight(self, node: &NodeName, weight: u32) -> Result<bool> {
         self.node.check_node_orders_supported()?;
         if self.node.newest_snapshot()?.member(node.as_str()).is_some_and(|member| member.info.is_caller()) {
-            return Err(Error::rejected(format!(
+            return Err(Error::refused(format!(
                 "{node} is a caller, which holds no partitions; nothing changed; start it without --caller"
             )));
         }

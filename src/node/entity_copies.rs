@@ -71,18 +71,18 @@ impl EntityCopies {
                 }
                 match read_part(part)? {
                     ExportPart::Record(record) => found = Some(record),
-                    ExportPart::Letter { .. } => return Err(Error::rejected(UNREADABLE)),
+                    ExportPart::Letter { .. } => return Err(Error::refused(UNREADABLE)),
                     ExportPart::Items { change, .. } => {
                         len += change.len();
                         let read = collections::decode_items(change, |id, item| {
                             items.entry(id).or_default().extend([item]);
                         });
-                        read.ok_or_else(|| Error::rejected(UNREADABLE))?;
+                        read.ok_or_else(|| Error::refused(UNREADABLE))?;
                     }
                 }
             }
             if len > len_max {
-                return Err(Error::rejected(format!(
+                return Err(Error::refused(format!(
                     "the collections of {:?} have more than {len_max} bytes; read them with a query, or export the entity",
                     record.id()
                 )));
@@ -101,14 +101,14 @@ impl EntityCopies {
     ) -> Result<Parts> {
         let after: Cursor = match after {
             [] => Cursor::default(),
-            bytes => decode(bytes, Encoding::Positional).map_err(Error::rejected)?,
+            bytes => decode(bytes, Encoding::Positional).map_err(Error::refused)?,
         };
         let page = match self.page_without_collections(partition, &after, len_max).await? {
             Some(page) => page,
             None => self.export_page(partition, &Export { only: None, after, len_max }).await?,
         };
         let next =
-            page.next.map(|next| encode(&next, Encoding::Positional)).transpose().map_err(Error::rejected)?;
+            page.next.map(|next| encode(&next, Encoding::Positional)).transpose().map_err(Error::refused)?;
         entity_parts(page.parts, next)
     }
 
@@ -124,9 +124,9 @@ impl EntityCopies {
             return Ok(None);
         }
         let scan = Scan { prefix: String::new(), after: after.id.clone(), len_max, with_records: true };
-        let body = encode(&scan, Encoding::Positional).map_err(Error::rejected)?;
+        let body = encode(&scan, Encoding::Positional).map_err(Error::refused)?;
         let (reply, _) = self.partitions.call_until_served(WORKER_KIND, partition, SCAN, body).await?;
-        let Page { items, more } = decode(&reply, Encoding::Positional).map_err(Error::rejected)?;
+        let Page { items, more } = decode(&reply, Encoding::Positional).map_err(Error::refused)?;
         let records: Vec<_> = items.iter().map(|item| read_record(item)).collect::<Result<_>>()?;
         let next =
             records.last().filter(|_| more).map(|last| Cursor { id: last.id().to_owned(), within: None });
@@ -134,9 +134,9 @@ impl EntityCopies {
     }
 
     async fn export_page(&self, partition: PartitionId, export: &Export) -> Result<ExportPage> {
-        let body = encode(export, Encoding::Positional).map_err(Error::rejected)?;
+        let body = encode(export, Encoding::Positional).map_err(Error::refused)?;
         let (reply, _) = self.partitions.call_until_served(WORKER_KIND, partition, EXPORT, body).await?;
-        decode(&reply, Encoding::Positional).map_err(Error::rejected)
+        decode(&reply, Encoding::Positional).map_err(Error::refused)
     }
 }
 
@@ -153,5 +153,5 @@ pub(crate) fn entity_parts(exported: Vec<Bytes>, next: Option<Bytes>) -> Result<
 }
 
 pub(super) fn read_part(bytes: &[u8]) -> Result<ExportPart<'_>> {
-    ExportPart::decode(bytes).ok_or_else(|| Error::rejected(UNREADABLE))
+    ExportPart::decode(bytes).ok_or_else(|| Error::refused(UNREADABLE))
 }

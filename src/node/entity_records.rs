@@ -96,7 +96,7 @@ impl EntityClient {
     /// Deletes an entity without a handler. The caller has checked the key.
     pub(crate) async fn delete_entity(&self, kind: &str, key: &str) -> Result<()> {
         let deletion = Bytes::copy_from_slice(EntityRecord::deletion(&format!("{kind}/{key}")).as_bytes());
-        let body = encode(&vec![deletion], Encoding::Positional).map_err(Error::rejected)?;
+        let body = encode(&vec![deletion], Encoding::Positional).map_err(Error::refused)?;
         self.partitions
             .call_encoded(key.as_bytes(), RESTORE, body, self.partitions.call_options())
             .await
@@ -169,7 +169,7 @@ impl EntityClient {
     fn scan_entities(&self, partition: PartitionId, scan: Scan) -> BoxStream<'static, Result<Bytes>> {
         let pages = stream::try_unfold(Some((self.clone(), scan)), move |next| async move {
             let Some((client, mut scan)) = next else { return Ok::<_, Error>(None) };
-            let request = encode(&scan, Encoding::Positional).map_err(Error::rejected)?;
+            let request = encode(&scan, Encoding::Positional).map_err(Error::refused)?;
             let Page { items, more } = client.read_entities(partition, SCAN, request).await?;
             scan.after = match items.last() {
                 Some(last) if scan.with_records => read_record(last)?.id().to_owned(),
@@ -207,10 +207,10 @@ impl EntityClient {
             .call_partition(partition, request, body, self.partitions.call_options())
             .await?;
         decode(&reply, Encoding::Positional)
-            .map_err(|why| Error::rejected(format!("the reply of {partition} cannot be read: {why}")))
+            .map_err(|why| Error::refused(format!("the reply of {partition} cannot be read: {why}")))
     }
 }
 
 pub(super) fn read_record(bytes: &[u8]) -> Result<EntityRecord> {
-    EntityRecord::decode(bytes).ok_or_else(|| Error::rejected(UNREADABLE))
+    EntityRecord::decode(bytes).ok_or_else(|| Error::refused(UNREADABLE))
 }

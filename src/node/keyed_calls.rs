@@ -35,7 +35,7 @@ impl KeyedContent {
     pub(crate) fn for_entity<M: Message>(message: &M) -> Result<Box<Self>> {
         let name = M::name();
         let content = Content::of(message)
-            .map_err(|why| Error::rejected(format!("the message {name:?} cannot be encoded: {why}")))?;
+            .map_err(|why| Error::refused(format!("the message {name:?} cannot be encoded: {why}")))?;
         Ok(Box::new(Self { name, content, source: None, positional: None }))
     }
 
@@ -118,7 +118,9 @@ impl MessageSender {
             {
                 (send(KeyedMessage { fingerprint, ..message }).await, encoding)
             }
-            KeyConflict::Undecided(_) | KeyConflict::OtherRequest => (reply, encoding),
+            KeyConflict::Undecided(_) | KeyConflict::OtherRequest | KeyConflict::OtherWay => {
+                (reply, encoding)
+            }
         }
     }
 }

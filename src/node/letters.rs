@@ -159,7 +159,7 @@ impl Letters {
     ) -> Result<()> {
         let key = split_id(posted.to).unwrap_or_default().1.as_bytes();
         let body = encode(posted, Encoding::Positional)
-            .map_err(|why| Error::rejected(format!("the message {why}")))?;
+            .map_err(|why| Error::refused(format!("the message {why}")))?;
         self.partitions.check_served(|| self.partitions.partition_of(key))?;
         let reply = match Forms::of(keyed, None) {
             None => self.partitions.runtime().router().call(key, SEND, body, options).await,
@@ -172,7 +172,7 @@ impl Letters {
         };
         self.partitions.check_cause(&reply, || self.partitions.partition_of(key))?;
         match reply {
-            Err(why) if is_unknown_type(&why) => Err(Error::rejected(
+            Err(why) if is_unknown_type(&why) => Err(Error::refused(
                 "the entity's primary runs a version of tumen without sent messages; nothing changed; retry after the deploy",
             )),
             reply => Ok(reply.map(drop)?),
@@ -234,7 +234,7 @@ impl Letters {
             .await
         {
             Err(why) if is_unknown_type(&why) => Ok(None),
-            reply => decode(&reply?, Encoding::Positional).map(Some).map_err(Error::rejected),
+            reply => decode(&reply?, Encoding::Positional).map(Some).map_err(Error::refused),
         }
     }
 
@@ -257,7 +257,7 @@ impl Letters {
             {
                 let list =
                     List { are_dead, after, limit: u32::try_from(limit - found.len()).unwrap_or(u32::MAX) };
-                let body = encode(&list, Encoding::Positional).map_err(Error::rejected)?;
+                let body = encode(&list, Encoding::Positional).map_err(Error::refused)?;
                 let page: Vec<Listed> =
                     self.ask_about_letters(PartitionId::user(index), LIST, body).await?.unwrap_or_default();
                 let Some(last) = page.last() else { break };
@@ -277,7 +277,7 @@ impl Letters {
             .get(index as usize)
             .ok_or_else(|| no_such_letter(id))?;
         self.partitions.check_served(|| Ok(partition))?;
-        let body = encode(&(number, order), Encoding::Positional).map_err(Error::rejected)?;
+        let body = encode(&(number, order), Encoding::Positional).map_err(Error::refused)?;
         match self
             .partitions
             .runtime()

@@ -38,7 +38,7 @@ impl Node {
     ) -> Result<FencingToken> {
         let key = Name::new(key)?;
         let json = serde_json::to_vec(value).map_err(|why| {
-            Error::rejected(format!("the metadata for {key} cannot be converted to JSON: {why}"))
+            Error::refused(format!("the metadata for {key} cannot be converted to JSON: {why}"))
         })?;
         Ok(self.names().put_meta(&key, json.into(), self.config().call_deadline).await?)
     }
@@ -51,8 +51,7 @@ impl Node {
         let key = Name::new(key)?;
         let meta = self.names().meta(&key);
         let decoded = meta.map(|meta| serde_json::from_slice(&meta.value)).transpose();
-        decoded
-            .map_err(|why| Error::rejected(format!("the metadata under {key} has a different type: {why}")))
+        decoded.map_err(|why| Error::refused(format!("the metadata under {key} has a different type: {why}")))
     }
 
     /// Deletes the metadata under a key. Returns whether there was any.

@@ -327,7 +327,7 @@ impl Node {
             let begun = Instant::now();
             self.partition_client().check_not_restoring()?;
             if options.idempotency_key.is_some() {
-                return Err(Error::rejected(
+                return Err(Error::refused(
                     "a child stores no idempotency keys, so the message was not sent; send it without a key",
                 ));
             }

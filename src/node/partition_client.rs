@@ -112,7 +112,7 @@ impl PartitionClient {
                     let name =
                         self.snapshot().and_then(|snapshot| Partition::of(&*snapshot, partition.index));
                     let name = name.map_or_else(|| partition.to_string(), |partition| partition.name);
-                    return Err(Error::rejected(format!(
+                    return Err(Error::refused(format!(
                         "the node that serves {name} runs a program that cannot back up {kind}; update all nodes, then retry"
                     )));
                 }
@@ -151,7 +151,7 @@ impl PartitionClient {
 
     /// Waits for the confirmation of a partition's primary, and returns its epoch.
     pub(super) async fn confirm(&self, partition: PartitionId, request: Confirm) -> Result<Epoch> {
-        let body = encode(&request, Encoding::Positional).map_err(Error::rejected)?;
+        let body = encode(&request, Encoding::Positional).map_err(Error::refused)?;
         let (reply, _) = self.call_until_served("a restore", partition, CONFIRM, body).await?;
         decode(&reply, Encoding::Positional).map(Epoch).map_err(Error::failed)
     }

@@ -44,7 +44,7 @@ impl Node {
     pub fn resource<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
         let found = self.inner.resources.0.get(&TypeId::of::<T>()).cloned();
         found.and_then(|resource| resource.downcast().ok()).ok_or_else(|| {
-            Error::failed(format_args!(
+            Error::unable(format_args!(
                 "{} has no resource of the type {}; pass one to Builder::provide on all nodes",
                 self.name(),
                 type_name::<T>()

@@ -183,7 +183,7 @@ pub(super) fn run_handler<'a, W: Handle<M>, M: Message>(
             cx.timers.roll_back(timers);
             cx.spawner.roll_back();
             // An idempotency key stays unused, so that the caller can retry with it.
-            cx.has_handler_begun &= !matches!(result, Err(Error::NodeFull(_) | Error::Storage(_)));
+            cx.has_handler_begun &= !result.as_ref().is_err_and(Error::is_refusal);
         }
         cx.spawner.commit();
         cx.replies.finish::<M>(result, encoding)

@@ -167,7 +167,7 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     fn migrate(version: u32, state: StoredState<'_>) -> Result<Self> {
         let _ = state;
         let now = Self::STATE_VERSION;
-        Err(Error::rejected(format!(
+        Err(Error::refused(format!(
             "the state has STATE_VERSION {version}, this program {now}; implement Replicated::migrate"
         )))
     }
@@ -238,7 +238,7 @@ impl<W: Replicated> Context<W> {
         }
         let changes = self.changes.as_mut().ok_or_else(not_replicated)?;
         let encoding = encoding_of::<W>(changes.encoding());
-        let refused = |why: String| Error::rejected(format!("a change {why}"));
+        let refused = |why: String| Error::refused(format!("a change {why}"));
         let mut bytes = encode(&change, encoding).map_err(refused)?;
         if W::CHECKS_READ_BACK && !W::IS_BUILT_IN {
             decode::<W::Change>(&bytes, encoding)
@@ -254,7 +254,7 @@ impl<W: Replicated> Context<W> {
             completed.iter().for_each(|change| self.unknown.handle_committed(change));
         });
         self.has_committed |= committed.is_ok();
-        committed.map_err(|why| Error::rejected(why.to_string()))
+        committed.map_err(|why| Error::refused(why.to_string()))
     }
 
     /// Refuses the present message if a replica of the partition is on a full node.
@@ -280,7 +280,7 @@ impl<W: Replicated> Context<W> {
 
     /// As [`Self::commit`], for changes of the table.
     pub(crate) fn commit_rows(&mut self, changes: Changes) -> Result<()> {
-        self.changes.as_mut().ok_or_else(not_replicated)?.append(changes).map_err(Error::rejected)?;
+        self.changes.as_mut().ok_or_else(not_replicated)?.append(changes).map_err(Error::refused)?;
         self.has_committed = true;
         Ok(())
     }
@@ -300,7 +300,7 @@ impl<W: Replicated> Context<W> {
 }
 
 fn not_replicated() -> Error {
-    Error::rejected("this worker is not registered as replicated, so it cannot commit changes")
+    Error::refused("this worker is not registered as replicated, so it cannot commit changes")
 }
 
 /// Returns the encoding of a kind's changes and states if the cluster uses the encoding `in_force`.

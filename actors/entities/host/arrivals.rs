@@ -6,6 +6,7 @@ use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::entities::mail::requests::{Batch, Posted, Receipt};
 use tumen_core::entities::mail::{Letter, Moves, Received, Tally, Tray};
 use tumen_core::entities::split_id;
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::cuts::Cuts;
@@ -110,7 +111,7 @@ pub(super) fn count_received(mail: &Mail) -> Reply {
 
 /// Stores a message from outside a handler. Returns whether it is new.
 pub(super) fn handle_posted(partition: &Partition, mail: &mut Mail, mut delivery: Delivery) -> bool {
-    match posting(partition, mail, &delivery) {
+    match posting(partition, mail, &mut delivery) {
         Ok(moves) => {
             drop(delivery.take_body());
             mail.log_request(partition, delivery, MailEntry { moves, ..MailEntry::default() })
@@ -122,11 +123,14 @@ pub(super) fn handle_posted(partition: &Partition, mail: &mut Mail, mut delivery
     }
 }
 
-fn posting(partition: &Partition, mail: &Mail, delivery: &Delivery) -> Result<Moves, CallError> {
+fn posting(partition: &Partition, mail: &Mail, delivery: &mut Delivery) -> Result<Moves, CallError> {
     let posted: Posted<'_> = codec::decode_borrowed(&delivery.body).map_err(|_| malformed())?;
-    split_id(posted.to).ok_or_else(malformed)?;
+    let (kind, key) = split_id(posted.to).ok_or_else(malformed)?;
+    if let Some(note) = &mut delivery.key_note {
+        note.exclude_other_way(kind, key);
+    }
     if !partition.log.has_tables() {
-        return Err(CallError::Rejected(needs_upgrade("sending a message")));
+        return Err(refused(needs_upgrade("sending a message")));
     }
     partition.check_first_entity()?;
     if posted.delay.is_zero() && mail.inboxes.full().contains_key(posted.to) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::entities::mail::{Letter, Tray};
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::Part;
 use tumen_core::{GroupId, Moment, UnixMillis};
@@ -101,7 +102,7 @@ impl Partition {
         if let Some(why) = self.router.routing_table().entity_obstacle()
             && self.records.read().stored_len(Part::Entities) == 0
         {
-            return Err(CallError::Rejected(why.into()));
+            return Err(refused(why));
         }
         Ok(())
     }

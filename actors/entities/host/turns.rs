@@ -23,9 +23,12 @@ const ACTIVE_MAX: usize = 4 * ACTIVE_KEPT;
 const LETTERS_IN_ROW: u8 = 8;
 
 impl EntityHost {
-    pub(super) fn handle_call(&mut self, delivery: Delivery) {
+    pub(super) fn handle_call(&mut self, mut delivery: Delivery) {
         let envelope = Envelope::decode(&delivery.body).ok_or_else(malformed);
-        let place = envelope.and_then(|Envelope { id, kind, .. }| {
+        let place = envelope.and_then(|Envelope { id, kind, key, .. }| {
+            if let Some(note) = &mut delivery.key_note {
+                note.exclude_other_way(kind, key);
+            }
             delivery.callers.check(id)?;
             self.activate(id, kind)
         });

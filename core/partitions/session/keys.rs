@@ -19,7 +19,7 @@ use super::{KEY_REUSED, KeyRecord, RecordedResult, Sessions};
 use crate::partitions::content::Digest;
 use crate::partitions::entry::{Changes, Entry};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition, RequestIdentity};
-use crate::partitions::refusal::{Refusal, UNDECIDED};
+use crate::partitions::refusal::{Refusal, UNDECIDED, mark};
 use crate::partitions::request::{CallError, MessageId, Reply};
 use crate::wire::stable_hash;
 
@@ -33,18 +33,40 @@ pub(super) const NOTE: Fingerprint = Fingerprint(0x7475_6d65_6e2e_6e6f);
 pub const KEYS_FULL: &str = "the partition stores as many idempotency keys as it may: 256 MiB with their replies, or 65,536 keys and 64 MiB before \
     `tumen cluster upgrade`";
 
+const OTHER_WAY: &str = "this idempotency key was used for another request: one of the two is a call, and the other a sent message; \
+    nothing changed now, and the first may have taken effect; repeat a call as a call, and a sent message as a sent message";
+
 /// The owner of a key, and the content of its request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyNote {
     owner: u64,
     digest: Digest,
+    /// An owner with which this one must not share the key. Only the primary sets it: it is neither sent nor stored.
+    rival: Option<u64>,
+}
+
+/// Returns the kind under which the messages that are sent to a kind of entity own their keys. It differs from that of calls,
+/// because a sent message stores no reply that a call could return.
+pub fn sent_kind(kind: &str) -> String {
+    format!("sent {kind}")
+}
+
+fn owner_of(kind: &str, key: &[u8]) -> u64 {
+    XxHash3_64::oneshot_with_seed(stable_hash(kind.as_bytes()), key)
 }
 
 impl KeyNote {
     /// Creates the note for a call to this kind of entity or worker. `key` is the key of the call, and empty if the call
     /// goes to a partition.
     pub fn new(kind: &str, key: &[u8], digest: Digest) -> Self {
-        Self { owner: XxHash3_64::oneshot_with_seed(stable_hash(kind.as_bytes()), key), digest }
+        Self { owner: owner_of(kind, key), digest, rival: None }
+    }
+
+    /// Makes a call to this entity conflict with a sent message that has its key, and a sent message with such a call.
+    pub fn exclude_other_way(&mut self, kind: &str, key: &str) {
+        let called = owner_of(kind, key.as_bytes());
+        self.rival =
+            Some(if self.owner == called { owner_of(&sent_kind(kind), key.as_bytes()) } else { called });
     }
 
     /// Returns the body of a [`WITH_NOTE`] message.
@@ -73,7 +95,7 @@ impl KeyNote {
     }
 
     pub(super) fn decode(bytes: &mut Bytes) -> Option<Self> {
-        Some(Self { owner: bytes.try_get_u64_le().ok()?, digest: Digest::decode(bytes)? })
+        Some(Self { owner: bytes.try_get_u64_le().ok()?, digest: Digest::decode(bytes)?, rival: None })
     }
 
     /// The entry to log directly before the first entry of `key`, which gets the position `key_at`.
@@ -89,12 +111,21 @@ impl KeyNote {
         first_use: impl Fn(KeyDigest) -> Option<FirstUse>,
     ) -> Result<Keyed, KeyConflict> {
         let own_key = derived_key(request.key, &self.owner.to_le_bytes());
+        let has_used = |owner: u64, first: &Option<FirstUse>| {
+            matches!(first, Some(FirstUse::Noted(_, note)) if note.owner == owner)
+                || first_use(derived_key(request.key, &owner.to_le_bytes())).is_some()
+        };
         let (key, first) = match (first_use(own_key), first_use(request.key)) {
             (Some(first), _) => (own_key, first),
-            (None, None) => return Ok(request),
+
             (None, Some(FirstUse::Noted(fingerprint, note))) if note.owner == self.owner => {
                 (request.key, FirstUse::Noted(fingerprint, note))
             }
+            // A repetition is recognised first, because releases before 0.1.5 let both owners use a key.
+            (None, first) if self.rival.is_some_and(|rival| has_used(rival, &first)) => {
+                return Err(KeyConflict::OtherWay);
+            }
+            (None, None) => return Ok(request),
             (None, Some(first @ FirstUse::WithoutNote(_))) => (request.key, first),
             (None, Some(FirstUse::Noted(..) | FirstUse::Refused)) => {
                 return Ok(Keyed { key: own_key, ..request });
@@ -129,6 +160,8 @@ pub(super) enum FirstUse {
 pub enum KeyConflict {
     /// The key belongs to another request.
     OtherRequest,
+    /// The key belongs to a call and this is a sent message, or the reverse.
+    OtherWay,
     /// The key has no note, and belongs to a request with this fingerprint. That may be the same request with other bytes.
     Undecided(Fingerprint),
 }
@@ -147,6 +180,7 @@ impl KeyConflict {
 impl From<KeyConflict> for CallError {
     fn from(conflict: KeyConflict) -> Self {
         Self::Rejected(match conflict {
+            KeyConflict::OtherWay => mark(OTHER_WAY.into()),
             KeyConflict::OtherRequest => KEY_REUSED.into(),
             KeyConflict::Undecided(Fingerprint(fingerprint)) => format!("{UNDECIDED}{fingerprint:016x}"),
         })
