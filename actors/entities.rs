@@ -8,6 +8,7 @@
 //! | File | Job |
 //! |---|---|
 //! | `kind` | what the application's types must provide, without their types |
+//! | `effect_kind` | the same for their effects |
 //! | `worker` | the actor of one partition |
 //! | `host` | which handler of which entity runs next |
 //! | `handler` | one run of a handler, from the stored record to the next |
@@ -28,6 +29,7 @@
 mod backlogs;
 mod busy_keys;
 mod deadlock;
+mod effect_kind;
 mod events;
 mod exports;
 mod handler;
@@ -45,6 +47,7 @@ mod worker;
 
 pub use backlogs::Backlogs;
 pub use busy_keys::BusyKeys;
+pub use effect_kind::{EffectError, EffectKind, EffectType};
 pub use kind::{
     EncodedState, EntityCounters, EntityKind, EntityKinds, EntityScope, EntityType, Hosting, LiveEntity,
     Trigger,

@@ -3,11 +3,13 @@
 //! ```text
 //!  create, migrate ──────────▶ impl Entity
 //!  method with #[returned] ──▶ Entity::on_returned
+//!  function with #[effect] ──▶ a method of `cx.effect()`, and a handler for its result
 //!  type Event ───────────────▶ impl EntityEvents
 //!  anything else ────────────▶ as in each block
 //! ```
 
 mod calls;
+mod effect;
 mod events;
 mod returned;
 
@@ -16,6 +18,7 @@ use quote::quote_spanned;
 use syn::spanned::Spanned;
 use syn::{ImplItem, ImplItemConst, ImplItemFn, ItemImpl, Result, Visibility};
 
+use self::effect::Effects;
 use self::events::Events;
 use self::returned::Returns;
 use crate::block::actor::{Actor, ON_RETURNED};
@@ -30,6 +33,7 @@ struct Parts {
     items: Items,
     returns: Returns,
     events: Events,
+    effects: Effects,
 }
 
 pub(crate) fn expand(kind: TokenStream, input: TokenStream) -> TokenStream {
@@ -37,11 +41,12 @@ pub(crate) fn expand(kind: TokenStream, input: TokenStream) -> TokenStream {
 }
 
 fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -> TokenStream {
-    let mut parts = Parts::default();
+    let mut parts = Parts { effects: Effects::find(target, &mut block.items, mistakes), ..Parts::default() };
     for item in std::mem::take(&mut block.items) {
         block.items.extend(parts.add(target, item, mistakes));
     }
-    let Parts { items, returns, events } = parts;
+    let Parts { items, returns, events, effects } = parts;
+    let Effects { registrations: effect_registrations, declarations: effects, .. } = effects;
     let on_returned = returns.expand();
     let (events, events_route) = events.expand(target, mistakes);
     let Target { kind, ty, .. } = target;
@@ -56,12 +61,14 @@ fn expand_block(target: &Target, mut block: ItemImpl, mistakes: &mut Mistakes) -
 
             fn register_methods(handlers: ::tumen::EntityHandlers<Self>) -> ::tumen::EntityHandlers<Self> {
                 #registrations
+                #effect_registrations
                 #events_route
                 handlers
             }
         }
 
         #events
+        #effects
     };
     items.expand(target, &block, &traits, &[calls::expand, replica_reads], mistakes)
 }
@@ -74,6 +81,7 @@ impl Parts {
                 self.events.kept = Some(ImplItemConst { vis: Visibility::Inherited, ..constant });
                 None
             }
+            ImplItem::Fn(function) if self.effects.has(&function) => Some(ImplItem::Fn(function)),
             ImplItem::Fn(mut function) => {
                 mistakes.check(self.add_function(target, &mut function));
                 Some(ImplItem::Fn(function))

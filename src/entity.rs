@@ -31,6 +31,7 @@
 //! [`EntityQuery`]. You can write those by hand too, and register them with [`Builder::entity`](crate::Builder::entity).
 
 mod context;
+pub(crate) mod effects;
 mod entity_ref;
 mod events;
 mod handlers;
@@ -41,6 +42,7 @@ mod state;
 mod traits;
 
 pub use context::EntityContext;
+pub use effects::{EffectContext, EffectId};
 pub use entity_ref::EntityRef;
 pub use events::{EntityEvents, Watched};
 pub use handlers::EntityHandlers;

@@ -96,8 +96,8 @@ pub mod worker;
 /// The version of axum that this crate uses. Routers that you pass to [`Builder::routes`] must come from it.
 pub use axum;
 pub use entity::{
-    Entities, Entity, EntityAsyncQuery, EntityContext, EntityEvents, EntityHandler, EntityHandlers,
-    EntityQuery, EntityRef, EventId, Returned, Watched,
+    EffectContext, EffectId, Entities, Entity, EntityAsyncQuery, EntityContext, EntityEvents, EntityHandler,
+    EntityHandlers, EntityQuery, EntityRef, EventId, Returned, Watched,
 };
 pub use error::{Error, Result};
 #[doc(hidden)]
@@ -198,6 +198,8 @@ mod manual {
     struct Entities;
     #[doc = include_str!("../docs/guide/messages.md")]
     struct Messages;
+    #[doc = include_str!("../docs/guide/effects.md")]
+    struct Effects;
     #[doc = include_str!("../docs/guide/workers.md")]
     struct Workers;
     #[doc = include_str!("../docs/guide/supervision.md")]

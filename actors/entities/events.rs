@@ -4,7 +4,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::events::{EventId, EventPage, StoredEvent, collection_of, new_collection};
+use tumen_core::entities::events::{EventId, EventPage, StoredEvent, collection_of};
 use tumen_core::table::CollectionId;
 use tumen_core::table::collections::ItemChanges;
 
@@ -16,12 +16,6 @@ const PAGE_LEN: usize = 256 << 10;
 /// Number of old events that a handler deletes beyond as many as it adds. That matters after a deploy that keeps fewer.
 const TRIMMED_AT_ONCE: usize = 1024;
 
-/// The new events of one handler.
-pub(super) struct Appended {
-    pub(super) collection: CollectionId,
-    pub(super) change: Bytes,
-}
-
 /// Id of an entity's last event.
 pub(super) fn last_id(table: &Table, stored: Option<&EntityRecord>) -> Result<EventId, TableError> {
     let last = stored.and_then(collection_of).and_then(|id| {
@@ -32,15 +26,14 @@ pub(super) fn last_id(table: &Table, stored: Option<&EntityRecord>) -> Result<Ev
     Ok(last.transpose()?.as_ref().and_then(StoredEvent::of).map_or(EventId::START, |event| event.id))
 }
 
-/// Returns the collection of an entity's events, and the change that appends these and leaves the last `kept`.
+/// Returns the change that appends these events to an entity's collection, and leaves the last `kept`.
 pub(super) fn append(
     table: &Table,
     stored: Option<&EntityRecord>,
+    collection: CollectionId,
     events: &[Bytes],
     kept: u32,
-) -> Result<Appended, TableError> {
-    let random = || u128::from(random_u64()) << 64 | u128::from(random_u64());
-    let collection = stored.and_then(collection_of).unwrap_or_else(|| new_collection(random()));
+) -> Result<Bytes, TableError> {
     let mut id = last_id(table, stored)?;
     let mut change = ItemChanges::new(collection);
     let tag = random_u64() as u32;
@@ -68,7 +61,7 @@ pub(super) fn append(
             }
         }
     }
-    Ok(Appended { collection, change: change.finish() })
+    Ok(change.finish())
 }
 
 /// The events after this one. If they aren't kept, or that event isn't the entity's, the page begins with the oldest.

@@ -20,7 +20,6 @@ use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::Activity;
 
-use super::events::Appended;
 use super::kind::{EncodedState, EntityKind, EntityScope, LiveEntity, Trigger};
 use super::object::Object;
 use super::oversight::{Ending, Failure, Oversight};
@@ -98,6 +97,7 @@ impl HandlerRun {
 
     async fn activate_and_handle(self, oversight: &Oversight) -> Result<HandlerResult, Failure> {
         let Self { mut instance, stored, trigger, runs_twice } = self;
+        instance.scope().post.incarnation = stored.as_ref().and_then(collection_of);
         let kind = &*oversight.kind;
         let activity = trigger.activity();
         let content = oversight.noting.map_or(0, |_| trigger.fingerprint());
@@ -160,7 +160,9 @@ async fn handle(
         let stored = stored.clone();
         let events = produced.events.clone();
         let kept = produced.events_kept;
-        let append = move |table: &Table| super::events::append(table, stored.as_ref(), &events, kept);
+        let collection = scope.post.incarnate();
+        let append =
+            move |table: &Table| super::events::append(table, stored.as_ref(), collection, &events, kept);
         appended = Some(Box::pin(table.fetch(append)).await?);
     }
     let update = match (next_update(kind, &mut *entity, stored.as_ref(), appended), &reply) {
@@ -188,9 +190,9 @@ fn next_update(
     kind: &EntityKind,
     entity: &mut dyn LiveEntity,
     stored: Option<&EntityRecord>,
-    appended: Option<Appended>,
+    appended: Option<Bytes>,
 ) -> Result<Option<Update>, String> {
-    let Produced { letters, events, .. } =
+    let Produced { letters, events, awaits_result, .. } =
         entity.scope().post.produced.take().map(|it| *it).unwrap_or_default();
     if entity.scope().is_deleted {
         if !events.is_empty() {
@@ -198,6 +200,9 @@ fn next_update(
                 "nobody could read the events of a handler that deletes its entity; delete it in a later one"
                     .into(),
             );
+        }
+        if awaits_result {
+            return Err("a handler that deletes its entity can't get the result of an effect; delete it in the method that `then` names".into());
         }
         let record = EntityRecord::deletion(&entity.scope().id);
         return Ok((stored.is_some() || !letters.is_empty()).then_some(Update {
@@ -217,14 +222,12 @@ fn next_update(
     if collections.len() > COLLECTIONS_MAX {
         return Err(format!("an entity has at most {COLLECTIONS_MAX} collections with items"));
     }
-    let EntityScope { id, reminders, .. } = entity.scope();
-    let mut with_events = stored.and_then(collection_of);
-    if let Some(Appended { collection, change }) = appended {
+    let EntityScope { id, reminders, post, .. } = entity.scope();
+    if let Some(change) = appended {
         kind.counters.events.fetch_add(events.len() as u64, Ordering::Relaxed);
         items.push((change.clone(), change.len()));
-        with_events = Some(collection);
     }
-    if let Some(collection) = with_events
+    if let Some(collection) = post.incarnation
         && let Err(at) = collections.binary_search(&collection)
     {
         collections.insert(at, collection);

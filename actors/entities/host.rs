@@ -14,6 +14,7 @@ mod arrivals;
 mod batches;
 mod couriers;
 mod cuts;
+mod effects;
 mod handler_batch;
 mod letters;
 mod mail;
@@ -46,6 +47,7 @@ use self::activations::Activations;
 use self::arrivals::Arrivals;
 use self::couriers::Couriers;
 use self::cuts::Cuts;
+use self::effects::Effects;
 use self::handler_batch::{HandlerBatch, RUNNING_MAX};
 use self::letters::LETTERS_AT_ONCE;
 use self::mail::Mail;
@@ -76,6 +78,7 @@ pub(super) struct EntityHost {
     arrivals: Arrivals,
     couriers: Couriers,
     cuts: Cuts,
+    effects: Effects,
     watches: Watches,
     reads: Reads,
     woken: tasks::Woken,
@@ -102,6 +105,7 @@ impl EntityHost {
             arrivals: Arrivals::default(),
             couriers: Couriers::default(),
             cuts: Cuts::default(),
+            effects: Effects::default(),
             watches: Watches::default(),
             reads: Reads::new(records.table().clone()),
             woken: Arc::default(),
@@ -186,8 +190,12 @@ impl EntityHost {
     }
 
     fn admit(&self, delivery: &Delivery) -> Result<(), CallError> {
-        // A handler that is finishing may wait for a call, so only those from outside go to the next primary.
-        if self.phase == Phase::Finishing && delivery.message == CALL && delivery.callers.actors().is_empty()
+        // A handler that is finishing may wait for a call, so only those from outside go to the next primary. While effects
+        // finish, there is none yet.
+        if self.phase == Phase::Finishing
+            && delivery.message == CALL
+            && delivery.callers.actors().is_empty()
+            && !self.effects.are_running()
         {
             return Err(CallError::Fenced { changed: false });
         }

@@ -18,6 +18,7 @@ use tumen_core::table::CollectionId;
 
 use super::backlogs::Backlogs;
 use super::busy_keys::BusyKeys;
+use super::effect_kind::EffectKind;
 use super::post::Post;
 use super::timers::EntityTimers;
 use crate::calls::state_machine::DurableLog;
@@ -42,6 +43,8 @@ pub struct EntityKind {
     pub supervision: Supervision,
     /// The application's code.
     pub code: Box<dyn EntityType>,
+    /// The effects that its handlers can start.
+    pub effects: Vec<Arc<EffectKind>>,
     /// Figures of this node.
     pub counters: EntityCounters,
 }

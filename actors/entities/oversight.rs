@@ -109,7 +109,7 @@ impl Oversight {
         activity == Activity::Stop || self.kind.supervision.stop_limit() < self.watched.policy().stop_limit()
     }
 
-    async fn wait_for_kill(&self) {
+    pub(super) async fn wait_for_kill(&self) {
         let within = self.kind.supervision.stop_limit();
         self.watched.stop_signal().stopping().await;
         tokio::time::sleep(within).await;

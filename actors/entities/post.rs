@@ -7,16 +7,19 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tumen_core::UnixMillis;
 use tumen_core::cluster::format::needs_upgrade;
-use tumen_core::entities::events::EVENT_LEN_MAX;
+use tumen_core::entities::events::{EVENT_LEN_MAX, new_collection};
+use tumen_core::entities::mail::effect::queue_of;
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::mail::{
     BACKLOG_FULL, DELAYED_LEN_MAX, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, Tray,
 };
 use tumen_core::partitions::request::CallError;
+use tumen_core::table::CollectionId;
 use tumen_core::trace_context::TraceContext;
 
 use super::kind::EntityScope;
 use crate::call_chain;
+use crate::clock::random_u64;
 use crate::table::Table;
 
 /// Maximum length of one handler's messages and events together, in bytes.
@@ -38,6 +41,8 @@ pub struct Post {
     outbox: SharedOutbox,
     /// The fullest backlog to which the present handler may add.
     pub(super) allowed: Fill,
+    /// See [`EntityScope::incarnation`].
+    pub(super) incarnation: Option<CollectionId>,
     /// `None` until there is something, because most handlers have nothing.
     pub(super) produced: Option<Box<Produced>>,
 }
@@ -48,16 +53,25 @@ pub(super) struct Produced {
     pub(super) events: Vec<Bytes>,
     /// Number of events that the entity keeps.
     pub(super) events_kept: u32,
+    /// True if an effect will send its result to the entity.
+    pub(super) awaits_result: bool,
     len: usize,
 }
 
 impl Post {
     pub(super) const fn new(outbox: SharedOutbox) -> Self {
-        Self { outbox, allowed: Fill::Open, produced: None }
+        Self { outbox, allowed: Fill::Open, incarnation: None, produced: None }
     }
 
     pub(super) fn empty_copy(&self) -> Self {
-        Self { outbox: self.outbox.clone(), allowed: self.allowed, produced: None }
+        Self { outbox: self.outbox.clone(), produced: None, ..*self }
+    }
+
+    /// Returns the entity's incarnation. A new one is stored if the handler succeeds.
+    pub(super) fn incarnate(&mut self) -> CollectionId {
+        *self
+            .incarnation
+            .get_or_insert_with(|| new_collection(u128::from(random_u64()) << 64 | u128::from(random_u64())))
     }
 
     /// Returns the place for something of this length.
@@ -83,8 +97,8 @@ impl EntityScope {
         if !self.log.has_tables() {
             return Err(CallError::Rejected(needs_upgrade("sending a message")));
         }
-        if posted.delay.is_zero() && self.post.outbox.lock().fill(target, posted.to) > self.post.allowed {
-            return Err(backlog_full(posted.to));
+        if posted.delay.is_zero() {
+            self.check_backlog(target, queue_of(posted.to).unwrap_or(posted.to))?;
         }
         let trace = call_chain::current_trace();
         let (due, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), &self.table)?;
@@ -93,6 +107,32 @@ impl EntityScope {
             .letters
             .push((due.map_or(Tray::Outbox(target), Tray::Delayed), letter));
         Ok(())
+    }
+
+    fn check_backlog(&self, target: u32, receiver: &str) -> Result<(), CallError> {
+        if self.post.outbox.lock().fill(target, receiver) > self.post.allowed {
+            return Err(backlog_full(receiver));
+        }
+        Ok(())
+    }
+
+    /// Tells this entity from earlier and later ones with its id, once it has emitted an event or awaited an effect. It is the
+    /// random id of its collection of events, which every version keeps, backs up, and deletes with the entity.
+    pub const fn incarnation(&self) -> Option<CollectionId> {
+        self.post.incarnation
+    }
+
+    /// Prepares for the result of an effect, and returns the incarnation to which it belongs.
+    ///
+    /// # Errors
+    /// The entity's own backlog is full, or the cluster's format has no letters.
+    pub fn await_result(&mut self) -> Result<CollectionId, CallError> {
+        if !self.log.has_tables() {
+            return Err(CallError::Rejected(needs_upgrade("an effect")));
+        }
+        self.check_backlog(self.fence.partition.index, &self.id)?;
+        self.post.reserve(0)?.awaits_result = true;
+        Ok(self.post.incarnate())
     }
 
     /// Adds an encoded event. The entity keeps its last `kept` events.

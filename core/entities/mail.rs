@@ -11,6 +11,7 @@
 //! letter changes its tray in one log entry. Only the step between partitions is repeated: the receiver's *mark*, the highest
 //! [`Number`] that it has accepted from a partition, recognises a repetition.
 
+pub mod effect;
 mod inboxes;
 mod letter;
 mod moves;

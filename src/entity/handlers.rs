@@ -10,7 +10,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::entities::{
-    EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, LiveEntity, Trigger,
+    EffectKind, EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, LiveEntity,
+    Trigger,
 };
 use tumen_actors::table::Table;
 use tumen_core::Kind;
@@ -20,6 +21,7 @@ use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, run_handler};
+use super::effects::{self, Effect};
 use super::events::{EntityEvents, event_as_json};
 use super::sending::Returned;
 use super::state::{self, Surplus, state_as_json};
@@ -42,6 +44,7 @@ pub struct EntityHandlers<E> {
     queries: MessageTable<AnswerQuery<E>>,
     routes: Vec<JsonRoute>,
     events: Option<JsonEvents>,
+    effects: Vec<fn(NodeCell) -> EffectKind>,
 }
 
 impl<E: Entity> EntityHandlers<E> {
@@ -92,6 +95,14 @@ impl<E: Entity> EntityHandlers<E> {
 
     describe_route!(E);
 
+    /// Registers an effect. Only for the macro.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn effect<P: Effect>(mut self) -> Self {
+        self.effects.push(effects::kind_of::<P>);
+        self
+    }
+
     /// Offers the entity's events as server-sent events at `GET /entities/{kind}/{key}/events`.
     #[must_use]
     pub fn events_http(mut self) -> Self
@@ -127,8 +138,9 @@ pub(crate) fn register<E: Entity>(
         queries: MessageTable::empty(),
         routes: Vec::new(),
         events: None,
+        effects: Vec::new(),
     };
-    let EntityHandlers { handlers, queries, routes, events } = messages(E::register_methods(empty));
+    let EntityHandlers { handlers, queries, routes, events, effects } = messages(E::register_methods(empty));
     let same_name = |SameName { name, first, second }| {
         format!(
             "{kind} handles {first} and {second}, which have the same name {name:?}: give one of them another Message::name"
@@ -137,6 +149,7 @@ pub(crate) fn register<E: Entity>(
     let handlers = handlers.sorted().map_err(same_name)?;
     let queries = queries.sorted().map_err(same_name)?;
     application.message_names.extend([names_of(&handlers), names_of(&queries)]);
+    let effects = effects::register(application, &effects)?;
     let code = Box::new(TypedKind { handlers, queries, node: application.node() });
     application.json.routes.extend(routes);
     application.json.events.extend(events.map(|events| (E::KIND, events)));
@@ -148,6 +161,7 @@ pub(crate) fn register<E: Entity>(
         retry_messages_for: E::RETRY_MESSAGES_FOR,
         supervision: E::SUPERVISION,
         code,
+        effects,
         counters: EntityCounters::default(),
     }));
     Ok(())

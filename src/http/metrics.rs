@@ -15,7 +15,7 @@ use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use tumen_actors::calls::call_durations::BUCKET_BOUNDS_US;
-use tumen_actors::entities::EntityCounters;
+use tumen_actors::entities::{EffectKind, EntityCounters};
 use tumen_actors::partitions::promotions;
 use tumen_actors::platform;
 use tumen_actors::replication::phases::{self, MODES, ReplicationStats};
@@ -163,6 +163,25 @@ fn put_entities(page: &mut Page, node: &Node) {
     put("tumen_messages_rejected_total", Kind::Counter, help, |of| of.rejected.load(Relaxed));
     let help = "Events that entities have emitted.";
     put("tumen_entity_events_total", Kind::Counter, help, |of| of.events.load(Relaxed));
+    put_effects(
+        page,
+        &kinds.iter().flat_map(|kind| &kind.effects).map(|effect| &**effect).collect::<Vec<_>>(),
+    );
+}
+
+fn put_effects(page: &mut Page, effects: &[&EffectKind]) {
+    if effects.is_empty() {
+        return;
+    }
+    let mut put = |name, metric_kind, help, read: fn(&EffectKind) -> u64| {
+        page.family(name, metric_kind, help);
+        effects.iter().for_each(|effect| page.sample(&[("effect", effect.name)], read(effect)));
+    };
+    put("tumen_effects_running", Kind::Gauge, "Effects that this node runs.", |of| to_u64(of.running()));
+    let help = "Attempts of effects that this node has begun.";
+    put("tumen_effect_attempts_total", Kind::Counter, help, |of| of.attempts.load(Relaxed));
+    let help = "Effects that have ended with a rejection or a final failure.";
+    put("tumen_effect_failures_total", Kind::Counter, help, |of| of.failures.load(Relaxed));
 }
 
 fn put_backlogs(page: &mut Page, node: &Node) {

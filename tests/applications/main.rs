@@ -24,6 +24,7 @@ mod cut_links;
 mod cycles;
 mod deploys;
 mod disks;
+mod effects;
 mod entities;
 mod entity_supervision;
 mod evolution;

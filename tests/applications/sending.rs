@@ -1,6 +1,6 @@
 //! Entities send messages to each other: once, in order, and back to the sender if they are rejected.
 
-mod backups;
+pub(crate) mod backups;
 mod bank;
 mod limits;
 

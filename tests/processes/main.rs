@@ -33,6 +33,7 @@ mod events;
 mod evolution;
 mod example_applications;
 mod example_bank;
+mod example_checkout;
 mod example_kv_store;
 mod example_singleton;
 mod failing_disk;

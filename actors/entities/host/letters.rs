@@ -10,7 +10,9 @@ use tumen_core::entities::split_id;
 
 use super::activations::{Cause, InboxLetter, Place};
 use super::couriers::Couriers;
+use super::effects::Effects;
 use super::handler_batch::BATCH_LEN;
+use super::stopping::Phase;
 use super::suspects::HELD_CHECK_EVERY;
 use super::verdicts::Verdict;
 use super::{EntityHost, verdicts};
@@ -40,6 +42,10 @@ impl EntityHost {
         }
         self.begin_ready_letters();
         self.letters_left = LETTERS_AT_ONCE;
+        // An effect that began during a stop would be cut off.
+        let may_begin = self.phase == Phase::Serving && self.may_begin_letters();
+        self.effects.begin(&self.partition, &mut self.mail, &self.suspects, &self.alarm, may_begin);
+        self.effects.advance(&self.partition, &mut self.mail, &mut self.alarm);
     }
 
     pub(super) fn release_delayed(&mut self, until: UnixMillis) {
@@ -56,12 +62,14 @@ impl EntityHost {
             self.couriers.send(&self.partition, &mut self.mail, &mut self.alarm, is_waiting_for_log);
         self.alarm
             .set([couriers, self.watches.expire(now), self.cuts.expire(now)].into_iter().flatten().min());
-        self.mail.next_at(&self.partition).filter(|_| !is_waiting_for_log)
+        let effects = (self.phase == Phase::Serving && self.effects.are_due()).then_some(now);
+        effects.or_else(|| self.mail.next_at(&self.partition)).filter(|_| !is_waiting_for_log)
     }
 
-    /// Reads the letters from the table again. Receipts for the batches under way are ignored.
+    /// Reads the letters from the table again. Receipts for the batches under way are ignored, and running effects are dropped.
     pub(super) fn reload_mail(&mut self) {
         self.couriers = Couriers::default();
+        self.effects = Effects::default();
         self.mail.reload(self.partition.records.table());
     }
 

@@ -103,7 +103,7 @@ fn plan(
     let moves = match order {
         Order::Retry => Moves::default(),
         Order::Discard => return rejected("this message is still tried; nothing changed; skip it first"),
-        Order::Skip if active.is_handling_letter(letter.to) => {
+        Order::Skip if active.is_handling_letter(letter.to) || mail.inboxes.is_running(letter.to) => {
             return rejected(
                 "a handler has this message right now; nothing changed; retry when it has ended",
             );

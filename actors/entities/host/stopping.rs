@@ -21,7 +21,7 @@ use crate::supervision::{Count, Watched};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Serving,
-    /// Only calls begin for which another handler waits.
+    /// Only calls begin: all while effects run, and then those for which another handler waits.
     Finishing,
     /// No other node takes the entities over. Messages are handled again, because the hooks may send some.
     Deactivating,
@@ -40,10 +40,11 @@ pub(super) fn subscribe_restarts(watched: &Watched, alarm: &Alarm) -> UnboundedR
 }
 
 impl EntityHost {
-    /// Drops `done` when the handlers that run now are logged.
+    /// Drops `done` when the handlers and effects that run now are logged.
     pub(in crate::entities) fn handle_finish(&mut self, done: oneshot::Sender<()>) {
         self.read_clocks();
         let done = Arc::new(done);
+        self.effects.finish(&done);
         for place in self.active.places() {
             let activation = &mut self.active[place];
             if activation.running.as_ref().is_some_and(|cause| !matches!(cause, Cause::Loading)) {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tumen_core::crashes::{Work, fingerprint};
 use tumen_core::entities::mail::Letter;
+use tumen_core::entities::mail::effect::is_effect;
 use tumen_core::entities::{EntityRecord, Reminders};
 use tumen_core::supervision::Activity;
 use tumen_core::{Moment, UnixMillis};
@@ -83,6 +84,7 @@ impl Suspects {
     }
 }
 
-fn work_of<'a>(letter: &Letter<'a>) -> Work<'a> {
-    Work::of_entity(letter.to, Activity::Message(letter.message), fingerprint(letter.body))
+pub(super) fn work_of<'a>(letter: &Letter<'a>) -> Work<'a> {
+    let entity = if is_effect(letter.to) { letter.from } else { letter.to };
+    Work::of_entity(entity, Activity::Message(letter.message), fingerprint(letter.body))
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::effect::{is_effect, queue_of};
 use super::{Fill, Letter, Number};
 use crate::partitions::refusal::Refusal;
 use crate::{Moment, UnixMillis};
@@ -22,6 +23,10 @@ pub struct Inboxes {
     by_id: BTreeMap<Arc<str>, Inbox>,
     /// Entities whose first letter may begin, and that no ending handler will look at.
     ready: VecDeque<Arc<str>>,
+    /// Effects that may begin.
+    ready_effects: VecDeque<Arc<str>>,
+    /// Each effect has an inbox of its own, so the limits apply to these sums.
+    effect_queues: BTreeMap<String, Size>,
     /// Ends of the pauses.
     pauses: BTreeSet<(Moment, Arc<str>)>,
     full: BTreeMap<String, Fill>,
@@ -29,12 +34,20 @@ pub struct Inboxes {
     len: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
+struct Size {
+    count: usize,
+    len: usize,
+}
+
+#[derive(Debug, Default)]
 struct Inbox {
     id: Arc<str>,
     letters: VecDeque<(Number, Bytes)>,
     len: usize,
     is_in_ready: bool,
+    /// True while its effect runs.
+    is_running: bool,
     paused_until: Option<Moment>,
     failure: Option<Failure>,
 }
@@ -56,23 +69,21 @@ impl Inboxes {
         let Some(Letter { to, .. }) = Letter::decode(letter) else { return };
         if !self.by_id.contains_key(to) {
             let id: Arc<str> = to.into();
-            let letters = VecDeque::new();
-            self.ready.push_back(Arc::clone(&id));
-            let inbox = Inbox {
-                id: Arc::clone(&id),
-                letters,
-                len: 0,
-                is_in_ready: true,
-                paused_until: None,
-                failure: None,
-            };
-            self.by_id.insert(id, inbox);
+            self.by_id.insert(Arc::clone(&id), Inbox { id, ..Inbox::default() });
+            self.defer(to);
         }
         let Some(inbox) = self.by_id.get_mut(to) else { return };
         inbox.letters.push_back((number, letter.clone()));
-        (inbox.len, self.len, self.count) =
-            (inbox.len + letter.len(), self.len + letter.len(), self.count + 1);
-        inbox.record_fill(&mut self.full);
+        inbox.len += letter.len();
+        self.len += letter.len();
+        self.count += 1;
+        record_fill(&mut self.full, to, Fill::of(inbox.letters.len(), inbox.len));
+        if let Some(queue) = queue_of(to) {
+            let size = self.effect_queues.entry(queue.to_owned()).or_default();
+            size.count += 1;
+            size.len += letter.len();
+            record_fill(&mut self.full, queue, Fill::of(size.count, size.len));
+        }
     }
 
     /// Removes a letter whose deletion was logged. The caller must go on with the next one, or [defer](Self::defer) it.
@@ -80,11 +91,20 @@ impl Inboxes {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
         let at = inbox.letters.binary_search_by_key(&number, |(number, _)| *number);
         let Some((_, letter)) = at.ok().and_then(|at| inbox.letters.remove(at)) else { return };
-        (inbox.len, self.len, self.count) =
-            (inbox.len - letter.len(), self.len - letter.len(), self.count - 1);
+        inbox.len -= letter.len();
+        self.len -= letter.len();
+        self.count -= 1;
         inbox.failure = None;
         inbox.end_pause(&mut self.pauses);
-        inbox.record_fill(&mut self.full);
+        inbox.is_running = false;
+        record_fill(&mut self.full, id, Fill::of(inbox.letters.len(), inbox.len));
+        if let Some(queue) = queue_of(id)
+            && let Some(size) = self.effect_queues.get_mut(queue)
+        {
+            size.count -= 1;
+            size.len -= letter.len();
+            record_fill(&mut self.full, queue, Fill::of(size.count, size.len));
+        }
         if inbox.letters.is_empty() {
             self.by_id.remove(id);
         }
@@ -94,7 +114,8 @@ impl Inboxes {
     pub fn defer(&mut self, id: &str) {
         if let Some(inbox) = self.by_id.get_mut(id).filter(|inbox| !inbox.is_in_ready) {
             inbox.is_in_ready = true;
-            self.ready.push_back(Arc::clone(&inbox.id));
+            let ready = if is_effect(id) { &mut self.ready_effects } else { &mut self.ready };
+            ready.push_back(Arc::clone(&inbox.id));
         }
     }
 
@@ -103,6 +124,23 @@ impl Inboxes {
         let id = self.ready.pop_front()?;
         self.by_id.get_mut(&id).into_iter().for_each(|inbox| inbox.is_in_ready = false);
         Some(id)
+    }
+
+    /// Takes out the next effect that may begin.
+    pub fn take_ready_effect(&mut self) -> Option<Arc<str>> {
+        let id = self.ready_effects.pop_front()?;
+        self.by_id.get_mut(&id).into_iter().for_each(|inbox| inbox.is_in_ready = false);
+        Some(id)
+    }
+
+    /// Records whether an effect runs.
+    pub fn set_running(&mut self, id: &str, is_running: bool) {
+        self.by_id.get_mut(id).into_iter().for_each(|inbox| inbox.is_running = is_running);
+    }
+
+    /// True if this is an effect that runs.
+    pub fn is_running(&self, id: &str) -> bool {
+        self.by_id.get(id).is_some_and(|inbox| inbox.is_running)
     }
 
     /// The first letter of an entity has failed, and pauses.
@@ -141,10 +179,10 @@ impl Inboxes {
         self.defer(id);
     }
 
-    /// The letter that an entity takes next, unless it pauses.
+    /// The letter that an entity takes next, unless it pauses or is an effect that runs.
     #[inline]
     pub fn next_of(&self, id: &str) -> Option<&(Number, Bytes)> {
-        self.by_id.get(id).filter(|inbox| inbox.paused_until.is_none())?.letters.front()
+        self.by_id.get(id).filter(|inbox| inbox.paused_until.is_none() && !inbox.is_running)?.letters.front()
     }
 
     /// The failures of an entity's first letter.
@@ -182,9 +220,10 @@ impl Inboxes {
         (self.count, self.len)
     }
 
-    /// Time since which the first letter of an entity has waited longest.
+    /// Time since which the first letter of an entity has waited longest. The first attempt of an effect is no wait.
     pub fn oldest(&self) -> Option<UnixMillis> {
-        self.by_id.values().filter_map(|inbox| Some(Letter::decode(&inbox.letters.front()?.1)?.since)).min()
+        let waiting = self.by_id.values().filter(|inbox| !inbox.is_running || inbox.failure.is_some());
+        waiting.filter_map(|inbox| Some(Letter::decode(&inbox.letters.front()?.1)?.since)).min()
     }
 }
 
@@ -194,13 +233,13 @@ impl Inbox {
             pauses.remove(&(until, Arc::clone(&self.id)));
         }
     }
+}
 
-    fn record_fill(&self, full: &mut BTreeMap<String, Fill>) {
-        match (Fill::of(self.letters.len(), self.len), full.get_mut(&*self.id)) {
-            (Fill::Open, None) => {}
-            (Fill::Open, Some(_)) => drop(full.remove(&*self.id)),
-            (fill, Some(known)) => *known = fill,
-            (fill, None) => drop(full.insert(self.id.to_string(), fill)),
-        }
+fn record_fill(full: &mut BTreeMap<String, Fill>, id: &str, fill: Fill) {
+    match (fill, full.get_mut(id)) {
+        (Fill::Open, None) => {}
+        (Fill::Open, Some(_)) => drop(full.remove(id)),
+        (fill, Some(known)) => *known = fill,
+        (fill, None) => drop(full.insert(id.to_owned(), fill)),
     }
 }

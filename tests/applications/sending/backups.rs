@@ -11,7 +11,7 @@ async fn number(cluster: &TestCluster, request: &str, body: &str, field: &str) -
 }
 
 /// Reads one partition after the other, slowly.
-async fn back_up(cluster: &TestCluster) -> Vec<String> {
+pub(crate) async fn back_up(cluster: &TestCluster) -> Vec<String> {
     let cut = number(cluster, "POST /backup/cuts", "", "cut").await;
     let mut lines = Vec::new();
     for partition in 0..8 {
@@ -25,7 +25,7 @@ async fn back_up(cluster: &TestCluster) -> Vec<String> {
 }
 
 /// Sends each line on its own, the last one first, and all of them twice.
-async fn restore(cluster: &TestCluster, lines: &[String]) {
+pub(crate) async fn restore(cluster: &TestCluster, lines: &[String]) {
     let id = number(cluster, "POST /restore", r#"{"backup": "monday"}"#, "id").await;
     assert_eq!(http(cluster, 0, &format!("DELETE /backup/messages?restore={id}"), &[], "").await.0, 204);
     let request = format!("POST /backup/kinds/tumen.entities?restore={id}");

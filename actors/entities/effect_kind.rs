@@ -1,0 +1,73 @@
+//! The runtime's view of a kind of effect: bytes in, bytes out.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::sync::Semaphore;
+use tumen_core::entities::mail::Letter;
+use tumen_core::entities::mail::effect::EffectPolicy;
+
+use crate::supervision::StopSignal;
+
+/// A kind of effect that a node runs.
+pub struct EffectKind {
+    /// Its name on the wire, such as `order.charge`.
+    pub name: &'static str,
+    /// Number of attempts that have begun on this node.
+    pub attempts: AtomicU64,
+    /// Number of effects that have ended with a rejection or a final failure on this node.
+    pub failures: AtomicU64,
+    /// Its limits.
+    pub policy: EffectPolicy,
+    pub(super) code: Box<dyn EffectType>,
+    /// One for each attempt that may run. The node's partitions get them in turn.
+    pub(super) permits: Arc<Semaphore>,
+}
+
+impl EffectKind {
+    /// Creates a kind of which nothing runs.
+    pub fn new(name: &'static str, policy: EffectPolicy, code: Box<dyn EffectType>) -> Self {
+        let permits = Arc::new(Semaphore::new(policy.concurrency.into()));
+        Self { name, attempts: AtomicU64::new(0), failures: AtomicU64::new(0), policy, code, permits }
+    }
+
+    /// Number of attempts that run on this node.
+    pub fn running(&self) -> usize {
+        usize::from(self.policy.concurrency) - self.permits.available_permits()
+    }
+}
+
+/// The code of a kind. All functions may panic.
+pub trait EffectType: Send + Sync + 'static {
+    /// Name of the message that brings a result to the entity.
+    fn result_name(&self) -> &'static str;
+
+    /// Runs one attempt. Returns that message, if the entity awaits one.
+    fn run<'a>(
+        &'a self,
+        letter: Letter<'a>,
+        stop_signal: StopSignal,
+    ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>>;
+
+    /// Returns that message for a final error, if the entity awaits one.
+    fn give_up(&self, letter: Letter<'_>, error: &EffectError) -> Option<Bytes>;
+}
+
+/// Why an attempt has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum EffectError {
+    /// This program cannot run the effect. It waits for a deploy.
+    #[error("{0}")]
+    Refused(String),
+    /// The effect has returned a rejection. That is final.
+    #[error("{0}")]
+    Rejected(String),
+    /// Another attempt may succeed.
+    #[error("{0}")]
+    Failed(String),
+    /// The effect may have acted, and another attempt would end in the same way.
+    #[error("{0}")]
+    Fatal(String),
+}

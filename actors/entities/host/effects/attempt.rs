@@ -1,0 +1,88 @@
+//! One attempt of an effect, under the overseer. Log, health and injected faults name its entity.
+
+use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tumen_core::call_chain::CallChain;
+use tumen_core::crashes::Suspension;
+use tumen_core::entities::mail::Letter;
+
+use super::queue::Turn;
+use crate::call_chain;
+use crate::crashes::Noting;
+use crate::entities::EffectError;
+use crate::entities::host::activations::InboxLetter;
+use crate::entities::host::suspects::work_of;
+use crate::entities::oversight::Oversight;
+use crate::supervision::{Interrupted, Watched};
+use crate::trace::{self, Outcome, Step};
+
+pub(super) struct Attempt {
+    pub(super) turn: Turn,
+    pub(super) letter: InboxLetter,
+}
+
+pub(super) struct Ended {
+    pub(super) attempt: Attempt,
+    /// `None`: it was dropped, because its partition leaves this node.
+    pub(super) result: Option<Result<Option<Bytes>, EffectError>>,
+}
+
+impl Attempt {
+    pub(super) async fn run(self, watched: Watched) -> Ended {
+        let letter = Letter::decode(&self.letter.bytes).expect("an inbox holds only readable letters");
+        let callers =
+            letter.trace_context().map_or(CallChain::EMPTY, |trace| CallChain::EMPTY.with_trace(trace));
+        // The label is not the entity's, because a call to that entity is no cycle.
+        let label = format!("effect {}", letter.name);
+        let scoped = call_chain::scope(label.into(), callers, self.run_watched(letter, watched));
+        let span = scoped.span().clone();
+        // The overseer catches the panics of polls. This is for the destructors of a dropped attempt.
+        let result = AssertUnwindSafe(scoped).catch_unwind().await.ok().flatten();
+        let outcome = if matches!(result, Some(Ok(_))) { Outcome::Ok } else { Outcome::Failed };
+        trace::end(&span, Step::Handle, outcome);
+        Ended { attempt: self, result }
+    }
+
+    async fn run_watched(
+        &self,
+        letter: Letter<'_>,
+        watched: Watched,
+    ) -> Option<Result<Option<Bytes>, EffectError>> {
+        let Turn { entity, kind, .. } = &self.turn;
+        let crashes = watched.overseer().crashes();
+        let noting = crashes.is_alert().then_some(Noting::Always);
+        let work = work_of(&letter);
+        match noting.and_then(|_| crashes.check(&work).err()) {
+            Some(why @ Suspension::Culprit(_)) => return Some(Err(EffectError::Fatal(why.to_string()))),
+            Some(why) => return Some(Err(EffectError::Refused(why.to_string()))),
+            None => {}
+        }
+        kind.attempts.fetch_add(1, Ordering::Relaxed);
+        let mut code = kind.code.run(letter, watched.stop_signal());
+        let activity = work.activity;
+        let noted = poll_fn(move |cx| match noting {
+            None => code.poll_unpin(cx),
+            Some(noting) => crashes.note(&work, noting, || code.poll_unpin(cx)),
+        });
+        let oversight =
+            Oversight { watched: watched.clone(), kind: Arc::clone(entity), id: letter.from.into(), noting };
+        // Nothing waits behind an effect, so it isn't stuck within its limit.
+        let policy = entity.supervision.stuck_after(Duration::MAX).restart_after(kind.policy.within);
+        let ended = tokio::select! {
+            biased;
+            ended = watched.run(activity, noted).of_entity(&oversight.id, &policy) => ended,
+            () = oversight.wait_for_kill() => Err(Interrupted::Killed),
+        };
+        match ended {
+            Ok(result) => Some(result),
+            Err(Interrupted::Replaced | Interrupted::Killed) => None,
+            Err(why) => Some(Err(EffectError::Failed(why.to_string()))),
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Effects: a checkout that charges each order once, or undoes it, whichever node fails.
+//!
+//! ```text
+//!  place ─▶ reserve ─▶ charge ─▶ ship ─▶ Shipped
+//!              │          └────────┴─ fails ─▶ refund, release the item ─▶ Cancelled
+//!              └─ sold out ─▶ Cancelled
+//! ```
+//!
+//! ```sh
+//! HTTP_ADDR=127.0.0.1:8101 cargo run --example checkout
+//! curl -d '{"count": 10}' http://127.0.0.1:8101/entities/stock/tea/supply
+//! curl -d '{"item": "tea", "cents": 450}' http://127.0.0.1:8101/entities/order/1/place
+//! curl -d '{}' http://127.0.0.1:8101/entities/open-orders/all/list
+//! curl -X POST http://127.0.0.1:8101/entities/order/1/status    # "Shipped"
+//! ```
+//!
+//! With `PROVIDER_URL` it posts to `/charge`, `/ship` and `/refund` there. Otherwise it only logs these requests.
+
+use std::ops::Bound::{Excluded, Unbounded};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tumen::collections::Map;
+use tumen::config::LogFormat;
+use tumen::prelude::*;
+use tumen::{EffectContext, EffectId};
+
+#[derive(Default, Serialize, Deserialize)]
+struct Order {
+    item: String,
+    cents: u64,
+    status: Status,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+enum Status {
+    #[default]
+    New,
+    Open,
+    Shipped,
+    Cancelled,
+}
+
+#[tumen::entity("order")]
+impl Order {
+    /// Places the order. A second call changes nothing.
+    #[http]
+    fn place(&mut self, cx: &mut EntityContext<Self>, item: String, cents: u64) -> Result<()> {
+        if self.status != Status::New {
+            return Ok(());
+        }
+        *self = Self { item, cents, status: Status::Open };
+        let order = cx.key().to_owned();
+        cx.send_to::<OpenOrders>("all").add(order.clone(), cents)?;
+        cx.send_to::<Stock>(&self.item).reserve(order)
+    }
+
+    #[returned(Stock::reserve)]
+    fn sold_out(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        self.close(cx, Status::Cancelled)
+    }
+
+    fn reserved(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        cx.effect().charge(self.cents)
+    }
+
+    #[effect(then = charged, attempts = 5)]
+    async fn charge(cx: &EffectContext, cents: u64) -> Result<()> {
+        cx.get::<Provider>()?.post("charge", cx.id(), json!({ "order": cx.key(), "cents": cents })).await
+    }
+
+    fn charged(&mut self, cx: &mut EntityContext<Self>, id: EffectId, result: Result<()>) -> Result<()> {
+        match result {
+            Ok(()) => cx.effect().ship(self.item.clone(), id),
+            Err(declined) if declined.changed() == Some(false) => self.cancel(cx),
+            // No attempt got an answer, so the money may be taken.
+            Err(_) => cx.effect().refund(id),
+        }
+    }
+
+    /// A parcel can't be called back, so this goes on until the provider has said yes or no.
+    #[effect(then = shipped, retry_for = Duration::MAX)]
+    async fn ship(cx: &EffectContext, item: String, charge: EffectId) -> Result<()> {
+        let parcel = json!({ "order": cx.key(), "item": item, "charge": charge });
+        cx.get::<Provider>()?.post("ship", cx.id(), parcel).await
+    }
+
+    fn shipped(&mut self, cx: &mut EntityContext<Self>, charge: EffectId, result: Result<()>) -> Result<()> {
+        match result {
+            Ok(()) => self.close(cx, Status::Shipped),
+            Err(_) => cx.effect().refund(charge),
+        }
+    }
+
+    #[effect(then = refunded, retry_for = Duration::MAX)]
+    async fn refund(cx: &EffectContext, charge: EffectId) -> Result<()> {
+        cx.get::<Provider>()?.post("refund", cx.id(), json!({ "order": cx.key(), "charge": charge })).await
+    }
+
+    /// A refused refund needs a person: it becomes a dead letter, and the order stays open.
+    fn refunded(&mut self, cx: &mut EntityContext<Self>, result: Result<()>) -> Result<()> {
+        result.map_err(Error::rejected)?;
+        self.cancel(cx)
+    }
+
+    #[http]
+    fn status(&self) -> Status {
+        self.status
+    }
+}
+
+impl Order {
+    fn cancel(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        cx.send_to::<Stock>(&self.item).supply(1)?;
+        self.close(cx, Status::Cancelled)
+    }
+
+    fn close(&mut self, cx: &mut EntityContext<Self>, status: Status) -> Result<()> {
+        self.status = status;
+        let order = cx.key().to_owned();
+        cx.send_to::<OpenOrders>("all").remove(order)
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Stock {
+    left: u64,
+}
+
+#[tumen::entity("stock")]
+impl Stock {
+    #[http]
+    fn supply(&mut self, count: u32) {
+        self.left += u64::from(count);
+    }
+
+    fn reserve(&mut self, cx: &mut EntityContext<Self>, order: String) -> Result<()> {
+        self.left = self.left.checked_sub(1).ok_or_else(|| Error::rejected("sold out"))?;
+        cx.send_to::<Order>(order).reserved()
+    }
+}
+
+/// An index. The messages of one order arrive in order, so it never keeps a closed one.
+#[derive(Default, Serialize, Deserialize)]
+struct OpenOrders {
+    cents: Map<String, u64>,
+}
+
+#[tumen::entity("open-orders")]
+impl OpenOrders {
+    async fn add(&mut self, order: String, cents: u64) -> Result<bool> {
+        self.cents.insert(&order, &cents).await
+    }
+
+    async fn remove(&mut self, order: String) -> Result<bool> {
+        self.cents.remove(&order).await
+    }
+
+    /// Returns the next 100 open orders with their prices.
+    #[http]
+    async fn list(&self, #[default] after: String) -> Result<Vec<(String, u64)>> {
+        self.cents.range((Excluded(after), Unbounded), 100).await
+    }
+}
+
+/// The service for payments and parcels. It carries out each idempotency key once.
+struct Provider {
+    url: Option<String>,
+}
+
+impl Provider {
+    async fn post(&self, action: &str, id: EffectId, body: Value) -> Result<()> {
+        let Some(url) = &self.url else {
+            tracing::info!(action, %id, %body, "request to the provider");
+            return Ok(());
+        };
+        let request = ureq::post(format!("{url}/{action}")).header("Idempotency-Key", id.to_string());
+        let request = request.config().timeout_global(Some(Duration::from_secs(7))).build();
+        // This client blocks its thread.
+        match tokio::task::spawn_blocking(move || request.send_json(body)).await.map_err(Error::failed)? {
+            Ok(_) => Ok(()),
+            Err(ureq::Error::StatusCode(402 | 422)) => Err(Error::rejected("the provider has refused")),
+            Err(why) => Err(Error::failed(why)),
+        }
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
+    let provider = Provider { url: std::env::var("PROVIDER_URL").ok() };
+    let node = Node::builder("checkout", "node-1").mode(Mode::Sync).env().provide(provider);
+    node.register::<Order>()
+        .register::<Stock>()
+        .register::<OpenOrders>()
+        .start()
+        .await?
+        .run_until_signal()
+        .await
+}

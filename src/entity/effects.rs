@@ -1,0 +1,244 @@
+//! Effects: functions that act outside the cluster once a handler's changes are durable.
+//!
+//! ```text
+//!  handler ─ Started ─▶ attempts ─ Finished ─▶ the method that `then` names
+//! ```
+//!
+//! Both are sent messages, and are stored with these field names.
+
+mod context;
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tumen_actors::entities::{EffectError, EffectKind, EffectType};
+use tumen_actors::supervision::StopSignal;
+use tumen_core::encoding::{self, Encoding};
+use tumen_core::entities::mail::effect::{self, EffectPolicy};
+use tumen_core::entities::mail::requests::Posted;
+use tumen_core::entities::mail::{Letter, MESSAGE_LEN_MAX};
+use tumen_core::partitions::request::{CallError, MessageId};
+
+pub use self::context::{EffectContext, EffectId};
+use super::{Entity, EntityContext, EntityMethods};
+use crate::error::{Error, Result};
+use crate::methods::errors::MethodError;
+use crate::node::{Application, NodeCell};
+use crate::worker::Message;
+
+/// The parameters of an effect.
+pub trait Effect: Serialize + DeserializeOwned + Send + 'static {
+    /// The value that it returns.
+    type Value: Serialize + DeserializeOwned + Send + 'static;
+    /// The error that it returns.
+    type Error: MethodError;
+    /// Its name on the wire.
+    const NAME: &'static str;
+    /// The name of its [`Finished`]. It follows from [`Self::NAME`], so the method for the result can be renamed.
+    const RESULT_NAME: &'static str;
+    /// True if a method takes its result.
+    const IS_AWAITED: bool;
+    /// Its limits.
+    const POLICY: EffectPolicy;
+
+    /// Runs one attempt.
+    fn run(self, cx: &EffectContext) -> impl Future<Output = Result<Self::Value, Self::Error>> + Send;
+}
+
+impl<E: EntityMethods> EntityContext<E> {
+    /// Starts a function with `#[effect]` as a part of this transaction: `cx.effect().charge(cents)?`. It runs once a majority
+    /// of the replicas has this handler's changes, while the entity continues. See [`EffectContext`].
+    ///
+    /// That call fails with [`Error::BacklogFull`] if too many effects of this kind wait in the entity's partition.
+    pub fn effect(&mut self) -> E::Methods<Effects<'_, E>> {
+        E::methods(Effects(self))
+    }
+}
+
+/// See [`EntityContext::effect`].
+pub struct Effects<'a, E>(&'a mut EntityContext<E>);
+
+impl<E: Entity> Effects<'_, E> {
+    /// Adds the effect to the handler's changes.
+    pub fn start<P: Effect>(self, parameters: P) -> Result<()> {
+        let Self(cx) = self;
+        let id = EffectId::random();
+        let awaited_by =
+            P::IS_AWAITED.then(|| cx.scope.await_result()).transpose().map_err(Error::from_refusal)?;
+        let awaited_by = awaited_by.map(|incarnation| incarnation.to_string());
+        let body = encoding::encode(&Started { id, awaited_by, parameters }).map_err(|why| {
+            Error::rejected(format!("the effect {} cannot be encoded: {why}; nothing changed", P::NAME))
+        })?;
+        let posted = Posted {
+            to: &effect::receiver(P::NAME, id.as_u128(), cx.key()),
+            message: MessageId::of(P::NAME).in_encoding(Encoding::Named),
+            name: P::NAME,
+            delay: Duration::ZERO,
+            body: &body,
+        };
+        let partition = cx.fence().partition;
+        cx.scope.send(partition.index, &posted).map_err(Error::from_refusal)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Started<P> {
+    id: EffectId,
+    /// The incarnation of the entity, if it awaits the result.
+    awaited_by: Option<String>,
+    parameters: P,
+}
+
+/// The message that brings the result of an effect to its entity.
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+pub struct Finished<P: Effect> {
+    effect: Started<P>,
+    result: Outcome<P::Value>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Outcome<T> {
+    Ok(T),
+    Rejected(String),
+    Failed(String),
+}
+
+/// The values that the method for a result can take.
+#[non_exhaustive]
+pub struct Arguments<P: Effect> {
+    /// Id of the effect.
+    pub id: EffectId,
+    /// Its parameters.
+    pub parameters: P,
+    /// Its result.
+    pub result: Result<P::Value, P::Error>,
+}
+
+impl<P: Effect> Message for Finished<P> {
+    type Reply = ();
+
+    fn name() -> &'static str {
+        P::RESULT_NAME
+    }
+}
+
+impl<P: Effect> Finished<P> {
+    /// Returns the content, unless it would revive a deleted entity or reach a later one with the same key.
+    pub fn open<E>(self, cx: &EntityContext<E>) -> Result<Arguments<P>> {
+        let Started { id, awaited_by, parameters } = self.effect;
+        if awaited_by != cx.scope.incarnation().map(|incarnation| incarnation.to_string()) {
+            return Err(Error::rejected(
+                "the entity was deleted before this result of its effect arrived; undo the effect if needed, and drop this message",
+            ));
+        }
+        let result = match self.result {
+            Outcome::Ok(value) => Ok(value),
+            Outcome::Rejected(why) => Err(Error::from(CallError::Rejected(why)).into()),
+            Outcome::Failed(why) => Err(Error::failed(why).into()),
+        };
+        Ok(Arguments { id, parameters, result })
+    }
+}
+
+/// Returns the untyped form that the runtime runs.
+pub(super) fn kind_of<P: Effect>(node: NodeCell) -> EffectKind {
+    EffectKind::new(P::NAME, P::POLICY, Box::new(TypedEffect::<P> { node, parameters: PhantomData }))
+}
+
+/// Creates the effects of one kind of entity, or returns the mistake in them.
+pub(super) fn register(
+    application: &mut Application,
+    effects: &[fn(NodeCell) -> EffectKind],
+) -> Result<Vec<Arc<EffectKind>>, String> {
+    let mut kinds: Vec<Arc<EffectKind>> = Vec::new();
+    for create in effects {
+        let kind = create(application.node());
+        let name = kind.name;
+        if kinds.iter().any(|other| other.name == name) || name.contains(['/', ' ']) {
+            return Err(format!("the name {name:?} of an effect is invalid or occurs twice: check #[was]"));
+        }
+        if !kind.policy.is_valid() {
+            return Err(format!(
+                "the effect {name} needs `within`, `attempts`, `first_pause` and `concurrency` above zero"
+            ));
+        }
+        application.message_names.push(vec![name]);
+        kinds.push(Arc::new(kind));
+    }
+    Ok(kinds)
+}
+
+struct TypedEffect<P> {
+    node: NodeCell,
+    parameters: PhantomData<fn() -> P>,
+}
+
+impl<P: Effect> EffectType for TypedEffect<P> {
+    fn result_name(&self) -> &'static str {
+        P::RESULT_NAME
+    }
+
+    fn run<'a>(
+        &'a self,
+        letter: Letter<'a>,
+        stop_signal: StopSignal,
+    ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>> {
+        Box::pin(async move {
+            let Started { id, parameters, .. } = read::<P>(letter.body)?;
+            let key = letter.receiver().1.to_owned();
+            let cx = EffectContext { id, key, node: self.node.wait().await, stop_signal };
+            let value = parameters.run(&cx).await.map_err(|error| classify(error.into_error()))?;
+            finish::<P>(letter.body, Outcome::Ok(value))
+        })
+    }
+
+    fn give_up(&self, letter: Letter<'_>, error: &EffectError) -> Option<Bytes> {
+        let shortened = |why: &str| why[..why.floor_char_boundary(MESSAGE_LEN_MAX / 2)].to_owned();
+        let outcome = match error {
+            EffectError::Rejected(why) => Outcome::Rejected(shortened(why)),
+            other => Outcome::Failed(shortened(&other.to_string())),
+        };
+        finish::<P>(letter.body, outcome).ok()?
+    }
+}
+
+fn read<P: Effect>(body: &[u8]) -> Result<Started<P>, EffectError> {
+    encoding::decode(body).map_err(|why| {
+        EffectError::Refused(format!(
+            "the parameters of the effect {} cannot be read: {why}; deploy a version that can read them",
+            P::NAME
+        ))
+    })
+}
+
+/// Encodes the [`Finished`] for an encoded [`Started`], if its entity awaits one.
+fn finish<P: Effect>(started: &[u8], result: Outcome<P::Value>) -> Result<Option<Bytes>, EffectError> {
+    let effect = read::<P>(started)?;
+    if effect.awaited_by.is_none() {
+        return Ok(None);
+    }
+    // A result that doesn't read back would block the entity's later messages.
+    let encoded = encoding::encode(&Finished { effect, result })
+        .and_then(|body| encoding::decode::<Finished<P>>(&body).map(|_| body));
+    let why = match encoded {
+        Ok(body) if body.len() <= started.len() + MESSAGE_LEN_MAX => return Ok(Some(body.into())),
+        Ok(_) => format!("it has more than {MESSAGE_LEN_MAX} bytes"),
+        Err(why) => why.to_string(),
+    };
+    Err(EffectError::Fatal(format!("the effect {} has run, but its result cannot be stored: {why}", P::NAME)))
+}
+
+fn classify(error: Error) -> EffectError {
+    let is_rejection = matches!(error, Error::Typed(_) | Error::Call(CallError::Rejected(_)));
+    match error.into_call_error() {
+        CallError::Rejected(why) if is_rejection => EffectError::Rejected(why),
+        CallError::Rejected(why) | CallError::WorkerFailed(why) => EffectError::Failed(why),
+        other => EffectError::Failed(other.to_string()),
+    }
+}

@@ -1,0 +1,144 @@
+//! The context of a running effect, and its id.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tumen_actors::clock::random_u64;
+use tumen_actors::supervision::StopSignal;
+
+use crate::entity::{Entity, EntityRef};
+use crate::error::Result;
+use crate::node::{Node, OwnNode};
+
+/// Context of an *effect*: a function of an entity that acts outside the cluster, while the entity handles other messages.
+///
+/// ```
+/// use tumen::prelude::*;
+/// use tumen::{EffectContext, EffectId};
+/// # struct Payments;
+/// # impl Payments { async fn charge(&self, _: EffectId, _: u64) -> Result<()> { Ok(()) } }
+///
+/// #[derive(Default, Serialize, Deserialize)]
+/// struct Order { is_paid: bool }
+///
+/// #[tumen::entity("order")]
+/// impl Order {
+///     fn place(&mut self, cx: &mut EntityContext<Self>, cents: u64) -> Result<()> {
+///         cx.effect().charge(cents)
+///     }
+///
+///     #[effect(then = charged, attempts = 10)]
+///     async fn charge(cx: &EffectContext, cents: u64) -> Result<()> {
+///         cx.get::<Payments>()?.charge(cx.id(), cents).await
+///     }
+///
+///     fn charged(&mut self, result: Result<()>) { self.is_paid = result.is_ok() }
+/// }
+/// ```
+///
+/// A rejection or a typed error is final. Other errors, panics and timeouts are retried.
+///
+/// | option | default | |
+/// |---|---|---|
+/// | `then` | none | the method that gets the result, once. It may also take the [`EffectId`] and the effect's parameters |
+/// | `within` | 30 s | time limit of an attempt |
+/// | `attempts`, `retry_for` | unlimited, 1 hour | a failure is final when one of them is reached |
+/// | `first_pause`, `longest_pause` | 0.1 s, 1 minute | the pauses between attempts, which double |
+/// | `concurrency` | 64 | attempts that one node runs at the same time |
+pub struct EffectContext {
+    pub(super) id: EffectId,
+    pub(super) key: String,
+    pub(super) node: OwnNode,
+    pub(super) stop_signal: StopSignal,
+}
+
+impl EffectContext {
+    /// Returns the id of the effect. It is the same in every attempt, so send it as the other side's idempotency key.
+    pub const fn id(&self) -> EffectId {
+        self.id
+    }
+
+    /// Returns the key of the entity that started the effect.
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// Returns the node's resource of this type, such as a client. See [`Builder::provide`](crate::Builder::provide).
+    ///
+    /// # Errors
+    /// The node has none.
+    pub fn get<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
+        self.node_handle().resource()
+    }
+
+    /// Returns a reference to an entity, which may be the effect's own. Each attempt makes its calls again.
+    pub fn entity<O: Entity>(&self, key: impl Into<String>) -> EntityRef<O> {
+        self.node_handle().entity(key)
+    }
+
+    /// Returns the node on which this attempt runs.
+    pub const fn node_handle(&self) -> &Node {
+        self.node.get()
+    }
+
+    /// Returns whether the entity's partition is about to move, or its node to stop. An attempt that outlasts the stop time
+    /// of [`Entity::SUPERVISION`] is dropped, and the next primary repeats it.
+    pub fn is_stopping(&self) -> bool {
+        self.stop_signal.is_stopping()
+    }
+
+    /// Waits until [`Self::is_stopping`].
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
+        self.stop_signal.stopping()
+    }
+}
+
+impl fmt::Debug for EffectContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "EffectContext({}, {:?})", self.id, self.key)
+    }
+}
+
+/// Identity of an effect. It is printed and serialised as 32 hexadecimal digits.
+///
+/// It is random, because any counter would go back with a deletion or a restore.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct EffectId(u128);
+
+impl EffectId {
+    pub(super) fn random() -> Self {
+        Self(u128::from(random_u64()) << 64 | u128::from(random_u64()))
+    }
+
+    /// Returns its bits, for example to build a UUID.
+    pub const fn as_u128(self) -> u128 {
+        self.0
+    }
+}
+
+impl fmt::Display for EffectId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl fmt::Debug for EffectId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "EffectId({self})")
+    }
+}
+
+impl Serialize for EffectId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for EffectId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        u128::from_str_radix(&String::deserialize(deserializer)?, 16)
+            .map(Self)
+            .map_err(serde::de::Error::custom)
+    }
+}

@@ -1,0 +1,191 @@
+//! The example `checkout` as real processes, against a payment server that records each request.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use serde_json::{Value as Json, json};
+use tumen_harness::{Cluster, PATIENCE, check, wait_until};
+
+use crate::example_applications::{Client, FEW_PARTITIONS, eventually, start};
+
+const SUPPLIED: u64 = 10_000;
+
+/// What the provider does with an order.
+#[derive(Clone, Copy, PartialEq)]
+enum Fate {
+    Ships,
+    /// The charge takes longer than the leader waits for a release.
+    Slow,
+    Declined,
+    Undeliverable,
+    /// The money is taken, and each answer is an error.
+    Unanswered,
+    SoldOut,
+}
+
+impl Fate {
+    const fn of(order: u64) -> Self {
+        match order % 10 {
+            0 => Self::Slow,
+            2 => Self::Declined,
+            4 => Self::Undeliverable,
+            6 => Self::SoldOut,
+            // The first orders meet no error, so that any repetition is the cluster's.
+            8 if order >= 500 => Self::Unanswered,
+            _ => Self::Ships,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Request {
+    order: u64,
+    action: String,
+    id: String,
+    charge: Option<String>,
+}
+
+type Requests = Arc<Mutex<Vec<Request>>>;
+
+async fn provide(
+    State(requests): State<Requests>,
+    Path(action): Path<String>,
+    headers: HeaderMap,
+    body: String,
+) -> StatusCode {
+    let body: Json = body.parse().unwrap();
+    let order = body["order"].as_str().unwrap().parse().unwrap();
+    let id = headers["idempotency-key"].to_str().unwrap().to_owned();
+    let charge = body["charge"].as_str().map(String::from);
+    requests.lock().unwrap().push(Request { order, action: action.clone(), id, charge });
+    let is_slow = action == "charge" && Fate::of(order) == Fate::Slow;
+    tokio::time::sleep(Duration::from_millis(if is_slow { 3000 } else { 300 })).await;
+    match (&*action, Fate::of(order)) {
+        ("charge", Fate::Declined) => StatusCode::PAYMENT_REQUIRED,
+        ("charge", Fate::Unanswered) => StatusCode::BAD_GATEWAY,
+        ("ship", Fate::Undeliverable) => StatusCode::UNPROCESSABLE_ENTITY,
+        _ => StatusCode::OK,
+    }
+}
+
+struct Shop {
+    cluster: Cluster,
+    client: Client,
+    requests: Requests,
+    _provider: tokio::runtime::Runtime,
+}
+
+impl Shop {
+    fn open(envs: &[(&str, &str)]) -> Self {
+        let requests = Requests::default();
+        let provider = tokio::runtime::Runtime::new().unwrap();
+        let listener = provider.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let routes = axum::Router::new().route("/{action}", axum::routing::post(provide));
+        provider.spawn(axum::serve(listener, routes.with_state(Arc::clone(&requests))).into_future());
+        let envs = [envs, &[("PROVIDER_URL", &*url), ("NO_PROXY", "127.0.0.1")]].concat();
+        let (cluster, client) = start("checkout", 3, true, &envs);
+        client.send("/entities/stock/tea/supply", &json!({ "count": SUPPLIED }));
+        Self { cluster, client, requests, _provider: provider }
+    }
+
+    /// Places the orders. The fault begins when the provider has seen the middle one, or a later one.
+    fn order_during(&mut self, orders: Range<u64>, fault: impl FnOnce(&mut Cluster)) {
+        let middle = orders.start.midpoint(orders.end);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for order in orders {
+                    let item = if Fate::of(order) == Fate::SoldOut { "jam" } else { "tea" };
+                    let path = format!("/entities/order/{order}/place");
+                    self.client.send(&path, &json!({ "item": item, "cents": 100 + order }));
+                    std::thread::sleep(Duration::from_millis(10));
+                }
+            });
+            wait_until("charges run, and their orders are listed", PATIENCE, || {
+                let has_begun = self.requests.lock().unwrap().iter().any(|it| it.order >= middle);
+                check(has_begun && open_orders(&self.client) != json!([]), || "not yet".into())
+            });
+            fault(&mut self.cluster);
+        });
+        self.cluster.wait_until_settled();
+    }
+
+    /// Checks all orders so far. Returns the number of repeated requests that the provider's errors don't explain.
+    fn audit(&self, orders: u64) -> usize {
+        eventually("all orders are closed", &json!([[], 0, 0]), || {
+            let backlog = self.cluster.get(0, "/cluster/messages");
+            json!([open_orders(&self.client), backlog["waiting"], backlog["dead"]])
+        });
+        let requests = self.requests.lock().unwrap().clone();
+        let distinct: BTreeSet<_> = requests.iter().collect();
+        assert_eq!(distinct.iter().map(|it| &it.id).collect::<BTreeSet<_>>().len(), distinct.len());
+        let mut shipped = 0;
+        for order in 0..orders {
+            let own: Vec<_> = distinct.iter().filter(|it| it.order == order).collect();
+            let actions: Vec<_> = own.iter().map(|it| &it.action).collect();
+            let status = &self.cluster.get(0, &format!("/entities/order/{order}"))["status"];
+            let expected = match Fate::of(order) {
+                Fate::Ships | Fate::Slow => json!(["Shipped", ["charge", "ship"]]),
+                Fate::Declined => json!(["Cancelled", ["charge"]]),
+                Fate::Undeliverable => json!(["Cancelled", ["charge", "refund", "ship"]]),
+                Fate::Unanswered => json!(["Cancelled", ["charge", "refund"]]),
+                Fate::SoldOut => json!(["Cancelled", []]),
+            };
+            assert_eq!(json!([status, actions]), expected, "order {order}: {own:?}");
+            assert!(own.iter().skip(1).all(|it| it.charge.as_ref() == Some(&own[0].id)), "{own:?}");
+            shipped += u64::from(status == "Shipped");
+        }
+        assert_eq!(self.cluster.get(0, "/entities/stock/tea")["left"], SUPPLIED - shipped);
+        let is_answered = |request: &&Request| Fate::of(request.order) != Fate::Unanswered;
+        let repeated =
+            requests.iter().filter(is_answered).count() - distinct.into_iter().filter(is_answered).count();
+        eprintln!("{orders} orders, {shipped} shipped, {} requests, {repeated} repeated", requests.len());
+        repeated
+    }
+}
+
+fn open_orders(client: &Client) -> Json {
+    client.send("/entities/open-orders/all/list", &json!({}))
+}
+
+fn restart_in_order(cluster: &mut Cluster, number: usize) {
+    cluster.terminate(number);
+    cluster.launch(number);
+    cluster.wait_until_balanced();
+}
+
+#[test]
+fn an_orderly_restart_repeats_no_request() {
+    let mut shop = Shop::open(FEW_PARTITIONS);
+    shop.cluster.wait_until_balanced();
+    shop.order_during(0..60, |cluster| restart_in_order(cluster, 1));
+    assert_eq!(shop.audit(60), 0);
+}
+
+#[test]
+#[ignore = "takes two minutes: .ci/full runs it"]
+fn a_thousand_orders_are_charged_under_one_id_or_compensated() {
+    let mut shop = Shop::open(&[]);
+    let mut batches = (0..10).map(|nth| nth * 100..(nth + 1) * 100);
+    for number in [0, 1, 2, 0] {
+        shop.order_during(batches.next().unwrap(), |cluster| restart_in_order(cluster, number));
+    }
+    assert_eq!(shop.audit(400), 0, "the rolling restart has repeated requests");
+    for number in 0..3 {
+        shop.order_during(batches.next().unwrap(), |cluster| {
+            cluster.kill9(number);
+            cluster.wait_until_settled();
+            cluster.launch(number);
+        });
+        shop.order_during(batches.next().unwrap(), |cluster| {
+            cluster.freeze((number + 2) % 3);
+            cluster.wait_until_settled();
+            cluster.thaw((number + 2) % 3);
+        });
+    }
+    assert!(shop.audit(1000) > 0, "no fault has hit an effect");
+}
