@@ -96,26 +96,26 @@ pub mod worker;
 /// The version of axum that this crate uses. Routers that you pass to [`Builder::routes`] must come from it.
 pub use axum;
 pub use entity::{
-    Entities, Entity, EntityAsyncQuery, EntityContext, EntityEvents, EntityHandler, EntityHandlers,
-    EntityQuery, EntityRef, EventId, Returned, Watched,
+    EffectContext, EffectId, Entities, Entity, EntityAsyncQuery, EntityContext, EntityEvents, EntityHandler,
+    EntityHandlers, EntityQuery, EntityRef, EventId, Returned, Watched,
 };
 pub use error::{Error, Result};
 #[doc(hidden)]
 pub use http::shapes::Event;
 pub use names::{
     Child, ChildClient, ChildContext, ChildError, ChildHandlers, ChildRef, ChildSpec, Forward, HostedActor,
-    Ractor, RactorChild, Receive, RemoteRef,
+    Ractor, RactorChild, Receive, RemoteRef, Schedule, ScheduledRun,
 };
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions delivered events in this form")]
 pub use node::EventRecord;
 pub use node::{
     Admin, AssignmentsUpdated, Builder, CastReport, ChildCounts, ChildInfo, ClusterConfig, ClusterEvent,
-    ConfigEvent, ConfigValue, ConfigWriteEvent, CreateOutcome, DeliveryPermit, EventKind, Group,
-    GroupReplies, MessageBacklog, MessageCheck, MessageGap, NameEvent, Node, Partition, PartitionStats,
-    RebalanceOutcome, Registration, ReplicaComparison, ReplicaRead, Replicas, SecretsReloaded,
-    SettingChanged, Subscription, SyncTask, Topic, TopicEvent, TopicSubscription, UndeliveredMessage,
-    UpgradeOutcome, WithPosition, WorkerRegistration,
+    ConfigEvent, ConfigValue, ConfigWriteEvent, CreateOutcome, DeliveryPermit, Down, EventKind, Group,
+    GroupEvent, GroupReplies, MessageBacklog, MessageCheck, MessageGap, NameEvent, Node, Partition,
+    PartitionStats, RebalanceOutcome, Registration, ReplicaComparison, ReplicaRead, Replicas,
+    SecretsReloaded, SettingChanged, Subscription, SyncTask, Topic, TopicEvent, TopicSubscription,
+    UndeliveredMessage, UpgradeOutcome, WithPosition, WorkerRegistration,
 };
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions exported these names here")]
@@ -198,10 +198,14 @@ mod manual {
     struct Entities;
     #[doc = include_str!("../docs/guide/messages.md")]
     struct Messages;
+    #[doc = include_str!("../docs/guide/effects.md")]
+    struct Effects;
     #[doc = include_str!("../docs/guide/workers.md")]
     struct Workers;
     #[doc = include_str!("../docs/guide/supervision.md")]
     struct Supervision;
+    #[doc = include_str!("../docs/guide/schedules.md")]
+    struct Schedules;
     #[doc = include_str!("../docs/guide/names-and-topics.md")]
     struct NamesAndTopics;
     #[doc = include_str!("../docs/guide/web.md")]

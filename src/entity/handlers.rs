@@ -10,7 +10,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::entities::{
-    EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, LiveEntity, Trigger,
+    EffectKind, EncodedState, EntityCounters, EntityKind, EntityScope, EntityTimers, EntityType, LiveEntity,
+    Trigger,
 };
 use tumen_actors::table::Table;
 use tumen_core::Kind;
@@ -21,6 +22,7 @@ use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, run_handler};
+use super::effects::{self, Effect};
 use super::events::{EntityEvents, event_as_json};
 use super::sending::Returned;
 use super::state::{self, Surplus, state_as_json};
@@ -60,6 +62,7 @@ pub struct EntityHandlers<E> {
     called_queries: MessageTable<RunHandler<E>>,
     routes: Vec<JsonRoute>,
     events: Option<JsonEvents>,
+    effects: Vec<fn(NodeCell) -> EffectKind>,
 }
 
 impl<E: Entity> EntityHandlers<E> {
@@ -111,6 +114,14 @@ impl<E: Entity> EntityHandlers<E> {
 
     describe_route!(E);
 
+    /// Registers an effect. Only for the macro.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn effect<P: Effect>(mut self) -> Self {
+        self.effects.push(effects::kind_of::<P>);
+        self
+    }
+
     /// Offers the entity's events as server-sent events at `GET /entities/{kind}/{key}/events`.
     #[must_use]
     pub fn events_http(mut self) -> Self
@@ -147,8 +158,9 @@ pub(crate) fn register<E: Entity>(
         called_queries: MessageTable::empty(),
         routes: Vec::new(),
         events: None,
+        effects: Vec::new(),
     };
-    let EntityHandlers { handlers, queries, called_queries, routes, events } =
+    let EntityHandlers { handlers, queries, called_queries, routes, events, effects } =
         messages(E::register_methods(empty));
     let same_name = |SameName { name, first, second }| {
         format!(
@@ -159,6 +171,7 @@ pub(crate) fn register<E: Entity>(
     let queries = queries.sorted().map_err(same_name)?;
     let called_queries = called_queries.sorted().map_err(same_name)?;
     application.message_names.extend([names_of(&handlers), names_of(&queries)]);
+    let effects = effects::register(application, &effects)?;
     let code = Box::new(TypedKind { handlers, queries, called_queries, node: application.node() });
     application.json.routes.extend(routes);
     application.json.events.extend(events.map(|events| (E::KIND, events)));
@@ -170,6 +183,7 @@ pub(crate) fn register<E: Entity>(
         retry_messages_for: E::RETRY_MESSAGES_FOR,
         supervision: E::SUPERVISION,
         code,
+        effects,
         counters: EntityCounters::default(),
     }));
     Ok(())
