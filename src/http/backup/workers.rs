@@ -9,6 +9,7 @@ use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::partitions::entry::{Change, KindId};
+use tumen_core::table::Payload;
 
 use super::records::PartRecord;
 use super::restoring::parse_records;
@@ -79,7 +80,7 @@ impl Target<'_> {
         let change = |part: Part| Change {
             kind: KindId::Name(self.kind.clone()),
             encoding: Encoding::Named,
-            bytes: part.change,
+            payload: Payload::Encoded(part.change),
         };
         let changes: Vec<Change> = parts.into_iter().map(change).collect();
         let mut state = self.new_state()?;
