@@ -19,6 +19,7 @@ pub mod echo;
 mod hosted;
 mod monitors;
 mod ractor_child;
+mod schedules;
 mod spec;
 mod tree;
 
@@ -30,6 +31,7 @@ pub use child_ref::ChildRef;
 pub use context::ChildContext;
 pub use hosted::{HostedActor, RemoteRef};
 pub use ractor_child::{Forward, Ractor, RactorChild};
+pub use schedules::{Schedule, ScheduledRun};
 pub use spec::ChildSpec;
 pub(crate) use tree::tree_error;
 /// Reason why a name was not claimed, or a child was not started. Used in [`Error::Name`](crate::Error::Name).

@@ -12,12 +12,14 @@ use tumen_core::entities::mail::Letter;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, Reminders};
 use tumen_core::partitions::fence::Fence;
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Activity, Supervision};
 use tumen_core::table::CollectionId;
 
 use super::backlogs::Backlogs;
 use super::busy_keys::BusyKeys;
+use super::effect_kind::EffectKind;
 use super::post::Post;
 use super::timers::EntityTimers;
 use crate::calls::state_machine::DurableLog;
@@ -42,6 +44,8 @@ pub struct EntityKind {
     pub supervision: Supervision,
     /// The application's code.
     pub code: Box<dyn EntityType>,
+    /// The effects that its handlers can start.
+    pub effects: Vec<Arc<EffectKind>>,
     /// Figures of this node.
     pub counters: EntityCounters,
 }
@@ -108,7 +112,7 @@ impl EntityKinds {
     /// This node has no such kind.
     pub fn get(&self, name: &str) -> Result<&Arc<EntityKind>, CallError> {
         self.all.iter().find(|kind| kind.name == name).ok_or_else(|| {
-            CallError::Rejected(format!(
+            refused(format!(
                 "the kind of entity {name:?} is not registered; nothing changed; register it with Builder::entity on all nodes"
             ))
         })

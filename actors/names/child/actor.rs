@@ -105,13 +105,14 @@ impl Actor for ChildActor {
             waker: alarm.context().waker().clone(),
         });
         let mut deferred = None;
-        let host: Box<dyn ChildHost> = if self.lease_guard.restore_pause().blocks_calls() {
+        let mut host: Box<dyn ChildHost> = if self.lease_guard.restore_pause().blocks_calls() {
             deferred = Some(self.defer_start(myself, start_info));
             Box::new(NotStarted)
         } else {
             let started = self.start(&label, start_info).await;
             started.inspect_err(|why| self.control.outcome.lock().start_error = Some(why.clone()))?
         };
+        host.handle_started(alarm.context().waker().clone());
         alarm.set(host.next_timer());
         Ok(ChildState { host, deferred, label, alarm, returns_messages: false })
     }
@@ -129,7 +130,10 @@ impl Actor for ChildActor {
         let may_start = || !self.lease_guard.restore_pause().blocks_calls() && !self.control.is_stopping();
         if let Some(deferred) = state.deferred.take_if(|_| may_start()) {
             match Box::pin(self.start(&state.label, deferred.start_info)).await {
-                Ok(started) => state.host = started,
+                Ok(started) => {
+                    state.host = started;
+                    state.host.handle_started(state.alarm.context().waker().clone());
+                }
                 Err(ChildStartError::Ignored) => myself.stop(None),
                 Err(why) => return Err(why.into()),
             }
