@@ -49,11 +49,6 @@ impl Access {
         self.target.message
     }
 
-    /// Returns whether it is a query or a watch, which change nothing.
-    pub const fn is_read_only(&self) -> bool {
-        self.target.is_read_only
-    }
-
     /// The value of a cookie. `None` also if it has different values, because a page of a sibling domain can add one.
     pub fn cookie(&self, name: &str) -> Option<&str> {
         let lines = self.request.headers.get_all(COOKIE).iter();
@@ -107,7 +102,6 @@ pub(super) struct Target {
     kind: &'static str,
     key: String,
     message: Option<&'static str>,
-    is_read_only: bool,
 }
 
 impl Target {
@@ -119,7 +113,7 @@ impl Target {
         let name = segment(uri, 3).ok()?;
         if method == Method::GET && root == "entities" && name == "events" {
             let (&kind, _) = json.events.get_key_value(kind.as_str())?;
-            return Some(Self { role: Role::Entity, kind, key, message: None, is_read_only: true });
+            return Some(Self { role: Role::Entity, kind, key, message: None });
         }
         if method != Method::POST {
             return None;
@@ -130,7 +124,7 @@ impl Target {
             Receiver::Child => Role::Child,
             Receiver::EntityHandler | Receiver::EntityQuery => Role::Entity,
         };
-        Some(Self { role, kind: route.kind, key, message: Some(route.name), is_read_only: route.is_query })
+        Some(Self { role, kind: route.kind, key, message: Some(route.name) })
     }
 }
 

@@ -27,7 +27,7 @@ use self::wrong_tokens::{WINDOW, WRONG_MAX, WrongTokens};
 use super::audit_layer::{self, ClientIdentity, Encrypted};
 use super::console::files::console_file;
 use super::error_response::ErrorResponse;
-use super::role::{Role, required_roles};
+use super::role::{MayChange, Role, required_roles};
 use crate::audit;
 use crate::node::{Node, Secrets};
 use crate::text::BYTE_ORDER_MARK;
@@ -77,13 +77,16 @@ impl Guard {
     }
 
     /// Checks that the request has one of the required roles, and returns the client's identity.
-    fn authorize(&self, request: &Request, required: &[Role]) -> Result<ClientIdentity, ErrorResponse> {
+    fn authorize(&self, request: &mut Request, required: &[Role]) -> Result<ClientIdentity, ErrorResponse> {
         if OPEN_PATHS.contains(&request.uri().path()) {
             return Ok(ClientIdentity::Anybody);
         }
         self.check_tls(request)?;
         let (role, identity) = self.identify(request)?;
         if required.iter().any(|required| role.includes(*required)) {
+            if role.includes(Role::Client) {
+                request.extensions_mut().insert(MayChange);
+            }
             return Ok(identity);
         }
         let mut names: Vec<&str> = required.iter().map(|role| role.name()).collect();
@@ -100,7 +103,7 @@ impl Guard {
 
     /// Returns whether a token or the application's server grants a required role. Being on this machine is not enough, because
     /// a proxy is too.
-    fn has_credentials(&self, request: &Request, required: &[Role]) -> bool {
+    fn has_credentials(&self, request: &mut Request, required: &[Role]) -> bool {
         matches!(
             self.authorize(request, required),
             Ok(ClientIdentity::Token(_) | ClientIdentity::Application)
@@ -184,7 +187,7 @@ impl Guard {
 /// Middleware for all of tumen's routes. It serves the files of the dashboard itself.
 pub(super) async fn guard(
     State((guard, node)): State<(Guard, Node)>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     if matches!(*request.method(), Method::GET | Method::HEAD)
@@ -197,7 +200,7 @@ pub(super) async fn guard(
     if let Some(target) = browsers::ruled_target(&node, &request) {
         return Box::pin(browsers::serve(&guard, node, target, required, request, next)).await;
     }
-    match guard.authorize(&request, required) {
+    match guard.authorize(&mut request, required) {
         Ok(client) => audit_layer::handle_and_audit(client, required, request, next).await,
         Err(rejection) => guard.reject(&request, rejection),
     }
@@ -207,10 +210,10 @@ pub(super) async fn guard(
 pub(super) async fn require_role(
     State(role): State<Role>,
     Extension(guard): Extension<Guard>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
-    let client = match guard.authorize(&request, &[role]) {
+    let client = match guard.authorize(&mut request, &[role]) {
         Ok(client) => client,
         Err(rejection) => return guard.reject(&request, rejection),
     };
@@ -277,7 +280,7 @@ mod tests {
     fn a_token_is_wanted_where_there_is_one() {
         let guard = Guard::new(Secrets::with_token(Some(Secret::parse("swordfish").unwrap())), PLAIN);
         let with = |value: &str| {
-            guard.authorize(&request("/cluster", &[(AUTHORIZATION, value)]), &[Role::Read]).is_ok()
+            guard.authorize(&mut request("/cluster", &[(AUTHORIZATION, value)]), &[Role::Read]).is_ok()
         };
         assert!(with("Bearer swordfish") && with("bearer swordfish") && with("Bearer swordfish "));
         for wrong in
@@ -285,19 +288,19 @@ mod tests {
         {
             assert!(!with(wrong), "{wrong}");
         }
-        assert!(guard.authorize(&request("/cluster", &[]), &[Role::Read]).is_err());
+        assert!(guard.authorize(&mut request("/cluster", &[]), &[Role::Read]).is_err());
         assert!(
-            guard.authorize(&request("/health", &[]), &[Role::Read]).is_ok()
-                && guard.authorize(&request("/ready", &[]), &[Role::Read]).is_ok()
+            guard.authorize(&mut request("/health", &[]), &[Role::Read]).is_ok()
+                && guard.authorize(&mut request("/ready", &[]), &[Role::Read]).is_ok()
         );
-        assert!(guard.authorize(&request("/ready/", &[]), &[Role::Read]).is_err());
+        assert!(guard.authorize(&mut request("/ready/", &[]), &[Role::Read]).is_err());
     }
 
     #[test]
     fn web_pages_are_kept_out_where_there_is_none() {
         let guard = Guard::new(Secrets::with_token(None), PLAIN);
         let passes = |pairs: &[(HeaderName, &str)]| {
-            guard.authorize(&request("/cluster", pairs), &[Role::Read]).is_ok()
+            guard.authorize(&mut request("/cluster", pairs), &[Role::Read]).is_ok()
         };
         for host in ["127.0.0.1:8080", "localhost:8080", "[::1]:8080", "localhost", "10.0.0.1"] {
             assert!(passes(&[(HOST, host)]), "{host}");

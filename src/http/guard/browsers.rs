@@ -23,7 +23,7 @@ use super::{Guard, forbidden, is_of_other_origin};
 use crate::http::access::{Access, Target};
 use crate::http::entity_events;
 use crate::http::error_response::ErrorResponse;
-use crate::http::role::Role;
+use crate::http::role::{MayChange, Role};
 use crate::node::Node;
 
 /// Time for which a browser keeps the answer to a preflight request.
@@ -78,7 +78,7 @@ pub(super) async fn serve(
     if node.json().access.hook.is_none() {
         // The origin is listed, so its page counts as any other client does.
         request.headers_mut().remove(ORIGIN);
-        return match guard.authorize(&request, required) {
+        return match guard.authorize(&mut request, required) {
             Ok(_) => next.run(request).await,
             Err(rejection) => guard.reject(&request, rejection),
         };
@@ -88,18 +88,19 @@ pub(super) async fn serve(
         node.json().access.lists_origin(request.headers()) || !is_of_other_page(request.headers());
     let (head, body) = request.into_parts();
     let access = Access { node, request: head.clone(), target };
-    let request = Request::from_parts(head, body);
+    let mut request = Request::from_parts(head, body);
     let watch = access.message().is_none().then(|| access.clone());
     // The hook comes first, so that the application's own bearer tokens don't count as wrong ones.
     let decision = if is_trusted { access.is_allowed().await } else { Ok(false) };
     if matches!(decision, Ok(true)) {
+        request.extensions_mut().insert(MayChange);
         let response = next.run(request).await;
         return match watch {
             Some(access) if response.status() == StatusCode::OK => while_allowed(response, access),
             _ => response,
         };
     }
-    if guard.has_credentials(&request, required) {
+    if guard.has_credentials(&mut request, required) {
         return next.run(request).await;
     }
     let rejection = match decision {
