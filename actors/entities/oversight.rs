@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tumen_core::crashes::{Suspension, Work};
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, ActorName, Supervision};
 
@@ -156,10 +157,8 @@ struct Limit {
 #[cold]
 fn suspended(activity: Activity, why: &Suspension) -> Failure {
     match (activity, why) {
-        (Activity::Start, _) => CallError::Rejected(format!("the entity is not activated: {why}")).into(),
-        (_, Suspension::SameCode(_)) => CallError::Rejected(why.to_string()).into(),
-        (_, Suspension::Culprit(_)) => {
-            Failure { error: CallError::Rejected(why.to_string()), ending: Ending::Blocked }
-        }
+        (Activity::Start, _) => refused(format!("the entity is not activated: {why}")).into(),
+        (_, Suspension::SameCode(_)) => refused(why.to_string()).into(),
+        (_, Suspension::Culprit(_)) => Failure { error: refused(why.to_string()), ending: Ending::Blocked },
     }
 }

@@ -13,6 +13,7 @@ use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::mail::{
     BACKLOG_FULL, DELAYED_LEN_MAX, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, Tray,
 };
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;
 use tumen_core::trace_context::TraceContext;
@@ -78,7 +79,7 @@ impl Post {
     fn reserve(&mut self, len: usize) -> Result<&mut Produced, CallError> {
         let produced = self.produced.get_or_insert_default();
         if produced.len + len > POST_LEN_MAX || produced.letters.len() >= SENT_AT_ONCE_MAX {
-            return Err(CallError::Rejected(format!(
+            return Err(refused(format!(
                 "a handler may send {SENT_AT_ONCE_MAX} messages, with {POST_LEN_MAX} bytes of messages and events in all; \
                  nothing changed; continue in a message to the entity itself"
             )));
@@ -95,7 +96,7 @@ impl EntityScope {
     /// The message exceeds a limit, or its backlog is full. It was not added.
     pub fn send(&mut self, target: u32, posted: &Posted<'_>) -> Result<(), CallError> {
         if !self.log.has_tables() {
-            return Err(CallError::Rejected(needs_upgrade("sending a message")));
+            return Err(refused(needs_upgrade("sending a message")));
         }
         if posted.delay.is_zero() {
             self.check_backlog(target, queue_of(posted.to).unwrap_or(posted.to))?;
@@ -128,7 +129,7 @@ impl EntityScope {
     /// The entity's own backlog is full, or the cluster's format has no letters.
     pub fn await_result(&mut self) -> Result<CollectionId, CallError> {
         if !self.log.has_tables() {
-            return Err(CallError::Rejected(needs_upgrade("an effect")));
+            return Err(refused(needs_upgrade("an effect")));
         }
         self.check_backlog(self.fence.partition.index, &self.id)?;
         self.post.reserve(0)?.awaits_result = true;
@@ -159,7 +160,7 @@ impl EntityScope {
             produced.events.push(event);
             return Ok(());
         };
-        Err(CallError::Rejected(why))
+        Err(refused(why))
     }
 }
 
@@ -172,7 +173,7 @@ pub(super) fn seal(
     table: &Table,
 ) -> Result<(Option<UnixMillis>, Bytes), CallError> {
     if body.len() > MESSAGE_LEN_MAX {
-        return Err(CallError::Rejected(format!(
+        return Err(refused(format!(
             "a sent message has at most {MESSAGE_LEN_MAX} bytes, this one has {}; nothing changed",
             body.len()
         )));

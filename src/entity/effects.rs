@@ -22,6 +22,7 @@ use tumen_core::encoding::{self, Encoding};
 use tumen_core::entities::mail::effect::{self, EffectPolicy};
 use tumen_core::entities::mail::requests::Posted;
 use tumen_core::entities::mail::{Letter, MESSAGE_LEN_MAX};
+use tumen_core::partitions::refusal::readable;
 use tumen_core::partitions::request::{CallError, MessageId};
 
 pub use self::context::{EffectContext, EffectId};
@@ -72,7 +73,7 @@ impl<E: Entity> Effects<'_, E> {
             P::IS_AWAITED.then(|| cx.scope.await_result()).transpose().map_err(Error::from_refusal)?;
         let awaited_by = awaited_by.map(|incarnation| incarnation.to_string());
         let body = encoding::encode(&Started { id, awaited_by, parameters }).map_err(|why| {
-            Error::rejected(format!("the effect {} cannot be encoded: {why}; nothing changed", P::NAME))
+            Error::refused(format!("the effect {} cannot be encoded: {why}; nothing changed", P::NAME))
         })?;
         let posted = Posted {
             to: &effect::receiver(P::NAME, id.as_u128(), cx.key()),
@@ -133,6 +134,7 @@ impl<P: Effect> Finished<P> {
     pub fn open<E>(self, cx: &EntityContext<E>) -> Result<Arguments<P>> {
         let Started { id, awaited_by, parameters } = self.effect;
         if awaited_by != cx.scope.incarnation().map(|incarnation| incarnation.to_string()) {
+            // After a refusal it would wait, and block the messages of the later entity.
             return Err(Error::rejected(
                 "the entity was deleted before this result of its effect arrived; undo the effect if needed, and drop this message",
             ));
@@ -235,10 +237,12 @@ fn finish<P: Effect>(started: &[u8], result: Outcome<P::Value>) -> Result<Option
 }
 
 fn classify(error: Error) -> EffectError {
-    let is_rejection = matches!(error, Error::Typed(_) | Error::Call(CallError::Rejected(_)));
+    let is_rejection = error.is_rejection();
     match error.into_call_error() {
         CallError::Rejected(why) if is_rejection => EffectError::Rejected(why),
-        CallError::Rejected(why) | CallError::WorkerFailed(why) => EffectError::Failed(why),
+        CallError::Rejected(why) | CallError::WorkerFailed(why) => {
+            EffectError::Failed(readable(&why).to_owned())
+        }
         other => EffectError::Failed(other.to_string()),
     }
 }
