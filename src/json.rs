@@ -135,7 +135,7 @@ impl JsonRoute {
             },
             write_reply: |bytes, encoding| {
                 let reply: M::Reply = decode(bytes, encoding).map_err(|why| why.to_string())?;
-                serde_json::to_vec(&reply).map_err(|why| why.to_string())
+                untyped::to_string(&reply).map(String::into_bytes)
             },
             schemas: LazyLock::new(|| [schema::of::<M>(), schema::of::<M::Reply>()]),
             docs: RouteDocs::default(),

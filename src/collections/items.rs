@@ -163,7 +163,7 @@ impl Items {
     /// Checks that the handler may write this many further bytes.
     pub(super) fn check_room(&self, len: usize) -> Result<()> {
         if self.lock().changes_len.saturating_add(len) > CHANGES_LEN_MAX {
-            return Err(Error::rejected(
+            return Err(Error::refused(
                 "a handler may write at most 8 MiB of items; write them in several calls",
             ));
         }
@@ -286,7 +286,7 @@ impl Items {
         let inner = self.lock();
         inner
             .id
-            .map(|id| Ok((id, inner.table.clone().ok_or_else(|| Error::rejected(NOT_MOVABLE))?)))
+            .map(|id| Ok((id, inner.table.clone().ok_or_else(|| Error::refused(NOT_MOVABLE))?)))
             .transpose()
     }
 
@@ -342,7 +342,7 @@ pub(super) fn encode_item<T: Serialize + DeserializeOwned>(key: &[u8], item: &T)
         encoding::decode::<T>(&bytes).map_err(|why| format!("an item would not read back: {why}"))?;
         checked_row(key, &bytes)
     };
-    binding::with(Binding::None, encode).0.map_err(Error::rejected)
+    binding::with(Binding::None, encode).0.map_err(Error::refused)
 }
 
 pub(super) fn checked_row(key: &[u8], value: &[u8]) -> Result<Row, String> {
@@ -355,15 +355,10 @@ pub(super) fn checked_row(key: &[u8], value: &[u8]) -> Result<Row, String> {
 fn read_item<T: Serialize + DeserializeOwned>(row: &Row) -> Result<(T, Reading)> {
     let (decoded, _) = binding::with(Binding::None, || decode_state(row.value()));
     decoded.map_err(|why| {
-        unreadable(format!(
+        Error::refused(format!(
             "an item cannot be read: {why}; it stays stored; deploy a version that reads it, or remove it"
         ))
     })
-}
-
-/// The error for stored data that another version of the application can read.
-pub(super) fn unreadable(text: String) -> Error {
-    Error::rejected(text)
 }
 
 /// The runtime must not repeat the call, because the handler may have acted outside of its entity.
@@ -392,7 +387,7 @@ fn combine(
         len += row.as_bytes().len();
         if len > READ_LEN_MAX {
             let count = rows.len();
-            return Err(Error::rejected(format!(
+            return Err(Error::refused(format!(
                 "one read of a collection returns at most {READ_LEN_MAX} bytes, which are {count} of these items; read fewer"
             )));
         }

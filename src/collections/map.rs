@@ -14,7 +14,7 @@ use tumen_core::table::Row;
 use super::KEY_LEN_MAX;
 use super::binding::{self, Binding};
 use super::handle::Shape;
-use super::items::{Encoded, Items, encode_item, unreadable};
+use super::items::{Encoded, Items, encode_item};
 use super::key::{AsKey, Key, have_same_parts, read_whole};
 use crate::error::{Error, Result};
 
@@ -147,7 +147,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
 
     fn row_for(key: &[u8], value: &V) -> Result<Row> {
         if key.len() > KEY_LEN_MAX {
-            return Err(Error::rejected(format!(
+            return Err(Error::refused(format!(
                 "the key of a map has at most {KEY_LEN_MAX} bytes, not {}",
                 key.len()
             )));
@@ -167,7 +167,7 @@ fn bytes_of<Q: AsKey + ?Sized>(key: &Q) -> Vec<u8> {
 }
 
 fn other_key_type<K>() -> Error {
-    unreadable(format!(
+    Error::refused(format!(
         "a key of the map is no {}; the map is unchanged; deploy the version that wrote it, and put keys of a new type \
          into a new field",
         std::any::type_name::<K>()

@@ -72,7 +72,7 @@ impl<T> Sequence<T> {
             }
         };
         if rows.len() < end.saturating_sub(start) {
-            return Err(Error::rejected(
+            return Err(Error::refused(
                 "items of this collection are missing, because its restore was not finished; restore the backup again",
             ));
         }
@@ -90,7 +90,7 @@ impl<T: Serialize + DeserializeOwned> Sequence<T> {
     pub(super) async fn set(&mut self, index: usize, item: &T) -> Result<()> {
         let former =
             self.rows((Bound::Included(index), Bound::Included(index))).await?.pop().ok_or_else(|| {
-                Error::rejected(format!("the list has {} items, and none with the index {index}", self.len()))
+                Error::refused(format!("the list has {} items, and none with the index {index}", self.len()))
             })?;
         let row = encode_item(former.key(), item)?;
         self.items.replace::<T>(SHAPE, former, row)

@@ -10,6 +10,7 @@ use tumen_core::cluster::format::needs_upgrade;
 use tumen_core::encoding::{self, Container, Encoding, Outcome, Place, rewrite};
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::events::holds_events;
+use tumen_core::partitions::refusal;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;
 
@@ -56,7 +57,7 @@ pub(super) fn state_as_json<E: Entity>(copy: EntityCopy) -> Result<Vec<u8>, Erro
     untyped::to_whole_string(&state)
         .or_else(|_| untyped::with_items(copy).map(|json| json.to_string()))
         .map(String::into_bytes)
-        .map_err(|why| Error::rejected(format!("the state of {:?} has no JSON form: {why}", record.id())))
+        .map_err(|why| Error::refused(format!("the state of {:?} has no JSON form: {why}", record.id())))
 }
 
 /// Returns the reason if a state can't be read.
@@ -101,7 +102,7 @@ fn decode<E: Entity>(record: &EntityRecord) -> Result<(E, Reading), String> {
 }
 
 fn unreadable(record: &EntityRecord, why: &str) -> CallError {
-    CallError::Rejected(format!(
+    refusal::refused(format!(
         "the state of {:?} cannot be read: {why}; it stays stored; deploy a version that can read it, or show and \
          delete it with `tumen entity`",
         record.id()
