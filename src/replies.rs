@@ -133,7 +133,7 @@ impl<W> Context<W> {
     /// As there, or the worker is replicated.
     pub fn keep_reply<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
         if self.is_replicated() {
-            return Err(Error::rejected(
+            return Err(Error::refused(
                 "a replicated worker cannot keep a reply, because it is logged with the handler's changes; let a child or \
                  a plain worker wait",
             ));
@@ -181,10 +181,10 @@ impl Replies {
 
     pub(crate) fn keep<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
         let Some(Expected { reply, encoding }) = self.expected else {
-            return Err(Error::rejected("no reply was kept: only a handler has one, and can keep it once"));
+            return Err(Error::refused("no reply was kept: only a handler has one, and can keep it once"));
         };
         if reply() != TypeId::of::<R>() {
-            return Err(Error::rejected(format!(
+            return Err(Error::refused(format!(
                 "no reply was kept: the message's Reply is not {}",
                 type_name::<R>()
             )));

@@ -75,7 +75,7 @@ impl<C> ChildContext<C> {
         body.and_then(|body| {
             self.add_schedule(name, times.into(), ScheduledMessage { handler: run_handler::<C, M>, body })
         })
-        .map_err(|why| Error::rejected(format!("the schedule {name:?} was not set: {why}")))
+        .map_err(|why| Error::refused(format!("the schedule {name:?} was not set: {why}")))
     }
 
     /// Ends a schedule that this instance has set, and forgets its last run. Returns whether it existed.

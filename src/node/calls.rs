@@ -139,8 +139,8 @@ impl EncodedMessage {
             let encoding = node.runtime().encoding();
             (encoding, node.message_sender().message_address(name, encoding))
         };
-        let body = encode(message, encoding)
-            .map_err(|why| Error::rejected(format!("the message {name:?} {why}")))?;
+        let body =
+            encode(message, encoding).map_err(|why| Error::refused(format!("the message {name:?} {why}")))?;
         let keyed = has_key.then(|| KeyedContent::for_worker(message, encoding)).transpose()?;
         Ok(Self { id, body, encoding, forms: Forms::of(keyed, moved) })
     }

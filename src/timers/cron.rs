@@ -19,7 +19,7 @@ pub(crate) struct CronSchedule {
 impl CronSchedule {
     pub(crate) fn new(expression: &str, clock: Clock) -> Result<Self> {
         let cron = expression.parse().map_err(|why| {
-            Error::rejected(format!(
+            Error::refused(format!(
                 "{expression:?} is no cron expression: {why}; the timer was not set; \"30 4 * * MON\" is an example"
             ))
         })?;

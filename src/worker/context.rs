@@ -85,13 +85,13 @@ impl<W> Context<W> {
     /// sender runs a version of tumen or of the message without keys.
     pub fn key(&self) -> Result<&str> {
         let key = self.key_bytes().ok_or_else(|| {
-            Error::rejected(
+            Error::refused(
                 "the message came without a key: it needs `Message::WITH_KEY` and tumen 0.1.5 on the sending node, and a \
                  call by key; timers and calls to a partition have none",
             )
         })?;
         std::str::from_utf8(key)
-            .map_err(|_| Error::rejected("the key is no UTF-8 text; read it with `key_bytes`"))
+            .map_err(|_| Error::refused("the key is no UTF-8 text; read it with `key_bytes`"))
     }
 
     /// Returns the bytes of [`Self::key`], if there is one.

@@ -11,6 +11,7 @@ use tokio::time::{Sleep, sleep_until};
 use tumen_core::call_chain::{CHAINED, CallChain, worker_label};
 use tumen_core::ids::{GroupId, NodeName, Version};
 use tumen_core::partitions::identity::RequestIdentity;
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, Header};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::session::control::SessionControl;
@@ -170,9 +171,7 @@ pub(crate) fn call_error_of(error: &LaneError) -> CallError {
         LaneError::PeerOverloaded | LaneError::NotSent(crate::transport::SendError::Overloaded) => {
             CallError::Overloaded
         }
-        LaneError::NotSent(crate::transport::SendError::TooLong { .. }) => {
-            CallError::Rejected(error.to_string())
-        }
+        LaneError::NotSent(crate::transport::SendError::TooLong { .. }) => refused(error.to_string()),
         error if error.maybe_delivered() => CallError::Timeout { maybe_applied: true },
         _ => CallError::NotReady,
     }

@@ -12,6 +12,7 @@ use tumen_core::entities::events::WATCH;
 use tumen_core::entities::mail::requests::DELIVER;
 use tumen_core::ids::{GroupId, PartitionId, Version};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
 use tumen_core::partitions::session::control::SessionControl;
 
@@ -144,7 +145,7 @@ impl Router {
         let rejected = |error| CallProgress::Other(Box::pin(std::future::ready(Err(error))));
         let len = call.body.len();
         if len > BODY_LEN_MAX {
-            return rejected(CallError::Rejected(format!(
+            return rejected(refused(format!(
                 "a message has at most {BODY_LEN_MAX} bytes, this one has {len}"
             )));
         }
@@ -262,5 +263,5 @@ impl Router {
 pub(super) fn no_deduplication_error() -> CallError {
     let why = "the worker of this message has no replicated state, so it cannot detect duplicates by an \
                idempotency key; nothing changed";
-    CallError::Rejected(why.into())
+    refused(why)
 }

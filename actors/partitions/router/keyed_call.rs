@@ -9,7 +9,7 @@ use tumen_core::entities::split_id;
 use tumen_core::partitions::content::Digest;
 use tumen_core::partitions::identity::{Fingerprint, LogPosition};
 use tumen_core::partitions::request::{MessageId, Reply};
-use tumen_core::partitions::session::keys::KeyNote;
+use tumen_core::partitions::session::keys::{KeyNote, sent_kind};
 
 use super::{Call, CallOptions, Router, Target};
 use crate::codec;
@@ -50,11 +50,9 @@ impl Router {
         let sent_to;
         let described;
         let kind = match id {
-            // A call and a sent message have different replies, so they don't share keys.
             SEND => {
                 let posted = codec::decode_borrowed::<Posted<'_>>(&body).ok();
-                sent_to =
-                    posted.and_then(|posted| split_id(posted.to)).map(|(kind, _)| format!("sent {kind}"));
+                sent_to = posted.and_then(|posted| split_id(posted.to)).map(|(kind, _)| sent_kind(kind));
                 sent_to.as_deref()
             }
             CALL => Envelope::decode(&body).map(|envelope| envelope.kind),

@@ -283,7 +283,7 @@ impl Driver {
             {
                 Ok(()) => return Some(()),
                 Err(NameFailure::Refused(Refused::NotFound(_))) => break,
-                Err(NameFailure::Call(CallError::Rejected(why))) => {
+                Err(NameFailure::Call(why @ CallError::Rejected(_))) => {
                     format!("all nodes need tumen 0.1.5 ({why})")
                 }
                 Err(why) => why.to_string(),
