@@ -1,16 +1,17 @@
-//! An existing ractor program in a cluster: a chat with one room on each node. All rooms receive every line.
+//! An existing ractor program in a cluster: a chat whose rooms all receive every line.
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example ractor_app
-//! curl -d '{"room": "node-1", "line": "hello"}' http://127.0.0.1:8101/workers/chat/any/say
-//! curl -d '{"room": "node-1"}' http://127.0.0.1:8101/workers/chat/any/history
+//! curl -d '"hello"' http://127.0.0.1:8101/children/room/red/say
+//! curl -X POST http://127.0.0.1:8101/children/room/blue/history
 //! ```
 //!
-//! The rooms are plain ractor actors. Their state ends with their process; an entity would keep it.
+//! The cluster restarts and moves the rooms. Their state ends with each instance; an entity would keep it.
 
 use tumen::config::LogFormat;
 use tumen::prelude::*;
-use tumen::ractor::{self, Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
+use tumen::ractor::RpcReplyPort;
+use tumen::{Forward, Ractor, RactorChild};
 
 use self::chat::{Room, RoomMsg};
 
@@ -96,16 +97,21 @@ mod chat {
     }
 }
 
-#[derive(Serialize, Deserialize)]
-struct Say {
-    room: String,
-    line: String,
+impl RactorChild for Room {
+    const KIND: &'static str = "room";
+    type Actor = Self;
+    type Args = ();
+
+    fn create((): (), _: &mut ChildContext<Ractor<Self>>) -> Result<(Self, ())> {
+        Ok((Self, ()))
+    }
 }
 
 #[derive(Serialize, Deserialize)]
-struct History {
-    room: String,
-}
+struct Say(String);
+
+#[derive(Serialize, Deserialize)]
+struct History;
 
 impl Message for Say {
     type Reply = ();
@@ -113,98 +119,28 @@ impl Message for Say {
 
 impl Message for History {
     type Reply = Vec<String>;
-    const IDEMPOTENT: bool = true;
 }
 
-/// Keeps this node's room running and registered.
-struct Supervisor(Node);
-
-enum SupervisorMsg {
-    StartRoom,
-    Snapshot,
-}
-
-impl ractor::Message for SupervisorMsg {}
-
-impl Actor for Supervisor {
-    type Msg = SupervisorMsg;
-    type State = Option<tumen::HostedActor<History>>;
-    type Arguments = ();
-
-    async fn pre_start(
-        &self,
-        myself: ActorRef<Self::Msg>,
-        (): (),
-    ) -> Result<Self::State, ActorProcessingErr> {
-        myself.cast(SupervisorMsg::StartRoom)?;
-        self.0.subscribe_actor::<AssignmentsUpdated, _>(&myself, |_| SupervisorMsg::Snapshot);
-        Ok(None)
-    }
-
-    async fn handle(
-        &self,
-        myself: ActorRef<Self::Msg>,
-        message: Self::Msg,
-        hosted: &mut Self::State,
-    ) -> Result<(), ActorProcessingErr> {
-        let Self(node) = self;
-        if matches!(message, SupervisorMsg::StartRoom) {
-            let (room, _) = myself.spawn_linked(None, Room, ()).await?;
-            let says = node.host(&room, |say: Say, reply| RoomMsg::Say(say.line, reply));
-            *hosted = Some(says.also(&room, |_: History, reply| RoomMsg::History(reply)));
-        }
-        // A node that was cut off has lost its names. A repeated claim changes nothing, so each snapshot leads to one.
-        if let Some(room) = hosted
-            && let Err(error) = room.register(format!("room/{}", node.name()), "").await
-        {
-            tracing::warn!(%error, "room not registered, retrying");
-            myself.send_after(std::time::Duration::from_millis(500), || SupervisorMsg::Snapshot);
-        }
-        Ok(())
-    }
-
-    async fn handle_supervisor_evt(
-        &self,
-        myself: ActorRef<Self::Msg>,
-        event: SupervisionEvent,
-        _: &mut Self::State,
-    ) -> Result<(), ActorProcessingErr> {
-        if matches!(event, SupervisionEvent::ActorFailed(..)) {
-            myself.cast(SupervisorMsg::StartRoom)?;
-        }
-        Ok(())
+impl Forward<Say> for Room {
+    fn forward(Say(line): Say, reply: RpcReplyPort<()>) -> RoomMsg {
+        RoomMsg::Say(line, reply)
     }
 }
 
-/// Passes requests from HTTP to the rooms, on whichever node they run.
-#[derive(Default)]
-struct Chat;
-
-impl Worker for Chat {
-    const KIND: &'static str = "chat";
-}
-
-impl Handle<Say> for Chat {
-    async fn handle(&mut self, say: Say, cx: &mut Context<Self>) -> Result<()> {
-        cx.node_handle().call_name(format!("room/{}", say.room), say).await
-    }
-}
-
-impl Handle<History> for Chat {
-    async fn handle(&mut self, history: History, cx: &mut Context<Self>) -> Result<Vec<String>> {
-        cx.node_handle().call_name(format!("room/{}", history.room), history).await
+impl Forward<History> for Room {
+    fn forward(_: History, reply: RpcReplyPort<Vec<String>>) -> RoomMsg {
+        RoomMsg::History(reply)
     }
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
     tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
-    let node = Node::builder("chat", "node-1").env();
-    let node = node
-        .worker::<Chat>(|w| w.handles_http::<Say>("say").handles_http::<History>("history"))
-        .start()
-        .await?;
-    node.ready().await?;
-    Actor::spawn(None, Supervisor(node.clone()), ()).await.map_err(Error::failed)?;
-    node.run_until_signal().await
+    let mut node = Node::builder("chat", "node-1")
+        .env()
+        .child::<Ractor<Room>>(|c| c.receives_http::<Say>("say").receives_http::<History>("history"));
+    for room in ["red", "green", "blue"] {
+        node = node.singleton::<Ractor<Room>>(room, ());
+    }
+    node.start().await?.run_until_signal().await
 }

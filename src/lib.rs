@@ -208,6 +208,8 @@ mod manual {
     struct Schedules;
     #[doc = include_str!("../docs/guide/names-and-topics.md")]
     struct NamesAndTopics;
+    #[doc = include_str!("../docs/guide/tasks.md")]
+    struct Tasks;
     #[doc = include_str!("../docs/guide/web.md")]
     struct Web;
     #[doc = include_str!("../docs/guide/testing.md")]

@@ -7,9 +7,9 @@ mod myself;
 
 pub use myself::{Answers, AsChild, AsEntity, AsWorker, Handles, Myself};
 
-/// Defines the task methods of a context whose `Spawner` is in this field.
+/// Defines the task methods of a context whose `Spawner` is in this field. The method `$check` may refuse a task.
 macro_rules! task_methods {
-    ($actor:ident, $($spawner:ident).+) => {
+    ($actor:ident, $($spawner:ident).+ $(, $check:ident)?) => {
         /// Starts a task that is linked to this instance of the actor. It replaces a task with the same name.
         ///
         /// - The task begins when the handler has succeeded, so the handler must not wait for it. As with timers, a handler
@@ -23,9 +23,10 @@ macro_rules! task_methods {
         /// # Errors
         /// The name is empty or longer than 255 bytes, or the actor has 1,024 tasks. The task was not started.
         pub fn spawn(&mut self, name: &str, task: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
+            $(self.$check("a task")?;)?
             let task = Box::pin(async move { task.await.map_err(|why| why.to_string()) });
             let spawned = self.$($spawner).+.spawn(name, task);
-            spawned.map_err(|why| $crate::Error::rejected(format!("the task {name:.255} was not started: {why}")))
+            spawned.map_err(|why| $crate::Error::refused(format!("the task {name:.255} was not started: {why}")))
         }
 
         /// Returns the reference through which a task reaches this instance, and never a later one.
@@ -66,7 +67,7 @@ macro_rules! link_methods {
             match self.spawner.spawn_actor(name, actor, arguments, false).await {
                 Ok(linked) => Ok(linked.actor),
                 Err(why) => {
-                    Err($crate::Error::rejected(format!("the actor {name:.255} was not started: {why}")))
+                    Err($crate::Error::refused(format!("the actor {name:.255} was not started: {why}")))
                 }
             }
         }

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::Tasks;
@@ -14,10 +15,13 @@ use crate::{call_chain, task, upkeep};
 
 /// Number of messages that can wait for one owner. Further ones return `Overloaded`.
 const INBOX_LEN_MAX: usize = 4096;
+/// The same once the messages that wait have this many bytes.
+const INBOX_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Default)]
 pub(super) struct Inbox {
     waiting: VecDeque<Sent>,
+    waiting_bytes: usize,
     /// Number of messages that the owner has taken and not answered.
     unanswered: usize,
     stage: Stage,
@@ -87,7 +91,7 @@ impl Tasks {
     /// The owner has ended, or its own handler would wait for it.
     pub async fn wait_for_room(&self) -> Result<(), CallError> {
         self.check_caller()?;
-        self.wait_until(|state| state.is_closed || state.inbox.waiting.len() < INBOX_LEN_MAX).await;
+        self.wait_until(|state| state.is_closed || state.inbox.has_room()).await;
         self.check_caller()
     }
 
@@ -107,9 +111,10 @@ impl Tasks {
             if state.is_closed {
                 return Err(owner_ended());
             }
-            if state.inbox.waiting.len() >= INBOX_LEN_MAX {
+            if !state.inbox.has_room() {
                 return Err(CallError::Overloaded);
             }
+            state.inbox.waiting_bytes += sent.body.len();
             state.inbox.waiting.push_back(sent);
             Ok(())
         })
@@ -152,6 +157,7 @@ impl Inbox {
     pub(super) fn take(&mut self, tasks: &Tasks) -> Option<TaskMessage> {
         while self.is_ready() {
             let sent = self.waiting.pop_front()?;
+            self.waiting_bytes -= sent.body.len();
             // The call of an aborted task must not run after those of its replacement have begun.
             if sent.caller.as_ref().is_some_and(oneshot::Sender::is_closed) {
                 continue;
@@ -165,12 +171,14 @@ impl Inbox {
     pub(super) fn close(&mut self) {
         self.stage = Stage::Closed;
         self.waiting = VecDeque::new();
+        self.waiting_bytes = 0;
     }
 
     /// Returns whether a pause begins.
     fn put_back(&mut self, sent: Sent, may_pause: bool) -> bool {
         self.unanswered -= 1;
         if self.stage != Stage::Closed {
+            self.waiting_bytes += sent.body.len();
             self.waiting.push_front(sent);
         }
         let pauses = may_pause && self.stage == Stage::Open;
@@ -184,6 +192,10 @@ impl Inbox {
         if self.stage == Stage::Paused {
             self.stage = Stage::Open;
         }
+    }
+
+    fn has_room(&self) -> bool {
+        self.waiting.len() < INBOX_LEN_MAX && self.waiting_bytes < INBOX_BYTES_MAX
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -200,5 +212,5 @@ impl Inbox {
 }
 
 fn owner_ended() -> CallError {
-    CallError::Rejected("this instance of the actor has ended; nothing changed; end the task".into())
+    refused("this instance of the actor has ended; nothing changed; end the task")
 }

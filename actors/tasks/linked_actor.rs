@@ -195,7 +195,8 @@ impl<A: Actor> Actor for Wrapper<A> {
         myself: ActorRef<A::Msg>,
         arguments: A::Arguments,
     ) -> Result<A::State, ActorProcessingErr> {
-        self.run(myself.get_cell(), Activity::Start, self.actor.pre_start(myself, arguments)).await
+        self.run(myself.get_cell(), Activity::Start, async { self.actor.pre_start(myself, arguments).await })
+            .await
     }
 
     async fn post_start(
@@ -203,7 +204,8 @@ impl<A: Actor> Actor for Wrapper<A> {
         myself: ActorRef<A::Msg>,
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
-        self.run(myself.get_cell(), Activity::Other, self.actor.post_start(myself, state)).await
+        self.run(myself.get_cell(), Activity::Other, async { self.actor.post_start(myself, state).await })
+            .await
     }
 
     async fn handle(
@@ -213,7 +215,10 @@ impl<A: Actor> Actor for Wrapper<A> {
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
         *self.failure_below.lock() = None;
-        self.run(myself.get_cell(), Activity::Other, self.actor.handle(myself, message, state)).await
+        self.run(myself.get_cell(), Activity::Other, async {
+            self.actor.handle(myself, message, state).await
+        })
+        .await
     }
 
     async fn handle_supervisor_evt(
@@ -226,8 +231,10 @@ impl<A: Actor> Actor for Wrapper<A> {
             SupervisionEvent::ActorFailed(_, why) => Some(format!("an actor below it failed: {why}")),
             _ => None,
         };
-        self.run(myself.get_cell(), Activity::Other, self.actor.handle_supervisor_evt(myself, event, state))
-            .await
+        self.run(myself.get_cell(), Activity::Other, async {
+            self.actor.handle_supervisor_evt(myself, event, state).await
+        })
+        .await
     }
 
     async fn post_stop(
@@ -235,7 +242,8 @@ impl<A: Actor> Actor for Wrapper<A> {
         myself: ActorRef<A::Msg>,
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
-        self.run(myself.get_cell(), Activity::Stop, self.actor.post_stop(myself, state)).await?;
+        self.run(myself.get_cell(), Activity::Stop, async { self.actor.post_stop(myself, state).await })
+            .await?;
         let failure = self.failure_below.lock().take();
         self.shared.exit.get_or_init(|| failure.map_or(Ok(()), |why| Err(Interrupted::Failed(why))));
         Ok(())

@@ -136,7 +136,7 @@ impl<E: Entity> EntityContext<E> {
         error.into_call_error()
     }
 
-    task_methods!(E, scope.spawner);
+    task_methods!(E, scope.spawner, check_not_deleted);
     /// Refuses to begin something that the deletion would end before it runs.
     pub(crate) fn check_not_deleted(&self, what: &str) -> Result<()> {
         if !self.scope.is_deleted {

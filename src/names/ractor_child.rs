@@ -62,7 +62,7 @@ impl<K: RactorChild> Child for Ractor<K> {
 
     async fn start(args: K::Args, cx: &mut ChildContext<Self>) -> Result<Self> {
         let (actor, arguments) = K::create(args, cx)?;
-        cx.spawner.spawn_actor(K::KIND, actor, arguments, true).await.map(Self).map_err(Error::rejected)
+        cx.spawner.spawn_actor(K::KIND, actor, arguments, true).await.map(Self).map_err(Error::refused)
     }
 }
 
@@ -81,7 +81,7 @@ impl<K: Forward<M>, M: Message> Receive<M> for Ractor<K> {
         }
         match (reply.try_recv(), exit) {
             (Ok(value), _) => caller.send(value),
-            _ if !is_sent => caller.fail(Error::rejected("the actor has ended; nothing changed; retry")),
+            _ if !is_sent => caller.fail(Error::refused("the actor has ended; nothing changed; retry")),
             (_, Some(Err(why))) => caller.fail(Error::failed(why)),
             (Err(TryRecvError::Closed), _) => match unit() {
                 Some(value) => caller.send(value),

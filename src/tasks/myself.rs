@@ -60,7 +60,7 @@ impl<A> Myself<A> {
     /// Sends a message without waiting for its handler. The handler's error is logged. The message is not stored.
     ///
     /// # Errors
-    /// The instance has ended. [`CallError::Overloaded`](crate::CallError::Overloaded): 4,096 messages wait; see
+    /// The instance has ended. [`CallError::Overloaded`](crate::CallError::Overloaded): 4,096 messages or 32 MiB wait; see
     /// [`Self::wait_for_room`].
     pub fn cast_message<M: Message, R>(&self, message: M) -> Result<()>
     where
@@ -69,7 +69,7 @@ impl<A> Myself<A> {
         Ok(self.tasks.cast(id_of::<M>(), body_of(message)?)?)
     }
 
-    /// Waits until fewer than 4,096 messages of tasks wait for the instance.
+    /// Waits until the instance has room for another message.
     ///
     /// # Errors
     /// The instance has ended, or one of its own handlers makes this call.
@@ -112,7 +112,7 @@ fn id_of<M: Message>() -> MessageId {
 fn body_of<M: Message>(message: M) -> Result<Bytes> {
     let body = encode(&message, Encoding::Named);
     drop(message);
-    body.map_err(|why| Error::rejected(format!("the message {:?} {why}", M::name())))
+    body.map_err(|why| Error::refused(format!("the message {:?} {why}", M::name())))
 }
 
 /// A worker, child or entity with a handler for `M`. The compiler infers `R`.

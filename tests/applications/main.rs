@@ -63,6 +63,7 @@ mod slow_voters;
 mod stop_hooks;
 mod supervised_children;
 mod supervised_workers;
+mod tasks;
 mod test_kit;
 mod timer_rollback;
 mod timers;

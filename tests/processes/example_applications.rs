@@ -43,7 +43,7 @@ pub(crate) fn start_with(
 
 pub(crate) const FEW_PARTITIONS: &[(&str, &str)] = &[("TUMEN_PARTITIONS", "12")];
 
-fn wait_until_whole(cluster: &Cluster) {
+pub(crate) fn wait_until_whole(cluster: &Cluster) {
     cluster.wait_until_settled();
     wait_until("the cluster is healthy", PATIENCE, || {
         let health = cluster.try_get(0, "/health/cluster")?;
@@ -314,21 +314,27 @@ fn the_scheduler_continues_on_other_nodes() {
 #[test]
 fn ractor_actors_keep_their_names_and_their_process_group_spans_the_nodes() {
     let (mut cluster, client) = start("ractor_app", 3, false, FEW_PARTITIONS);
-    let say = |node: u64, line: &str| {
-        client.ask("/workers/chat/any/say", &json!({ "room": format!("node-{node}"), "line": line }))
-    };
-    during_faults(&mut cluster, leader, |step| drop(say(step % 3 + 1, "meanwhile")));
-    let former = cluster.get(1, "/registry/room%2Fnode-2");
-    wait_until("the room has restarted", PATIENCE, || {
-        let crash = json!({ "room": "node-2", "line": "/crash" });
-        let answer = client.http.post(&client.nodes[0], "/workers/chat/any/say", &crash)?;
-        check(cluster.get(1, "/registry/room%2Fnode-2")["actor"] != former["actor"], || answer.text())
+    let say = |room: &str, line: &str| client.ask(&format!("/children/room/{room}/say"), &json!(line));
+    during_faults(&mut cluster, leader, |step| {
+        drop(say(["red", "green", "blue"][step as usize % 3], "meanwhile"))
     });
-    for (from, to) in [(1, 2), (2, 3), (3, 1)] {
+    let holder = |room: &str| cluster.try_get(1, &format!("/registry/{room}"));
+    let former = wait_until("the room runs", PATIENCE, || holder("red"));
+    let answer = client.http.post(&client.nodes[0], "/children/room/red/say", &json!("/crash")).unwrap();
+    assert!(answer.text().contains("as requested"), "{}", answer.text());
+    say("red", "again");
+    wait_until("the room has restarted", PATIENCE, || check(holder("red")? != former, || former.to_string()));
+    wait_until("two rooms run on different nodes", PATIENCE, || {
+        if holder("red")?["node"] != holder("green")?["node"] {
+            return Ok(());
+        }
+        Err(client.http.post(&client.nodes[0], "/children/red/move", &json!({}))?.text())
+    });
+    for (from, to) in [("red", "green"), ("green", "blue"), ("blue", "red")] {
         let line = format!("from {from}");
         wait_until("the line reaches another node", PATIENCE, || {
             say(from, &line);
-            let lines = client.ask("/workers/chat/any/history", &json!({ "room": format!("node-{to}") }));
+            let lines = client.ask(&format!("/children/room/{to}/history"), &Json::Null);
             check(lines.as_array().unwrap().contains(&json!(line)), || lines.to_string())
         });
     }

@@ -34,6 +34,7 @@ mod evolution;
 mod example_applications;
 mod example_bank;
 mod example_checkout;
+mod example_consumer;
 mod example_kv_store;
 mod example_singleton;
 mod failing_disk;
