@@ -3,7 +3,8 @@
 Each version becomes a set of promises, such as "CallError: only the variants ...". The current version has to keep every
 promise of the release. cargo-semver-checks can't do this, because it doesn't follow re-exports into other crates.
 
-Signatures have to be equal, so a compatible generalisation is reported too. Behaviour and the output of macros aren't seen.
+Signatures have to be equal, so a compatible generalisation is reported too, unless `WIDENED` lists it.
+Behaviour and the output of macros aren't seen.
 """
 
 import json
@@ -17,6 +18,8 @@ Json = Any
 TYPES = {"struct", "enum", "trait"}
 # Programs can't name the first three, and the other two follow from private fields of dependencies.
 IGNORED_TRAITS = {"Freeze", "UnsafeUnpin", "TrivialClone", "UnwindSafe", "RefUnwindSafe"}
+# Functions whose bound became a trait that all types with the former bound implement. A test compiles a generic caller of each.
+WIDENED = {"Builder::register": ("EntityMethods", "Register")}
 
 
 @dataclass(frozen=True)
@@ -207,6 +210,9 @@ def problems(released: Api, current: Api) -> Iterator[str]:
     added = sorted(kept - promised)
     for promise in sorted(promised - kept):
         subject = promise.partition(": ")[0]
+        bounds = WIDENED.get("::".join(subject.split("::")[-2:]))
+        if bounds and promise.replace(*bounds) in kept:
+            continue
         yield "\n    now ".join([f"broken: {promise}", *(new for new in added if new.startswith(f"{subject}: "))])
     for promise in added:
         path, _, claim = promise.partition(": ")

@@ -26,43 +26,21 @@ struct Put {
     value: String,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Get {
-    key: String,
-}
-
-impl Message for Put {
-    type Reply = Option<String>; // the previous value
-}
-
-impl Message for Get {
-    type Reply = Option<String>;
-    const IDEMPOTENT: bool = true;
-}
-
-impl Worker for Store {
-    const KIND: &'static str = "store";
-}
-
-impl Replicated for Store {
-    type Change = Put;
-
+#[tumen::worker("store", replicated)]
+impl Store {
     fn apply(&mut self, Put { key, value }: Put) {
         self.0.insert(key, value); // on every replica, in the same order
     }
-}
 
-impl Handle<Put> for Store {
-    async fn handle(&mut self, put: Put, cx: &mut Context<Self>) -> Result<Option<String>> {
-        let before = self.0.get(&put.key).cloned();
-        cx.commit(self, put)?; // the reply is sent after a majority of the replicas has stored the change
+    /// Returns the previous value.
+    fn put(&mut self, cx: &mut Context<Self>, key: String, value: String) -> Result<Option<String>> {
+        let before = self.0.get(&key).cloned();
+        cx.commit(self, Put { key, value })?; // the reply is sent after a majority of the replicas has stored the change
         Ok(before)
     }
-}
 
-impl Query<Get> for Store {
-    fn query(&self, Get { key }: Get) -> Result<Option<String>> {
-        Ok(self.0.get(&key).cloned())
+    fn get(&self, key: String) -> Option<String> {
+        self.0.get(&key).cloned()
     }
 }
 
@@ -78,7 +56,7 @@ async fn main() -> Result<()> {
         .replication(3)
         .min_nodes(3)
         .mode(Mode::Sync)
-        .replicated::<Store>(|w| w.handles::<Put>().queries::<Get>())
+        .register::<Store>()
         .env() // TUMEN_MODE=strong TUMEN_DATA_DIR=/tmp/node-1, and every other setting
         .start()
         .await?;
@@ -109,11 +87,11 @@ async fn answer(node: &Node, line: &str) -> Result<String> {
     let words: Vec<&str> = line.splitn(3, ' ').collect();
     Ok(match words[..] {
         ["put", key, value] => {
-            let before = node.call(key, Put { key: key.into(), value: value.into() }).await?;
+            let before = node.worker::<Store>(key).put(key.into(), value.into()).await?;
             format!("stored {key}, which was {}", before.as_deref().unwrap_or("nothing"))
         }
         ["get", key] => {
-            let value = node.call(key, Get { key: key.into() }).await?;
+            let value = node.worker::<Store>(key).get(key.into()).await?;
             format!("{key} is {}", value.as_deref().unwrap_or("nothing"))
         }
         ["where", key] => {

@@ -2,8 +2,8 @@
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example sharded_db
-//! curl -d '{"customer": "ann", "cents": 250}' http://127.0.0.1:8101/workers/orders/ann/insert
-//! curl -d '{"customer": "ann"}' http://127.0.0.1:8101/workers/orders/ann/total
+//! curl -d '{"cents": 250}' http://127.0.0.1:8101/workers/orders/ann/insert
+//! curl -X POST http://127.0.0.1:8101/workers/orders/ann/total
 //! ```
 //!
 //! The files in `shards/of-NODE` are working copies. tumen's log and replicas make the data durable, so SQLite needn't sync.
@@ -44,19 +44,6 @@ struct Insert {
     cents: u32,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Total {
-    customer: String,
-}
-
-impl Message for Insert {
-    type Reply = ();
-}
-
-impl Message for Total {
-    type Reply = i64;
-}
-
 impl Database {
     fn with_contents(bytes: &[u8]) -> Result<Self, Box<dyn std::error::Error>> {
         let file = tempfile::Builder::new().prefix("orders-").suffix(".sqlite").tempfile_in(&*FOLDER)?;
@@ -83,13 +70,8 @@ fn exit(why: &dyn std::fmt::Display) -> ! {
     std::process::exit(1)
 }
 
-impl Worker for Orders {
-    const KIND: &'static str = "orders";
-}
-
-impl Replicated for Orders {
-    type Change = Insert;
-
+#[tumen::worker("orders", replicated)]
+impl Orders {
     fn apply(&mut self, Insert { customer, cents }: Insert) {
         let inserted =
             self.database.connection().execute("INSERT INTO orders VALUES (?1, ?2)", (customer, cents));
@@ -97,27 +79,23 @@ impl Replicated for Orders {
     }
 
     fn snapshot(&self) -> Result<Bytes> {
-        Ok(std::fs::read(&self.database.file).map_err(Error::rejected)?.into())
+        Ok(std::fs::read(&self.database.file)?.into())
     }
 
     fn restore(file: &[u8]) -> Result<Self> {
-        Ok(Self { database: Database::with_contents(file).map_err(Error::rejected)? })
+        Ok(Self { database: Database::with_contents(file)? })
     }
-}
 
-impl Handle<Insert> for Orders {
-    async fn handle(&mut self, insert: Insert, cx: &mut Context<Self>) -> Result<()> {
-        if cx.node_handle().partition_for_key(&insert.customer)?.id != cx.partition() {
-            return Err(Error::rejected("the key must be the customer"));
-        }
-        cx.commit(self, insert)
+    /// The key is the customer.
+    #[http]
+    fn insert(&mut self, cx: &mut Context<Self>, cents: u32) -> Result<()> {
+        cx.commit(self, Insert { customer: cx.key()?.into(), cents })
     }
-}
 
-impl Query<Total> for Orders {
-    fn query(&self, Total { customer }: Total) -> Result<i64> {
+    #[http]
+    fn total(&self, cx: &Context<Self>) -> Result<i64> {
         let sum = "SELECT coalesce(sum(cents), 0) FROM orders WHERE customer = ?1";
-        self.database.connection().query_row(sum, [customer], |row| row.get(0)).map_err(Error::rejected)
+        Ok(self.database.connection().query_row(sum, [cx.key()?], |row| row.get(0))?)
     }
 }
 
@@ -127,10 +105,6 @@ async fn main() -> Result<()> {
     // A process that was killed has left its working copies.
     drop(std::fs::remove_dir_all(&*FOLDER));
     std::fs::create_dir_all(&*FOLDER).unwrap_or_else(|why| exit(&why));
-    let node = Node::builder("orders", "node-1")
-        .mode(Mode::Sync)
-        .partitions(12)
-        .env()
-        .replicated::<Orders>(|w| w.handles_http::<Insert>("insert").queries_http::<Total>("total"));
+    let node = Node::builder("orders", "node-1").mode(Mode::Sync).partitions(12).env().register::<Orders>();
     node.start().await?.run_until_signal().await
 }

@@ -20,6 +20,9 @@ pub(crate) async fn run(contestant: Contestant, role: Role, to: Option<String>) 
         (Contestant::Entities, Role::Caller | Role::Echo, to) => {
             entities::nodes::run_commands(to, commands).await
         }
+        (Contestant::Methods, Role::Caller | Role::Echo, to) => {
+            entities::methods::run_commands(to, commands).await
+        }
         (Contestant::Tables, Role::Caller | Role::Echo, to) => {
             tables::nodes::run_commands(to, commands).await
         }

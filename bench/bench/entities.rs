@@ -1,6 +1,7 @@
 //! `bench entities`: messages to 100,000 entities in another process, in turns with the calls of `bench calls` and with
 //! the same messages as methods; sent messages; activations; and the memory of a million idle entities.
 
+pub(super) mod methods;
 pub(super) mod nodes;
 
 use serde::Serialize;
@@ -9,7 +10,7 @@ use self::nodes::{KEYS, STATE_LEN};
 use super::load::LoadResult;
 use super::measuring::{median, print_step, ratio, resident_mb, round_to_hundredths};
 use super::processes::{ProcessError, ProcessPair};
-use super::protocol::{BenchCommand, Contestant, Operation};
+use super::protocol::{Actor, BenchCommand, Contestant, Operation};
 
 const IDLE_ENTITIES: u64 = 1_000_000;
 /// Number of messages that entities send in one turn, and in one of its chains.
@@ -37,6 +38,10 @@ pub(crate) struct Figures {
     method_queries_ratio: f64,
     /// The same for the calls that change their entity.
     method_writes_ratio: f64,
+    /// The same for calls through `#[tumen::worker]`.
+    worker_methods_ratio: f64,
+    /// The same for calls through `#[tumen::child]`.
+    child_methods_ratio: f64,
     /// Sent messages per second that change their receiver, in chains of ten.
     messages_per_s: f64,
     /// Their ratio to the calls that change their entity.
@@ -112,6 +117,9 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
         }
     }
     drop((workers, entities));
+    print_step("methods of workers and children");
+    let worker_methods_ratio = methods::measure(Actor::Worker, rounds, threads)?;
+    let child_methods_ratio = methods::measure(Actor::Child, rounds, threads)?;
     print_step("one message at a time, on three nodes");
     let message_ms = round_to_hundredths(1e3 * super::tables::message_seconds(threads)?);
     let messages_ratio = median(messages.iter().zip(&writes).map(|(sent, calls)| sent / calls.rate()));
@@ -125,6 +133,8 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
         writes_ratio: ratio(&writes, &calls, LoadResult::rate),
         method_queries_ratio: ratio(&method_queries, &queries, LoadResult::rate),
         method_writes_ratio: ratio(&method_writes, &writes, LoadResult::rate),
+        worker_methods_ratio,
+        child_methods_ratio,
         messages_per_s: median(messages.iter().copied()).round(),
         messages_ratio: round_to_hundredths(messages_ratio),
         transfers_per_s: median(transfers.iter().copied()).round(),
@@ -151,6 +161,11 @@ impl std::fmt::Display for Figures {
             f,
             "the same as methods: queries {} and changes {} of the hand-written ones",
             self.method_queries_ratio, self.method_writes_ratio
+        )?;
+        writeln!(
+            f,
+            "methods of workers {} and of children {} of hand-written messages",
+            self.worker_methods_ratio, self.child_methods_ratio
         )?;
         writeln!(
             f,

@@ -32,6 +32,15 @@ pub(crate) enum Contestant {
     Entities,
     /// Entities with collections on three nodes with disks.
     Tables,
+    /// Workers and children with methods on one of two nodes.
+    Methods,
+}
+
+/// The receivers of calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Actor {
+    Worker,
+    Child,
 }
 
 /// Effect of a message on an entity.
@@ -73,6 +82,7 @@ impl fmt::Display for Contestant {
             Self::Handover => "handover",
             Self::Entities => "entities",
             Self::Tables => "tables",
+            Self::Methods => "methods",
         })
     }
 }
@@ -98,6 +108,8 @@ pub(super) enum BenchCommand {
     Many { outstanding: usize, count: u64 },
     /// Keep 1,024 messages to entities in flight for `millis`.
     LoadEntities { operation: Operation, millis: u64 },
+    /// Keep 1,024 calls of a method, or of a hand-written message, in flight for one turn.
+    LoadActors { actor: Actor, is_method: bool },
     /// Send one message to each of `count` entities. Return the duration in seconds.
     EachEntity { operation: Operation, count: u64 },
     /// Measure the control lane, idle and while `copied` bytes are sent. For tumen only.

@@ -1,10 +1,13 @@
 //! Entities whose messages are methods: calls, hooks and routes.
 
+mod children;
 mod compile_errors;
 mod deploys;
 mod errors;
 mod resources;
 mod sending;
+mod worker_deploys;
+mod workers;
 
 use std::time::Duration;
 
@@ -193,8 +196,8 @@ async fn only_marked_methods_have_routes_and_their_comments_describe_them() {
 }
 
 #[test]
-fn the_macro_refuses_the_name_of_each_method_of_entity_ref() {
-    let reserved = include_str!("../../macros/entity/method.rs");
+fn the_macro_refuses_the_name_of_each_method_of_a_reference() {
+    let reserved = include_str!("../../macros/block/actor.rs");
     let mut folders = vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
     let mut names = Vec::new();
     while let Some(folder) = folders.pop() {
@@ -206,7 +209,10 @@ fn the_macro_refuses_the_name_of_each_method_of_entity_ref() {
             let source = std::fs::read_to_string(path).unwrap();
             let mut is_inside = false;
             for line in source.lines() {
-                is_inside = line.ends_with("> EntityRef<E> {") && line.starts_with("impl")
+                is_inside = ["> EntityRef<E> {", "> ChildClient<C> {", "> WorkerRef<W> {"]
+                    .iter()
+                    .any(|end| line.ends_with(end))
+                    && line.starts_with("impl")
                     || is_inside && line != "}";
                 let name = line
                     .strip_prefix("    pub ")
@@ -217,6 +223,9 @@ fn the_macro_refuses_the_name_of_each_method_of_entity_ref() {
         }
     }
     assert!(names.len() >= 8, "{names:?}");
-    names.retain(|name| !reserved.contains(&format!("    \"{name}\",")));
-    assert!(names.is_empty(), "add {names:?} to RESERVED; a new name breaks entities with such a method");
+    names.retain(|name| !reserved.contains(&format!("\"{name}\"")));
+    assert!(
+        names.is_empty(),
+        "add {names:?} to the reserved names; a new one breaks actors with such a method"
+    );
 }

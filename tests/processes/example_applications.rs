@@ -247,10 +247,11 @@ fn each_task_is_completed_once_or_becomes_a_dead_letter() {
 fn no_player_has_two_opponents() {
     let (mut cluster, client) = start("matchmaking", 3, false, &[]);
     let join = |name: &str, rating: u64| {
-        client.send(&format!("/workers/pool/{rating}/join"), &json!({ "name": name, "rating": rating }));
+        client.send(&format!("/workers/pool/{rating}/join"), &json!({ "name": name }));
     };
-    let opponent =
-        |name: &str, rating: u64| client.ask(&format!("/workers/pool/{rating}/opponent"), &json!(name));
+    let opponent = |name: &str, rating: u64| {
+        client.ask(&format!("/workers/pool/{rating}/opponent"), &json!({ "name": name }))
+    };
     join("low", 1420);
     join("high", 1580);
     eventually("the search has reached the neighbour", &json!("low"), || opponent("high", 1580));
@@ -275,18 +276,10 @@ fn no_player_has_two_opponents() {
 fn databases_move_with_all_their_rows() {
     let (mut cluster, client) = start("sharded_db", 3, false, &[]);
     let insert = |customer: u64| {
-        client.send(
-            &format!("/workers/orders/c{customer}/insert"),
-            &json!({ "customer": format!("c{customer}"), "cents": 3 }),
-        );
+        client.send(&format!("/workers/orders/c{customer}/insert"), &json!({ "cents": 3 }));
     };
     let inserted = during_faults(&mut cluster, leader, |step| insert(step % 10));
-    let total = |customer| {
-        client.ask(
-            &format!("/workers/orders/c{customer}/total"),
-            &json!({ "customer": format!("c{customer}") }),
-        )
-    };
+    let total = |customer| client.ask(&format!("/workers/orders/c{customer}/total"), &json!({}));
     assert_eq!((0..10).map(|customer| total(customer).as_u64().unwrap()).sum::<u64>(), 3 * inserted);
 }
 

@@ -59,9 +59,11 @@ fn check(name: &str) {
 #[test]
 fn the_macros_explain_what_they_refuse() {
     check("refused.rs");
+    check("refused_actors.rs");
 }
 
 #[test]
 fn wrong_types_are_reported_in_the_users_code() {
     check("types.rs");
+    check("actor_types.rs");
 }
