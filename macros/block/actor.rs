@@ -103,7 +103,7 @@ impl Actor {
             Self::Entity => &OF_ENTITY_REF,
             Self::Child => &["cast", "cast_within"],
             Self::Worker | Self::ReplicatedWorker => {
-                &["cast", "cast_within", "replica", "with_idempotency_key"]
+                &["cast", "cast_within", "once_for", "replica", "with_idempotency_key"]
             }
         };
         if is_in(&OF_ALL_REFERENCES) || is_in(of_reference) {
@@ -185,10 +185,11 @@ const REPLICATED_HOOKS: [Hook; 5] = [
 /// The methods that Rust finds on each reference before it looks at the typed calls.
 const OF_ALL_REFERENCES: [&str; 8] =
     ["call", "clone", "clone_from", "clone_into", "into", "to_owned", "try_into", "with_options"];
-const OF_ENTITY_REF: [&str; 15] = [
+const OF_ENTITY_REF: [&str; 17] = [
     "call_with",
     "key",
     "last_event",
+    "once_for",
     "query",
     "query_for_watch",
     "query_replica",
@@ -198,6 +199,7 @@ const OF_ENTITY_REF: [&str; 15] = [
     "send_with",
     "sender",
     "sender_after",
+    "sender_once_for",
     "sender_with",
     "watch",
     "with_idempotency_key",

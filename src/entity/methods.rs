@@ -10,7 +10,7 @@ use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 
 use super::entity_ref::EntityRef;
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::node::ReplicaRead;
 use crate::worker::Message;
 
@@ -52,6 +52,14 @@ impl<E: EntityMethods> EntityRef<E> {
     /// reply or error. Each entity has its own keys, and queries ignore them.
     pub fn with_idempotency_key(&self, key: IdempotencyKey) -> E::Methods<WithOptions<'_, E>> {
         self.with_options(CallOptions { idempotency_key: Some(key), ..self.node.call_options() })
+    }
+
+    /// As [`Self::with_idempotency_key`], with a text or bytes as the key: `account.once_for("order-7")?.deposit(5)`.
+    ///
+    /// # Errors
+    /// The key is empty or longer than 255 bytes.
+    pub fn once_for(&self, key: impl AsRef<[u8]>) -> Result<E::Methods<WithOptions<'_, E>>> {
+        Ok(self.with_idempotency_key(IdempotencyKey::new(key).map_err(Error::refused)?))
     }
 
     /// Calls a query on a replica that is at most `max_age` old: `account.replica(max_age).balance()`. The reply is a

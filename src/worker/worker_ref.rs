@@ -98,6 +98,14 @@ impl<W: Replicated> WorkerRef<W> {
         self.with_options(CallOptions { idempotency_key: Some(key), ..self.options })
     }
 
+    /// As [`Self::with_idempotency_key`], with a text or bytes as the key: `carts.once_for("order-7")?.add(item)`.
+    ///
+    /// # Errors
+    /// The key is empty or longer than 255 bytes.
+    pub fn once_for(&self, key: impl AsRef<[u8]>) -> Result<Self> {
+        Ok(self.with_idempotency_key(IdempotencyKey::new(key).map_err(Error::refused)?))
+    }
+
     /// Calls a query on a replica that is at most `max_age` old: `carts.replica(max_age).count()`. It needs a reference by
     /// key. See [`Node::read_replica`].
     pub fn replica(&self, max_age: Duration) -> W::MethodsVia<WorkerReplica<'_, W>>
@@ -148,7 +156,7 @@ impl<'a, M: Message, W: Handle<M>> Deliver<M> for CastWithin<'a, WorkerRef<W>> {
 /// A cast would lose the idempotency key, and count again with each repetition.
 fn cast_address<W>(worker: &WorkerRef<W>) -> Result<&Address> {
     match worker.options.idempotency_key {
-        Some(_) => Err(Error::rejected("a cast has no idempotency key, so it was not sent; call the method")),
+        Some(_) => Err(Error::refused("a cast has no idempotency key, so it was not sent; call the method")),
         None => Ok(&worker.address),
     }
 }
@@ -187,7 +195,7 @@ impl<'a, W> WorkerReplica<'a, W> {
         async move {
             match &worker.address {
                 Address::Key(key) => worker.node.read_replica(key.as_slice(), message, max_age).await,
-                Address::Partition(_) => Err(Error::rejected(
+                Address::Partition(_) => Err(Error::refused(
                     "a read from a replica needs a key; nothing was sent; use `node.worker(key)`",
                 )),
             }

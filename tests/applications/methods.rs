@@ -85,7 +85,7 @@ mod rooms {
 
         pub(super) fn start_timers(&mut self, cx: &mut tumen::EntityContext<Self>) -> tumen::Result<()> {
             cx.remind("bell", 2 * SECOND)?;
-            cx.after("echo", SECOND, Self::MESSAGES.note("timer".into()))
+            cx.timer("echo").after(SECOND).note("timer".into())
         }
 
         fn note(&mut self, text: String) {

@@ -273,6 +273,19 @@ fn no_player_has_two_opponents() {
 }
 
 #[test]
+fn a_singleton_answers_over_http_through_faults() {
+    let (mut cluster, client) = start("singleton", 3, false, FEW_PARTITIONS);
+    let mut last = Vec::new();
+    during_faults(&mut cluster, leader, |_| {
+        let ticket = client.ask("/children/tickets/tickets/draw", &json!({}));
+        let words = ticket.as_str().unwrap().split([' ', '.', ',']);
+        let fence_and_number: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
+        assert!(fence_and_number > last, "{ticket} after {last:?}");
+        last = fence_and_number;
+    });
+}
+
+#[test]
 fn databases_move_with_all_their_rows() {
     let (mut cluster, client) = start("sharded_db", 3, false, &[]);
     let insert = |customer: u64| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 
 use super::EntityMethods;
 use crate::entity::{Entity, EntityContext, EntityHandler, EntityRef, Returned};
@@ -18,6 +18,21 @@ impl<E: Entity> EntityContext<E> {
     /// receiver rejects it, it comes back to this entity's method with `#[returned(Account::deposit)]`.
     pub fn send_to<O: EntityMethods>(&mut self, key: impl Into<String>) -> O::Methods<Outbox<'_, E, O>> {
         self.send_to_after::<O>(key, Duration::ZERO)
+    }
+
+    /// As [`Self::send_to`], to the entity of the kind `O` that has this entity's key: `cx.send_to_same_key::<Invoice>().open()?`.
+    /// With `Self` as the kind, the entity sends to itself.
+    pub fn send_to_same_key<O: EntityMethods>(&mut self) -> O::Methods<Outbox<'_, E, O>> {
+        self.send_to_same_key_after::<O>(Duration::ZERO)
+    }
+
+    /// As [`Self::send_to_same_key`], with the delay of [`Self::send_after`].
+    pub fn send_to_same_key_after<O: EntityMethods>(
+        &mut self,
+        delay: Duration,
+    ) -> O::Methods<Outbox<'_, E, O>> {
+        let key = self.key().to_owned();
+        self.send_to_after::<O>(key, delay)
     }
 
     /// As [`Self::send_to`], with the delay of [`Self::send_after`].
@@ -40,6 +55,15 @@ impl<E: EntityMethods> EntityRef<E> {
     /// As [`Self::sender`]. The entity gets the message after this delay.
     pub fn sender_after(&self, delay: Duration) -> E::Methods<Sender<'_, E>> {
         self.sender_with(delay, self.node.call_options())
+    }
+
+    /// As [`Self::sender`], with an idempotency key: `account.sender_once_for("order-7")?.deposit(5)`.
+    ///
+    /// # Errors
+    /// As [`Self::once_for`].
+    pub fn sender_once_for(&self, key: impl AsRef<[u8]>) -> Result<E::Methods<Sender<'_, E>>> {
+        let idempotency_key = Some(IdempotencyKey::new(key).map_err(Error::refused)?);
+        Ok(self.sender_with(Duration::ZERO, CallOptions { idempotency_key, ..self.node.call_options() }))
     }
 
     /// As [`Self::sender_after`], with another deadline or with an idempotency key.

@@ -26,7 +26,7 @@ struct Log {
 
 #[tumen::child("log")]
 impl Log {
-    const SUPERVISION: Supervision = Supervision::new().handle_within(Duration::from_secs(3));
+    const SUPERVISION: Supervision = Supervision::new().restart_after(Duration::from_secs(3));
 
     async fn start(title: String, cx: &mut ChildContext<Self>, lines_max: usize) -> Result<Self> {
         let first = match cx.handed() {

@@ -233,3 +233,37 @@ async fn hand_written_workers_and_children_get_methods_and_go_back() -> Result<(
 async fn they_do_so_with_the_ids_of_0_1_1() -> Result<()> {
     deploy_methods_and_take_them_back(true).await
 }
+
+/// The next version of [`Sum`], whose query has become a handler.
+#[derive(Default, Serialize, Deserialize)]
+struct CountedSum(u64);
+
+#[tumen::worker("sum", replicated)]
+impl CountedSum {
+    fn apply(&mut self, n: u64) {
+        self.0 += n;
+    }
+
+    #[was(applications::methods::worker_deploys::by_hand::Total)]
+    fn total(&mut self, cx: &mut Context<Self>) -> Result<u64> {
+        cx.commit(self, 1).map(|()| self.0)
+    }
+}
+
+#[tokio::test]
+async fn a_query_of_a_worker_becomes_a_handler() -> Result<()> {
+    let cluster = TestCluster::new(3).start(|node| node.partitions(6).register::<Sum>()).await;
+    cluster.deploy(|node| node.partitions(6).register::<CountedSum>());
+    cluster.stop(0).await;
+    cluster.restart(0).await;
+    cluster.settle().await;
+    let mut seen = [false; 2];
+    for key in (0..30).map(|number| number.to_string()) {
+        let is_counted = cluster.primary_of(&key) == 0;
+        seen[usize::from(is_counted)] = true;
+        let first = cluster.node(0).worker::<CountedSum>(&key).total().await?;
+        assert_eq!(cluster.node(1).worker::<Sum>(&key).total().await?, first + u64::from(is_counted));
+    }
+    assert_eq!(seen, [true; 2]);
+    Ok(())
+}

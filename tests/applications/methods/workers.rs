@@ -6,7 +6,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen::{Builder, IdempotencyKey, ReplyTo, StoredState};
+use tumen::{Builder, ReplyTo, StoredState};
 
 use crate::http_client::http;
 use crate::{SECOND, assert_fails};
@@ -117,7 +117,7 @@ async fn a_replicated_worker_keeps_its_changes_and_runs_its_hooks() -> Result<()
     tea.cast().add(1)?;
     tea.cast_within(SECOND).add(2).await?;
     assert!(matches!(tea.add(-4).await, Err(StockError::TooFew(3))));
-    let once = tea.with_idempotency_key(IdempotencyKey::new("once").unwrap());
+    let once = tea.once_for("once")?;
     assert_eq!(once.add(4).await?, 7);
     assert_fails(once.cast().add(4), "a cast has no idempotency key");
     let handovers = tea.left("handovers".into()).await?;
