@@ -3,6 +3,10 @@
 #![allow(clippy::unit_arg, reason = "a step is one expression, with or without a result")]
 
 mod backups;
+mod changed_types;
+mod deleted_ranges;
+mod moves;
+mod recipes;
 mod versions;
 
 use std::cell::Cell;
@@ -17,6 +21,13 @@ use tumen::{Builder, CallOptions, IdempotencyKey};
 use tumen_harness::quick_or_long;
 
 use crate::{SECOND, assert_fails};
+
+/// Starts the only node of a cluster with another version.
+async fn redeploy(cluster: &TestCluster, version: fn(Builder) -> Builder) {
+    cluster.deploy(version);
+    cluster.restart(0).await;
+    cluster.settle().await;
+}
 
 #[derive(Default, Serialize, Deserialize)]
 struct Shelf {

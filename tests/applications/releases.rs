@@ -3,6 +3,8 @@
 //!
 //! `TUMEN_RELEASE_RUNS` sets the number of seeds.
 
+mod desks;
+
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
@@ -12,6 +14,7 @@ use tumen::Builder;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 
+use self::desks::Desks;
 use crate::SECOND;
 use crate::kinds::{self, Kind, Sums};
 
@@ -72,6 +75,7 @@ struct Release {
     stores: Vec<Store>,
     shape: Shape,
     deposit: DepositType,
+    desk: Option<desks::Version>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,12 +110,20 @@ impl Release {
         stores.retain(|_| cluster.random(5) > 0);
         let shape = [Shape::Plain, Shape::Grown, Shape::Renamed, Shape::Shrunk][cluster.random(4)];
         let deposit = [DepositType::First, DepositType::Moved, DepositType::Renamed][cluster.random(3)];
-        Self { kinds, stores, shape, deposit }
+        let desk =
+            [None, Some(desks::Version::Plain), Some(desks::Version::Noted)][cluster.random(7).div_ceil(3)];
+        Self { kinds, stores, shape, deposit, desk }
     }
 
     fn complete() -> Self {
         let kinds = vec![Kind::Bonus, Kind::Credits, Kind::Wallet];
-        Self { kinds, stores: vec![Store::Entity, Store::Worker], shape: Shape::Grown, ..Self::default() }
+        Self {
+            kinds,
+            stores: vec![Store::Entity, Store::Worker],
+            shape: Shape::Grown,
+            desk: Some(desks::Version::Noted),
+            ..Self::default()
+        }
     }
 
     fn has(&self, store: Store, action: Action) -> bool {
@@ -120,6 +132,7 @@ impl Release {
 
     fn register(&self, node: Builder) -> Builder {
         let node = kinds::register(node, &self.kinds);
+        let node = self.desk.iter().fold(node, |node, desk| desk.register(node));
         match self.shape {
             Shape::Plain => self.register_shape::<Plain>(node),
             Shape::Grown => self.register_shape::<Grown>(node),
@@ -178,6 +191,7 @@ impl Shape {
 #[derive(Default)]
 struct Model {
     sums: Sums,
+    desks: Desks,
     accounts: BTreeMap<(Store, usize), Expected>,
 }
 
@@ -192,6 +206,9 @@ struct Expected {
 impl Model {
     /// Sends a random message of the release `used` to each account. Only one that a running release lacks may be refused.
     async fn change(&mut self, cluster: &TestCluster, node: &Node, used: &Release, running: [&Release; 2]) {
+        if let Some(desk) = used.desk.filter(|_| running.iter().all(|release| release.desk.is_some())) {
+            self.desks.change(cluster, node, desk).await;
+        }
         let accounts = used.stores.iter().flat_map(|store| (0..KEYS).map(|key| (*store, key)));
         let actions = [Action::Deposit, Action::Visit, Action::Annotate, Action::Refund];
         let calls: Vec<_> = accounts
@@ -218,6 +235,9 @@ impl Model {
     /// Compares everything that a release can read.
     async fn compare(&mut self, node: &Node, release: &Release) {
         self.sums.add_and_check(node, &release.kinds).await;
+        if release.desk.is_some() {
+            self.desks.compare(node).await;
+        }
         for (store, key) in release.stores.iter().flat_map(|store| (0..KEYS).map(|key| (*store, key))) {
             let Expected { balance, visits, note, refund } = *self.accounts.entry((store, key)).or_default();
             let status = match refund {

@@ -4,6 +4,7 @@
 //!
 //! The nodes are processes of this test binary, which runs as a node if the environment variable is set.
 
+mod collections;
 mod shop;
 
 use std::collections::BTreeMap;
@@ -33,6 +34,8 @@ fn run_node(version: &str) {
         "plain" => shop::run::<shop::Plain>(),
         "noted" => shop::run::<shop::Noted>(),
         "texts" => shop::run::<shop::Texts>(),
+        "old depot" => collections::run(tumen::Builder::register::<collections::OldDepot>),
+        "new depot" => collections::run(tumen::Builder::register::<collections::NewDepot>),
         other => panic!("there is no version {other}"),
     }
 }

@@ -129,3 +129,43 @@ async fn exports_have_the_items() {
     let (_, small) = http(&cluster, 1, "GET /entities/mill/small", &[], "").await;
     assert_eq!(serde_json::from_str::<Value>(&small).unwrap(), lines[2]["state"]);
 }
+
+/// It has keys and numbers that JSON lacks.
+#[derive(Default, Serialize, Deserialize)]
+struct Odd {
+    pairs: Map<(String, i8), u128>,
+    blobs: Map<Vec<u8>, Option<f32>>,
+    grids: List<BTreeMap<(u8, u8), f64>>,
+    plain: BTreeMap<Option<std::result::Result<u8, ()>>, bool>,
+}
+
+#[tumen::entity("odd")]
+impl Odd {
+    #[http]
+    async fn fill(&mut self) -> Result<BTreeMap<(u8, u8), u8>> {
+        self.pairs.insert(&("a".to_owned(), -1), &u128::MAX).await?;
+        self.blobs.insert(&vec![0, 255], &Some(0.1)).await?;
+        self.grids.push(&[((1, 2), f64::NAN), ((3, 4), f64::NEG_INFINITY)].into())?;
+        self.plain = [(None, false), (Some(Ok(1)), true)].into();
+        Ok([((1, 2), 3)].into())
+    }
+}
+
+#[tokio::test]
+async fn any_keys_and_numbers_are_shown_exported_and_restored() {
+    const STATE: &str = concat!(
+        r#"{"pairs":{"[\"a\",-1]":340282366920938463463374607431768211455},"blobs":{"[0,255]":0.1},"#,
+        r#""grids":[{"[1,2]":"NaN","[3,4]":"-inf"}],"plain":{"null":false,"{\"Ok\":1}":true}}"#,
+    );
+    let cluster = TestCluster::new(1).seed(1).start(|node| node.partitions(1).register::<Odd>()).await;
+    let ask = async |request: &str| http(&cluster, 0, request, &[], "").await.1;
+    assert_eq!(ask("POST /entities/odd/a/fill").await, r#"{"[1,2]":3}"#);
+    assert_eq!(ask("GET /entities/odd/a").await, STATE);
+    let backup = ask("GET /backup/kinds/tumen.entities/partition-0").await;
+    cluster.node(0).entities::<Odd>().delete("a").await.unwrap();
+    restore(&cluster, &backup.lines().rev().skip(1).collect::<Vec<_>>()).await;
+    assert_eq!(
+        ask("GET /state/entities/odd").await,
+        format!("{{\"key\":\"a\",\"state\":{STATE}}}\n{{\"end\":1}}\n")
+    );
+}
