@@ -19,7 +19,7 @@
 //! | `events` | an entity's stored events |
 //! | `quorum` | what waits until a write quorum has the log |
 //! | `timers` | the timers that a failed handler leaves behind |
-//! | `records` | the primary's records at the end of the log, and the changes that replace them |
+//! | `records` | the primary's records at the end of the log |
 //! | `exports` | entities with their collections, page by page |
 //! | `store` | the committed records on every replica, and reads |
 //! | `unreadable` | which stored entities this program can't read |

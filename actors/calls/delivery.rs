@@ -162,6 +162,12 @@ impl fmt::Debug for ReplyTarget {
 /// Receives the answer to a message. It runs where the message is answered, so it must be fast and must not block.
 pub(crate) type ReplyCallback = Box<dyn FnOnce(AttemptOutcome) + Send + Sync>;
 
+/// A request and its reply, which leaves when the log allows it.
+pub(crate) struct Answer {
+    pub(crate) delivery: Delivery,
+    pub(crate) reply: Reply,
+}
+
 impl Delivery {
     /// Creates a message from a caller on this node.
     pub const fn local(

@@ -33,7 +33,7 @@ pub(super) fn append(
     collection: CollectionId,
     events: &[Bytes],
     kept: u32,
-) -> Result<Bytes, TableError> {
+) -> Result<ItemChanges, TableError> {
     let mut id = last_id(table, stored)?;
     let mut change = ItemChanges::new(collection);
     let tag = random_u64() as u32;
@@ -61,7 +61,7 @@ pub(super) fn append(
             }
         }
     }
-    Ok(change.finish())
+    Ok(change)
 }
 
 /// The events after this one. If they aren't kept, or that event isn't the entity's, the page begins with the oldest.

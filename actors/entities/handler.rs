@@ -20,6 +20,7 @@ use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::Activity;
+use tumen_core::table::collections::ItemChanges;
 
 use super::kind::{EncodedState, EntityKind, EntityScope, LiveEntity, Trigger};
 use super::object::Object;
@@ -69,7 +70,7 @@ pub(super) struct HandlerResult {
 pub(super) struct Update {
     pub(super) record: EntityRecord,
     /// See [`EncodedState::items`].
-    pub(super) items: Vec<(Bytes, usize)>,
+    pub(super) items: Vec<ItemChanges>,
     /// The messages that it has sent.
     pub(super) letters: Vec<(Tray, Bytes)>,
 }
@@ -191,7 +192,7 @@ fn next_update(
     kind: &EntityKind,
     entity: &mut dyn LiveEntity,
     stored: Option<&EntityRecord>,
-    appended: Option<Bytes>,
+    appended: Option<ItemChanges>,
 ) -> Result<Option<Update>, String> {
     let Produced { letters, events, awaits_result, .. } =
         entity.scope().post.produced.take().map(|it| *it).unwrap_or_default();
@@ -226,7 +227,7 @@ fn next_update(
     let EntityScope { id, reminders, post, .. } = entity.scope();
     if let Some(change) = appended {
         kind.counters.events.fetch_add(events.len() as u64, Ordering::Relaxed);
-        items.push((change.clone(), change.len()));
+        items.push(change);
     }
     if let Some(collection) = post.incarnation
         && let Err(at) = collections.binary_search(&collection)

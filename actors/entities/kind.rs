@@ -16,6 +16,7 @@ use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Activity, Supervision};
 use tumen_core::table::CollectionId;
+use tumen_core::table::collections::ItemChanges;
 
 use super::backlogs::Backlogs;
 use super::busy_keys::BusyKeys;
@@ -168,8 +169,8 @@ pub struct EncodedState {
     pub collections: Vec<CollectionId>,
     /// Those of them that are new.
     pub created: Vec<CollectionId>,
-    /// Changes of their items, each with the length of the items that it puts.
-    pub items: Vec<(Bytes, usize)>,
+    /// Changes of their items.
+    pub items: Vec<ItemChanges>,
 }
 
 /// Reason why a handler runs.

@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use tokio::sync::oneshot;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use crate::calls::delivery::Delivery;
+use crate::calls::delivery::{Answer, Delivery};
 use crate::cluster::LeaseGuard;
 use crate::replication::WorkerLog;
 
@@ -22,7 +22,7 @@ pub(super) struct QuorumWaits {
     /// In the order of the log.
     waits: VecDeque<Wait>,
     /// Replies that depend on the present end of the log.
-    fresh: Vec<(Delivery, Reply)>,
+    fresh: Vec<Answer>,
     /// Number of all replies.
     held: usize,
     /// True if something waits for the present end of the log.
@@ -32,7 +32,7 @@ pub(super) struct QuorumWaits {
 struct Wait {
     end: u64,
     reached: oneshot::Receiver<()>,
-    replies: Vec<(Delivery, Reply)>,
+    replies: Vec<Answer>,
 }
 
 impl QuorumWaits {
@@ -41,7 +41,7 @@ impl QuorumWaits {
         if self.held >= HELD_MAX {
             return delivery.reply(Err(CallError::Overloaded));
         }
-        self.fresh.push((delivery, reply));
+        self.fresh.push(Answer { delivery, reply });
         self.held += 1;
         self.is_wanted = true;
     }
@@ -74,7 +74,7 @@ impl QuorumWaits {
             // The values were taken first, and the lease is checked afterwards.
             if ended.is_ok() && lease.is_open() {
                 self.held -= replies.len();
-                replies.into_iter().for_each(|(delivery, reply)| delivery.reply(reply));
+                replies.into_iter().for_each(|Answer { delivery, reply }| delivery.reply(reply));
             } else {
                 self.refuse(replies);
             }
@@ -83,9 +83,9 @@ impl QuorumWaits {
     }
 
     /// All these requests may be repeated.
-    fn refuse(&mut self, replies: Vec<(Delivery, Reply)>) {
+    fn refuse(&mut self, replies: Vec<Answer>) {
         self.held -= replies.len();
         self.is_wanted = true;
-        replies.into_iter().for_each(|(delivery, _)| delivery.reply(Err(CallError::NotReady)));
+        replies.into_iter().for_each(|held| held.delivery.reply(Err(CallError::NotReady)));
     }
 }

@@ -1,4 +1,4 @@
-//! The primary's entities at the end of the log, and the changes that replace them.
+//! The primary's entities at the end of the log.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::mail::Moves;
 use tumen_core::entities::requests::{EXPORT, Envelope, QUERY};
-use tumen_core::partitions::entry::{Changes, KindId};
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::table::{Part, collections};
+use tumen_core::partitions::entry::KindId;
+use tumen_core::partitions::request::{MessageId, Reply};
+use tumen_core::partitions::transaction::Transaction;
+use tumen_core::table::Part;
 
 use super::exports::Exports;
 use super::kind::EntityKinds;
@@ -19,19 +19,13 @@ use super::store::{EntityStore, malformed};
 use super::unreadable::UnreadableEntities;
 use crate::calls::StateMachine;
 use crate::calls::delivery::Delivery;
-use crate::calls::state_machine::DurableLog;
 use crate::clock;
 use crate::codec::STATE_LEN_MAX;
-use crate::replication::WorkerLog;
 use crate::table::{Lookup, Reader, Table, from_caches};
 
 /// Maximum length of a partition's entities and collections that have to fit into a state snapshot beside the other workers, in
 /// bytes.
 const PARTITION_LEN_MAX: usize = STATE_LEN_MAX / 2;
-/// Upper bound of what the moves of one handler add to an entry besides their letters, in bytes.
-const MOVES_OVERHEAD: usize = 512;
-/// Number of bytes that count as deleted if an entry deletes an entity or items. It may then send a short message.
-const DELETED_LEN: usize = 512;
 /// Number of queries whose records are looked up together.
 const LOOKUPS_TOGETHER: usize = 8;
 /// Counting reads files, so a new primary serves first. It waits up to three times as long, so that its node's partitions take turns.
@@ -47,17 +41,6 @@ pub(super) struct Records {
     counts: Vec<i64>,
     /// The time at which they are corrected, if they began with those of the table's last checkpoint.
     recount_at: Option<Instant>,
-}
-
-/// Collects the changes of one log entry, within the limits of the entry and of the partition.
-pub(super) struct EntryChanges<'a> {
-    kind: &'a KindId,
-    /// Number of bytes by which the partition may still grow.
-    room: &'a mut usize,
-    changes: Changes,
-    /// Number of bytes that the changes add, and an estimate of those that they delete.
-    added: usize,
-    deleted: usize,
 }
 
 impl Records {
@@ -166,8 +149,8 @@ impl Records {
     }
 
     /// Begins a log entry, which takes its bytes from `room`.
-    pub(super) fn begin_entry<'a>(&'a self, room: &'a mut usize) -> EntryChanges<'a> {
-        EntryChanges { kind: &self.kind, room, changes: Changes::default(), added: 0, deleted: 0 }
+    pub(super) fn begin_entry<'a>(&'a self, room: &'a mut usize) -> Transaction<'a> {
+        Transaction::begin(&self.kind, room)
     }
 
     /// The log has the change from `former` to `record`.
@@ -193,69 +176,4 @@ impl Drop for Records {
             kind.counters.stored.fetch_sub(*count, Ordering::Relaxed);
         }
     }
-}
-
-impl EntryChanges<'_> {
-    /// Replaces a record, and deletes the collections that it no longer owns.
-    pub(super) fn replace(
-        &mut self,
-        former: Option<&EntityRecord>,
-        record: &EntityRecord,
-    ) -> Result<(), CallError> {
-        if former.is_some_and(|former| former.as_bytes() == record.as_bytes()) {
-            return Ok(());
-        }
-        let dropped = former.into_iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id));
-        collections::clear(dropped).map_or(Ok(()), |change| self.push(change.into(), 0))?;
-        let len = if record.is_deletion() { 0 } else { record.as_bytes().len() };
-        let former_len = former.map_or(0, |it| it.as_bytes().len());
-        self.deleted +=
-            former_len.saturating_sub(len) + if len == 0 && former_len > 0 { DELETED_LEN } else { 0 };
-        self.add(Bytes::from_owner(record.clone()), len.saturating_sub(former_len))
-    }
-
-    /// Adds a change of collections by which the partition grows by at most `growth` bytes. Without growth it only deletes.
-    pub(super) fn push(&mut self, change: Bytes, growth: usize) -> Result<(), CallError> {
-        self.deleted += if growth == 0 { DELETED_LEN } else { 0 };
-        self.add(change, growth)
-    }
-
-    /// Refuses the changes if they need room, and a replica of the partition is on a full node.
-    #[inline]
-    pub(super) fn check_room(&self, log: &WorkerLog) -> Result<(), CallError> {
-        if self.added > self.deleted { log.check_room() } else { Ok(()) }
-    }
-
-    fn add(&mut self, change: Bytes, growth: usize) -> Result<(), CallError> {
-        self.grow(growth)?;
-        self.changes.push(self.kind.clone(), change).map_err(|_| too_long())
-    }
-
-    /// Keeps room for letters, which get their numbers when the entry is logged. No change may follow.
-    pub(super) fn reserve(&mut self, moves: &Moves) -> Result<(), CallError> {
-        let growth = moves.growth();
-        self.grow(growth)?;
-        self.changes.has_room(growth + MOVES_OVERHEAD).then_some(()).ok_or_else(too_long)
-    }
-
-    fn grow(&mut self, growth: usize) -> Result<(), CallError> {
-        self.added += growth;
-        *self.room = self.room.checked_sub(growth).ok_or_else(|| {
-            CallError::Rejected(format!(
-                "the entities of this partition have reached {PARTITION_LEN_MAX} bytes, or its table is full; nothing \
-                 changed; delete entities, or restore a backup into a cluster with more partitions"
-            ))
-        })?;
-        Ok(())
-    }
-
-    pub(super) fn finish(self) -> Changes {
-        self.changes
-    }
-}
-
-fn too_long() -> CallError {
-    let why = "a handler may write at most 8 MiB: state, items, messages and events together; nothing changed; write them \
-               in several calls";
-    CallError::Rejected(why.into())
 }

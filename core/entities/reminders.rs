@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Buf;
 
+use crate::backoff::Backoff;
 use crate::time::UnixMillis;
 
 /// Maximum number of reminders of one entity.
@@ -19,6 +20,8 @@ pub const REMINDERS_MAX: usize = 256;
 /// Delay after a reminder's first failure, in milliseconds. It doubles up to [`RETRY_DELAY_MAX_MS`].
 const RETRY_DELAY_MS: u64 = 1000;
 const RETRY_DELAY_MAX_MS: u64 = 300_000;
+const RETRY_DELAY: Backoff =
+    Backoff::new(Duration::from_millis(RETRY_DELAY_MS), Duration::from_millis(RETRY_DELAY_MAX_MS));
 /// Number of retries whose delay is below the maximum.
 const DOUBLING_RETRIES: u8 = 9;
 /// A clock may be behind by this fraction of a period without a correction. Otherwise a daily reminder would fire twice after
@@ -61,7 +64,8 @@ impl Reminder {
         let retries = (1..=u8::MAX).map(|retry| (retry, self.retry_offset_ms(retry)));
         let mut retries = retries.take_while(|(_, offset)| *offset < self.period_ms);
         let (retry, offset) = retries.find(|(_, offset)| *offset > passed).unwrap_or((0, self.period_ms));
-        (self.due, self.failures) = (UnixMillis(time.0.saturating_add(offset - passed)), retry);
+        self.due = UnixMillis(time.0.saturating_add(offset - passed));
+        self.failures = retry;
     }
 
     /// The earliest time at which it can have been scheduled. `None`: any, because the delay of a single reminder isn't stored.
@@ -157,9 +161,9 @@ impl Reminders {
         if failed.period_ms > 0 {
             failed.retry_after(now);
         } else {
-            let delay = (RETRY_DELAY_MS << failed.failures.min(16)).min(RETRY_DELAY_MAX_MS);
-            failed.due = UnixMillis(now.0.saturating_add(delay));
             failed.failures = failed.failures.saturating_add(1);
+            let delay = RETRY_DELAY.after(failed.failures.into());
+            failed.due = UnixMillis(now.0.saturating_add(delay.as_millis() as u64));
         }
         self.insert(failed);
     }

@@ -66,11 +66,6 @@ impl ItemChanges {
         self.rows.push(Row::deletion(key));
     }
 
-    /// Returns the change.
-    pub fn finish(self) -> bytes::Bytes {
-        self.to_vec().into()
-    }
-
     /// Upper bound of the number of bytes by which the collection grows.
     pub fn growth(&self) -> usize {
         self.rows.iter().filter(|row| !row.is_deletion()).map(sized_len).sum()

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound::{self, Included, Unbounded};
 
-use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -13,7 +12,8 @@ use tumen_actors::table::{Bounds, Lookup, Table, TableError, is_empty};
 use tumen_core::encoding::{self, Rewrite, rewrite};
 use tumen_core::partitions::entry::CHANGES_LEN_MAX;
 use tumen_core::partitions::request::CallError;
-use tumen_core::table::{CollectionId, Row, collections, merge};
+use tumen_core::table::collections::ItemChanges;
+use tumen_core::table::{CollectionId, Row, merge};
 
 use super::binding::{self, Binding, Saving};
 use super::handle::{Handle, Shape};
@@ -324,11 +324,9 @@ impl Inner {
 }
 
 impl ChangedItems {
-    /// Returns the change for the log, and the length of the items that it puts.
-    pub(crate) fn encode(&self) -> (Bytes, usize) {
-        let mut change = Vec::with_capacity(self.rows.iter().map(change_len).sum::<usize>() + 32);
-        collections::put_items(&mut change, self.id, &self.rows);
-        (change.into(), self.puts().map(change_len).sum())
+    /// Returns the change for the log.
+    pub(crate) fn encode(&self) -> ItemChanges {
+        ItemChanges::of(self.id, self.rows.iter().cloned())
     }
 }
 

@@ -21,10 +21,9 @@ use tumen_core::supervision::ActorName;
 
 use super::activations::{Cause, Place};
 use super::handler_batch::{Admitted, Ended};
-use super::partition::Answer;
 use super::verdicts::Verdict;
 use super::{EntityHost, verdicts};
-use crate::calls::delivery::Delivery;
+use crate::calls::delivery::{Answer, Delivery};
 use crate::crashes::Noting;
 use crate::entities::busy_keys;
 use crate::entities::handler::{HandlerResult, HandlerRun, Instance, Update};
@@ -176,10 +175,15 @@ impl EntityHost {
             let mut entry = self.batch.begin_entry(&self.partition.records);
             let planned = moves_with(letters);
             let added = entry
-                .replace(activation.stored.as_ref(), &next)
-                .and_then(|()| items.into_iter().try_for_each(|(change, growth)| entry.push(change, growth)))
+                .replace_entity(activation.stored.as_ref(), &next)
+                .and_then(|()| {
+                    items.into_iter().try_for_each(|items| {
+                        let growth = items.growth();
+                        entry.write_items(items.into(), growth)
+                    })
+                })
                 .and_then(|()| planned.as_deref().map_or(Ok(()), |moves| entry.reserve(moves)))
-                .and_then(|()| entry.check_room(&self.partition.log));
+                .and_then(|()| self.partition.check_room(&entry));
             match added {
                 Ok(()) => {
                     changes = entry.finish();

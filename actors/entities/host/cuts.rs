@@ -14,7 +14,7 @@ use tumen_core::partitions::request::{CallError, Reply};
 use super::mail::Mail;
 use super::partition::Partition;
 use super::reads::Reads;
-use crate::calls::delivery::Delivery;
+use crate::calls::delivery::{Answer, Delivery};
 use crate::calls::export_parts::{PART_LEN, all_parts};
 use crate::clock::random_u64;
 use crate::codec;
@@ -81,8 +81,10 @@ impl Cuts {
     ) {
         match self.take_step(partition, mail, &delivery.body) {
             Ok(Outcome::Page(pages, from)) => reads.answer_later(delivery, move |_| page(&pages, from)),
-            Ok(Outcome::Reply(reply)) => partition.log.finish_reads(vec![(delivery, Ok(reply))]),
-            Err(why) => partition.log.finish_reads(vec![(delivery, Err(why))]),
+            Ok(Outcome::Reply(reply)) => {
+                partition.log.finish_reads(vec![Answer { delivery, reply: Ok(reply) }])
+            }
+            Err(why) => partition.log.finish_reads(vec![Answer { delivery, reply: Err(why) }]),
         }
     }
 

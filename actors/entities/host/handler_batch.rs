@@ -9,14 +9,16 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Moves;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::transaction::Transaction;
 
 use super::activations::{Activation, Activations, Cause, Place};
 use super::mail::{Mail, MailEntry};
-use super::partition::{Answer, Partition};
+use super::partition::Partition;
+use crate::calls::delivery::Answer;
 use crate::entities::handler::HandlerResult;
 use crate::entities::kind::Trigger;
 use crate::entities::object::Object;
-use crate::entities::records::{EntryChanges, Records};
+use crate::entities::records::Records;
 
 /// Number of messages whose handlers share a lock of the replica. The limits of log and sessions can be exceeded by as many.
 pub(super) const BATCH_LEN: usize = 64;
@@ -105,7 +107,7 @@ impl HandlerBatch {
     }
 
     /// Begins a log entry. The table doesn't have the batch's earlier entries yet, so they share one count of its room.
-    pub(super) fn begin_entry<'a>(&'a mut self, records: &'a Records) -> EntryChanges<'a> {
+    pub(super) fn begin_entry<'a>(&'a mut self, records: &'a Records) -> Transaction<'a> {
         records.begin_entry(&mut self.room)
     }
 
@@ -146,11 +148,11 @@ impl HandlerBatch {
             let answer = ended.request.take();
             let changes = std::mem::take(&mut ended.changes);
             let logged = match ended.moves.take() {
-                None => log.finish(answer.map(Answer::into_pair), changes, ended.record.as_ref()),
+                None => log.finish(answer, changes),
                 Some(moves) => {
                     let Activation { id, running, .. } = &active[ended.place];
-                    let record = ended.record.as_ref();
-                    let entry = MailEntry { answer, changes, record, moves: *moves, receiver: id };
+
+                    let entry = MailEntry { answer, changes, moves: *moves, receiver: id };
                     let logged = mail.log(&mut log, entry);
                     if let (Err(why), Some(Cause::Letter(_))) = (&logged, running) {
                         mail.inboxes.handle_failed(partition.now.mail, id, why.to_string());

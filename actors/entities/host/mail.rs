@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_core::UnixMillis;
-use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::requests::Backlog;
 use tumen_core::entities::mail::{
     DELAYED_LEN_MAX, Inboxes, Letter, MARKS, Marks, Moves, Number, Outbox, Tray,
@@ -18,9 +17,9 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::table::{CollectionId, Row};
 
 use super::activations::InboxLetter;
-use super::partition::{Answer, Partition};
+use super::partition::Partition;
 use super::reads::{Finished, Reads};
-use crate::calls::delivery::Delivery;
+use crate::calls::delivery::{Answer, Delivery};
 use crate::entities::kind::Hosting;
 use crate::entities::post::SharedOutbox;
 use crate::entities::quorum::QuorumWaits;
@@ -42,7 +41,6 @@ pub(super) struct MailEntry<'a> {
     pub(super) answer: Option<Answer>,
     /// The other changes. They must leave room for the moves.
     pub(super) changes: Changes,
-    pub(super) record: Option<&'a EntityRecord>,
     pub(super) moves: Moves,
     /// The entity whose inbox the removed letters leave.
     pub(super) receiver: &'a str,
@@ -281,14 +279,14 @@ impl Mail {
 
     /// As [`LockedLog::finish`], for an entry that also moves letters.
     pub(super) fn log(&mut self, log: &mut LockedLog<'_>, entry: MailEntry<'_>) -> Result<(), CallError> {
-        let MailEntry { answer, mut changes, record, moves, receiver } = entry;
+        let MailEntry { answer, mut changes, moves, receiver } = entry;
         // Letters are numbered by their entry's position, which is only known under the lock.
         let first = Number::first_at(log.next_position());
         for change in moves.changes(first) {
-            changes.push(log.kind(), change).expect("the entry has room for its letters");
+            changes.push_payload(log.kind(), change).expect("the entry has room for its letters");
         }
         // Memory follows the log, so a refused entry changes nothing here.
-        log.finish(answer.map(Answer::into_pair), changes, record)?;
+        log.finish(answer, changes)?;
         self.lag = log.lag();
         self.is_active = true;
         self.has_changed = true;

@@ -12,7 +12,7 @@ use super::partition::Partition;
 use super::reads::Reads;
 use super::suspects::Suspects;
 use super::verdicts;
-use crate::calls::delivery::Delivery;
+use crate::calls::delivery::{Answer, Delivery};
 use crate::codec;
 use crate::entities::store::{PAGE_LEN_MAX, encode_reply, malformed};
 use crate::table::Table;
@@ -40,7 +40,7 @@ pub(super) fn handle_list(partition: &Partition, mail: &Mail, reads: &Reads, del
         let letter = Letter { cause: &failure.why, ..Letter::decode(bytes)? }.encode();
         Some(Listed { number: *number, letter })
     });
-    partition.log.finish_reads(vec![(delivery, page(listed.take(limit as usize)))]);
+    partition.log.finish_reads(vec![Answer { delivery, reply: page(listed.take(limit as usize)) }]);
 }
 
 /// Reads the letter that an encoded [`Order`] is about.

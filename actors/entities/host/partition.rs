@@ -6,11 +6,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_core::entities::mail::{Letter, Tray};
 use tumen_core::partitions::refusal::refused;
-use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::transaction::Transaction;
 use tumen_core::table::Part;
 use tumen_core::{GroupId, Moment, UnixMillis};
 
 use crate::calls::delivery::Delivery;
+use crate::calls::state_machine::DurableLog;
 use crate::cluster::LeaseGuard;
 use crate::entities::records::Records;
 use crate::partitions::Router;
@@ -45,19 +47,6 @@ pub(in crate::entities) struct Now {
     pub(super) mail: Moment,
 }
 
-/// A request and its reply, which leaves when the log allows it.
-pub(super) struct Answer {
-    pub(super) delivery: Delivery,
-    pub(super) reply: Reply,
-}
-
-impl Answer {
-    /// The form that the log takes.
-    pub(super) fn into_pair(self) -> (Delivery, Reply) {
-        (self.delivery, self.reply)
-    }
-}
-
 impl Now {
     pub(in crate::entities) fn read(lease_guard: &LeaseGuard) -> Self {
         let instant = Instant::now();
@@ -75,6 +64,12 @@ impl Partition {
     /// Locks the replica. No handler may run meanwhile, because handlers lock it too.
     pub(super) fn lock_log(&self) -> LockedLog<'_> {
         self.log.lock(self.now.lease)
+    }
+
+    /// Refuses writes that need room while a replica of the partition is on a full node.
+    #[inline]
+    pub(super) fn check_room(&self, writes: &Transaction<'_>) -> Result<(), CallError> {
+        if writes.needs_room() { self.log.check_room() } else { Ok(()) }
     }
 
     /// The time at which to look again at work that is due by the wall clock.

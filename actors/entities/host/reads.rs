@@ -15,10 +15,10 @@ use tumen_core::entities::requests::EXPORT;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::activations::Place;
-use super::partition::{Answer, Partition};
+use super::partition::Partition;
 use super::stored_reminders::Fetched;
 use crate::alarm::Alarm;
-use crate::calls::delivery::Delivery;
+use crate::calls::delivery::{Answer, Delivery};
 use crate::entities::records::Records;
 use crate::entities::unreadable::UnreadableEntities;
 use crate::table::{Table, TableError};

@@ -44,9 +44,8 @@ impl EntityHost {
     fn store_reminders(&mut self, stored: &EntityRecord, reminders: &Reminders) -> bool {
         let record = stored.with_reminders(reminders);
         let mut entry = self.batch.begin_entry(&self.partition.records);
-        let logged = entry.replace(Some(stored), &record).map(|()| entry.finish());
-        let logged =
-            logged.and_then(|changes| self.partition.lock_log().finish(None, changes, Some(&record)));
+        let logged = entry.replace_entity(Some(stored), &record).map(|()| entry.finish());
+        let logged = logged.and_then(|changes| self.partition.lock_log().finish(None, changes));
         match (&logged, self.active.find(stored.id())) {
             (Err(_), _) => self.schedule.pause(self.partition.now.instant),
             (Ok(()), Some(place)) => self.active[place].set_stored(Some(record)),

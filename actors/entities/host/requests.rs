@@ -12,10 +12,9 @@ use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAI
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::handler_batch::BATCH_LEN;
-use super::partition::Answer;
 use super::reads::Finished;
 use super::{EntityHost, arrivals, orders, queues, restores, watches};
-use crate::calls::delivery::{AttemptOutcome, Delivery};
+use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::request_counters::BatchCounters;
 use crate::codec;
 use crate::entities::busy_keys;
@@ -70,7 +69,7 @@ impl EntityHost {
                     self.partition.log.handle_session_request(delivery);
                 }
                 (Ok(()), _) => match self.handle_read(&delivery) {
-                    Some(reply) => reads.push((delivery, reply)),
+                    Some(reply) => reads.push(Answer { delivery, reply }),
                     None => for_files.push(delivery),
                 },
             }
@@ -123,7 +122,8 @@ impl EntityHost {
         // The lease is checked after the values were read, so no later primary can have changed them before.
         let Some(position) = log.confirm_reads() else {
             batch.iter_mut().for_each(|delivery| delivery.count_with(counters.detach_request()));
-            log.finish_reads(batch.into_iter().zip(replies).collect());
+            let answers = batch.into_iter().zip(replies).map(|(delivery, reply)| Answer { delivery, reply });
+            log.finish_reads(answers.collect());
             return log.flush();
         };
         for (delivery, reply) in batch.iter_mut().zip(replies) {
@@ -176,7 +176,7 @@ impl EntityHost {
                     let query = Envelope::decode(&failed.delivery.body);
                     records.check_readable(query.and_then(|it| records.table().entity(it.id).ok()?).as_ref());
                 }
-                self.partition.log.finish_reads(answers.into_iter().map(Answer::into_pair).collect());
+                self.partition.log.finish_reads(answers);
             }
             Finished::Prefetched(delivery) if matches!(delivery.message, WATCH | QUERY_FOR_WATCH) => {
                 self.handle_cached(*delivery);

@@ -11,14 +11,14 @@ use tumen_core::entities::mail::requests::stamp;
 use tumen_core::entities::mail::{Moves, Tray};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
-use tumen_core::table::collections;
+use tumen_core::table::{Payload, collections};
 
 use super::EntityHost;
 use super::activations::Activations;
 use super::handler_batch::HandlerBatch;
 use super::mail::{Mail, MailEntry};
 use super::partition::Partition;
-use crate::calls::delivery::Delivery;
+use crate::calls::delivery::{Answer, Delivery};
 use crate::calls::state_machine::DurableLog;
 use crate::codec;
 use crate::entities::store::malformed;
@@ -68,7 +68,7 @@ impl EntityHost {
         if let Err(outcome) = log.begin(&mut delivery) {
             return delivery.send_outcome(outcome);
         }
-        let logged = log.finish(Some((delivery, Ok(reply))), changes, None);
+        let logged = log.finish(Some(Answer { delivery, reply: Ok(reply) }), changes);
         drop(log);
         // Letters are read again once, when the restore has written all of them.
         if has_dropped_letters(&self.partition, &self.mail) {
@@ -125,7 +125,7 @@ fn dropping(partition: &Partition, batch: &HandlerBatch) -> Result<Changes, Call
     }
     let mut room = 0;
     let mut changes = partition.records.begin_entry(&mut room);
-    collections::clear(Tray::COLLECTIONS).map_or(Ok(()), |change| changes.push(change.into(), 0))?;
+    changes.clear(Tray::COLLECTIONS)?;
     Ok(changes.finish())
 }
 
@@ -165,12 +165,10 @@ fn restoring(
                 if record.has_collections() && !partition.log.has_tables() {
                     return Err(CallError::Rejected(needs_upgrade("a backup with collections")));
                 }
-                if present.is_some_and(|present| present.mark() != record.mark())
-                    && let Some(change) = collections::clear(record.collections())
-                {
-                    changes.push(change.into(), 0)?;
+                if present.is_some_and(|present| present.mark() != record.mark()) {
+                    changes.clear(record.collections())?;
                 }
-                changes.replace(present, &record)?;
+                changes.replace_entity(present, &record)?;
                 replaced.insert(record.id().to_owned(), Replacement { former: stored, record });
             }
             ExportPart::Letter { change, .. } => {
@@ -180,7 +178,7 @@ fn restoring(
                 if !has_dropped_letters(partition, mail) {
                     return Err(CallError::Rejected(ONLY_IN_RESTORE.into()));
                 }
-                changes.push(bytes.slice_ref(change), change.len())?;
+                changes.write_items(Payload::Encoded(bytes.slice_ref(change)), change.len())?;
             }
             ExportPart::Items { mark, change, .. } => {
                 // Their record is still on its way.
@@ -188,11 +186,11 @@ fn restoring(
                 collections::decode_items(change, |_, _| {})
                     .filter(|id| owner.owns(*id))
                     .ok_or_else(malformed)?;
-                changes.push(bytes.slice_ref(change), change.len())?;
+                changes.write_items(Payload::Encoded(bytes.slice_ref(change)), change.len())?;
             }
         }
     }
-    changes.check_room(&partition.log)?;
+    partition.check_room(&changes)?;
     Ok((changes.finish(), replaced))
 }
 

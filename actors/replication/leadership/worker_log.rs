@@ -8,7 +8,6 @@ use futures_util::future::BoxFuture;
 use parking_lot::{MappedMutexGuard, Mutex};
 use tokio::sync::oneshot;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::EntityRecord;
 use tumen_core::ids::ConfigVersion;
 use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
 use tumen_core::partitions::fence::Fence;
@@ -18,7 +17,7 @@ use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::time::Moment;
 
-use crate::calls::delivery::{AttemptOutcome, Delivery};
+use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::state_machine::{ChangeBuffer, DurableLog, StateMachine};
 use crate::codec;
 use crate::replication::replica::{Handled, LocalReplica, PrimaryState, ReplicaActions};
@@ -146,13 +145,13 @@ impl WorkerLog {
 
     /// Answers requests that only read, once the entries that they saw are committed. The caller must call [`Self::flush`]
     /// afterwards.
-    pub(crate) fn finish_reads(&self, reads: Vec<(Delivery, Reply)>) {
+    pub(crate) fn finish_reads(&self, reads: Vec<Answer>) {
         if reads.is_empty() {
             return;
         }
         match PrimaryState::serving(self.replica.lock_primary().as_deref_mut(), &self.fence) {
             Ok(primary) => primary.finish_reads(self.kind, reads),
-            Err(why) => reads.into_iter().for_each(|(delivery, _)| delivery.reply(Err(why.clone()))),
+            Err(why) => reads.into_iter().for_each(|read| read.delivery.reply(Err(why.clone()))),
         }
     }
 
@@ -314,15 +313,10 @@ impl LockedLog<'_> {
     ///
     /// # Errors
     /// Nothing was logged, and the request was answered with this error.
-    pub(crate) fn finish(
-        &mut self,
-        request: Option<(Delivery, Reply)>,
-        changes: Changes,
-        _record: Option<&EntityRecord>,
-    ) -> Result<(), CallError> {
+    pub(crate) fn finish(&mut self, answer: Option<Answer>, changes: Changes) -> Result<(), CallError> {
         let Self { log, now, .. } = *self;
         log.charge(&changes);
-        let Some((delivery, reply)) = request else {
+        let Some(Answer { delivery, reply }) = answer else {
             return if changes.is_empty() {
                 Ok(())
             } else {

@@ -25,7 +25,7 @@ use super::entry_buffer::EntryBuffer;
 use super::logged_rows::LoggedRows;
 use super::pending_batch::PendingBatch;
 use super::{InMode, ReplicaActions};
-use crate::calls::delivery::{AttemptOutcome, Delivery};
+use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::state_machine::StateMachine;
 use crate::replication::leadership::kinds::ReplicatedKinds;
 use crate::replication::leadership::state::State;
@@ -323,9 +323,9 @@ impl PrimaryState {
     }
 
     /// Holds replies that changed nothing until the present end of the log is committed. See [`Self::finish_request`].
-    pub(crate) fn finish_reads(&mut self, kind: KindIndex, reads: Vec<(Delivery, Reply)>) {
+    pub(crate) fn finish_reads(&mut self, kind: KindIndex, reads: Vec<Answer>) {
         let depends_on = self.logic.own_replica().last();
-        let held = reads.into_iter().map(|(delivery, reply)| HeldReply {
+        let held = reads.into_iter().map(|Answer { delivery, reply }| HeldReply {
             depends_on,
             delivery,
             reply,

@@ -10,12 +10,12 @@ use bytes::Bytes;
 
 use super::effect::{is_effect, queue_of};
 use super::{Fill, Letter, Number};
+use crate::backoff::Backoff;
 use crate::partitions::refusal::Refusal;
 use crate::{Moment, UnixMillis};
 
-/// First pause after a failure. It doubles up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Pause after a failure.
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
 
 /// The inboxes of the entities that have letters, at the end of a primary's log.
 #[derive(Debug, Default)]
@@ -152,8 +152,9 @@ impl Inboxes {
         let lacks_room = |why: &str| Refusal::parse(why) == Some(Refusal::NodeFull);
         let has_waited = inbox.failure.as_ref().is_some_and(|failure| lacks_room(&failure.why));
         let since = if has_waited && !lacks_room(&why) { now } else { since };
-        let until = now + (PAUSE * (1 << count.min(10))).min(PAUSE_MAX);
-        inbox.failure = Some(Failure { since, count: count.saturating_add(1), why });
+        let count = count.saturating_add(1);
+        let until = now + PAUSE.after(count);
+        inbox.failure = Some(Failure { since, count, why });
         self.pause(id, until);
         self.by_id.get(id)?.failure.as_ref()
     }

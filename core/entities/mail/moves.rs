@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 use super::{Gap, Number, Tally};
 use crate::UnixMillis;
 use crate::table::collections::ItemChanges;
-use crate::table::{CollectionId, Row};
+use crate::table::{CollectionId, Payload, Row};
 
 /// The collection of a partition's [`Marks`].
 pub const MARKS: CollectionId = CollectionId(*b"tumen.mail.marks");
@@ -163,7 +163,7 @@ impl Marks {
         }
     }
 
-    fn change(&self) -> Option<Bytes> {
+    fn change(&self) -> Option<ItemChanges> {
         let mut change = (*self != Self::default()).then(|| ItemChanges::new(MARKS))?;
         for (source, mark) in &self.accepted {
             let mut value = SmallVec::<[u8; 64]>::from_slice(&mark.0.to_be_bytes());
@@ -181,7 +181,7 @@ impl Marks {
         if self.has_sent {
             change.put(SENT, &[]);
         }
-        Some(change.finish())
+        Some(change)
     }
 }
 
@@ -208,7 +208,7 @@ impl Moves {
     }
 
     /// Returns the changes of the entry whose letters are numbered from `first` on. There are at most five.
-    pub fn changes(&self, first: Number) -> impl Iterator<Item = Bytes> {
+    pub fn changes(&self, first: Number) -> impl Iterator<Item = Payload> {
         let change = move |collection: CollectionId| {
             let mut change = None;
             for (tray, number) in self.removed.iter().filter(|(tray, _)| tray.collection() == collection) {
@@ -220,8 +220,8 @@ impl Moves {
                     change.put(&tray.key(first.plus(nth)), letter);
                 }
             }
-            change.map(ItemChanges::finish)
+            change
         };
-        Tray::COLLECTIONS.into_iter().filter_map(change).chain(self.marks.change())
+        Tray::COLLECTIONS.into_iter().filter_map(change).chain(self.marks.change()).map(Payload::from)
     }
 }

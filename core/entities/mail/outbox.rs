@@ -16,15 +16,15 @@ use bytes::Bytes;
 
 use super::requests::Receipt;
 use super::{Fill, Letter, Number, Tray};
+use crate::backoff::Backoff;
 use crate::{Moment, UnixMillis};
 
 /// Maximum number of letters in a batch.
 const BATCH_COUNT_MAX: usize = 1024;
 /// Length of a batch without its last letter, in bytes.
 const BATCH_LEN: usize = 512 << 10;
-/// First pause after a batch without a receipt. It doubles up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Pause after a batch without a receipt.
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// Interval at which an idle lane asks whether its full receivers have room again.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
@@ -111,10 +111,12 @@ impl Outbox {
                 lane.len -= letter.len();
                 confirmed.push((Tray::Outbox(target), number));
             }
-            (lane.full, lane.failures, lane.wake_at) = (full, 0, now + ASK_EVERY);
+            lane.full = full;
+            lane.failures = 0;
+            lane.wake_at = now + ASK_EVERY;
         } else {
-            lane.wake_at = now + (PAUSE * (1 << lane.failures.min(8))).min(PAUSE_MAX);
             lane.failures = lane.failures.saturating_add(1);
+            lane.wake_at = now + PAUSE.after(lane.failures);
         }
         if lane.letters.is_empty() && lane.full.is_empty() {
             self.lanes.remove(&target);

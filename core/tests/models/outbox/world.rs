@@ -9,7 +9,7 @@ use tumen_core::entities::mail::requests::{Batch, Receipt};
 use tumen_core::entities::mail::{MARKS, Marks, Moves, Number, Outbox, Tray};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::collections::decode_items;
-use tumen_core::table::{CollectionId, Row};
+use tumen_core::table::{CollectionId, Payload, Row};
 use tumen_core::{Epoch, Moment};
 
 pub const NOT_DOUBLED: &str = "the receiver has only changes of the sender, each once and in order";
@@ -68,7 +68,7 @@ pub struct State {
 struct Log {
     epoch: u64,
     /// The change of an entity, and the changes of rows.
-    entries: Vec<(Option<u8>, Vec<Bytes>)>,
+    entries: Vec<(Option<u8>, Vec<Payload>)>,
     /// Number of entries that a write quorum has, and that the present primary found.
     replicated: usize,
     inherited: usize,
@@ -121,7 +121,7 @@ impl Log {
                 (true, false) => drop(rows.replace(row)),
                 (false, _) => {}
             };
-            decode_items(change, apply).unwrap();
+            decode_items(&change.bytes(), apply).unwrap();
         }
         rows
     }
