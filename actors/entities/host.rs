@@ -16,6 +16,7 @@ mod couriers;
 mod cuts;
 mod effects;
 mod handler_batch;
+mod lanes;
 mod letters;
 mod mail;
 mod orders;
@@ -26,6 +27,7 @@ mod reminders;
 mod requests;
 mod restores;
 mod schedule;
+mod shares;
 mod stopping;
 mod stored_reminders;
 mod suspects;
@@ -48,7 +50,8 @@ use self::arrivals::Arrivals;
 use self::couriers::Couriers;
 use self::cuts::Cuts;
 use self::effects::Effects;
-use self::handler_batch::{HandlerBatch, RUNNING_MAX};
+use self::handler_batch::HandlerBatch;
+use self::lanes::Lanes;
 use self::letters::LETTERS_AT_ONCE;
 use self::mail::Mail;
 pub(super) use self::partition::{Now, Partition};
@@ -62,13 +65,14 @@ use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::calls::delivery::Delivery;
 use crate::supervision::StopSignal;
 
-/// Reminders and timers are delayed while this many handlers wait, so that they leave room for messages.
-const RUNNING_FOR_TIMERS_MAX: usize = RUNNING_MAX / 2;
+/// Number of handlers that end in one event. It lets messages in between handlers that always have a successor.
+const ENDED_AT_ONCE: usize = 2048;
 
 pub(super) struct EntityHost {
     partition: Partition,
     active: Activations,
     batch: HandlerBatch,
+    lanes: Lanes,
     queues: Queues,
     schedule: Schedule,
     suspects: Suspects,
@@ -97,6 +101,7 @@ impl EntityHost {
         Self {
             active: Activations::default(),
             batch: HandlerBatch::new(records),
+            lanes: Lanes::default(),
             queues: Queues::new(waiting),
             schedule: Schedule::new(partition.now.instant),
             suspects: Suspects::new(&partition),
@@ -123,9 +128,11 @@ impl EntityHost {
         self.read_clocks();
         self.take_restarts();
         self.advance_woken();
-        for record in self.schedule.due_reminders(&self.partition, &self.active, &self.suspects) {
-            if self.may_begin_timers() {
-                match self.activate(record.id(), record.kind_and_key().0) {
+        for record in self.schedule.due_reminders(&self.partition, &self.active, &self.suspects, &self.lanes)
+        {
+            let (kind, _) = record.kind_and_key();
+            if self.may_begin_timers() && !self.lanes.crowded_kinds().contains(&kind) {
+                match self.activate(record.id(), kind) {
                     Ok(place) => self.advance(place, true),
                     Err(why) => self.postpone_reminder(&record, &why),
                 }
@@ -144,13 +151,12 @@ impl EntityHost {
     fn end_event(&mut self) {
         self.continue_reads();
         self.run_batch();
-        // The limit lets messages in between handlers that always have a successor.
         for round in 1.. {
-            if round == RUNNING_MAX {
+            if round == ENDED_AT_ONCE {
                 self.alarm.set(Some(self.partition.now.instant));
                 break;
             }
-            match self.batch.poll_running(&mut self.alarm.context()) {
+            match self.batch.poll_running(&mut self.lanes, &mut self.alarm.context()) {
                 Poll::Ready(Some((place, result))) => {
                     self.read_clocks();
                     self.handle_ended(place, result, true);
@@ -160,11 +166,12 @@ impl EntityHost {
             }
         }
         self.run_batch();
+        self.release_parked();
         self.queues.break_cycles(&self.partition, &mut self.active, &self.alarm);
         if self.mail.is_active() {
             self.move_letters();
         }
-        self.schedule.fetch(&self.partition, &self.active, &self.reads);
+        self.schedule.fetch(&self.partition, &self.active, &self.reads, &self.lanes);
         // This begins the jobs of this event. What follows from one that has already ended needs another event.
         if self.continue_reads() {
             self.alarm.wake();
@@ -175,7 +182,7 @@ impl EntityHost {
         self.partition.log.flush();
         let now = self.partition.now.instant;
         let letters = if self.mail.is_active() { self.send_letters() } else { None };
-        let scheduled = self.schedule.next_at(&self.partition, &self.active, &self.suspects);
+        let scheduled = self.schedule.next_at(&self.partition, &self.active, &self.suspects, &self.lanes);
         let next = [scheduled, upkeep, letters].into_iter().flatten().min();
         // Work that is due and may not begin would raise the alarm without a pause.
         let earliest = if self.may_begin_timers() { now } else { now + LEASE_CHECK_EVERY };
@@ -204,8 +211,7 @@ impl EntityHost {
     }
 
     fn may_begin_timers(&self) -> bool {
-        self.batch.running_len() < RUNNING_FOR_TIMERS_MAX
-            && self.phase != Phase::Finishing
+        self.phase != Phase::Finishing
             && !self.schedule.is_paused(self.partition.now.instant)
             && self.partition.slot.is_open()
             && self.partition.lease_guard.allows_timers_at(self.partition.now.lease)

@@ -13,6 +13,8 @@ use tokio::time::Instant;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Number;
 
+use super::lanes::Work;
+use super::shares::Shares;
 use super::tasks::EntityTasks;
 use crate::calls::delivery::Delivery;
 use crate::entities::kind::{EntityKind, Hosting};
@@ -49,10 +51,7 @@ pub(super) struct Activation {
     pub(super) queue: VecDeque<QueuedCall>,
     /// Time of the last message.
     pub(super) used_at: Instant,
-    /// True if the last handler was not that of a message.
-    pub(super) has_run_timer: bool,
-    /// Number of letters that it has taken since its last call.
-    pub(super) letters_in_row: u8,
+    pub(super) shares: Shares,
     /// Time at which the host looks at it again.
     pub(super) check_at: Option<Instant>,
     pub(super) timers: TimerCheckpoint,
@@ -91,6 +90,17 @@ pub(super) enum Cause {
     Deactivation,
 }
 
+impl Cause {
+    pub(super) const fn work(&self) -> Work {
+        match self {
+            Self::Call(_) => Work::Call,
+            Self::Letter(_) => Work::Letter,
+            Self::Reminder => Work::Reminder,
+            Self::Loading | Self::Logging | Self::Timer | Self::Restart | Self::Deactivation => Work::Timer,
+        }
+    }
+}
+
 impl Activations {
     pub(super) fn insert(
         &mut self,
@@ -112,8 +122,7 @@ impl Activations {
             running: None,
             queue: VecDeque::new(),
             used_at: now,
-            has_run_timer: false,
-            letters_in_row: 0,
+            shares: Shares::new(now),
             check_at: None,
             timers: TimerCheckpoint::default(),
             tasks: None,

@@ -20,7 +20,8 @@ use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::ActorName;
 
 use super::activations::{Cause, Place};
-use super::handler_batch::{Admitted, Ended};
+use super::handler_batch::{Admitted, Ended, Running};
+use super::lanes::{Lane, Work};
 use super::verdicts::Verdict;
 use super::{EntityHost, verdicts};
 use crate::calls::delivery::{Answer, Delivery};
@@ -35,7 +36,7 @@ use crate::entities::store::malformed;
 impl EntityHost {
     /// Adds a call for a free entity to the batch, or answers it.
     pub(super) fn admit_call(&mut self, place: Place, mut delivery: Delivery) {
-        let has_room = !self.batch.is_full();
+        let has_room = !self.lanes.is_full(self.active[place].kind.name, Work::Call);
         if let Err(refusal) = self.admit(&delivery).and(has_room.then_some(()).ok_or(CallError::Overloaded)) {
             if matches!(refusal, CallError::Overloaded | CallError::Timeout { .. }) {
                 self.partition.watched.overseer().record_overload(&ActorName::entity(&self.active[place].id));
@@ -109,14 +110,12 @@ impl EntityHost {
                 kind.counters.calls.fetch_add(1, Ordering::Relaxed);
                 callers = delivery.callers.clone();
                 activation.used_at = self.partition.now.instant;
-                activation.letters_in_row = 0;
             }
             Cause::Letter(letter) => {
                 busy_keys::sample_letter(&kind, &id, self.partition.now.instant);
                 if let Some(trace) = Letter::decode(&letter.bytes).and_then(|letter| letter.trace_context()) {
                     callers = callers.with_trace(trace);
                 }
-                activation.letters_in_row = activation.letters_in_row.saturating_add(1);
                 activation.used_at = self.partition.now.instant;
             }
             Cause::Reminder => {
@@ -130,17 +129,19 @@ impl EntityHost {
         let is_message = is_letter || matches!(cause, Cause::Call(_));
         // A letter may add to a fuller backlog than a call, so that backlogs can drain through each other.
         instance.scope().post.allowed = if is_letter { Fill::Full } else { Fill::Open };
-        activation.has_run_timer = !is_message;
+        let lane = Lane { kind: kind.name, work: cause.work() };
+        activation.shares.begin(lane.work, self.partition.now.instant);
         activation.running = Some(cause);
         let runs_twice = self.partition.records.kinds().hosting.runs_twice;
         let noting = self.suspects.crashes().is_alert().then_some(noting);
         let oversight = Oversight { watched: self.partition.watched.clone(), kind, id, noting };
-        let mut handler =
-            HandlerRun { instance, stored, trigger, runs_twice }.run(place, oversight, callers).boxed();
+        let mut handler = HandlerRun { instance, stored, trigger, runs_twice }
+            .run(Running { place, lane }, oversight, callers)
+            .boxed();
         // Most handlers never wait, and so never enter the set of running ones.
         match handler.poll_unpin(&mut self.alarm.context()) {
             Poll::Ready((_, result)) => self.handle_ended(place, result, is_message),
-            Poll::Pending => self.batch.push_running(handler),
+            Poll::Pending => self.batch.push_running(&mut self.lanes, lane, handler),
         }
     }
 

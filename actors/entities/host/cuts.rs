@@ -82,7 +82,7 @@ impl Cuts {
         match self.take_step(partition, mail, &delivery.body) {
             Ok(Outcome::Page(pages, from)) => reads.answer_later(delivery, move |_| page(&pages, from)),
             Ok(Outcome::Reply(reply)) => {
-                partition.log.finish_reads(vec![Answer { delivery, reply: Ok(reply) }])
+                partition.log.finish_reads(vec![Answer { delivery, reply: Ok(reply) }]);
             }
             Err(why) => partition.log.finish_reads(vec![Answer { delivery, reply: Err(why) }]),
         }

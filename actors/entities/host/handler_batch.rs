@@ -1,6 +1,6 @@
 //! The handlers of a partition between their admission and the log.
 
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -12,6 +12,7 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::transaction::Transaction;
 
 use super::activations::{Activation, Activations, Cause, Place};
+use super::lanes::{Lane, Lanes};
 use super::mail::{Mail, MailEntry};
 use super::partition::Partition;
 use crate::calls::delivery::Answer;
@@ -22,8 +23,6 @@ use crate::entities::records::Records;
 
 /// Number of messages whose handlers share a lock of the replica. The limits of log and sessions can be exceeded by as many.
 pub(super) const BATCH_LEN: usize = 64;
-/// Number of handlers of a partition that can wait at the same time. Messages to further entities return `Overloaded`.
-pub(super) const RUNNING_MAX: usize = 2048;
 
 pub(super) struct HandlerBatch {
     /// Calls whose handlers have not begun.
@@ -34,7 +33,13 @@ pub(super) struct HandlerBatch {
     room: usize,
 }
 
-type Handler = BoxFuture<'static, (Place, HandlerResult)>;
+type Handler = BoxFuture<'static, (Running, HandlerResult)>;
+
+/// Identifies a handler when it ends.
+pub(super) struct Running {
+    pub(super) place: Place,
+    pub(super) lane: Lane,
+}
 
 pub(super) struct Admitted {
     pub(super) place: Place,
@@ -73,10 +78,6 @@ impl HandlerBatch {
         self.running.len()
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.running.len() + self.admitted.len() >= RUNNING_MAX
-    }
-
     pub(super) const fn has_ended(&self) -> bool {
         !self.ended.is_empty()
     }
@@ -85,12 +86,21 @@ impl HandlerBatch {
         self.admitted.push(Admitted { place, trigger });
     }
 
-    pub(super) fn push_running(&mut self, handler: Handler) {
+    pub(super) fn push_running(&mut self, lanes: &mut Lanes, lane: Lane, handler: Handler) {
+        lanes.enter(lane);
         self.running.push(handler);
     }
 
-    pub(super) fn poll_running(&mut self, cx: &mut Context<'_>) -> Poll<Option<(Place, HandlerResult)>> {
-        self.running.poll_next_unpin(cx)
+    pub(super) fn poll_running(
+        &mut self,
+        lanes: &mut Lanes,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<(Place, HandlerResult)>> {
+        let ended = ready!(self.running.poll_next_unpin(cx));
+        Poll::Ready(ended.map(|(Running { place, lane }, result)| {
+            lanes.leave(lane);
+            (place, result)
+        }))
     }
 
     pub(super) fn push_ended(&mut self, ended: Ended) {

@@ -12,6 +12,7 @@ use super::activations::{Cause, InboxLetter, Place};
 use super::couriers::Couriers;
 use super::effects::Effects;
 use super::handler_batch::BATCH_LEN;
+use super::lanes::Work;
 use super::stopping::Phase;
 use super::suspects::HELD_CHECK_EVERY;
 use super::verdicts::Verdict;
@@ -21,6 +22,8 @@ use crate::entities::oversight::Ending;
 
 /// Number of letters that begin before the worker handles messages again, besides those that it has just accepted.
 pub(super) const LETTERS_AT_ONCE: usize = 256;
+/// Time after which no further letter begins in one event. Handlers that compute would keep calls in the mailbox.
+const LETTERS_FOR: Duration = Duration::from_millis(20);
 
 impl EntityHost {
     /// Logs what letters need at the end of an event.
@@ -96,6 +99,9 @@ impl EntityHost {
         };
         self.letters_left -= 1;
         self.begin(place, Cause::Letter(Box::new(InboxLetter { number, bytes })), trigger);
+        if self.partition.now.instant.elapsed() > LETTERS_FOR {
+            self.letters_left = 0;
+        }
         true
     }
 
@@ -106,7 +112,13 @@ impl EntityHost {
             let may_begin = self.letters_left > 0 && self.may_begin_letters();
             let Some(id) = may_begin.then(|| self.mail.inboxes.take_ready()).flatten() else { break };
             let Some(letter) = self.mail.next_of(&id) else { continue };
-            match self.activate(&id, split_id(&id).unwrap_or_default().0) {
+            let (kind, _) = split_id(&id).unwrap_or_default();
+            // This comes before the activation, which may read a file.
+            let known = self.partition.records.kinds().get(kind);
+            if known.is_ok_and(|kind| self.lanes.park_if_full(kind.name, Work::Letter, &id)) {
+                continue;
+            }
+            match self.activate(&id, kind) {
                 Ok(place) => self.advance(place, true),
                 Err(why) => {
                     let verdict = Verdict::of(&why, Ending::Refused, Duration::ZERO);

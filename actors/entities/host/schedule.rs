@@ -1,6 +1,7 @@
 //! Finds the reminders, timers and deactivations that are due, and the time of the next one.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::UnixMillis;
@@ -8,6 +9,7 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::table::merge;
 
 use super::activations::{Activations, Place};
+use super::lanes::Lanes;
 use super::partition::Partition;
 use super::reads::{Finished, Reads};
 use super::stored_reminders::{Fetched, StoredReminders};
@@ -17,6 +19,10 @@ use crate::table::Reader;
 
 /// Number of reminders, and of timers, that begin before the worker handles messages again.
 const DUE_AT_ONCE: usize = 128;
+/// Pause between two searches behind the reminders of a kind whose lane is full.
+const SEARCH_EVERY: Duration = Duration::from_millis(50);
+/// It grows by this for each reminder that was passed, so that a long backlog takes a bounded share of the worker's time.
+const PAUSE_PER_PASSED: Duration = Duration::from_micros(2);
 
 pub(super) struct Schedule {
     /// Times at which active entities may have a due timer or be idle.
@@ -26,6 +32,8 @@ pub(super) struct Schedule {
     paused_until: Instant,
     /// Time at which the reminders were last compared with the wall clock.
     compared_at: Instant,
+    /// Time of the next search behind a full lane.
+    search_at: Instant,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +57,7 @@ impl Schedule {
             stored_reminders: StoredReminders::default(),
             paused_until: now,
             compared_at: now,
+            search_at: now,
         }
     }
 
@@ -80,16 +89,31 @@ impl Schedule {
 
     /// The entities whose first reminder may begin. They are copied, because logging needs the table's lock.
     pub(super) fn due_reminders(
-        &self,
+        &mut self,
         partition: &Partition,
         active: &Activations,
         suspects: &Suspects,
+        lanes: &Lanes,
     ) -> Vec<EntityRecord> {
+        let crowded = lanes.crowded_kinds();
+        if !crowded.is_empty() && partition.now.instant < self.search_at {
+            return Vec::new();
+        }
         let now = partition.unix();
         let reader = partition.records.read();
-        let due = self.free_reminders(&reader, active).take_while(|(due, _)| *due <= now);
-        let due = due.map(|(_, record)| record).filter(|record| !suspects.holds_reminder_of(record));
-        due.take(DUE_AT_ONCE).cloned().collect()
+        let due = self.free_reminders(&reader, active, &crowded).take_while(|(due, _)| *due <= now);
+        let mut passed = 0;
+        let due = due.map(|(_, record)| record).filter(|record| {
+            let (kind, _) = record.kind_and_key();
+            let may_begin = !crowded.contains(&kind) && !suspects.holds_reminder_of(record);
+            passed += u32::from(!may_begin);
+            may_begin
+        });
+        let due: Vec<_> = due.take(DUE_AT_ONCE).cloned().collect();
+        if !crowded.is_empty() && due.len() < DUE_AT_ONCE {
+            self.search_at = partition.now.instant + SEARCH_EVERY + PAUSE_PER_PASSED * passed;
+        }
+        due
     }
 
     /// Time of the next reminder or check.
@@ -98,11 +122,15 @@ impl Schedule {
         partition: &Partition,
         active: &Activations,
         suspects: &Suspects,
+        lanes: &Lanes,
     ) -> Option<Instant> {
-        let reader = partition.records.read();
-        let known = suspects.next_reminder_check(self.free_reminders(&reader, active));
-        let reminder = known.into_iter().chain(self.stored_reminders.unfetched(&reader)).min();
         let check = self.checks.first().map(|check| check.at);
+        if !lanes.crowded_kinds().is_empty() {
+            return check.into_iter().chain([self.search_at]).min();
+        }
+        let reader = partition.records.read();
+        let known = suspects.next_reminder_check(self.free_reminders(&reader, active, &[]));
+        let reminder = known.into_iter().chain(self.stored_reminders.unfetched(&reader)).min();
         reminder.map(|due| partition.wake_time(due)).into_iter().chain(check).min()
     }
 
@@ -111,15 +139,22 @@ impl Schedule {
         &'a self,
         reader: &'a Reader<'_>,
         active: &'a Activations,
+        crowded: &'a [&'static str],
     ) -> impl Iterator<Item = &'a (UnixMillis, EntityRecord)> {
-        merge(self.stored_reminders.due(reader), reader.reminders(), false)
+        merge(self.stored_reminders.due(reader, crowded), reader.reminders(), false)
             .filter(|(_, record)| !active.is_busy(record.id()))
     }
 
     /// Lets a reader thread fetch the next reminders from files, if they are needed.
-    pub(super) fn fetch(&mut self, partition: &Partition, active: &Activations, reads: &Reads) {
+    pub(super) fn fetch(
+        &mut self,
+        partition: &Partition,
+        active: &Activations,
+        reads: &Reads,
+        lanes: &Lanes,
+    ) {
         let is_paused = self.is_paused(partition.now.instant);
-        self.stored_reminders.fetch(partition, active, is_paused, |fetch| {
+        self.stored_reminders.fetch(partition, active, &lanes.crowded_kinds(), is_paused, |fetch| {
             reads.start(move |table| Finished::Reminders(fetch.run(table)));
         });
     }

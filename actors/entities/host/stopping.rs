@@ -75,7 +75,7 @@ impl EntityHost {
             tokio::task::consume_budget().await;
         }
         self.partition.log.flush();
-        while let Some((place, result)) = poll_fn(|cx| self.batch.poll_running(cx)).await {
+        while let Some((place, result)) = poll_fn(|cx| self.batch.poll_running(&mut self.lanes, cx)).await {
             self.read_clocks();
             self.handle_ended(place, result, false);
             self.run_batch();

@@ -14,6 +14,8 @@ const FETCHED_MAX: usize = 256;
 const FETCHED_LEN_MAX: usize = 512 << 10;
 /// A fetch ends with the first reminder that is due later than this, in milliseconds.
 const AHEAD_MS: u64 = 1000;
+/// Number of entities that one fetch passes, so that other jobs get the reader thread.
+const PASSED_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(super) struct StoredReminders {
@@ -21,6 +23,10 @@ pub(super) struct StoredReminders {
     due: Window,
     /// Those that a clock scheduled that was ahead of this one.
     late: Window,
+    /// Replaces `due` while the lanes of some kinds are full. It passes their entities, which would otherwise fill the memory.
+    behind_crowded: Window,
+    /// These kinds.
+    crowded: Vec<&'static str>,
 }
 
 #[derive(Default)]
@@ -43,6 +49,7 @@ struct Position {
 /// A job for a reader thread.
 pub(super) struct Fetch {
     order: ReminderOrder,
+    crowded: Vec<&'static str>,
     checkpoints: u64,
     after: Position,
     until: UnixMillis,
@@ -51,6 +58,7 @@ pub(super) struct Fetch {
 /// Its result.
 pub(super) struct Fetched {
     order: ReminderOrder,
+    crowded: Vec<&'static str>,
     checkpoints: u64,
     window: Result<Window, TableError>,
 }
@@ -59,8 +67,10 @@ impl StoredReminders {
     pub(super) fn due<'a>(
         &'a self,
         reader: &'a Reader<'_>,
+        crowded: &[&'static str],
     ) -> impl Iterator<Item = &'a (UnixMillis, EntityRecord)> {
-        self.due.valid(reader)
+        let window = if crowded.is_empty() { &self.due } else { &self.behind_crowded };
+        window.valid(reader)
     }
 
     pub(super) fn late<'a>(&'a self, reader: &'a Reader<'_>) -> impl Iterator<Item = &'a EntityRecord> {
@@ -80,16 +90,23 @@ impl StoredReminders {
         &mut self,
         partition: &Partition,
         active: &Activations,
+        crowded: &[&'static str],
         is_paused: bool,
         start: impl Fn(Fetch),
     ) {
         let reader = partition.records.read();
         let Some((first_due, scheduled_max)) = reader.stored_reminder_times() else { return };
         let now = partition.unix();
+        if !crowded.is_empty() && self.crowded != crowded {
+            self.crowded = crowded.to_vec();
+            self.behind_crowded =
+                Window { is_fetching: self.behind_crowded.is_fetching, ..Window::default() };
+        }
         for (order, first) in
             [(ReminderOrder::Due, first_due), (ReminderOrder::Scheduled, UnixMillis(now.0 + 1))]
         {
-            let window = self.window(order);
+            let crowded = if order == ReminderOrder::Due { crowded } else { &[] };
+            let window = self.window(order, crowded);
             window.refresh(&reader);
             let is_wanted = order == ReminderOrder::Due || scheduled_max > now;
             if !is_wanted && window.last.is_some() | window.is_complete {
@@ -110,18 +127,23 @@ impl StoredReminders {
             let checkpoints = window.checkpoints;
             let after = window.last.clone().unwrap_or(Position { time: first, id: String::new() });
             let until = UnixMillis(if order == ReminderOrder::Due { now.0 + AHEAD_MS } else { u64::MAX });
+            // The last fetch ended at a passed reminder that is not due yet. The next search comes here again.
+            if !crowded.is_empty() && after.time > until {
+                continue;
+            }
             window.is_fetching = true;
-            start(Fetch { order, checkpoints, after, until });
+            start(Fetch { order, crowded: crowded.to_vec(), checkpoints, after, until });
         }
     }
 
     pub(super) fn handle_fetched(&mut self, fetched: Fetched) -> Result<(), TableError> {
-        let Fetched { order, checkpoints, window: fetched } = fetched;
-        let window = self.window(order);
+        let Fetched { order, crowded, checkpoints, window: fetched } = fetched;
+        let is_wanted = crowded.is_empty() || crowded == self.crowded;
+        let window = self.window(order, &crowded);
         window.is_fetching = false;
         let fetched = fetched?;
         // A checkpoint in between may have replaced these records.
-        if fetched.checkpoints == checkpoints && window.checkpoints == checkpoints {
+        if is_wanted && fetched.checkpoints == checkpoints && window.checkpoints == checkpoints {
             window.records.extend(fetched.records);
             window.last = fetched.last;
             window.is_complete = fetched.is_complete;
@@ -129,8 +151,12 @@ impl StoredReminders {
         Ok(())
     }
 
-    fn window(&mut self, order: ReminderOrder) -> &mut Window {
-        if order == ReminderOrder::Due { &mut self.due } else { &mut self.late }
+    fn window(&mut self, order: ReminderOrder, crowded: &[&str]) -> &mut Window {
+        match order {
+            ReminderOrder::Due if crowded.is_empty() => &mut self.due,
+            ReminderOrder::Due => &mut self.behind_crowded,
+            ReminderOrder::Scheduled => &mut self.late,
+        }
     }
 }
 
@@ -152,19 +178,31 @@ impl Window {
 
 impl Fetch {
     pub(super) fn run(self, table: &Table) -> Fetched {
-        Fetched { order: self.order, checkpoints: self.checkpoints, window: self.read(table) }
+        Fetched {
+            order: self.order,
+            checkpoints: self.checkpoints,
+            window: self.read(table),
+            crowded: self.crowded,
+        }
     }
 
     fn read(&self, table: &Table) -> Result<Window, TableError> {
         let (checkpoints, records) = table.stored_reminders(self.order, (self.after.time, &self.after.id));
         let mut window = Window { checkpoints, is_complete: true, ..Window::default() };
         let mut len = 0;
-        for found in records {
+        for (nth, found) in records.enumerate() {
             let (time, record) = found?;
-            len += record.as_bytes().len();
             window.last = Some(Position { time, id: record.id().to_owned() });
-            window.records.push_back((time, record));
-            if time > self.until || len >= FETCHED_LEN_MAX || window.records.len() >= FETCHED_MAX {
+            let (kind, _) = record.kind_and_key();
+            if !self.crowded.contains(&kind) {
+                len += record.as_bytes().len();
+                window.records.push_back((time, record));
+            }
+            if time > self.until
+                || nth >= PASSED_MAX
+                || len >= FETCHED_LEN_MAX
+                || window.records.len() >= FETCHED_MAX
+            {
                 window.is_complete = false;
                 break;
             }

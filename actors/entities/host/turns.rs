@@ -9,6 +9,7 @@ use tumen_core::partitions::request::CallError;
 
 use super::EntityHost;
 use super::activations::{Cause, Place};
+use super::lanes::Work;
 use super::partition::SLEEP_MAX;
 use crate::calls::delivery::Delivery;
 use crate::entities::kind::Trigger;
@@ -19,8 +20,6 @@ use crate::table::{Lookup, TableError, from_caches};
 const ACTIVE_KEPT: usize = 16_384;
 /// Number of active entities in a partition. Messages to further entities return `Overloaded`.
 const ACTIVE_MAX: usize = 4 * ACTIVE_KEPT;
-/// Number of letters that an entity takes before the next waiting call. Senders don't slow down as callers do.
-const LETTERS_IN_ROW: u8 = 8;
 
 impl EntityHost {
     pub(super) fn handle_call(&mut self, mut delivery: Delivery) {
@@ -98,17 +97,24 @@ impl EntityHost {
     /// Begins or admits the next handler of an entity, if it is free. Due reminders and timers, letters and queued
     /// calls take turns, so that none can block the others.
     pub(super) fn advance(&mut self, place: Place, allows_timers: bool) {
-        let activation = &self.active[place];
+        let activation = &mut self.active[place];
         if activation.running.is_some() {
             return;
         }
-        let has_letter = self.mail.is_active() && self.mail.inboxes.next_of(&activation.id).is_some();
-        let yields_to_messages = activation.has_run_timer && (!activation.queue.is_empty() || has_letter);
-        let is_turn_of_calls = activation.letters_in_row >= LETTERS_IN_ROW && !activation.queue.is_empty();
-        if allows_timers && !yields_to_messages {
+        let kind = activation.kind.name;
+        let has_letter = self.mail.is_active()
+            && self.mail.inboxes.next_of(&activation.id).is_some()
+            && !self.lanes.park_if_full(kind, Work::Letter, &activation.id);
+        activation.shares.settle(self.partition.now.instant, !activation.queue.is_empty(), has_letter);
+        let activation = &self.active[place];
+        let is_turn_of_calls = activation.shares.is_turn_of_calls();
+        if allows_timers && activation.shares.is_turn_of_timers() {
             let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
-            let has_due_timer = activation.next_timer().is_some_and(|due| due <= self.partition.now.instant);
-            let first = reminders.first().filter(|first| first.due <= self.partition.unix());
+            let has_due_timer = activation.next_timer().is_some_and(|due| due <= self.partition.now.instant)
+                && !self.lanes.is_full(kind, Work::Timer);
+            let first = reminders.first().filter(|first| {
+                first.due <= self.partition.unix() && !self.lanes.is_full(kind, Work::Reminder)
+            });
             let due = match first.filter(|_| !self.suspects.holds_reminder(&activation.id, &reminders)) {
                 Some(due) => Some((Cause::Reminder, Trigger::Reminder(due.name.clone()))),
                 None => has_due_timer.then_some((Cause::Timer, Trigger::Timer)),
@@ -142,13 +148,31 @@ impl EntityHost {
         if activation.entity.is_none() && timer.is_none() {
             return self.remove(place);
         }
-        if timer.is_none() && (self.has_too_many_active() || idle_in.is_zero()) && self.may_begin_timers() {
+        let is_due = timer.map_or_else(|| self.has_too_many_active() || idle_in.is_zero(), |due| due <= now);
+        // A check that is due would raise the alarm without a pause.
+        if is_due && self.lanes.park_if_full(kind, Work::Timer, &activation.id) {
+            return;
+        }
+        if is_due && timer.is_none() && self.may_begin_timers() {
             return self.deactivate(place);
         }
         let due = timer.unwrap_or(now + idle_in.min(SLEEP_MAX));
         if activation.check_at.is_none_or(|at| due < at) {
             self.schedule.set_check(&mut self.active, place, Some(due));
         }
+    }
+
+    /// Lets the entities continue whose lanes have room again.
+    pub(super) fn release_parked(&mut self) {
+        self.lanes.release(|work, id| {
+            if work == Work::Letter {
+                self.mail.inboxes.defer(id);
+            } else if let Some(place) = self.active.find(id) {
+                self.schedule.set_check(&mut self.active, place, Some(self.partition.now.instant));
+            }
+            // If this entity no longer needs the room, the next event gives it to another.
+            self.alarm.wake();
+        });
     }
 
     pub(super) fn remove(&mut self, place: Place) {
