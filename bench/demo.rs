@@ -8,6 +8,7 @@
 //! These steps use only the command line and the HTTP interface, as an external user would. Afterwards the cluster keeps
 //! running, with a dashboard whose buttons cause further faults.
 
+mod actors;
 mod auditor;
 mod bank;
 pub(crate) mod change;
@@ -195,11 +196,12 @@ impl Demo {
         outcome
     }
 
-    /// Starts three singletons to watch, and serves the dashboard until the demonstration is interrupted.
+    /// Starts four singletons to watch, and serves the dashboard until the demonstration is interrupted.
     fn run_until_interrupted(&self, fleet: Fleet, auditor: Auditor) -> Result<(), DemoError> {
         let node = fleet.nodes()[0].http.clone();
-        for name in ["billing", "mailer", "scheduler"] {
-            let singleton = format!(r#"{{"name": "{name}", "kind": "echo"}}"#);
+        for name in ["billing", "mailer", "scheduler", "reporter"] {
+            let kind = if name == "reporter" { name } else { "echo" };
+            let singleton = format!(r#"{{"name": "{name}", "kind": "{kind}"}}"#);
             HttpClient::new()
                 .order("POST", &node, "/singletons", &singleton)
                 .map_err(DemoError::Unexpected)?;
@@ -208,7 +210,7 @@ impl Demo {
         let page = dashboard::serve(&self.runtime, Arc::clone(&playground)).map_err(DemoError::Ports)?;
         print_line(&format!(
             "\nthe cluster runs until you press Ctrl-C; try:\n  tumen status --http http://{node}\n  tumen watch --http http://{node}\n  \
-             tumen entity get account account-1 --http http://{node}\n  \
+             tumen tree --http http://{node}\n  tumen entity get account account-1 --http http://{node}\n  \
              curl -X PUT -d hello http://{node}/kv/greeting; curl http://{node}/kv/greeting\n\n\
              kill, freeze and add nodes on the dashboard: http://{page}/"
         ))?;

@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,8 +58,8 @@ struct Rank {
 
 impl Overseer {
     /// Returns the node's tree. It also lists the actors of `troubles` that do not run. This visits every actor, so call it on
-    /// a thread that may block.
-    pub fn tree(&self, query: &TreeQuery, troubles: &[Finding<'_>]) -> TreeEntry {
+    /// a thread that may block. `owned` has the children whose owner the query names.
+    pub fn tree(&self, query: &TreeQuery, owned: &BTreeSet<String>, troubles: &[Finding<'_>]) -> TreeEntry {
         let instances = self.instances(|_| true);
         let history = self.0.history.lock().clone();
         let mut survey = Survey {
@@ -77,12 +77,12 @@ impl Overseer {
             let actor = &instance.actor;
             if let Some(link) = &instance.link {
                 survey.parts.entry(Arc::as_ptr(&link.parent)).or_default().push(instance);
-            } else if is_wanted(query, actor, instance.owner()) {
+            } else if is_wanted(query, actor, owned) {
                 let candidate = survey.candidate(actor, Some(instance), troubles.remove(actor));
                 kinds.entry((actor.role, actor.kind.as_str())).or_default().push(candidate);
             }
         }
-        for (actor, finding) in troubles.into_iter().filter(|(actor, _)| is_wanted(query, actor, None)) {
+        for (actor, finding) in troubles.into_iter().filter(|(actor, _)| is_wanted(query, actor, owned)) {
             kinds.entry((actor.role, actor.kind.as_str())).or_default().push(survey.candidate(
                 actor,
                 None,
@@ -148,7 +148,6 @@ impl Survey<'_> {
         let Candidate { actor, instance, finding, handling, rank } = candidate;
         let past = self.history.get(actor).cloned().unwrap_or_default();
         let mut entry = TreeEntry {
-            owner: instance.and_then(Instance::owner).map(str::to_owned),
             mailbox: rank.mailbox,
             handling: handling.as_ref().map(|it| it.describe(self.overseer)),
             handling_ms: handling.as_ref().map(|it| millis(it.age)),
@@ -174,11 +173,18 @@ impl Survey<'_> {
     }
 
     fn part(&self, instance: &Instance) -> TreeEntry {
+        let handling = instance.handling(self.now);
+        let handling_ms = handling.as_ref().map(|it| millis(it.age));
         match &instance.link.as_ref().expect("a part has a link").part {
-            Part::Linked(cell) => self.linked(cell, 1),
+            Part::Linked(cell) => TreeEntry {
+                handling: handling.as_ref().map(|it| it.describe(self.overseer)),
+                handling_ms,
+                trouble: handling.filter(|it| it.is_stuck).map(|_| Trouble::Stuck),
+                ..self.linked(cell, 1)
+            },
             Part::Task { name, entity } => TreeEntry {
                 owner: entity.as_deref().map(shortened),
-                handling_ms: instance.handling(self.now).map(|it| millis(it.age)),
+                handling_ms,
                 ..TreeEntry::new(TreeRole::Task, "", &shortened(name))
             },
         }
@@ -212,8 +218,8 @@ impl<'a> Candidate<'a> {
     }
 }
 
-fn is_wanted(query: &TreeQuery, actor: &ActorName, owner: Option<&str>) -> bool {
-    let has_name = |text: &str| actor.name.contains(text) || owner.is_some_and(|it| it.contains(text));
+fn is_wanted(query: &TreeQuery, actor: &ActorName, owned: &BTreeSet<String>) -> bool {
+    let has_name = |text: &str| actor.name.contains(text) || owned.contains(&actor.name);
     query.kind.as_ref().is_none_or(|kind| *kind == actor.kind) && query.name.as_deref().is_none_or(has_name)
 }
 

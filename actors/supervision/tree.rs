@@ -91,7 +91,7 @@ pub struct TreeQuery {
     pub node: Option<String>,
     /// Only actors of this kind.
     pub kind: Option<String>,
-    /// Only actors whose name, or whose owner's name, contains this text.
+    /// Only actors whose name contains this text, and the children whose owner has this name.
     pub name: Option<String>,
     /// Number of actors of each kind that a node lists. Default 5. A node lists at most 5,000 in all.
     pub limit: Option<usize>,

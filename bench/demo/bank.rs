@@ -14,6 +14,8 @@ use std::collections::BTreeSet;
 use tumen::Builder;
 use tumen::prelude::*;
 
+use super::actors::{Reader, Reporter};
+
 /// Number of accounts. An audit sends a message for each pair.
 pub(super) const ACCOUNTS: usize = 8;
 /// The balance with which each account begins.
@@ -23,9 +25,9 @@ pub(super) const OPENING_TOTAL: u64 = ACCOUNTS as u64 * OPENING;
 /// Refusal of a transfer that exceeds the balance.
 pub(super) const TOO_LITTLE: &str = "the account has too little money";
 
-/// Adds the bank to a node of the demonstration.
+/// Adds the bank, a kind of singleton and a worker to a node of the demonstration.
 pub fn with_bank<S>(node: Builder<S>) -> Builder<S> {
-    node.register::<Account>()
+    node.register::<Account>().register::<Reporter>().register::<Reader>()
 }
 
 /// The key of an account.

@@ -1,5 +1,7 @@
 //! The faults that the buttons of the demonstration's dashboard cause and heal.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::auditor::Auditor;
@@ -7,6 +9,8 @@ use super::fleet::Fleet;
 use super::http_client::HttpClient;
 use super::load::{LoadGenerator, Workload};
 use super::{DemoError, NODES_MAX, millis};
+
+const SABOTAGE: &str = "/children/reporter/reporter/sabotage";
 
 /// A button.
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -20,6 +24,9 @@ pub(super) enum Action {
     Add,
     StartLoad,
     StopLoad,
+    CrashLoop,
+    CrashSingleton,
+    HangSingleton,
 }
 
 /// The fault that a button has caused on a node.
@@ -90,6 +97,9 @@ impl Playground {
             }
             Action::StartLoad => has_load = true,
             Action::StopLoad => has_load = false,
+            Action::CrashLoop => return self.call("/workers/reader/any/poison", ""),
+            Action::CrashSingleton => return self.call(SABOTAGE, r#"{"hangs":false}"#),
+            Action::HangSingleton => return self.call(SABOTAGE, r#"{"hangs":true}"#),
         }
         // As behind a load balancer, the clients use only nodes that can serve.
         if let Some(former) = self.load.take() {
@@ -101,6 +111,15 @@ impl Playground {
             .then(|| LoadGenerator::start(Workload::Transfers, sources))
             .transpose()?;
         Ok(())
+    }
+
+    /// Waits only briefly, because the dashboard's other requests wait meanwhile.
+    fn call(&self, path: &str, body: &str) -> Result<(), DemoError> {
+        let client = HttpClient::with_timeout(Duration::from_secs(1));
+        let answered = self.sources().first().and_then(|node| client.order("POST", node, path, body).ok());
+        answered.ok_or_else(|| {
+            DemoError::Refused("the actor did not answer within 1 s; wait until it runs again".into())
+        })
     }
 
     fn set_fault(&mut self, node: usize, wanted: Option<Fault>) -> Result<(), DemoError> {

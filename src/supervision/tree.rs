@@ -127,19 +127,22 @@ fn survey(node: &Node, query: &TreeQuery) -> TreeEntry {
             }
         }
     }
-    let mut root = node.runtime().lease_guard().overseer().tree(query, &troubles);
-    add_restarts(node, &mut root);
+    let owned =
+        query.name.iter().flat_map(|owner| node.owned_by(owner)).map(|name| name.to_string()).collect();
+    let mut root = node.runtime().lease_guard().overseer().tree(query, &owned, &troubles);
+    add_directory_facts(node, &mut root);
     root
 }
 
-/// Only its directory knows how often a child has started on other nodes.
-fn add_restarts(node: &Node, entry: &mut TreeEntry) {
+/// Only its directory knows a child's owner, and how often it has started on other nodes.
+fn add_directory_facts(node: &Node, entry: &mut TreeEntry) {
     if let TreeRole::Actor(role) = entry.role
         && let Some(child) = child_named(node, role, &entry.name)
     {
         entry.restarts = child.restarts.into();
+        entry.owner = node.names().table().owner_of(&child.name).map(|owner| owner.to_string());
     }
-    entry.below.iter_mut().for_each(|entry| add_restarts(node, entry));
+    entry.below.iter_mut().for_each(|entry| add_directory_facts(node, entry));
 }
 
 fn child_named(node: &Node, role: Role, escaped: &str) -> Option<ChildInfo> {
@@ -171,7 +174,7 @@ fn unescaped(text: &str) -> Option<Vec<u8>> {
 
 /// Remembers the errors of all children, because the next instance of any may start on this node.
 pub(crate) async fn follow_failures(node: Node) {
-    let mut failures = node.names().events();
+    let mut failures = node.names().table().failures();
     loop {
         let event = match failures.recv().await {
             Ok(event) => event,

@@ -15,6 +15,7 @@ macro_rules! messages {
 }
 
 mod admin;
+mod browsers;
 mod busy_keys;
 mod callers;
 mod clients;
@@ -48,6 +49,7 @@ mod lost_nodes;
 mod mailboxes;
 mod message_names;
 mod methods;
+mod observer;
 mod own_routes;
 mod placement;
 mod quorums;

@@ -89,6 +89,28 @@ test("the buttons of the demonstration break and heal a cluster, and the page fo
   assert.deepEqual(page.faults, []);
 });
 
+test("the observer shows a crashed loop, a restarted singleton and a stuck one", async (t) => {
+  const demo = start(t, "tumen", ["demo"]);
+  const page = await open(t, await eventually(() => demo.output.match(/dashboard: (\S+)\n/)[1]));
+  const press = (name) => page.getByRole("button", { name }).first().click();
+  await shows(page, "tree", /Membership.*AssignmentCoordinator.*PartitionManager.*worker reader × 2\d.*Router/s);
+  await press("Crash a worker's loop");
+  await shows(page, "tree", /partition-\d+\s+\d+\s+1\s+[^\n]*a button has crashed the loop\s+task follow/);
+  await press("Crash the singleton");
+  await shows(page, "tree", /reporter\s+\d+\s+1\s+[^\n]*a button has crashed the reporter\s+task clock/);
+  await press("Hang the singleton");
+  await shows(page, "tree", /reporter\s+stuck\s+[1-9]\d*\s+message \S*export\s+\d+ s/);
+  await shows(page, "tree-note", /^1 troubled actor$/);
+  await page.locator("#observer").screenshot({ path: `${process.env.TARGET_DIR}/screenshots/observer.png`, caret: "initial" });
+  await checkViews(page, "observer");
+  await shows(page, "tree", /did not return within 20s/);
+  await page.getByLabel("Filter actors").fill("mailer");
+  await shows(page, "tree", /^(?!.*reporter).*singleton echo × 1.*mailer/s);
+  await press("singleton echo");
+  await shows(page, "tree", /^(?!.*mailer)/s);
+  assert.deepEqual(page.faults, []);
+});
+
 test("a node's own page asks for the token, searches, and survives a freeze", async (t) => {
   const [probe, address] = await listen();
   probe.close();
@@ -158,6 +180,7 @@ test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => 
   const refusals = [410, 503];
   const [server, address] = await listen(({ url }, response) => {
     if (url.startsWith("/singletons")) return response.end('{"children": []}');
+    if (url.startsWith("/cluster/tree")) return response.end('{"nodes": [{"node": "node-42", "root": null, "error": "it is unreachable"}]}');
     if (url !== "/console/stream") {
       const file = url === "/" ? "/console/index.html" : url;
       return response.setHeader("content-type", `text/${file.split(".")[1].replace("js", "javascript")}`).end(source(`src/http${file}`));
@@ -175,6 +198,7 @@ test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => 
   await shows(page, "latency", /0.5 ms p50\s+0.9 ms p90\s+1.8 ms p99/);
   assert.match(await page.innerText("#nodes tbody tr"), /^node-42\s+lost/);
   await shows(page, "reasons", /format is still 2.\s+run tumen cluster upgrade/);
+  await shows(page, "tree", /node-42\s+no answer\s+it is unreachable/);
   await checkViews(page, "100-nodes");
   await page.getByLabel("Filter nodes").fill("zone-0");
   assert.equal(await page.locator("#nodes tbody tr").count(), 34);

@@ -6,5 +6,5 @@ import globals from "globals";
 export default [
   js.configs.recommended,
   { languageOptions: { globals: globals.browser } },
-  { files: ["tests/console/*.js"], languageOptions: { globals: globals.node } },
+  { files: ["tests/{console,web}/*.js"], languageOptions: { globals: globals.node } },
 ];

@@ -43,6 +43,7 @@ mod journal_end;
 mod mailboxes;
 mod names;
 mod names_join;
+mod observer;
 mod open_files;
 mod outage;
 mod partition_loss;

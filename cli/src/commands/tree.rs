@@ -18,7 +18,7 @@ pub(super) struct TreeArgs {
     /// Only actors of this kind.
     #[arg(long)]
     kind: Option<String>,
-    /// Only actors whose name, or whose owner's name, contains this text.
+    /// Only actors whose name contains this text, and the children whose owner has this name.
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
     /// Number of actors of each kind that a node lists. It lists at most 5,000 in all.

@@ -1,0 +1,89 @@
+//! Carts for browsers: a page of another origin changes and watches its user's cart, and no other.
+//!
+//! ```sh
+//! export TUMEN_HTTP_TOKEN=a-token-for-the-login
+//! HTTP_ADDR=127.0.0.1:8101 cargo run --example web_shop
+//! # Your login stores a session under a random key, and sets that as a cookie.
+//! curl --oauth2-bearer $TUMEN_HTTP_TOKEN -d '{"user": "ann"}' http://127.0.0.1:8101/entities/session/s3cret/open
+//! curl -b session=s3cret -d '{"item": "tea"}' http://127.0.0.1:8101/entities/cart/ann/add    # 1
+//! curl -b session=s3cret -d '{"item": "tea"}' http://127.0.0.1:8101/entities/cart/bob/add    # forbidden
+//! ```
+
+use tumen::http::Access;
+use tumen::prelude::*;
+
+const ITEMS_MAX: usize = 5;
+
+#[tumen::typed_error]
+enum CartError {
+    #[error("a cart holds {limit} items", status = 409)]
+    Full { limit: usize },
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Cart {
+    items: Vec<String>,
+}
+
+#[tumen::entity("cart")]
+impl Cart {
+    #[http]
+    type Event = String;
+
+    /// Adds an item, and returns the number of items.
+    #[http]
+    fn add(&mut self, cx: &mut EntityContext<Self>, item: String) -> Result<usize, CartError> {
+        if self.items.len() >= ITEMS_MAX {
+            return Err(CartError::Full { limit: ITEMS_MAX });
+        }
+        cx.emit(&item)?;
+        self.items.push(item);
+        Ok(self.items.len())
+    }
+
+    #[http]
+    fn items(&self) -> Vec<String> {
+        self.items.clone()
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Session {
+    user: Option<String>,
+}
+
+#[tumen::entity("session")]
+impl Session {
+    #[http]
+    fn open(&mut self, user: String) {
+        self.user = Some(user);
+    }
+
+    #[http]
+    fn close(&mut self, cx: &mut EntityContext<Self>) {
+        cx.delete();
+    }
+
+    fn user(&self) -> Option<String> {
+        self.user.clone()
+    }
+}
+
+async fn owns_cart(access: Access) -> Result<bool> {
+    let Some(session) = access.cookie("session") else { return Ok(false) };
+    let user = access.node().entity::<Session>(session).user().await?;
+    Ok(access.kind() == "cart" && user.as_deref() == Some(access.key()))
+}
+
+fn shop<S>(node: tumen::Builder<S>) -> tumen::Builder<S> {
+    node.register::<Cart>()
+        .register::<Session>()
+        .allow_origins(["http://localhost:5173"])
+        .authorize(owns_cart)
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    tumen::logs::init(tumen::config::LogFormat::Text, "info").map_err(Error::rejected)?;
+    shop(Node::builder("shop", "node-1").env()).start().await?.run_until_signal().await
+}
