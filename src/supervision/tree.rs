@@ -128,7 +128,7 @@ fn survey(node: &Node, query: &TreeQuery) -> TreeEntry {
         }
     }
     let owned =
-        query.name.iter().flat_map(|owner| node.owned_by(owner)).map(|name| name.to_string()).collect();
+        query.name.iter().flat_map(|owner| node.children_of(owner)).map(|name| name.to_string()).collect();
     let mut root = node.runtime().lease_guard().overseer().tree(query, &owned, &troubles);
     add_directory_facts(node, &mut root);
     root
