@@ -130,8 +130,8 @@ async fn a_method_changes_between_query_and_handler_during_a_deploy() -> Result<
             assert_eq!(http(&cluster, node, &request, KEY, "{}").await, (200, "7".into()));
             assert_eq!(reading.once_for("other")?.balance().await?, 7);
         }
-        let reader = HttpClient::with(cluster.http_routes(0).layer(Extension(Role::Read)));
-        let (status, text) = reader.send(&request, "{}").await;
+        let reader = HttpClient::with(cluster.node(0).http_routes("/tumen").layer(Extension(Role::Read)));
+        let (status, text) = reader.send(&request.replace(" /", " /tumen/"), "{}").await;
         assert_eq!(status, [200, 422][primary], "a reader runs no handler: {text}");
         counting.sender().balance().await?;
         counting.sender().deposit(1).await?;
