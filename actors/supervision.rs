@@ -23,7 +23,7 @@ mod watched;
 pub use self::ledger::{Count, KindCount};
 pub(crate) use self::observed::{Counted, RuntimeActor, counted_message};
 pub use self::overseer::{Fault, Injector, KindMailboxes, Overseer};
-pub use self::part::Part;
+pub use self::part::{NamedCell, Part};
 pub use self::reported::Reported;
 pub(crate) use self::run::panic_text;
 pub use self::run::{Interrupted, Run, catch_panic};

@@ -17,7 +17,14 @@ pub enum Part {
         entity: Option<Arc<str>>,
     },
     /// A ractor actor, with those that are linked below it.
-    Linked(ActorCell),
+    Linked(NamedCell),
+}
+
+/// A linked ractor actor.
+#[derive(Clone, Debug)]
+pub struct NamedCell {
+    pub(crate) name: Arc<str>,
+    pub(crate) cell: ActorCell,
 }
 
 /// The place of a part in the tree.

@@ -176,11 +176,12 @@ impl Survey<'_> {
         let handling = instance.handling(self.now);
         let handling_ms = handling.as_ref().map(|it| millis(it.age));
         match &instance.link.as_ref().expect("a part has a link").part {
-            Part::Linked(cell) => TreeEntry {
+            Part::Linked(actor) => TreeEntry {
+                name: shortened(&actor.name),
                 handling: handling.as_ref().map(|it| it.describe(self.overseer)),
                 handling_ms,
                 trouble: handling.filter(|it| it.is_stuck).map(|_| Trouble::Stuck),
-                ..self.linked(cell, 1)
+                ..self.linked(&actor.cell, 1)
             },
             Part::Task { name, entity } => TreeEntry {
                 owner: entity.as_deref().map(shortened),

@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::time::Instant;
 use tumen_core::crashes::Work;
-use tumen_core::names::Name;
 use tumen_core::supervision::{Activity, ActorName, Supervision};
 
 use super::ledger::Count;
@@ -38,7 +37,6 @@ pub(super) struct Instance {
     pub(super) actor: ActorName,
     /// Set if this is a task or a linked actor of the actor.
     pub(super) link: Option<Box<Link>>,
-    owner: OnceLock<Box<str>>,
     pub(super) polls: Polls,
     pub(super) waiting: Mutex<Waiting>,
     /// Lets the watchdog pass an idle actor without its lock.
@@ -100,7 +98,6 @@ impl Watched {
         let instance = Arc::new(Instance {
             actor,
             link,
-            owner: OnceLock::new(),
             polls: Polls::default(),
             waiting: Mutex::default(),
             has_waiters: AtomicBool::new(false),
@@ -118,11 +115,6 @@ impl Watched {
     pub fn watch_part(&self, part: Part, signal: StopSignal) -> Self {
         let link = Box::new(Link { parent: Arc::clone(&self.0.instance), part });
         Self::register(self.overseer().clone(), self.actor().clone(), self.0.policy, signal, Some(link))
-    }
-
-    /// Names, once, the child that owns this one.
-    pub fn set_owner(&self, owner: &Name) {
-        self.instance().owner.get_or_init(|| owner.to_string().into());
     }
 
     /// Runs a handler or hook. The caller checks the lease before a message or a timer.
@@ -294,10 +286,6 @@ impl Instance {
     /// Names one of its entities, or else the actor itself.
     pub(super) fn name_of(&self, entity: Option<&Arc<str>>) -> ActorName {
         entity.map_or_else(|| self.actor.clone(), |id| ActorName::entity(id))
-    }
-
-    pub(super) fn owner(&self) -> Option<&str> {
-        self.owner.get().map(|name| &**name)
     }
 
     /// Returns whether an operator's orders for its actor are meant for this instance.

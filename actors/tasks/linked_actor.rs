@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tumen_core::supervision::Activity;
 
 use crate::alarm::LEASE_CHECK_EVERY;
-use crate::supervision::{Interrupted, Part, StopSignal, Watched};
+use crate::supervision::{Interrupted, NamedCell, Part, StopSignal, Watched};
 use crate::{task, upkeep};
 
 const LEASE_LOST: &str = "its node lost the lease, and the actors below it cannot pause";
@@ -43,6 +43,7 @@ pub(super) struct KillOnDrop {
 }
 
 struct Shared {
+    name: Arc<str>,
     owner: Watched,
     /// Set by the start, which is the first to know the cell.
     watched: OnceLock<Watched>,
@@ -61,10 +62,12 @@ struct Wrapper<A> {
 impl<M: ractor::Message> LinkedActor<M> {
     pub(super) async fn start<A: Actor<Msg = M>>(
         owner: Watched,
+        name: &str,
         actor: A,
         arguments: A::Arguments,
     ) -> Result<Self, String> {
-        let shared = Arc::new(Shared { owner, watched: OnceLock::new(), exit: OnceLock::new() });
+        let shared =
+            Arc::new(Shared { name: name.into(), owner, watched: OnceLock::new(), exit: OnceLock::new() });
         let wrapper = Wrapper {
             actor,
             shared: Arc::clone(&shared),
@@ -129,7 +132,12 @@ impl Drop for KillOnDrop {
 
 impl Shared {
     fn watched(&self, cell: &ActorCell) -> &Watched {
-        self.watched.get_or_init(|| self.owner.watch_part(Part::Linked(cell.clone()), StopSignal::default()))
+        self.watched.get_or_init(|| {
+            self.owner.watch_part(
+                Part::Linked(NamedCell { name: Arc::clone(&self.name), cell: cell.clone() }),
+                StopSignal::default(),
+            )
+        })
     }
 
     fn exit(&self) -> Exit {

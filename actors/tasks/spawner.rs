@@ -60,7 +60,7 @@ impl Spawner {
     ) -> Result<LinkedActor<A::Msg>, String> {
         self.check_room(name)?;
         let owner = self.tasks().0.state.lock().owner.clone().ok_or("its owner has ended")?;
-        let linked = LinkedActor::start(owner.watched, actor, arguments).await?;
+        let linked = LinkedActor::start(owner.watched, name, actor, arguments).await?;
         self.staged.get_mut().insert(name.into(), Some(Job::Actor(linked.keeper(is_owner))));
         Ok(linked)
     }
