@@ -120,7 +120,7 @@ impl<E: Entity> EntityContext<E> {
     }
 
     /// Waits until the state with which this handler began has the guarantee of the cluster's mode. The handler's own
-    /// changes are stored only when it returns: to act after that, set a reminder without a delay.
+    /// changes are stored only when it returns: to act after that, start an [effect](Self::effect).
     ///
     /// # Errors
     /// That state may be lost, because this node is no longer the primary. Return the error from the handler.

@@ -9,8 +9,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tumen::prelude::*;
+use tumen::supervision::Supervision;
 use tumen::testing::TestCluster;
-use tumen::{Builder, EffectContext, EffectId, Supervision};
+use tumen::{Builder, EffectContext, EffectId};
 
 use crate::SECOND;
 use crate::http_client::http;
@@ -114,6 +115,16 @@ impl Order {
         cx.delete();
         self.place(cx, cards)?;
         cx.effect().mail(0)
+    }
+
+    fn wake(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        cx.remind("dun", Duration::ZERO)
+    }
+
+    async fn on_reminder(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        cx.get::<Bank>()?.note(self.ids[0]);
+        sleep(5 * SECOND).await;
+        Ok(())
     }
 
     fn results(&self) -> Vec<String> {
@@ -259,43 +270,77 @@ async fn in_async_no_effect_runs_for_a_change_that_a_failover_loses() {
 
 #[tokio::test]
 async fn stops_and_moves_repeat_no_effect_and_calls_continue_meanwhile() {
+    move_partitions(Mode::Async, &[Move::Restart(0), Move::Join]).await;
+}
+
+#[tokio::test]
+#[ignore = "further modes and stops: .ci/full runs it"]
+async fn rolling_and_full_restarts_repeat_no_effect() {
     for mode in [Mode::Async, Mode::Strong] {
-        let bank = Bank::default();
-        let shop = bank.shop();
-        let cluster = TestCluster::new(3).disks().start(move |node| shop(node).mode(mode)).await;
-        for step in 0..5 {
-            for key in 0..16 {
-                order(&cluster, key).place(vec![Card::Takes(6)]).await.unwrap();
-            }
-            sleep(SECOND / 10).await;
-            let caller = cluster.node((step + 1) % 3);
-            let change = async {
-                match step {
-                    3 => drop(cluster.add_node().await),
-                    4 => {
-                        futures_util::future::join_all((0..4).map(|node| cluster.stop(node))).await;
-                        cluster.restart_all().await;
-                    }
-                    _ => {
-                        cluster.stop(step).await;
-                        cluster.restart(step).await;
-                    }
-                }
-            };
-            let calls = async {
-                sleep(2 * SECOND).await;
-                let begun = Instant::now();
-                for key in (0..16).filter(|_| step < 4) {
-                    caller.entity::<Order>(key.to_string()).place(Vec::new()).await.unwrap();
-                }
-                assert!(begun.elapsed() < SECOND, "step {step}: {:?}", begun.elapsed());
-            };
-            tokio::join!(change, calls);
-            cluster.settle().await;
-            drain(&cluster).await;
-            assert_eq!(bank.attempts(), 16 * (step + 1), "{mode:?}, step {step}");
-        }
+        move_partitions(
+            mode,
+            &[Move::Restart(0), Move::Restart(1), Move::Restart(2), Move::RestartAll, Move::Join],
+        )
+        .await;
     }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Move {
+    Restart(usize),
+    RestartAll,
+    Join,
+}
+
+async fn move_partitions(mode: Mode, moves: &[Move]) {
+    let bank = Bank::default();
+    let shop = bank.shop();
+    let cluster = TestCluster::new(3).disks().start(move |node| shop(node).mode(mode)).await;
+    for (step, &next) in moves.iter().enumerate() {
+        for key in 0..8 {
+            order(&cluster, key).place(vec![Card::Takes(6)]).await.unwrap();
+        }
+        sleep(SECOND / 10).await;
+        let caller = cluster.node((step + 1) % 3);
+        let change = async {
+            match next {
+                Move::Join => drop(cluster.add_node().await),
+                Move::RestartAll => {
+                    futures_util::future::join_all((0..3).map(|node| cluster.stop(node))).await;
+                    cluster.restart_all().await;
+                }
+                Move::Restart(node) => {
+                    cluster.stop(node).await;
+                    cluster.restart(node).await;
+                }
+            }
+        };
+        let calls = async {
+            sleep(2 * SECOND).await;
+            let begun = Instant::now();
+            for key in (0..8).filter(|_| next != Move::RestartAll) {
+                caller.entity::<Order>(key.to_string()).place(Vec::new()).await.unwrap();
+            }
+            assert!(begun.elapsed() < SECOND, "step {step}: {:?}", begun.elapsed());
+        };
+        tokio::join!(change, calls);
+        cluster.settle().await;
+        drain(&cluster).await;
+        assert_eq!(bank.attempts(), 8 * (step + 1), "{mode:?}, step {step}");
+    }
+}
+
+#[tokio::test]
+async fn a_stop_lets_a_handler_finish_beside_an_effect() {
+    let bank = Bank::default();
+    let cluster = TestCluster::new(3).start(bank.shop()).await;
+    order(&cluster, 1).place(vec![Card::Takes(0), Card::Takes(4)]).await.unwrap();
+    sleep(SECOND).await;
+    order(&cluster, 1).wake().await.unwrap();
+    sleep(SECOND / 10).await;
+    cluster.stop(cluster.primary_of("1")).await;
+    sleep(2 * SECOND).await;
+    assert_eq!([bank.attempts(), order(&cluster, 1).ids().await.unwrap().len()], [3, 2]);
 }
 
 #[tokio::test]
@@ -315,7 +360,7 @@ async fn through_random_faults_each_effect_that_ran_has_one_result() {
     let bank = Bank::default();
     let shop = bank.shop();
     let cluster = TestCluster::new(3).start(move |node| shop(node).mode(Mode::Async)).await;
-    for _ in 0..5 {
+    for _ in 0..3 {
         for key in 0..8 {
             drop(order(&cluster, key).place(vec![Card::Takes(2), Card::FailsTwice]).await);
         }

@@ -339,7 +339,7 @@ async fn clients_send_over_http_once_for_each_key_and_the_trace_follows() {
 
     let parent = TraceContext { trace_id: 0xabc, span_id: 1, is_sampled: true, state: None };
     let ann = desk(&cluster, "ann");
-    traced((Step::Http, "test"), Some(&parent), ann.send(pass("ben", ["4"])), |_| Outcome::Ok).await.unwrap();
+    traced(Step::Http, "test", Some(&parent), ann.send(pass("ben", ["4"])), |_| Outcome::Ok).await.unwrap();
     assert_eq!(notes(&cluster, "ben").await, ["4 in abc"]);
 }
 

@@ -90,3 +90,25 @@ enum Refusal {
     Other,
     Tumen, //~ the macro adds the variant
 }
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(crate = "tumen::__private::serde")]
+struct WithEffects;
+
+#[tumen::entity("effects")]
+impl WithEffects {
+    #[effect]
+    async fn borrows(&mut self) {} //~ an effect runs beside its entity
+    #[effect]
+    fn blocks() {} //~ an effect is an `async fn`
+    #[effect(timeout = 5)] //~ the options of an effect are
+    async fn misspelt() {}
+    #[effect(then = nobody)] //~ has no method `nobody`
+    async fn unheard() {}
+    #[http] //~ only its entity starts an effect
+    #[effect]
+    async fn public() {}
+    #[effect(then = ignores)]
+    async fn charge(_cents: u64) {}
+    fn ignores(&mut self, _cents: u64) {} //~ takes the result of `charge` in one parameter
+}
