@@ -50,12 +50,13 @@ impl<R> ReplyTo<R> {
     }
 
     /// Returns whether nobody waits: the call's deadline has passed, the instance has ended, or the message was a cast or a
-    /// timer. A caller on this node that drops its call is usually noticed at once, any other at its deadline.
+    /// timer. A caller on this node that drops its call, or a caller whose node has ended, is usually noticed earlier.
     pub fn is_abandoned(&self) -> bool {
         self.kept.is_abandoned()
     }
 
-    /// Waits until [`Self::is_abandoned`] is true. Use it in a task: it doesn't complete while the call's handler runs.
+    /// Waits until nobody waits; for a caller on another node, until its deadline. Use it in a task: it doesn't complete while
+    /// the call's handler runs.
     pub async fn abandoned(&self) {
         self.kept.ended().await;
     }

@@ -303,6 +303,7 @@ impl Delivery {
     pub(crate) fn is_abandoned(&self) -> bool {
         Instant::now() >= self.deadline
             || matches!(&self.reply_target, Some(ReplyTarget::Local(to)) if to.is_closed())
+            || matches!(&self.reply_target, Some(ReplyTarget::Remote(to)) if to.is_closed())
     }
 
     /// Completes when a caller on this node drops its call.

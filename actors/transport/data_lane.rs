@@ -425,6 +425,10 @@ impl ReplyTo for DataLane {
         &self.session
     }
 
+    fn is_closed(&self) -> bool {
+        self.lock().closed
+    }
+
     fn reply(&self, id: u64, encode: &mut dyn FnMut(&mut BytesMut)) {
         self.send_reply(id, REPLY, encode);
     }

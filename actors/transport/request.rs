@@ -92,6 +92,10 @@ pub trait ReplyTo: Send + Sync {
     fn reply(&self, id: u64, encode: &mut dyn FnMut(&mut BytesMut));
     /// Answers request `id` with an error.
     fn fail(&self, id: u64, failure: ServeError);
+    /// Returns whether the session is known to have ended, so that no reply arrives.
+    fn is_closed(&self) -> bool {
+        false
+    }
 }
 
 /// Error that a server returns instead of a reply.
@@ -142,6 +146,11 @@ impl Responder {
     /// Creates the responder for the request with this `id` in `to`.
     pub fn new(to: Arc<dyn ReplyTo>, id: u64) -> Self {
         Self { to, id, open: true }
+    }
+
+    /// See [`ReplyTo::is_closed`].
+    pub fn is_closed(&self) -> bool {
+        self.to.is_closed()
     }
 
     /// Replies with `body`.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 pub use self::progress::{Progress, Times, Turn};
 use crate::names::directory::{Change, Refused};
 use crate::names::name::NAME_LEN_MAX;
+use crate::names::tree::key_in;
 use crate::names::{Directory, FencingToken, Name, directory_of};
 use crate::wire::stable_hash;
 
@@ -16,13 +17,11 @@ const KEY_PREFIX: &str = "tumen:schedules/";
 
 /// Returns the key of a child's record. Its last part makes it belong to the child's own directory.
 pub fn key_of(child: &Name) -> Name {
-    let directory = directory_of(child);
     let stem = match std::str::from_utf8(child.as_bytes()) {
         Ok(text) if text.len() <= NAME_LEN_MAX / 2 => format!("{KEY_PREFIX}{text}/"),
         _ => format!("{KEY_PREFIX}{:016x}-", stable_hash(child.as_bytes())),
     };
-    let mut keys = (0..u32::MAX).filter_map(|nth| Name::new(format!("{stem}{nth}")).ok());
-    keys.find(|key| directory_of(key) == directory).expect("one key in 16 belongs to the directory")
+    key_in(directory_of(child), stem)
 }
 
 /// Returns whether a key of the metadata is reserved for these records.

@@ -88,6 +88,10 @@ impl ReplyTo for SimulatedReplySender {
         &self.session
     }
 
+    fn is_closed(&self) -> bool {
+        !self.network.change(|state| self.is_open(state))
+    }
+
     fn reply(&self, id: u64, encode: &mut dyn FnMut(&mut BytesMut)) {
         let mut body = BytesMut::new();
         encode(&mut body);
@@ -101,10 +105,13 @@ impl ReplyTo for SimulatedReplySender {
 }
 
 impl SimulatedReplySender {
+    fn is_open(&self, state: &State) -> bool {
+        state.links.get(&self.link).is_some_and(|link| link.ends[self.end].stage == Stage::Up)
+    }
+
     fn send_reply(&self, id: u64, outcome: Result<Bytes, LaneError>) {
         self.network.change(|state| {
-            let open = state.links.get(&self.link).is_some_and(|l| l.ends[self.end].stage == Stage::Up);
-            if open {
+            if self.is_open(state) {
                 state.reply(self.link, self.end, id, outcome);
             }
         });

@@ -217,6 +217,16 @@ async fn the_holder_sees_that_nobody_waits() {
 }
 
 #[tokio::test]
+async fn the_holder_sees_that_the_node_of_its_caller_has_ended() {
+    let it = Setting::start().await;
+    let _call = it.ask(1, Ask::Wait);
+    let reply = take().await;
+    it.cluster.kill((it.host() + 1) % 3).await;
+    sleep(SECOND).await;
+    assert!(reply.is_abandoned());
+}
+
+#[tokio::test]
 async fn a_node_without_a_lease_sends_no_kept_reply() {
     let it = Setting::start().await;
     let host = it.host();

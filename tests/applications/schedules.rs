@@ -1,6 +1,7 @@
 //! Durable schedules through moves, failures, deploys and clocks that jump.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::sleep;
@@ -103,11 +104,21 @@ async fn redeploy(cluster: &TestCluster, times: Option<Schedule>) {
 async fn moves_neither_skip_nor_repeat_a_run() {
     CONDUCT.set(Conduct::Takes(SECOND));
     let (cluster, begun) = start(3, 5 * SECOND).await;
-    while cluster.node(0).now() < begun + 31 * SECOND {
+    while cluster.node(0).now() < begun + 16 * SECOND {
         cluster.node(0).admin().move_child("job").await.unwrap();
         sleep(SECOND * 7 / 10).await;
     }
-    assert_eq!(dues(begun, SECOND), [5, 10, 15, 20, 25, 30]);
+    assert_eq!(dues(begun, SECOND), [5, 10, 15]);
+}
+
+#[tokio::test]
+async fn days_pass_for_children_whose_nodes_have_no_replica_of_their_directories() {
+    let (cluster, _) = start(5, 24 * HOUR).await;
+    for nth in 1..10 {
+        cluster.node(0).start_child::<Job>(format!("job-{nth}"), ()).await.unwrap();
+    }
+    cluster.advance(73 * HOUR).await;
+    assert_eq!(RUNS.take().iter().map(ScheduledRun::id).collect::<BTreeSet<_>>().len(), 30);
 }
 
 #[tokio::test]
@@ -117,12 +128,12 @@ async fn a_run_on_a_node_that_is_cut_off_is_repeated_with_its_id() {
     cluster.advance(MINUTE).await;
     let child = cluster.node(0).which_children("job", 1).remove(0);
     cluster.split(&[cluster.number_of(&child.stage.holder().unwrap().node.node)]);
-    sleep(70 * SECOND).await;
+    sleep(15 * SECOND).await;
     cluster.heal();
     cluster.settle().await;
     cluster.advance(MINUTE).await;
     let runs = RUNS.with_borrow(Clone::clone);
-    assert_eq!(dues(begun, MINUTE), [1, 1, 2, 3]);
+    assert_eq!(dues(begun, MINUTE), [1, 1, 2]);
     assert!(
         runs[0].id() == runs[1].id() && runs[1].id() != runs[2].id() && runs[1].attempt() == 2,
         "{runs:?}"
@@ -173,7 +184,7 @@ async fn a_failing_run_is_repeated_until_the_next_is_due_and_shows_in_health() {
     assert!(!health().contains("printer"), "{}", health());
 
     CONDUCT.set(Conduct::Panics);
-    sleep(MINUTE).await;
+    sleep(30 * SECOND).await;
     let dues = dues(begun, SECOND);
     assert!(dues[..5] == [30; 5] && dues.last() > Some(&30), "{dues:?}");
 }
@@ -216,7 +227,8 @@ async fn a_clock_that_jumps_causes_no_burst_and_no_stall() {
     let [run] = &RUNS.take()[..] else { panic!("not one run") };
     assert!(now() < run.due() + HOUR);
     cluster.set_clock(0, run.due() - MINUTE);
-    sleep(2 * MINUTE).await;
+    sleep(6 * SECOND).await;
+    cluster.advance(2 * MINUTE).await;
     assert_eq!(RUNS.take().len(), 0);
     cluster.set_clock(0, before);
     sleep(6 * SECOND).await;

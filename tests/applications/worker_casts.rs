@@ -113,9 +113,9 @@ async fn casts_outlast_failing_starts_and_the_stop_of_their_sender() {
     cluster.inject(Injection::panic().hook(Hook::Start));
     node.cast("k", Wait).unwrap();
     (0..10).for_each(|number| node.cast("k", Append(number)).unwrap());
-    sleep(20 * SECOND).await;
+    sleep(6 * SECOND).await;
     cluster.end_failures();
-    sleep(60 * SECOND).await;
+    cluster.advance(60 * SECOND).await;
     let metrics = http(&cluster, sender, "GET /metrics", &[], "").await.1;
     let dropped: Vec<_> =
         metrics.lines().filter(|line| line.starts_with("tumen_actor_dropped_casts_total{")).collect();

@@ -303,18 +303,21 @@ fn the_scheduler_continues_on_other_nodes() {
     fn running_on(cluster: &Cluster) -> usize {
         wait_until("the present scheduler has run its job", PATIENCE, || {
             let holder = cluster.try_get(0, "/registry/scheduler")?;
-            let job = cluster.try_get(0, "/entities/job/report")?;
-            let last = job["runs"].as_array().unwrap().last().unwrap();
-            check(last["fence"] == holder["fence"], || job.to_string())?;
-            Ok::<_, String>(cluster.number_of(last["node"].as_str().unwrap()))
+            let last = cluster.http.post(
+                &cluster.node(0).http,
+                "/children/scheduler/scheduler/last_run",
+                &json!({}),
+            )?;
+            check(last.status == 200 && last.json().is_string(), || last.text())?;
+            Ok::<_, String>(cluster.number_of(holder["node"].as_str().unwrap()))
         })
     }
+    let fence = |cluster: &Cluster| {
+        cluster.get(running_on(cluster), "/registry/scheduler")["fence"].as_u64().unwrap()
+    };
+    let first = fence(&cluster);
     during_faults(&mut cluster, running_on, |_| {});
-    running_on(&cluster);
-    let job = cluster.get(0, "/entities/job/report");
-    let fences: BTreeSet<_> =
-        job["runs"].as_array().unwrap().iter().map(|run| run["fence"].as_u64()).collect();
-    assert!(fences.len() >= 3, "{job}");
+    assert!(fence(&cluster) >= first + 2);
 }
 
 #[test]

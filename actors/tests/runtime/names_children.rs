@@ -457,3 +457,19 @@ async fn a_slow_start_of_one_child_holds_up_no_restart_of_another() {
     assert!(again.1 > before.number.0 && still_starts);
     assert_eq!(slow.unwrap().holder.node, *nodes[0].id());
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_the_present_instance_stores_schedules() {
+    let world = SimulatedNetwork::new(230, NetworkConditions::default());
+    let nodes = named_cluster(&world, 1).await;
+    let names = nodes[0].names();
+    let job = name("job");
+    let former = start(&nodes[0], "job", "", Restart::Permanent).await.unwrap().number;
+    let put = |number| names.put_schedules(&job, number, Bytes::from("{}"), WITHIN);
+    put(former).await.unwrap();
+    names.terminate(&job, WITHIN).await.unwrap();
+    let present = start(&nodes[0], "job", "", Restart::Permanent).await.unwrap().number;
+    assert!(matches!(put(former).await, Err(NameFailure::Refused(Refused::NotFound(_)))));
+    assert_eq!(names.select_meta(b"", 9), []);
+    put(present).await.unwrap();
+}
