@@ -7,7 +7,6 @@
 //! ```
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::carry::Carrier;
@@ -60,8 +59,6 @@ pub(super) struct Trees {
     pub(super) site: Site,
     pub(super) known: Option<Arc<Value>>,
     pub(super) changed: Option<Arc<Value>>,
-    /// Hashes of all values in `changed`.
-    pub(super) hashes: BTreeSet<u64>,
 }
 
 /// As [`keep_unknown`](super::keep_unknown), for several places. Returns for each one the bytes to store, if its written value
@@ -100,15 +97,12 @@ impl Trees {
         };
         let known = place.stored.map(read).transpose()?;
         let mut changed = None;
-        let mut hashes = BTreeSet::new();
         match place.outcome {
             Outcome::Unchanged => known.iter().for_each(|known| known.walk(&mut |it| it.set_carried())),
             Outcome::Removed => {}
-            Outcome::Written(bytes) => changed
-                .insert(parse(bytes)?)
-                .walk(&mut |value| hashes.extend((!value.is_leaf()).then_some(value.hash))),
+            Outcome::Written(bytes) => changed = Some(parse(bytes)?),
         }
-        Ok(Self { site: Site { at, container: place.container }, known, changed, hashes })
+        Ok(Self { site: Site { at, container: place.container }, known, changed })
     }
 
     /// Returns the values that are new in this place.

@@ -29,8 +29,10 @@ pub(super) struct Origins {
     by_hash: BTreeMap<u64, Twins>,
     /// By [`identity`].
     by_identity: BTreeMap<u64, Vec<Origin>>,
-    /// Hashes of all written values.
-    written: BTreeSet<u64>,
+    /// Number of the written values with each hash.
+    written: BTreeMap<u64, usize>,
+    /// For each record in the state, before and after the change: the hash of the name of its outermost field.
+    fields: BTreeMap<*const Value, u64>,
     /// The new values without an origin, by their [`sort`].
     unexplained: BTreeMap<u64, Vec<(Site, Arc<Value>)>>,
 }
@@ -68,7 +70,18 @@ impl Origins {
     pub(super) fn of(places: &[Place<'_>], all: &[Trees]) -> Self {
         let mut origins = Self::default();
         for (place, trees) in places.iter().zip(all) {
-            origins.written.extend(&trees.hashes);
+            let mut hashes = BTreeSet::new();
+            if let Some(changed) = &trees.changed {
+                changed.walk(&mut |value| {
+                    if !value.is_leaf() {
+                        hashes.insert(value.hash);
+                        *origins.written.entry(value.hash).or_default() += 1;
+                    }
+                });
+            }
+            if place.container == Container::State {
+                trees.known.iter().chain(&trees.changed).for_each(|state| origins.add_fields(state));
+            }
             let Some(known) = trees.known.as_ref().filter(|_| place.was_read) else { continue };
             known.walk(&mut |value| {
                 if !is_record(value) && (value.is_leaf() || !value.holds_kept()) {
@@ -76,7 +89,7 @@ impl Origins {
                 }
                 let fate = match place.outcome {
                     Outcome::Removed => Fate::Removed,
-                    Outcome::Written(_) if !trees.hashes.contains(&value.hash) => Fate::Overwritten,
+                    Outcome::Written(_) if !hashes.contains(&value.hash) => Fate::Overwritten,
                     Outcome::Written(_) | Outcome::Unchanged => Fate::Stays,
                 };
                 let origin = Origin { value: Arc::clone(value), site: trees.site, fate };
@@ -89,13 +102,36 @@ impl Origins {
         origins
     }
 
+    fn add_fields(&mut self, state: &Value) {
+        for field in &state.children {
+            let name = field.name_hash();
+            field.walk(&mut |value| {
+                self.fields.extend(is_record(value).then_some((Arc::as_ptr(value), name)))
+            });
+        }
+    }
+
+    fn are_in_two_fields(&self, one: &Value, other: &Value) -> bool {
+        let field_of = |value: &Value| self.fields.get(&std::ptr::from_ref(value));
+        field_of(one).zip(field_of(other)).is_some_and(|(one, other)| one != other)
+    }
+
+    /// Returns whether a value of the state was in another field before, and is there no longer.
+    fn has_left_other_field(&self, value: &Value) -> bool {
+        let twins = self.by_hash.get(&value.hash).map(|twins| &twins.all[..]);
+        self.written.get(&value.hash) == Some(&1)
+            && matches!(twins, Some([only]) if self.are_in_two_fields(&only.value, value))
+    }
+
     /// Judges `changed`, which differs from `known` and stands in its place.
     pub(super) fn arrival(&self, known: &Value, changed: &Value, site: Site) -> Arrival {
         if !is_record(changed) || id(known).is_some() && id(known) == id(changed) {
             return Arrival::InPlace;
         }
         let is_source = |origin: &Origin| id(changed).is_some() || origin.fate == Fate::Removed;
-        if identity(known) != identity(changed) && self.namesakes(changed).any(is_source) {
+        if identity(known) != identity(changed)
+            && (self.namesakes(changed).any(is_source) || self.has_left_other_field(changed))
+        {
             return Arrival::FromElsewhere;
         }
         let twins = self.by_hash.get(&changed.hash).into_iter().flat_map(|twins| twins.outside(site));
@@ -113,7 +149,7 @@ impl Origins {
                 Arrival::InPlace
             }
             Fate::Removed if is_renamed || !known.holds_kept() => Arrival::FromElsewhere,
-            _ if self.written.contains(&known.hash) => Arrival::FromElsewhere,
+            _ if self.written.contains_key(&known.hash) => Arrival::FromElsewhere,
             _ => Arrival::Unclear,
         }
     }
@@ -131,7 +167,8 @@ impl Origins {
     /// The origin of a value that has changed on its way.
     fn before_change(&self, value: &Value, site: Site) -> Option<Arc<Value>> {
         let has_id = id(value).is_some();
-        let moved = self.namesakes(value).filter(|it| !it.value.is_carried() && (has_id || it.site != site));
+        let is_elsewhere = |it: &Origin| it.site != site || self.are_in_two_fields(&it.value, value);
+        let moved = self.namesakes(value).filter(|it| !it.value.is_carried() && (has_id || is_elsewhere(it)));
         let mut found: Vec<_> = moved.collect();
         if found.is_empty() && has_id {
             let is_copy = |it: &&Origin| it.site != site && it.value.shape() == value.shape();
@@ -153,7 +190,10 @@ impl Origins {
         let may_have_moved = |origin: &Origin| {
             let similar = self.unexplained.get(&sort(&origin.value)).into_iter().flatten();
             // The items come after the state.
-            similar.rev().take(CANDIDATES_MAX).any(|(site, new)| origin.may_have_become(new, *site))
+            similar.rev().take(CANDIDATES_MAX).any(|(site, new)| {
+                (*site != origin.site || self.are_in_two_fields(&origin.value, new))
+                    && origin.may_have_become(new, *site)
+            })
         };
         let all = self.by_hash.values().flat_map(|twins| &twins.all);
         let mut vanished = all.filter(|it| it.value.holds_kept() && !it.value.is_carried());
@@ -164,7 +204,7 @@ impl Origins {
 impl Origin {
     fn may_have_become(&self, new: &Value, site: Site) -> bool {
         let former = &*self.value;
-        if site == self.site || !have_one_type(former, new) {
+        if !have_one_type(former, new) {
             return false;
         }
         let equal = count_equal_parts(former, new);
@@ -174,6 +214,7 @@ impl Origin {
             site.container == self.site.container && matches!(site.container, Container::List(_));
         match id(former) {
             Some(former) => id(new) == Some(former) || !is_same_list && count > 1 && equal + 1 == count,
+            None if site == self.site => 2 * equal >= count,
             None => !is_same_list || label(former) == label(new) && 2 * equal >= count,
         }
     }

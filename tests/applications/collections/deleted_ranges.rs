@@ -43,6 +43,7 @@ impl Heap {
 }
 
 #[tokio::test]
+#[ignore = "takes half a minute; the model in tumen-storage has the short form"]
 async fn a_map_in_files_that_is_taken_from_anywhere_agrees_with_a_model() -> Result<()> {
     let setup = |node: Builder| node.partitions(1).memory_budget(1_500_000).register::<Heap>();
     let cluster = TestCluster::new(1).seed(1).disks().start(setup).await;
