@@ -29,6 +29,7 @@ mod damage_storm;
 mod damaged_start;
 mod doctor;
 mod durability;
+mod entity_requests;
 mod events;
 mod evolution;
 mod example_applications;
