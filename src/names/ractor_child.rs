@@ -46,7 +46,7 @@ pub trait RactorChild: Sized + 'static {
 
 /// Converts a message from any node into a message of a ractor actor.
 pub trait Forward<M: Message>: RactorChild {
-    /// The actor may keep the port and reply later. If the reply is `()`, the port may be dropped: the call then returns
+    /// The actor may keep the port and reply later. If the reply is `()`, this function may drop the port: the call then returns
     /// when the actor has handled the message.
     fn forward(message: M, reply: RpcReplyPort<M::Reply>) -> <Self::Actor as Actor>::Msg;
 }
@@ -70,7 +70,14 @@ impl<K: Forward<M>, M: Message> Receive<M> for Ractor<K> {
     async fn receive(&mut self, message: M, cx: &mut ChildContext<Self>) -> Result<M::Reply> {
         let caller = cx.keep_reply::<M::Reply>()?;
         let (port, mut reply) = oneshot::channel();
-        let is_sent = self.0.actor.cast(K::forward(message, port.into())).is_ok();
+        let message = K::forward(message, port.into());
+        // A port that is dropped later may have ended with a failing actor, which is no success.
+        let mut replied = reply.try_recv();
+        if matches!(replied, Err(TryRecvError::Closed)) {
+            replied = unit().ok_or(TryRecvError::Closed);
+        }
+        let has_port = matches!(replied, Err(TryRecvError::Empty));
+        let is_sent = self.0.actor.cast(message).is_ok();
         // ractor's mailbox has no limit, so further messages wait in the child's.
         self.0.wait_until_handled().await;
         let exit = self.0.exit();
@@ -79,14 +86,12 @@ impl<K: Forward<M>, M: Message> Receive<M> for Ractor<K> {
             Some(Err(why)) => cx.fail(why),
             None => {}
         }
-        match (reply.try_recv(), exit) {
-            (Ok(value), _) => caller.send(value),
+        match (if has_port { reply.try_recv() } else { replied }, exit) {
+            (Ok(value), _) if has_port => caller.send(value),
             _ if !is_sent => caller.fail(Error::refused("the actor has ended; nothing changed; retry")),
             (_, Some(Err(why))) => caller.fail(Error::failed(why)),
-            (Err(TryRecvError::Closed), _) => match unit() {
-                Some(value) => caller.send(value),
-                None => caller.fail(Error::failed("the actor dropped the reply port")),
-            },
+            (Ok(value), _) => caller.send(value),
+            (Err(TryRecvError::Closed), _) => caller.fail(Error::failed("the actor dropped the reply port")),
             (Err(TryRecvError::Empty), _) => {
                 tokio::spawn(pass_on_later(reply, caller).boxed());
                 true

@@ -242,7 +242,7 @@ async fn only_a_handler_that_succeeds_spawns_replaces_and_cancels(role: Role) {
     assert_fails(scene.order(Order::CallItself).await, "cycle");
     assert_eq!(stepping().await, [1]);
     scene.order(Order::Spawn(Job::Loop)).await.unwrap();
-    scene.cluster.advance(60 * SECOND).await;
+    scene.cluster.advance(15 * SECOND).await;
     assert_eq!(stepping().await, [2], "an entity with a task is not idle");
     assert!(scene.cluster.node(0).admin().troubled_actors().is_empty());
     scene.order(Order::Cancel).await.unwrap();
@@ -259,7 +259,7 @@ async fn only_a_handler_that_succeeds_spawns_replaces_and_cancels(role: Role) {
 async fn a_failing_task_restarts_its_owner(role: Role) {
     let scene = Scene::new(role, Some(Job::Loop)).await;
     let actor = match role {
-        Role::Plain | Role::Replicated => ActorId::kind("reader"),
+        Role::Plain | Role::Replicated => ActorId::worker("reader", 0),
         Role::Child => ActorId::child(KEY),
         Role::Entity => ActorId::entity("download", KEY),
     };

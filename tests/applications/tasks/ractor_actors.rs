@@ -76,7 +76,10 @@ impl Actor for Ticker {
                 myself.get_children()[0].send_message(TickerMsg::Act(Act::Fail, reply))?
             }
             TickerMsg::Act(Act::Panic, _) => panic!("as ordered"),
-            TickerMsg::Act(Act::Stop, _) => myself.stop(None),
+            TickerMsg::Act(Act::Stop, reply) => {
+                myself.stop(None);
+                reply.send(())?;
+            }
         }
         Ok(())
     }
@@ -101,7 +104,10 @@ impl RactorChild for Ticker {
 
 impl Forward<Act> for Ticker {
     fn forward(act: Act, reply: RpcReplyPort<()>) -> TickerMsg {
-        TickerMsg::Act(act, reply)
+        match act {
+            Act::Nothing => TickerMsg::Tick,
+            act => TickerMsg::Act(act, reply),
+        }
     }
 }
 
