@@ -2,7 +2,7 @@
 
 import createClient from "openapi-fetch";
 
-import { cartAdd, cartItems } from "./generated/hey/index.js";
+import { cartAdd, type CartAddResponses, cartItems } from "./generated/hey/index.js";
 import type { paths } from "./generated/paths.js";
 
 export async function withOpenapiFetch(baseUrl: string, headers: Record<string, string>, key: string) {
@@ -25,7 +25,8 @@ export async function withOpenapiFetch(baseUrl: string, headers: Record<string, 
 export async function withHeyApi(baseUrl: string, headers: Record<string, string>, key: string) {
   const options = { baseUrl, headers, path: { key } };
   const items = async (): Promise<string[]> => (await cartItems(options)).data!;
-  const count: number | undefined = (await cartAdd({ ...options, body: { item: "tea" } })).data;
+  // This generator gives the empty body of a 202 the type `unknown`, which absorbs that of the reply.
+  const count: number = (await cartAdd({ ...options, body: { item: "tea" } })).data as CartAddResponses[200];
   const sent = await cartAdd({ ...options, query: { send: true, delay_ms: 100 }, body: { item: "milk" } });
   while (!(await items()).includes("milk"));
   // @ts-expect-error: the item is required.
