@@ -32,7 +32,8 @@ impl<A> Myself<A> {
     /// when its changes are stored.
     ///
     /// # Errors
-    /// The handler failed, the instance has ended, or one of its own handlers makes this call.
+    /// The handler failed, the instance has ended, or one of its own handlers makes this call. Or the lease ended
+    /// before the reply: the call may have been carried out then.
     pub fn call<M: Message, R>(
         &self,
         message: M,

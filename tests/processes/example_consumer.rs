@@ -54,10 +54,7 @@ fn cause_faults(cluster: &mut Cluster, folder: &Folder<'_>, round: usize) {
     cluster.launch(victim);
     wait_until_whole(cluster);
 
-    (0..SHARDS).for_each(|shard| folder.append(shard, "panic", ""));
     folder.wait_for_reads_without("none");
-    assert!((0..SHARDS).all(|shard| !folder.file(shard, "panic").exists()));
-
     let reader_of_last = || folder.reads(SHARDS - 1).pop().unwrap().split(' ').next().unwrap().to_owned();
     let name = reader_of_last();
     let victim = cluster.number_of(&name);
@@ -80,6 +77,11 @@ fn cause_faults(cluster: &mut Cluster, folder: &Folder<'_>, round: usize) {
         cluster.launch(number);
         wait_until_whole(cluster);
     }
+
+    // Health reports repeated panics for a while, so they come last.
+    (0..SHARDS).for_each(|shard| folder.append(shard, "panic", ""));
+    folder.wait_for_reads_without("none");
+    assert!((0..SHARDS).all(|shard| !folder.file(shard, "panic").exists()));
 }
 
 /// Checks that no loop reads after its successor has. A process that froze in the middle of a read completes that one.
