@@ -208,6 +208,8 @@ mod manual {
     struct Schedules;
     #[doc = include_str!("../docs/guide/names-and-topics.md")]
     struct NamesAndTopics;
+    #[doc = include_str!("../docs/guide/trees.md")]
+    struct Trees;
     #[doc = include_str!("../docs/guide/web.md")]
     struct Web;
     #[doc = include_str!("../docs/guide/testing.md")]

@@ -50,7 +50,7 @@ impl Node {
         });
         let node = self.clone();
         Ok(Subscription::new(downs.take_until(async move {
-            node.ended().await;
+            drop(node.ended().await);
         })))
     }
 }

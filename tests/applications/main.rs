@@ -66,6 +66,7 @@ mod supervised_workers;
 mod test_kit;
 mod timer_rollback;
 mod timers;
+mod trees;
 mod troubled_actors;
 mod unknown_changes;
 mod unreadable;

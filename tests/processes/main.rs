@@ -63,6 +63,7 @@ mod supervised_children;
 mod supervised_workers;
 mod table_files;
 mod telemetry;
+mod trees;
 mod troubled_actors;
 mod views;
 mod watched;
