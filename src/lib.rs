@@ -210,6 +210,8 @@ mod manual {
     struct NamesAndTopics;
     #[doc = include_str!("../docs/guide/trees.md")]
     struct Trees;
+    #[doc = include_str!("../docs/guide/tasks.md")]
+    struct Tasks;
     #[doc = include_str!("../docs/guide/web.md")]
     struct Web;
     #[doc = include_str!("../docs/guide/testing.md")]

@@ -162,6 +162,12 @@ impl fmt::Debug for ReplyTarget {
 /// Receives the answer to a message. It runs where the message is answered, so it must be fast and must not block.
 pub(crate) type ReplyCallback = Box<dyn FnOnce(AttemptOutcome) + Send + Sync>;
 
+/// A request and its reply, which leaves when the log allows it.
+pub(crate) struct Answer {
+    pub(crate) delivery: Delivery,
+    pub(crate) reply: Reply,
+}
+
 impl Delivery {
     /// Creates a message from a caller on this node.
     pub const fn local(
@@ -297,6 +303,7 @@ impl Delivery {
     pub(crate) fn is_abandoned(&self) -> bool {
         Instant::now() >= self.deadline
             || matches!(&self.reply_target, Some(ReplyTarget::Local(to)) if to.is_closed())
+            || matches!(&self.reply_target, Some(ReplyTarget::Remote(to)) if to.is_closed())
     }
 
     /// Completes when a caller on this node drops its call.

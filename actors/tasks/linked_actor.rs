@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tumen_core::supervision::Activity;
 
 use crate::alarm::LEASE_CHECK_EVERY;
-use crate::supervision::{Interrupted, Part, StopSignal, Watched};
+use crate::supervision::{Interrupted, NamedCell, Part, StopSignal, Watched};
 use crate::{task, upkeep};
 
 const LEASE_LOST: &str = "its node lost the lease, and the actors below it cannot pause";
@@ -43,6 +43,7 @@ pub(super) struct KillOnDrop {
 }
 
 struct Shared {
+    name: Arc<str>,
     owner: Watched,
     /// Set by the start, which is the first to know the cell.
     watched: OnceLock<Watched>,
@@ -61,10 +62,12 @@ struct Wrapper<A> {
 impl<M: ractor::Message> LinkedActor<M> {
     pub(super) async fn start<A: Actor<Msg = M>>(
         owner: Watched,
+        name: &str,
         actor: A,
         arguments: A::Arguments,
     ) -> Result<Self, String> {
-        let shared = Arc::new(Shared { owner, watched: OnceLock::new(), exit: OnceLock::new() });
+        let shared =
+            Arc::new(Shared { name: name.into(), owner, watched: OnceLock::new(), exit: OnceLock::new() });
         let wrapper = Wrapper {
             actor,
             shared: Arc::clone(&shared),
@@ -129,7 +132,12 @@ impl Drop for KillOnDrop {
 
 impl Shared {
     fn watched(&self, cell: &ActorCell) -> &Watched {
-        self.watched.get_or_init(|| self.owner.watch_part(Part::Linked(cell.clone()), StopSignal::default()))
+        self.watched.get_or_init(|| {
+            self.owner.watch_part(
+                Part::Linked(NamedCell { name: Arc::clone(&self.name), cell: cell.clone() }),
+                StopSignal::default(),
+            )
+        })
     }
 
     fn exit(&self) -> Exit {
@@ -195,7 +203,8 @@ impl<A: Actor> Actor for Wrapper<A> {
         myself: ActorRef<A::Msg>,
         arguments: A::Arguments,
     ) -> Result<A::State, ActorProcessingErr> {
-        self.run(myself.get_cell(), Activity::Start, self.actor.pre_start(myself, arguments)).await
+        self.run(myself.get_cell(), Activity::Start, async { self.actor.pre_start(myself, arguments).await })
+            .await
     }
 
     async fn post_start(
@@ -203,7 +212,8 @@ impl<A: Actor> Actor for Wrapper<A> {
         myself: ActorRef<A::Msg>,
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
-        self.run(myself.get_cell(), Activity::Other, self.actor.post_start(myself, state)).await
+        self.run(myself.get_cell(), Activity::Other, async { self.actor.post_start(myself, state).await })
+            .await
     }
 
     async fn handle(
@@ -213,7 +223,10 @@ impl<A: Actor> Actor for Wrapper<A> {
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
         *self.failure_below.lock() = None;
-        self.run(myself.get_cell(), Activity::Other, self.actor.handle(myself, message, state)).await
+        self.run(myself.get_cell(), Activity::Other, async {
+            self.actor.handle(myself, message, state).await
+        })
+        .await
     }
 
     async fn handle_supervisor_evt(
@@ -226,8 +239,10 @@ impl<A: Actor> Actor for Wrapper<A> {
             SupervisionEvent::ActorFailed(_, why) => Some(format!("an actor below it failed: {why}")),
             _ => None,
         };
-        self.run(myself.get_cell(), Activity::Other, self.actor.handle_supervisor_evt(myself, event, state))
-            .await
+        self.run(myself.get_cell(), Activity::Other, async {
+            self.actor.handle_supervisor_evt(myself, event, state).await
+        })
+        .await
     }
 
     async fn post_stop(
@@ -235,7 +250,8 @@ impl<A: Actor> Actor for Wrapper<A> {
         myself: ActorRef<A::Msg>,
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
-        self.run(myself.get_cell(), Activity::Stop, self.actor.post_stop(myself, state)).await?;
+        self.run(myself.get_cell(), Activity::Stop, async { self.actor.post_stop(myself, state).await })
+            .await?;
         let failure = self.failure_below.lock().take();
         self.shared.exit.get_or_init(|| failure.map_or(Ok(()), |why| Err(Interrupted::Failed(why))));
         Ok(())

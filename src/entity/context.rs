@@ -120,7 +120,7 @@ impl<E: Entity> EntityContext<E> {
     }
 
     /// Waits until the state with which this handler began has the guarantee of the cluster's mode. The handler's own
-    /// changes are stored only when it returns: to act after that, set a reminder without a delay.
+    /// changes are stored only when it returns: to act after that, start an [effect](Self::effect).
     ///
     /// # Errors
     /// That state may be lost, because this node is no longer the primary. Return the error from the handler.
@@ -136,7 +136,7 @@ impl<E: Entity> EntityContext<E> {
         error.into_call_error()
     }
 
-    task_methods!(E, scope.spawner);
+    task_methods!(E, scope.spawner, check_not_deleted);
     /// Refuses to begin something that the deletion would end before it runs.
     pub(crate) fn check_not_deleted(&self, what: &str) -> Result<()> {
         if !self.scope.is_deleted {

@@ -15,8 +15,10 @@ macro_rules! messages {
 }
 
 mod admin;
+mod browsers;
 mod busy_keys;
 mod callers;
+mod calls_and_sends;
 mod clients;
 mod cluster_size;
 mod collections;
@@ -30,6 +32,7 @@ mod entity_supervision;
 mod evolution;
 mod examples;
 mod failure_storm;
+mod fair_shares;
 mod flapping;
 mod format_switch;
 mod full_nodes;
@@ -48,9 +51,11 @@ mod lost_nodes;
 mod mailboxes;
 mod message_names;
 mod methods;
+mod observer;
 mod own_routes;
 mod placement;
 mod quorums;
+mod refusals;
 mod registry;
 mod releases;
 mod reminder_clocks;
@@ -63,6 +68,7 @@ mod slow_voters;
 mod stop_hooks;
 mod supervised_children;
 mod supervised_workers;
+mod tasks;
 mod test_kit;
 mod timer_rollback;
 mod timers;

@@ -43,7 +43,7 @@ pub(crate) fn start_with(
 
 pub(crate) const FEW_PARTITIONS: &[(&str, &str)] = &[("TUMEN_PARTITIONS", "12")];
 
-fn wait_until_whole(cluster: &Cluster) {
+pub(crate) fn wait_until_whole(cluster: &Cluster) {
     cluster.wait_until_settled();
     wait_until("the cluster is healthy", PATIENCE, || {
         let health = cluster.try_get(0, "/health/cluster")?;
@@ -247,10 +247,11 @@ fn each_task_is_completed_once_or_becomes_a_dead_letter() {
 fn no_player_has_two_opponents() {
     let (mut cluster, client) = start("matchmaking", 3, false, &[]);
     let join = |name: &str, rating: u64| {
-        client.send(&format!("/workers/pool/{rating}/join"), &json!({ "name": name, "rating": rating }));
+        client.send(&format!("/workers/pool/{rating}/join"), &json!({ "name": name }));
     };
-    let opponent =
-        |name: &str, rating: u64| client.ask(&format!("/workers/pool/{rating}/opponent"), &json!(name));
+    let opponent = |name: &str, rating: u64| {
+        client.ask(&format!("/workers/pool/{rating}/opponent"), &json!({ "name": name }))
+    };
     join("low", 1420);
     join("high", 1580);
     eventually("the search has reached the neighbour", &json!("low"), || opponent("high", 1580));
@@ -272,21 +273,26 @@ fn no_player_has_two_opponents() {
 }
 
 #[test]
+fn a_singleton_answers_over_http_through_faults() {
+    let (mut cluster, client) = start("singleton", 3, false, FEW_PARTITIONS);
+    let mut last = Vec::new();
+    during_faults(&mut cluster, leader, |_| {
+        let ticket = client.ask("/children/tickets/tickets/draw", &json!({}));
+        let words = ticket.as_str().unwrap().split([' ', '.', ',']);
+        let fence_and_number: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
+        assert!(fence_and_number > last, "{ticket} after {last:?}");
+        last = fence_and_number;
+    });
+}
+
+#[test]
 fn databases_move_with_all_their_rows() {
     let (mut cluster, client) = start("sharded_db", 3, false, &[]);
     let insert = |customer: u64| {
-        client.send(
-            &format!("/workers/orders/c{customer}/insert"),
-            &json!({ "customer": format!("c{customer}"), "cents": 3 }),
-        );
+        client.send(&format!("/workers/orders/c{customer}/insert"), &json!({ "cents": 3 }));
     };
     let inserted = during_faults(&mut cluster, leader, |step| insert(step % 10));
-    let total = |customer| {
-        client.ask(
-            &format!("/workers/orders/c{customer}/total"),
-            &json!({ "customer": format!("c{customer}") }),
-        )
-    };
+    let total = |customer| client.ask(&format!("/workers/orders/c{customer}/total"), &json!({}));
     assert_eq!((0..10).map(|customer| total(customer).as_u64().unwrap()).sum::<u64>(), 3 * inserted);
 }
 
@@ -297,38 +303,47 @@ fn the_scheduler_continues_on_other_nodes() {
     fn running_on(cluster: &Cluster) -> usize {
         wait_until("the present scheduler has run its job", PATIENCE, || {
             let holder = cluster.try_get(0, "/registry/scheduler")?;
-            let job = cluster.try_get(0, "/entities/job/report")?;
-            let last = job["runs"].as_array().unwrap().last().unwrap();
-            check(last["fence"] == holder["fence"], || job.to_string())?;
-            Ok::<_, String>(cluster.number_of(last["node"].as_str().unwrap()))
+            let last = cluster.http.post(
+                &cluster.node(0).http,
+                "/children/scheduler/scheduler/last_run",
+                &json!({}),
+            )?;
+            check(last.status == 200 && last.json().is_string(), || last.text())?;
+            Ok::<_, String>(cluster.number_of(holder["node"].as_str().unwrap()))
         })
     }
+    let fence = |cluster: &Cluster| {
+        cluster.get(running_on(cluster), "/registry/scheduler")["fence"].as_u64().unwrap()
+    };
+    let first = fence(&cluster);
     during_faults(&mut cluster, running_on, |_| {});
-    running_on(&cluster);
-    let job = cluster.get(0, "/entities/job/report");
-    let fences: BTreeSet<_> =
-        job["runs"].as_array().unwrap().iter().map(|run| run["fence"].as_u64()).collect();
-    assert!(fences.len() >= 3, "{job}");
+    assert!(fence(&cluster) >= first + 2);
 }
 
 #[test]
 fn ractor_actors_keep_their_names_and_their_process_group_spans_the_nodes() {
     let (mut cluster, client) = start("ractor_app", 3, false, FEW_PARTITIONS);
-    let say = |node: u64, line: &str| {
-        client.ask("/workers/chat/any/say", &json!({ "room": format!("node-{node}"), "line": line }))
-    };
-    during_faults(&mut cluster, leader, |step| drop(say(step % 3 + 1, "meanwhile")));
-    let former = cluster.get(1, "/registry/room%2Fnode-2");
-    wait_until("the room has restarted", PATIENCE, || {
-        let crash = json!({ "room": "node-2", "line": "/crash" });
-        let answer = client.http.post(&client.nodes[0], "/workers/chat/any/say", &crash)?;
-        check(cluster.get(1, "/registry/room%2Fnode-2")["actor"] != former["actor"], || answer.text())
+    let say = |room: &str, line: &str| client.ask(&format!("/children/room/{room}/say"), &json!(line));
+    during_faults(&mut cluster, leader, |step| {
+        drop(say(["red", "green", "blue"][step as usize % 3], "meanwhile"))
     });
-    for (from, to) in [(1, 2), (2, 3), (3, 1)] {
+    let holder = |room: &str| cluster.try_get(1, &format!("/registry/{room}"));
+    let former = wait_until("the room runs", PATIENCE, || holder("red"));
+    let answer = client.http.post(&client.nodes[0], "/children/room/red/say", &json!("/crash")).unwrap();
+    assert!(answer.text().contains("as requested"), "{}", answer.text());
+    say("red", "again");
+    wait_until("the room has restarted", PATIENCE, || check(holder("red")? != former, || former.to_string()));
+    wait_until("two rooms run on different nodes", PATIENCE, || {
+        if holder("red")?["node"] != holder("green")?["node"] {
+            return Ok(());
+        }
+        Err(client.http.post(&client.nodes[0], "/children/red/move", &json!({}))?.text())
+    });
+    for (from, to) in [("red", "green"), ("green", "blue"), ("blue", "red")] {
         let line = format!("from {from}");
         wait_until("the line reaches another node", PATIENCE, || {
             say(from, &line);
-            let lines = client.ask("/workers/chat/any/history", &json!({ "room": format!("node-{to}") }));
+            let lines = client.ask(&format!("/children/room/{to}/history"), &Json::Null);
             check(lines.as_array().unwrap().contains(&json!(line)), || lines.to_string())
         });
     }

@@ -1,6 +1,6 @@
 //! The handlers of a partition between their admission and the log.
 
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -9,19 +9,20 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Moves;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::transaction::Transaction;
 
 use super::activations::{Activation, Activations, Cause, Place};
+use super::lanes::{Lane, Lanes};
 use super::mail::{Mail, MailEntry};
-use super::partition::{Answer, Partition};
+use super::partition::Partition;
+use crate::calls::delivery::Answer;
 use crate::entities::handler::HandlerResult;
 use crate::entities::kind::Trigger;
 use crate::entities::object::Object;
-use crate::entities::records::{EntryChanges, Records};
+use crate::entities::records::Records;
 
 /// Number of messages whose handlers share a lock of the replica. The limits of log and sessions can be exceeded by as many.
 pub(super) const BATCH_LEN: usize = 64;
-/// Number of handlers of a partition that can wait at the same time. Messages to further entities return `Overloaded`.
-pub(super) const RUNNING_MAX: usize = 2048;
 
 pub(super) struct HandlerBatch {
     /// Calls whose handlers have not begun.
@@ -32,7 +33,13 @@ pub(super) struct HandlerBatch {
     room: usize,
 }
 
-type Handler = BoxFuture<'static, (Place, HandlerResult)>;
+type Handler = BoxFuture<'static, (Running, HandlerResult)>;
+
+/// Identifies a handler when it ends.
+pub(super) struct Running {
+    pub(super) place: Place,
+    pub(super) lane: Lane,
+}
 
 pub(super) struct Admitted {
     pub(super) place: Place,
@@ -71,10 +78,6 @@ impl HandlerBatch {
         self.running.len()
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.running.len() + self.admitted.len() >= RUNNING_MAX
-    }
-
     pub(super) const fn has_ended(&self) -> bool {
         !self.ended.is_empty()
     }
@@ -83,12 +86,21 @@ impl HandlerBatch {
         self.admitted.push(Admitted { place, trigger });
     }
 
-    pub(super) fn push_running(&mut self, handler: Handler) {
+    pub(super) fn push_running(&mut self, lanes: &mut Lanes, lane: Lane, handler: Handler) {
+        lanes.enter(lane);
         self.running.push(handler);
     }
 
-    pub(super) fn poll_running(&mut self, cx: &mut Context<'_>) -> Poll<Option<(Place, HandlerResult)>> {
-        self.running.poll_next_unpin(cx)
+    pub(super) fn poll_running(
+        &mut self,
+        lanes: &mut Lanes,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<(Place, HandlerResult)>> {
+        let ended = ready!(self.running.poll_next_unpin(cx));
+        Poll::Ready(ended.map(|(Running { place, lane }, result)| {
+            lanes.leave(lane);
+            (place, result)
+        }))
     }
 
     pub(super) fn push_ended(&mut self, ended: Ended) {
@@ -105,7 +117,7 @@ impl HandlerBatch {
     }
 
     /// Begins a log entry. The table doesn't have the batch's earlier entries yet, so they share one count of its room.
-    pub(super) fn begin_entry<'a>(&'a mut self, records: &'a Records) -> EntryChanges<'a> {
+    pub(super) fn begin_entry<'a>(&'a mut self, records: &'a Records) -> Transaction<'a> {
         records.begin_entry(&mut self.room)
     }
 
@@ -146,11 +158,11 @@ impl HandlerBatch {
             let answer = ended.request.take();
             let changes = std::mem::take(&mut ended.changes);
             let logged = match ended.moves.take() {
-                None => log.finish(answer.map(Answer::into_pair), changes, ended.record.as_ref()),
+                None => log.finish(answer, changes),
                 Some(moves) => {
                     let Activation { id, running, .. } = &active[ended.place];
-                    let record = ended.record.as_ref();
-                    let entry = MailEntry { answer, changes, record, moves: *moves, receiver: id };
+
+                    let entry = MailEntry { answer, changes, moves: *moves, receiver: id };
                     let logged = mail.log(&mut log, entry);
                     if let (Err(why), Some(Cause::Letter(_))) = (&logged, running) {
                         mail.inboxes.handle_failed(partition.now.mail, id, why.to_string());
