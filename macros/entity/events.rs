@@ -23,8 +23,8 @@ impl Events {
             return Err(Error::new_spanned(ty.ident, "the only type in this block is `type Event = ..;`"));
         }
         let http = take(&mut ty.attrs, "http");
-        (self.ty, self.has_route) =
-            (Some(ImplItemType { vis: Visibility::Inherited, ..ty }), !http.is_empty());
+        self.ty = Some(ImplItemType { vis: Visibility::Inherited, ..ty });
+        self.has_route = !http.is_empty();
         match http.iter().find(|http| !matches!(http.meta, Meta::Path(_))) {
             Some(named) => {
                 Err(Error::new_spanned(named, "the route of events is always `events`; write #[http]"))
