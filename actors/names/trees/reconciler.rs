@@ -22,10 +22,12 @@ use crate::upkeep;
 const COLLECT_FOR: Duration = Duration::from_millis(5);
 /// Interval between plans while a tree is unsettled. Orders may fail, and this node may become a primary.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
-/// Time for each step of a round. A directory that doesn't answer delays other trees by this.
+/// Time for catching up, and time in which a round begins orders. A directory that doesn't answer delays other trees by this.
 const STEP_WITHIN: Duration = Duration::from_secs(2);
+/// Time for the answer to an order.
+const ORDER_WITHIN: Duration = Duration::from_secs(5);
 /// Number of orders that are sent at a time.
-const CONCURRENT_ORDERS_MAX: usize = 256;
+const CONCURRENT_ORDERS_MAX: usize = 128;
 
 impl Trees {
     /// Runs for as long as the node.
@@ -58,11 +60,15 @@ impl Trees {
                 None => orders.extend(plan.orders.into_iter().filter(|order| planned.contains(order))),
             }
         }
-        let deadline = Instant::now() + STEP_WITHIN;
+        let until = Instant::now() + STEP_WITHIN;
         let sent = stream::iter(orders).for_each_concurrent(CONCURRENT_ORDERS_MAX, |order| async move {
+            // The next round plans the rest again.
+            if Instant::now() >= until {
+                return;
+            }
             let name = order.name.clone();
             tracing::debug!(%name, action = ?order.action, "child of a tree receives an order");
-            if let Err(error) = self.send(order, deadline).await {
+            if let Err(error) = self.send(order, Instant::now() + ORDER_WITHIN).await {
                 tracing::debug!(%name, %error, "order for a child of a tree failed, retrying");
             }
         });
@@ -70,7 +76,7 @@ impl Trees {
             biased;
             // The next cluster uses the same numbers for other records.
             () = self.directories.reclaims.wait_until_left(left_count) => {}
-            _ = tokio::time::timeout_at(deadline, sent) => {}
+            () = sent => {}
         }
     }
 
