@@ -105,6 +105,13 @@ pub struct DistributedSupervisorState {
     reports: BTreeMap<PartitionId, Vec<NodeReport>>,
 }
 
+/// ractor links a child only once it has started. One that is still starting would outlive its supervisor.
+impl Drop for DistributedSupervisorState {
+    fn drop(&mut self) {
+        self.instances.values().for_each(|instance| instance.child.kill());
+    }
+}
+
 type Myself = ActorRef<DistributedSupervisorMsg>;
 
 impl DistributedSupervisor {

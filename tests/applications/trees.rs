@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use tumen::names::{ChildSpec, DEPTH_MAX, Restart};
 use tumen::prelude::*;
 use tumen::supervision::ActorId;
-use tumen::testing::TestCluster;
+use tumen::testing::{Hook, Injection, TestCluster};
 use tumen::{Builder, SplitPolicy};
 
 use crate::http_client::http;
@@ -268,6 +268,19 @@ async fn a_new_owner_of_the_same_name_has_new_children_and_other_arguments_repla
     assert_eq!(started(), "a a/0 extra");
     node.call_name("a", Own("a/0".into(), vec![vec![Rule::Alone]])).await.unwrap();
     expect(&node, "a a/0 a/0/0").await;
+}
+
+#[tokio::test]
+async fn an_owner_that_is_still_starting_ends_with_its_node() {
+    let cluster = TestCluster::new(1).start(setup).await;
+    cluster.inject(Injection::hang().name("a/0").hook(Hook::Start));
+    let node = cluster.node(0);
+    let start = node.start_child::<Branch>("a", vec![vec![Rule::Alone]]);
+    assert!(tokio::time::timeout(SECOND, start).await.is_err());
+    assert_eq!(alive(), ["a"]);
+    cluster.crash(0).await;
+    sleep(SECOND).await;
+    assert!(alive().is_empty());
 }
 
 #[tokio::test]

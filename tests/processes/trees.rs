@@ -81,7 +81,7 @@ fn run_node(_: &str) {
             Router::new().route("/begin", routing::post(begin)).route("/players", routing::get(players));
         let node = Node::builder("teams", "nameless").partitions(4).bootstrap_expect(3).env().routes(routes);
         // On a loaded machine a healthy node may be silent for longer than a short lease.
-        let node = node.set("lease", "3s").register::<Team>().register::<Player>();
+        let node = node.set("lease", "3s").kv().register::<Team>().register::<Player>();
         node.start().await.unwrap().run_until_signal().await.unwrap();
     });
 }
