@@ -144,8 +144,8 @@ fn a_large_tree_ends_with_its_owner() {
     let cluster = start_application(run_node);
     call(&cluster, "/begin").unwrap();
     let begun = Instant::now();
-    for from in (0..count).step_by(250) {
-        hire(&cluster, from, count.min(from + 250)).unwrap();
+    for from in (0..count).step_by(50) {
+        hire(&cluster, from, count.min(from + 50)).unwrap();
     }
     wait_for_players(&cluster, count + 3);
     let started_in = begun.elapsed();
