@@ -174,7 +174,7 @@ async fn restore_meta(
         None => PresentValue::Nothing,
         Some(found) if found.value == value => PresentValue::Same,
         // A singleton of the new cluster has begun a wait of its own.
-        Some(_) if schedules::is_key(&key) && existing != Existing::Keep => PresentValue::Nothing,
+        Some(_) if schedules::is_key(&key) => PresentValue::Nothing,
         Some(_) => PresentValue::Other,
     };
     let written = must_write(&present, existing);
