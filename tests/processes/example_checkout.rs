@@ -13,6 +13,7 @@ use tumen_harness::{Cluster, PATIENCE, check, wait_until};
 use crate::example_applications::{Client, FEW_PARTITIONS, eventually, start};
 
 const SUPPLIED: u64 = 10_000;
+const CUSTOMERS: usize = 5;
 
 /// What the provider does with an order.
 #[derive(Clone, Copy, PartialEq)]
@@ -97,14 +98,18 @@ impl Shop {
     fn order_during(&mut self, orders: Range<u64>, fault: impl FnOnce(&mut Cluster)) {
         let middle = orders.start.midpoint(orders.end);
         std::thread::scope(|scope| {
-            scope.spawn(|| {
-                for order in orders {
-                    let item = if Fate::of(order) == Fate::SoldOut { "jam" } else { "tea" };
-                    let path = format!("/entities/order/{order}/place");
-                    self.client.send(&path, &json!({ "item": item, "cents": 100 + order }));
-                    std::thread::sleep(Duration::from_millis(10));
-                }
-            });
+            let client = &self.client;
+            for first in 0..CUSTOMERS {
+                let own = orders.clone().skip(first).step_by(CUSTOMERS);
+                scope.spawn(move || {
+                    for order in own {
+                        let item = if Fate::of(order) == Fate::SoldOut { "jam" } else { "tea" };
+                        let path = format!("/entities/order/{order}/place");
+                        client.send(&path, &json!({ "item": item, "cents": 100 + order }));
+                        std::thread::sleep(Duration::from_millis(100));
+                    }
+                });
+            }
             wait_until("charges run, and their orders are listed", PATIENCE, || {
                 let has_begun = self.requests.lock().unwrap().iter().any(|it| it.order >= middle);
                 check(has_begun && open_orders(&self.client) != json!([]), || "not yet".into())
@@ -167,7 +172,7 @@ fn an_orderly_restart_repeats_no_request() {
 }
 
 #[test]
-#[ignore = "takes two minutes: .ci/full runs it"]
+#[ignore = "takes minutes: .ci/full runs it"]
 fn a_thousand_orders_are_charged_under_one_id_or_compensated() {
     let mut shop = Shop::open(&[]);
     let mut batches = (0..10).map(|nth| nth * 100..(nth + 1) * 100);
