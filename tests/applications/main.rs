@@ -72,6 +72,7 @@ mod tasks;
 mod test_kit;
 mod timer_rollback;
 mod timers;
+mod trees;
 mod troubled_actors;
 mod unknown_changes;
 mod unreadable;
