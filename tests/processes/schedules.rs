@@ -73,7 +73,7 @@ fn run_node(_: &str) {
     async fn open(node: Node) -> Result<()> {
         node.worker::<Door>("front").cast().open()
     }
-    tumen::logs::init(LogFormat::Text, "info").unwrap();
+    tumen::logs::init(LogFormat::Text, "warn,tumen=info").unwrap();
     std::thread::spawn(|| {
         // The end of stdin means that the test is over.
         drop(std::io::stdin().read_line(&mut String::new()));
@@ -102,9 +102,11 @@ fn wait_for_step(cluster: &Cluster, is_wanted: impl Fn(&Step) -> bool) -> Step {
 /// Returns the node that says that it runs the singleton.
 fn host(cluster: &Cluster) -> usize {
     let runs_it = |number: &usize| {
-        cluster
-            .try_get(*number, "/children/job")
-            .is_ok_and(|child| child["state"] == "running" && child["node"] == *cluster.node(*number).name)
+        // A node that has just restarted still has its former table.
+        cluster.try_get(*number, "/ready").is_ok()
+            && cluster.try_get(*number, "/children/job").is_ok_and(|child| {
+                child["state"] == "running" && child["node"] == *cluster.node(*number).name
+            })
     };
     wait_until("the singleton runs", PATIENCE, || cluster.awake().into_iter().find(runs_it).ok_or("nowhere"))
 }
