@@ -325,7 +325,8 @@ async fn clients_send_over_http_once_for_each_key_and_the_trace_follows() {
         );
     }
     assert_eq!(http(&cluster, 0, "POST /entities/desk/ann/note?send=true", &key, r#""other""#).await.0, 422);
-    assert_eq!(http(&cluster, 0, "POST /entities/desk/ann/note", &key, r#""2""#).await.0, 200);
+    assert_eq!(http(&cluster, 0, "POST /entities/desk/ann/note", &key, r#""2""#).await.0, 422);
+    assert_eq!(http(&cluster, 0, "POST /entities/desk/ann/note", &[], r#""2""#).await.0, 200);
     assert_eq!(
         http(&cluster, 0, "POST /entities/desk/ann/note?send=true&delay_ms=2000", &[], r#""3""#).await.0,
         202
