@@ -66,6 +66,7 @@ mod supervised_children;
 mod supervised_workers;
 mod table_files;
 mod telemetry;
+mod trees;
 mod troubled_actors;
 mod views;
 mod watched;
