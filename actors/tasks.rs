@@ -184,6 +184,7 @@ impl Tasks {
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.0.state.lock();
         let result = change(&mut state);
+        state.report_inbox();
         let has_news = state.has_news();
         let had_news = self.0.has_news.swap(has_news, Ordering::AcqRel);
         if has_news && !had_news {
@@ -216,6 +217,12 @@ impl State {
     fn close(&mut self) {
         self.is_closed = true;
         self.members.retain(|_, member| member.is_actor());
+    }
+
+    fn report_inbox(&mut self) {
+        if let Some(owner) = &self.owner {
+            self.inbox.report_to(&owner.watched);
+        }
     }
 
     fn has_news(&self) -> bool {

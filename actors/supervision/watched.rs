@@ -1,7 +1,7 @@
 //! One instance of an actor: what it runs, and the orders that must reach it while it does not read its mailbox.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
@@ -45,6 +45,8 @@ pub(super) struct Instance {
     is_restart_wanted: AtomicBool,
     on_restart: OnceLock<OnRestart>,
     mailbox: OnceLock<Box<dyn Fn() -> usize + Send + Sync>>,
+    /// Number of messages from its tasks that wait. They count as part of the mailbox.
+    task_messages: AtomicUsize,
 }
 
 /// The poll that occupies a thread now. A poll reads no clock: the watchdog notices a number that stays the same.
@@ -105,6 +107,7 @@ impl Watched {
             is_restart_wanted: AtomicBool::new(false),
             on_restart: OnceLock::new(),
             mailbox: OnceLock::new(),
+            task_messages: AtomicUsize::new(0),
         });
         let key = overseer.0.instances.lock().insert(Arc::clone(&instance));
         Self(Arc::new(Registration { overseer, key, instance, policy, signal }))
@@ -172,6 +175,11 @@ impl Watched {
     /// Sets, once, the function that returns the length of the mailbox. The function must not own this value.
     pub fn set_mailbox(&self, len: impl Fn() -> usize + Send + Sync + 'static) {
         self.instance().mailbox.get_or_init(|| Box::new(len));
+    }
+
+    /// Records the new length of one inbox of tasks. The worker of entities has several.
+    pub(crate) fn count_task_messages(&self, before: usize, now: usize) {
+        self.instance().task_messages.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// Names the handler or hook that has run longest, for people.
@@ -312,7 +320,7 @@ impl Instance {
     }
 
     pub(super) fn mailbox_len(&self) -> Option<usize> {
-        self.mailbox.get().map(|len| len())
+        self.mailbox.get().map(|len| len().saturating_add(self.task_messages.load(Ordering::Relaxed)))
     }
 
     pub(super) fn is_busy(&self) -> bool {

@@ -11,6 +11,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::Tasks;
 use crate::alarm::LEASE_CHECK_EVERY;
+use crate::supervision::Watched;
 use crate::{call_chain, task, upkeep};
 
 /// Number of messages that can wait for one owner. Further ones return `Overloaded`.
@@ -22,6 +23,8 @@ const INBOX_BYTES_MAX: usize = 32 << 20;
 pub(super) struct Inbox {
     waiting: VecDeque<Sent>,
     waiting_bytes: usize,
+    /// The length that the owner's mailbox includes.
+    reported_len: usize,
     /// Number of messages that the owner has taken and not answered.
     unanswered: usize,
     stage: Stage,
@@ -186,6 +189,11 @@ impl Inbox {
             self.stage = Stage::Paused;
         }
         pauses
+    }
+
+    pub(super) fn report_to(&mut self, owner: &Watched) {
+        owner.count_task_messages(self.reported_len, self.waiting.len());
+        self.reported_len = self.waiting.len();
     }
 
     fn resume(&mut self) {

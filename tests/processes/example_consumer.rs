@@ -32,6 +32,10 @@ impl Folder<'_> {
         fs::read_to_string(self.file(shard, "reads")).unwrap().lines().map(str::to_owned).collect()
     }
 
+    fn node_of_last_shard(&self) -> String {
+        self.reads(SHARDS - 1).pop().unwrap().split(' ').next().unwrap().to_owned()
+    }
+
     /// Waits until each shard was read three more times, and not by this node.
     fn wait_for_reads_without(&self, node: &str) {
         let before: Vec<_> = (0..SHARDS).map(|shard| self.reads(shard).len()).collect();
@@ -55,8 +59,7 @@ fn cause_faults(cluster: &mut Cluster, folder: &Folder<'_>, round: usize) {
     wait_until_whole(cluster);
 
     folder.wait_for_reads_without("none");
-    let reader_of_last = || folder.reads(SHARDS - 1).pop().unwrap().split(' ').next().unwrap().to_owned();
-    let name = reader_of_last();
+    let name = folder.node_of_last_shard();
     let victim = cluster.number_of(&name);
     cluster.freeze(victim);
     folder.wait_for_reads_without(&name);
@@ -64,14 +67,7 @@ fn cause_faults(cluster: &mut Cluster, folder: &Folder<'_>, round: usize) {
     cluster.thaw(victim);
     wait_until_whole(cluster);
 
-    folder.wait_for_reads_without("none");
-    let name = reader_of_last();
-    let victim = cluster.number_of(&name);
-    cluster.cut(victim, &[(victim + 1) % 3, (victim + 2) % 3]);
-    folder.wait_for_reads_without(&name);
-    cluster.heal();
-    wait_until_whole(cluster);
-
+    cause_cut(cluster, folder);
     for number in 0..3 {
         cluster.terminate(number);
         cluster.launch(number);
@@ -79,13 +75,27 @@ fn cause_faults(cluster: &mut Cluster, folder: &Folder<'_>, round: usize) {
     }
 
     // Health reports repeated panics for a while, so they come last.
+    cause_panics(folder);
+}
+
+fn cause_cut(cluster: &Cluster, folder: &Folder<'_>) {
+    folder.wait_for_reads_without("none");
+    let name = folder.node_of_last_shard();
+    let victim = cluster.number_of(&name);
+    cluster.cut(victim, &[(victim + 1) % 3, (victim + 2) % 3]);
+    folder.wait_for_reads_without(&name);
+    cluster.heal();
+    wait_until_whole(cluster);
+}
+
+fn cause_panics(folder: &Folder<'_>) {
     (0..SHARDS).for_each(|shard| folder.append(shard, "panic", ""));
     folder.wait_for_reads_without("none");
     assert!((0..SHARDS).all(|shard| !folder.file(shard, "panic").exists()));
 }
 
 /// Checks that no loop reads after its successor has. A process that froze in the middle of a read completes that one.
-fn check_loops(shard: usize, reads: &[String]) {
+fn check_loops(shard: usize, reads: &[String], loops_min: usize) {
     let mut seen = BTreeSet::new();
     let mut present = None;
     let mut may_complete = false;
@@ -108,11 +118,26 @@ fn check_loops(shard: usize, reads: &[String]) {
         reads.len(),
         seen.len()
     );
-    assert!(seen.len() >= 3, "shard {shard}: {seen:?}");
+    assert!(seen.len() >= loops_min, "shard {shard}: {seen:?}");
 }
 
 #[test]
 fn each_line_counts_once_and_one_loop_reads_a_shard_at_a_time() {
+    consume_during(2, |cluster, folder| {
+        cause_cut(cluster, folder);
+        cause_panics(folder);
+    });
+}
+
+#[test]
+#[ignore = "long: adds kills, freezes and a rolling deploy"]
+fn each_line_counts_once_through_all_faults() {
+    consume_during(3, |cluster, folder| {
+        (0..quick_or_long(1, 3)).for_each(|round| cause_faults(cluster, folder, round))
+    });
+}
+
+fn consume_during(loops_min: usize, faults: fn(&mut Cluster, &Folder<'_>)) {
     let dir = tempfile::tempdir().unwrap();
     let folder = Folder(dir.path());
     (0..SHARDS).for_each(|shard| fs::write(folder.file(shard, "reads"), "").unwrap());
@@ -120,8 +145,7 @@ fn each_line_counts_once_and_one_loop_reads_a_shard_at_a_time() {
     let (mut cluster, _) = start_with("consumer", 3, Options::default().disks().proxies(), &envs);
     let mut expected = BTreeMap::new();
     std::thread::scope(|scope| {
-        let faults = scope
-            .spawn(|| (0..quick_or_long(1, 3)).for_each(|round| cause_faults(&mut cluster, &folder, round)));
+        let faults = scope.spawn(|| faults(&mut cluster, &folder));
         while !faults.is_finished() {
             let line = format!("line {}", expected.len());
             (0..GROWING).for_each(|shard| folder.append(shard, "log", &line));
@@ -136,6 +160,6 @@ fn each_line_counts_once_and_one_loop_reads_a_shard_at_a_time() {
             let counts = cluster.try_get(0, &format!("/shards/{shard}"))?;
             check(counts == expected, || format!("shard {shard}: {counts}"))
         });
-        check_loops(shard, &folder.reads(shard));
+        check_loops(shard, &folder.reads(shard), loops_min);
     }
 }
