@@ -225,7 +225,7 @@ impl Table {
         &self,
         position: Option<LogPosition>,
         changes: impl Iterator<Item = (Part, &'a C)>,
-    ) -> Result<(), String> {
+    ) -> Result<(), TableError> {
         let Contents { rows, overlay, .. } = &mut *self.lock();
         if position.is_some() && overlay.first_position() == position {
             while overlay.first_position() == position {
@@ -236,15 +236,17 @@ impl Table {
         let mut writes = SmallVec::<[Write; 2]>::new();
         let mut version = rows.version();
         for (part, change) in changes {
-            change.writes(part, &mut version, |write| writes.push(write)).ok_or(UNREADABLE)?;
+            change
+                .writes(part, &mut version, |write| writes.push(write))
+                .ok_or_else(TableError::unreadable)?;
         }
         writes.into_iter().for_each(|write| rows.apply(write));
         Ok(())
     }
 
     /// Adds the rows of a state snapshot. After an error some of them may be there.
-    pub fn load(&self, part: Part, snapshot: &[u8]) -> Result<(), String> {
-        self.lock().rows.load(part, snapshot).ok_or_else(|| UNREADABLE.to_owned())
+    pub fn load(&self, part: Part, snapshot: &[u8]) -> Result<(), TableError> {
+        self.lock().rows.load(part, snapshot).ok_or_else(TableError::unreadable)
     }
 
     /// Begins the overlay of a new epoch.

@@ -169,13 +169,13 @@ pub(crate) struct Answer {
 }
 
 impl Delivery {
-    /// Creates a message from a caller on this node.
-    pub const fn local(
+    #[inline]
+    const fn new(
         message: MessageId,
         body: Bytes,
         deadline: Instant,
         identity: Option<RequestIdentity>,
-        to: oneshot::Sender<AttemptOutcome>,
+        to: ReplyTarget,
     ) -> Self {
         Self {
             message,
@@ -188,10 +188,21 @@ impl Delivery {
             is_refused: false,
             place: None,
             is_cast: false,
-            reply_target: Some(ReplyTarget::Local(to)),
+            reply_target: Some(to),
             is_begun: false,
             counters: None,
         }
+    }
+
+    /// Creates a message from a caller on this node.
+    pub const fn local(
+        message: MessageId,
+        body: Bytes,
+        deadline: Instant,
+        identity: Option<RequestIdentity>,
+        to: oneshot::Sender<AttemptOutcome>,
+    ) -> Self {
+        Self::new(message, body, deadline, identity, ReplyTarget::Local(to))
     }
 
     /// Creates a message from this node whose answer goes to a function instead of a waiting caller.
@@ -201,22 +212,7 @@ impl Delivery {
         deadline: Instant,
         callback: ReplyCallback,
     ) -> Self {
-        let reply_target = Some(ReplyTarget::Callback(callback));
-        Self {
-            message,
-            body,
-            deadline,
-            identity: None,
-            callers: CallChain::EMPTY,
-            key_note: None,
-            key: None,
-            is_refused: false,
-            place: None,
-            is_cast: false,
-            reply_target,
-            is_begun: false,
-            counters: None,
-        }
+        Self::new(message, body, deadline, None, ReplyTarget::Callback(callback))
     }
 
     /// Creates a message for which no caller waits, so it never expires.
@@ -234,21 +230,7 @@ impl Delivery {
         identity: Option<RequestIdentity>,
         to: Responder,
     ) -> Self {
-        Self {
-            message,
-            body,
-            deadline,
-            identity,
-            callers: CallChain::EMPTY,
-            key_note: None,
-            key: None,
-            is_refused: false,
-            place: None,
-            is_cast: false,
-            reply_target: Some(ReplyTarget::Remote(to)),
-            is_begun: false,
-            counters: None,
-        }
+        Self::new(message, body, deadline, identity, ReplyTarget::Remote(to))
     }
 
     /// Removes the message body for the handler. From now on dropping the delivery means that the outcome is unknown.

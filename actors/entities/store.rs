@@ -142,7 +142,7 @@ impl StateMachine for EntityStore {
     }
 
     fn apply(&mut self, change: &[u8]) -> Result<(), String> {
-        self.table.apply(None, std::iter::once((Part::Entities, change)))
+        self.table.apply(None, std::iter::once((Part::Entities, change))).map_err(|why| why.to_string())
     }
 
     fn fork(&self) -> Result<Box<dyn StateMachine>, String> {
@@ -155,7 +155,7 @@ impl StateMachine for EntityStore {
 
     /// Only a new replica reads a snapshot, and it drops its table after an error.
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        self.table.load(Part::Entities, snapshot)
+        self.table.load(Part::Entities, snapshot).map_err(|why| why.to_string())
     }
 
     fn query(&self, message: MessageId, body: Bytes) -> Reply {

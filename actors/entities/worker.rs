@@ -86,6 +86,7 @@ impl Actor for EntityWorker {
             (PartitionWorkerMsg::HandOver(done), Some(host)) => {
                 host.hand_over().await;
                 state.host = None;
+                // Dropping it reports the end of the handover, so the host goes first.
                 drop(done);
             }
             // Dropped deliveries answer `NotReady`.

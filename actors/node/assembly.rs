@@ -33,9 +33,9 @@ use super::settings::Settings;
 use super::sides::Sides;
 use super::store_rollback::{RollbackDetector, StoreMemory};
 use super::{
-    actor_troubles, callers, capacity, crashes, disk_stalls, environment, format_switch, founding,
-    periodic_checks, placement_reports, raft_events, restores, sessions, side_changes, snapshot_distribution,
-    supervision, uncounted_replicas,
+    actor_troubles, callers, capacity, crashes, disk_stalls, environment, founding, legacy, periodic_checks,
+    placement_reports, raft_events, restores, sessions, side_changes, snapshot_distribution, supervision,
+    uncounted_replicas,
 };
 use crate::calls::{ClusterKinds, InvariantMonitor, Kinds, KindsByGroup, WorkerKind};
 use crate::capacity::Meter;
@@ -422,7 +422,7 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
     lifecycle.spawn_until_stopping(runtime.names.clone().reconcile_trees());
     if parts.identity.each_side_serves() {
         lifecycle.spawn_until_stopping(side_changes::follow(Arc::clone(parts)));
-        lifecycle.spawn_until_stopping(format_switch::repeat_on_other_sides(Arc::clone(parts)));
+        lifecycle.spawn_until_stopping(legacy::repeat_on_other_sides(Arc::clone(parts)));
         lifecycle.spawn_until_stopping(runtime.names.clone().follow_conflicts());
     }
     let failing = Arc::clone(lifecycle);

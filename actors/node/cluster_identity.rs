@@ -15,7 +15,7 @@ use tumen_core::cluster::snapshot::{GroupSpec, Mode};
 use tumen_core::ids::{ClusterId, ClusterName, Generation, GroupId, Kind, NodeBoot, Version};
 use tumen_core::wire::PROTOCOL;
 
-use super::format_switch::KnownStage;
+use super::legacy::KnownStage;
 use crate::calls::ClusterKinds;
 use crate::cluster::LeaseGuard;
 use crate::cluster::config_store::ConfigStore;

@@ -9,7 +9,7 @@ use tumen_core::wire::{CoordinatorFrame, LeaseFrame};
 
 use super::events::Event;
 use super::parts::NodeParts;
-use super::{callers, cluster_config, format_switch, founding, raft_events, recovering, side_changes};
+use super::{callers, cluster_config, founding, legacy, raft_events, recovering, side_changes};
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::lease_keeper::{self, LeaseKeeperMsg};
 use crate::codec;
@@ -140,7 +140,7 @@ fn handle_session(parts: &Arc<NodeParts>, event: transport::Event) {
             }
             raft_events::announce_leadership_to(parts, &node.node);
             parts.view.events.publish(Event::NodeUp { node });
-            format_switch::disconnect_if_older(parts, &peer);
+            legacy::disconnect_if_older(parts, &peer);
         }
         Session::SessionDown { peer, reason, .. } => {
             tracing::info!(node = %peer, %reason, "node disconnected");

@@ -176,7 +176,8 @@ impl WorkerSlot {
         &self,
         lease_guard: &LeaseGuard,
         delivery: &Delivery,
-        (instant, now): (Instant, Moment),
+        instant: Instant,
+        now: Moment,
     ) -> Result<(), CallError> {
         if !self.is_open() {
             return Err(CallError::Fenced { changed: false });

@@ -62,7 +62,7 @@ use self::primary::HeldReply;
 pub(crate) use self::primary::{Handled, PrimaryState};
 use self::role::Role;
 pub(crate) use self::sizes::TableUsage;
-pub(crate) use self::snapshots::StateCopy;
+pub(crate) use self::snapshots::{CopiedRows, StateCopy};
 use super::leadership::in_sync_updates::RequestedUpdate;
 use super::leadership::kinds::ReplicatedKinds;
 use super::leadership::state::{State, StateError};

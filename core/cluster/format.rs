@@ -8,13 +8,15 @@
 //! The stage in between keeps an older node from becoming the leader that commits the last step: it would not keep the
 //! record. Each snapshot records the stage among the services of its first member.
 
+mod legacy;
+
 use std::fmt;
 
+pub use self::legacy::older_members;
 use super::feature::Feature;
-use super::greeting::{Greeting, MeetingOutcome, SettingMismatch};
 use super::member::Member;
 use super::snapshot::Snapshot;
-use crate::ids::{Kind, NodeName};
+use crate::ids::NodeName;
 
 /// The command that commits the switch.
 pub const UPGRADE_COMMAND: &str = "tumen cluster upgrade";
@@ -109,13 +111,7 @@ impl Snapshot {
 
     /// The format that the cluster writes.
     pub fn format(&self) -> Format {
-        if self.has_tables() {
-            Format::Tables
-        } else if self.all_have(Feature::NamedFields) {
-            Format::Named
-        } else {
-            Format::Positional
-        }
+        if self.has_tables() { Format::Tables } else { legacy::format_of(self) }
     }
 
     /// Progress of the switch.
@@ -130,42 +126,5 @@ impl Snapshot {
     pub fn members_without(&self, feature: Feature) -> Vec<NodeName> {
         let older = self.members.iter().filter(|member| !member.info.has(feature));
         older.map(|member| member.name().clone()).collect()
-    }
-}
-
-impl Greeting {
-    /// Makes the sender refuse nodes without [`Feature::Tables`].
-    #[must_use]
-    pub fn refusing_older_nodes(mut self) -> Self {
-        self.modes.extend(Kind::new(GREETING_ENTRY).map(|entry| (entry, None)));
-        self
-    }
-
-    /// Returns the reason why the sender refuses a peer that can't read its format. It is a mismatch of settings, because
-    /// every version reads and logs those.
-    pub fn format_mismatch(&self, theirs: &Self) -> Option<SettingMismatch> {
-        if theirs.info.has(Feature::Tables)
-            || self.modes.iter().all(|(kind, _)| kind.as_str() != GREETING_ENTRY)
-        {
-            return None;
-        }
-        // A node that gives up its cluster takes the other's format. Two clusters that both stay have another refusal.
-        if let Some((ours, others)) = self.member_of.as_ref().zip(theirs.member_of.as_ref()) {
-            let is_available = self.consistency.is_available();
-            let outcome = if is_available { ours.meet_as_side(others) } else { ours.meet(others) };
-            if matches!(outcome, MeetingOutcome::Yield | MeetingOutcome::Conflict) {
-                return None;
-            }
-        }
-        let readable = if theirs.info.has(Feature::NamedFields) { Format::Named } else { Format::Positional };
-        Some(SettingMismatch {
-            setting: "the data format".to_owned(),
-            ours: Format::Tables.to_string(),
-            theirs: format!(
-                "{readable} (start {} with tumen 0.1.2 or later; a cluster can't go back from format {})",
-                theirs.info.name(),
-                Format::Tables
-            ),
-        })
     }
 }

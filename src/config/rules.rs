@@ -50,6 +50,13 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     }
 }
 
+/// The setting with which a rule compares another one.
+#[derive(Clone, Copy)]
+struct Neighbour<'a> {
+    config: &'a Config,
+    name: &'a str,
+}
+
 /// State of the pass.
 #[derive(Default)]
 struct Validator {
@@ -383,7 +390,7 @@ impl Validator {
         if holds || self.invalid.contains(&name) || self.invalid.contains(&other) {
             return;
         }
-        let subject = self.subject(name, Some((config, other)));
+        let subject = self.subject(name, Some(Neighbour { config, name: other }));
         let neighbour = self.spelling(other, name);
         let value = config.shown(other).unwrap_or_default();
         let default = if self.origins.contains_key(other) { "" } else { ", the default" };
@@ -391,10 +398,10 @@ impl Validator {
     }
 
     /// Returns the setting with its value. A setting with its default value has the notation of its neighbour's source.
-    fn subject(&self, name: &str, neighbour: Option<(&Config, &str)>) -> String {
+    fn subject(&self, name: &str, neighbour: Option<Neighbour<'_>>) -> String {
         match (self.origins.get(name), neighbour) {
             (Some(origin), _) => origin.subject(setting(name)),
-            (None, Some((config, other))) => {
+            (None, Some(Neighbour { config, name: other })) => {
                 let value = config.shown(name).unwrap_or_default();
                 let line = self.origins.get(other).map(Origin::line).unwrap_or_default();
                 format!("{line}{} ({value}, the default)", self.spelling(name, other))

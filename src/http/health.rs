@@ -20,8 +20,7 @@ pub(super) async fn cluster(State(app): State<AppState>) -> Json<shapes::Cluster
     let snapshot = app.node.snapshot();
     let millis = |time: std::time::Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let interval_ms = millis(app.node.runtime().health().interval());
-    let timing = (millis(ago), interval_ms);
-    let mut shape = cluster_shape(snapshot.as_deref(), &health, timing);
+    let mut shape = cluster_shape(snapshot.as_deref(), &health, millis(ago), interval_ms);
     if let Some(reason) = founding::two_clusters(&app.node) {
         shape.status = shape.status.max(reason.status);
         // This reason comes first, because it is the most urgent one.
@@ -67,7 +66,8 @@ pub(super) async fn partitions(
 fn cluster_shape(
     snapshot: Option<&Snapshot>,
     health: &Assessment,
-    (checked_ms_ago, interval_ms): (u64, u64),
+    checked_ms_ago: u64,
+    interval_ms: u64,
 ) -> shapes::ClusterHealth {
     let users = || health.partitions_of(GroupId::Users);
     let mut nodes = [0; 3];

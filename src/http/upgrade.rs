@@ -2,8 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
-use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::format::{Format, SwitchStage, UPGRADE_COMMAND};
+use tumen_core::cluster::format::{Format, SwitchStage, UPGRADE_COMMAND, older_members};
 
 use super::app::AppState;
 use super::error_response::ErrorResponse;
@@ -26,8 +25,7 @@ pub(super) fn format_of(node: &Node) -> shapes::ClusterFormat {
     let Some(snapshot) = node.snapshot() else {
         return shapes::ClusterFormat { format: None, newest, older_nodes: Vec::new(), advice: None };
     };
-    let older_nodes: Vec<String> =
-        snapshot.members_without(Feature::Tables).iter().map(ToString::to_string).collect();
+    let older_nodes: Vec<String> = older_members(&snapshot).iter().map(ToString::to_string).collect();
     let advice = match snapshot.switch_stage() {
         SwitchStage::Done => None,
         SwitchStage::Closed => Some(format!("the switch to format {newest} is under way")),

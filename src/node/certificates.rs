@@ -78,6 +78,11 @@ async fn reload_changes(node: &Node, tls: &Tls, files: TlsFiles) {
     }
 }
 
+struct LoadedFiles {
+    fingerprint: u64,
+    credentials: Arc<Credentials>,
+}
+
 struct Reloader {
     node: NodeName,
     tls: Tls,
@@ -85,7 +90,7 @@ struct Reloader {
     /// Fingerprint of the files at the last look.
     seen: Option<u64>,
     /// Fingerprint of the files that were loaded last, and the result. `tumen reload` may have replaced it since.
-    loaded: Option<(u64, Arc<Credentials>)>,
+    loaded: Option<LoadedFiles>,
     /// The fault that was logged last.
     logged: Option<String>,
 }
@@ -95,8 +100,8 @@ impl Reloader {
         let before = std::mem::replace(&mut self.seen, self.files.fingerprint());
         // Files that differ from the last look may still be written.
         let Some(fingerprint) = self.seen.filter(|_| self.seen == before) else { return };
-        let is_in_force = |(loaded, credentials): &(u64, Arc<Credentials>)| {
-            *loaded == fingerprint && Arc::ptr_eq(credentials, &self.tls.credentials())
+        let is_in_force = |loaded: &LoadedFiles| {
+            loaded.fingerprint == fingerprint && Arc::ptr_eq(&loaded.credentials, &self.tls.credentials())
         };
         if self.loaded.as_ref().is_some_and(is_in_force) {
             self.logged = None;
@@ -112,7 +117,7 @@ impl Reloader {
                 if self.tls.replace(credentials) {
                     tracing::info!(expiry, "changed certificate files reloaded");
                 }
-                self.loaded = Some((fingerprint, self.tls.credentials()));
+                self.loaded = Some(LoadedFiles { fingerprint, credentials: self.tls.credentials() });
                 self.logged = None;
             }
             Err(why) if self.logged.as_ref() == Some(&why) => {}

@@ -65,9 +65,15 @@ struct EventBuffer {
     count: u64,
     events: VecDeque<(UnixMillis, EventKind)>,
     snapshot: Option<Arc<Snapshot>>,
-    leader: Option<(Option<NodeName>, Term)>,
+    leader: Option<KnownLeader>,
     absent: AbsentNodes,
     rebalancing: RebalanceTracker,
+}
+
+#[derive(Debug)]
+struct KnownLeader {
+    name: Option<NodeName>,
+    term: Term,
 }
 
 impl EventLog {
@@ -129,10 +135,10 @@ impl EventLog {
 
     fn handle_leader(&self, leader: Option<NodeName>, term: Term) {
         let mut buffer = self.lock();
-        if buffer.leader.as_ref().is_some_and(|known| (&known.0, known.1) == (&leader, term)) {
+        if buffer.leader.as_ref().is_some_and(|known| known.name == leader && known.term == term) {
             return;
         }
-        buffer.leader = Some((leader.clone(), term));
+        buffer.leader = Some(KnownLeader { name: leader.clone(), term });
         self.append(buffer, vec![EventKind::Leader { leader, term }], STORED_MIN);
     }
 

@@ -78,7 +78,8 @@ impl News for NameEvent {}
 
 impl sealed::Source for NameEvent {
     fn subscribe(node: &Node) -> Subscription<Self> {
-        let (node, events) = (node.clone(), node.names().events());
+        let events = node.names().events();
+        let node = node.clone();
         Subscription::new(stream::unfold((node, events), |(node, mut events)| async move {
             let event = next(&node, &mut events).await?;
             Some((event, (node, events)))

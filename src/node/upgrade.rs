@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use tumen_core::Version;
 use tumen_core::cluster::coordinator::AskError;
-use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::format::Format;
+use tumen_core::cluster::format::{Format, older_members};
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 
 use super::admin::Admin;
@@ -51,7 +50,7 @@ impl Admin<'_> {
 impl Node {
     async fn request_upgrade(&self) -> Result<UpgradeOutcome> {
         // A leader with an older version cannot read the request.
-        let older = self.snapshot().ok_or(AskError::NoPlan)?.members_without(Feature::Tables);
+        let older = older_members(self.snapshot().as_deref().ok_or(AskError::NoPlan)?);
         if !older.is_empty() {
             return Err(AskError::OlderNodes(older).into());
         }

@@ -78,7 +78,7 @@ impl<W: Replicated> TypedStateMachine<W> {
     }
 
     #[inline]
-    fn apply_decoded(&mut self, change: &Change, (decoded, reading): (W::Change, Option<Reading>)) {
+    fn apply_decoded(&mut self, change: &Change, decoded: W::Change, reading: Option<Reading>) {
         self.unknown.apply(&mut self.worker, change, decoded, reading);
     }
 }
@@ -112,12 +112,14 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
             }
         };
         if let [change] = changes {
-            let read = read(change)?;
-            self.apply_decoded(change, read);
+            let (decoded, reading) = read(change)?;
+            self.apply_decoded(change, decoded, reading);
         } else {
             // All changes are decoded before the first one is applied, so an entry is applied completely or not at all.
             let all: Vec<_> = changes.iter().map(read).collect::<Result<_, String>>()?;
-            changes.iter().zip(all).for_each(|(change, read)| self.apply_decoded(change, read));
+            for (change, (decoded, reading)) in changes.iter().zip(all) {
+                self.apply_decoded(change, decoded, reading);
+            }
         }
         self.unknown.compact(&self.worker);
         Ok(completeness)

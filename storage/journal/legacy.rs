@@ -152,49 +152,95 @@ pub fn remove_except(dir: &DataDir, kept: Option<Boot>) {
 /// Changes that the journal has and the store lacks.
 pub type MissingWrites = BTreeMap<PartitionId, (DiskWrite<Bytes>, Option<StateRecord>)>;
 
+/// Reason why the journal of the previous run can't be trusted.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoverError {
+    /// A file or its header is unreadable.
+    #[error("{path}: {why}")]
+    File {
+        /// The file.
+        path: String,
+        /// Reason for the failure.
+        why: String,
+    },
+    /// The store names no journal.
+    #[error("the program that ran last kept none")]
+    NotKept,
+    /// A restart of the machine can't be ruled out.
+    #[error("the system provides no boot id")]
+    NoBootId,
+    /// Writes without an fsync may be lost.
+    #[error("the machine has restarted since")]
+    Rebooted,
+    /// This file ends before its first record.
+    #[error("{0} has no header")]
+    NoHeader(String),
+    /// This file has another format, or belongs to another run.
+    #[error("{0} was written by another program")]
+    Foreign(String),
+    /// This file ends within a record, and is not the last.
+    #[error("{0} is truncated")]
+    Truncated(String),
+    /// A file does not continue the records before it.
+    #[error("part of the journal is missing")]
+    Gap,
+    /// The files end before the position that the store names.
+    #[error("part of the journal is missing beside {REPLICAS_FILE_NAME}")]
+    BehindStore,
+    /// This record is intact, but can't be decoded.
+    #[error("record {0} cannot be read")]
+    Unreadable(u64),
+    /// This record has a wrong checksum.
+    #[error("record {0} was changed")]
+    Changed(u64),
+}
+
 /// Reads the changes that the previous run wrote to its journal and that the store lacks. The error says why the
 /// journal can't be trusted. Acknowledged entries may then be missing.
-pub fn recover(dir: &DataDir, store: &Store) -> Result<MissingWrites, String> {
-    let followed = store.journal_position().ok_or("the program that ran last kept none")?;
-    let machine_boot = dir.machine_boot().ok_or("the system provides no boot id")?;
+pub fn recover(dir: &DataDir, store: &Store) -> Result<MissingWrites, RecoverError> {
+    let followed = store.journal_position().ok_or(RecoverError::NotKept)?;
+    let machine_boot = dir.machine_boot().ok_or(RecoverError::NoBootId)?;
     let files: Vec<String> =
         files(dir).into_iter().filter(|((run, _), _)| *run == followed.boot).map(|(_, path)| path).collect();
     let mut missing = MissingWrites::new();
     let mut count = None;
     for (at, path) in files.iter().enumerate() {
-        let mut bytes = Bytes::from(dir.read(path).map_err(|error| format!("{path}: {error}"))?);
+        let mut bytes = Bytes::from(
+            dir.read(path)
+                .map_err(|error| RecoverError::File { path: path.clone(), why: error.to_string() })?,
+        );
         let is_last = at + 1 == files.len();
         let header = match take_record(&mut bytes, u64::MAX)? {
             Some(header) => header,
             // The process was killed while it started this file.
             None if is_last && count.is_some() => break,
-            None => return Err(format!("{path} has no header")),
+            None => return Err(RecoverError::NoHeader(path.clone())),
         };
-        let header: FileHeader =
-            codec::decode(&header, FILE_HEADER_LEN_MAX).map_err(|error| format!("{path}: {error}"))?;
+        let header: FileHeader = codec::decode(&header, FILE_HEADER_LEN_MAX)
+            .map_err(|error| RecoverError::File { path: path.clone(), why: error.to_string() })?;
         if header.format != FORMAT || header.run != followed.boot {
-            return Err(format!("{path} was written by another program"));
+            return Err(RecoverError::Foreign(path.clone()));
         }
         if header.machine_boot != machine_boot {
-            return Err("the machine has restarted since".to_owned());
+            return Err(RecoverError::Rebooted);
         }
         let mut number = header.records_before;
         if number > count.unwrap_or(followed.records) || count.is_some_and(|count| count != number) {
-            return Err("part of the journal is missing".to_owned());
+            return Err(RecoverError::Gap);
         }
         while let Some(record) = take_record(&mut bytes, number + 1)? {
             number += 1;
             if number > followed.records {
-                add_record(&mut missing, record).ok_or_else(|| format!("record {number} cannot be read"))?;
+                add_record(&mut missing, record).ok_or(RecoverError::Unreadable(number))?;
             }
         }
         if !bytes.is_empty() && !is_last {
-            return Err(format!("{path} is truncated"));
+            return Err(RecoverError::Truncated(path.clone()));
         }
         count = Some(number);
     }
     if count.is_none_or(|count| count < followed.records) {
-        return Err(format!("part of the journal is missing beside {REPLICAS_FILE_NAME}"));
+        return Err(RecoverError::BehindStore);
     }
     Ok(missing)
 }
@@ -214,7 +260,7 @@ pub fn add_record(missing: &mut MissingWrites, record: Bytes) -> Option<()> {
 
 /// The next record. `None`: there is none, or it is incomplete because the process was killed while writing it. Nothing
 /// that depended on an incomplete record has left the node.
-fn take_record(bytes: &mut Bytes, number: u64) -> Result<Option<Bytes>, String> {
+fn take_record(bytes: &mut Bytes, number: u64) -> Result<Option<Bytes>, RecoverError> {
     if bytes.len() < RECORD_HEADER_LEN {
         return Ok(None);
     }
@@ -226,11 +272,7 @@ fn take_record(bytes: &mut Bytes, number: u64) -> Result<Option<Bytes>, String> 
     }
     bytes.advance(RECORD_HEADER_LEN);
     let record = bytes.split_to(len);
-    if checksum(number, &record) == sum {
-        Ok(Some(record))
-    } else {
-        Err(format!("record {number} was changed"))
-    }
+    if checksum(number, &record) == sum { Ok(Some(record)) } else { Err(RecoverError::Changed(number)) }
 }
 
 #[cfg(test)]

@@ -146,6 +146,7 @@ impl<R: Journaled> Journal<R> {
                 writer.write()?;
             }
         }
+        // `sync` takes this lock itself.
         drop(writer);
         self.sync().map(|()| writes)
     }
@@ -178,6 +179,7 @@ impl<R: Journaled> Journal<R> {
         let files = [segments.unsynced.take(), Some(Arc::clone(file))];
         let salt = segments.salt;
         let count = *count;
+        // Replicas keep appending during the fsync, so only the records up to `count` are durable after it.
         drop(writer);
         let begun = Instant::now();
         let result = files.iter().flatten().try_for_each(|file| file.sync());

@@ -21,6 +21,7 @@ impl Activity {
     }
 
     pub(crate) fn writes(&self) -> Writes {
+        // `ended` is read first. In the other order, later writes that end in between could hide one that hangs.
         let ended = self.ended.load(Ordering::SeqCst);
         Writes { ended, is_waiting: self.begun.load(Ordering::SeqCst) > ended }
     }

@@ -264,6 +264,7 @@ impl Disk {
                 _ => Fault::Failed(error.to_string()),
             })
         });
+        // The check works on a copy, so closing the store need not wait for it.
         drop(guard);
         read.and_then(|bytes| without_panic(|| verify(&bytes))).map_err(|fault| self.error(fault))
     }
@@ -451,6 +452,7 @@ fn run_transaction<'a>(
             Change::Remove { .. } => {}
         }
     }
+    // Open tables borrow the transaction.
     drop(tables);
     let begun = std::time::Instant::now();
     let committed = transaction.commit().map_err(|e| Fault::Failed(e.to_string()));

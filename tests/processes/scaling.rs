@@ -178,7 +178,8 @@ fn the_node_that_stopped_last_has_the_newest_acknowledged_writes() {
     let mut acknowledged = BTreeMap::new();
     for number in 0..3 {
         for key in 0..20 {
-            let (key, value) = (format!("left-{number}-{key}"), format!("value-{key}"));
+            let value = format!("value-{key}");
+            let key = format!("left-{number}-{key}");
             cluster.put(2, &key, &value);
             acknowledged.insert(key, value);
         }

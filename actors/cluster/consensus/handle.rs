@@ -252,11 +252,6 @@ impl Handle {
         self.shared.cast(ConsensusMsg::LeaderCrashed { node: node.clone() });
     }
 
-    /// Starts openraft on this node, as a learner that can become a voter. A leader's message does the same.
-    pub async fn become_voter(&self, deadline: Moment) -> Result<(), CommitError> {
-        self.start(deadline).await.map(drop)
-    }
-
     /// Stops openraft on a node that is no longer a voter. Its votes stay in the store.
     pub async fn retire(&self, deadline: Moment) -> Result<(), CommitError> {
         let (done, retired) = oneshot::channel();

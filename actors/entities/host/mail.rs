@@ -318,6 +318,7 @@ impl Mail {
         let reader = table.read();
         let [delayed, dead] = [Tray::DELAYED, Tray::DEAD].map(|tray| reader.letter_count(tray) as u64);
         let is_delaying_full = reader.letters_len(Tray::DELAYED) >= DELAYED_LEN_MAX;
+        // The reader holds the table's lock, which `all_items` takes again.
         drop(reader);
         let has_any = |tray| table.all_items(tray).next().is_some();
         let has_letters =

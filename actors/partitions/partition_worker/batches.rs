@@ -139,7 +139,7 @@ impl PartitionWorker {
 
     /// Returns an error if the message must not be handled.
     fn admit(&self, slot: &WorkerSlot, delivery: &Delivery, context: &BatchContext) -> Result<(), CallError> {
-        if let Err(refusal) = slot.admit(&self.lease_guard, delivery, (context.instant(), context.now)) {
+        if let Err(refusal) = slot.admit(&self.lease_guard, delivery, context.instant(), context.now) {
             if matches!(refusal, CallError::Timeout { .. }) {
                 self.watched.record_overload();
             }

@@ -209,7 +209,7 @@ impl State {
             }
             let mut rows = self.table_kinds.changes_in(entry).peekable();
             if rows.peek().is_some() {
-                self.table.apply(Some(position), rows).map_err(state_error)?;
+                self.table.apply(Some(position), rows).map_err(|why| state_error(why.to_string()))?;
             }
             self.sessions.apply(position, entry);
         }

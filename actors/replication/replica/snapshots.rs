@@ -15,10 +15,17 @@ use crate::table::{Hold, Rows, Stored, TableFiles};
 pub(crate) struct StateCopy {
     pub(crate) position: LogPosition,
     pub(crate) parts: StateParts,
-    /// The rows that the parts lack, with a hold that lets the next copy consist of the changes since this one.
-    pub(crate) rows: Option<(Rows, Hold)>,
+    /// The rows that the parts lack.
+    pub(crate) rows: Option<CopiedRows>,
     /// False if the table lacks changes that the parts have.
     pub(crate) is_table_complete: bool,
+}
+
+/// The rows of a [`StateCopy`] that travel as a stream.
+pub(crate) struct CopiedRows {
+    pub(crate) rows: Rows,
+    /// Lets the next copy consist of the changes since this one.
+    pub(crate) hold: Hold,
 }
 
 impl LocalReplica {
@@ -60,8 +67,10 @@ impl LocalReplica {
             let sizes = table.sizes();
             let is_stream = sizes.runs.is_some() || has_streams && sizes.is_large();
             let parts = state.snapshot(if is_stream { WithRows::Resident } else { WithRows::All })?;
-            let rows =
-                is_stream.then(|| (table.committed().without_resident(), table.hold(position.sequence)));
+            let rows = is_stream.then(|| CopiedRows {
+                rows: table.committed().without_resident(),
+                hold: table.hold(position.sequence),
+            });
             Ok(StateCopy { position, parts, rows, is_table_complete: state.is_table_complete() })
         })
     }
@@ -89,6 +98,7 @@ impl LocalReplica {
             return Err(why.clone());
         }
         let shared = Arc::clone(inner.applied.state());
+        // Serialising can take long, and the log must keep accepting entries meanwhile.
         drop(inner);
         let written = write(&shared.lock());
         // This also applies the entries that were committed while the state was locked.

@@ -67,6 +67,7 @@ impl Replication {
         let disk = Arc::clone(disk);
         self.spawn(async move {
             let result = written.done().await;
+            // The permit covers the write itself, because `submit` only queues it.
             drop(permit);
             match result {
                 Ok(()) => this.handle_written(disk.finish_copy(copy)),

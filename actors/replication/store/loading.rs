@@ -384,7 +384,7 @@ impl Reader {
                 self.store.write_blocking(&missing_changes(&self.store, missing)?)?;
             }
             Ok(_) => {}
-            Err(why) => self.distrust(&why),
+            Err(why) => self.distrust(&why.to_string()),
         }
         if !self.is_whole && !legacy::files(&self.dir).is_empty() {
             self.set_aside("the journal of the last run cannot be used, and may have further changes")?;

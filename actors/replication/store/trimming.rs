@@ -91,6 +91,7 @@ impl Disk {
         let salt = clock::random_u64();
         let machine_boot = self.journal.machine_boot.clone();
         let manifest = Manifest { salt, first: 1, last: 1, records: 0, machine_boot, is_migrating: true };
+        // The store names the segments before they get a record, so that a start after a crash reads them.
         self.store.write(self.store.put_segments_format(manifest.put(Batch::new()))).await?;
         self.journal.continue_in(&manifest, file).map_err(|error| self.journal.error(&error))?;
         self.has_segments.store(true, Ordering::SeqCst);

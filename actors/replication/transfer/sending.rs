@@ -20,7 +20,7 @@ use super::kept::Leaving;
 use super::schedule::TransferEvent;
 use super::{ADMIT_WITHIN, Purpose, TransferError, TransferHeader, compress};
 use crate::replication::leadership::state::StateError;
-use crate::replication::replica::{LocalReplica, StateCopy};
+use crate::replication::replica::{CopiedRows, LocalReplica, StateCopy};
 use crate::replication::shared::Replication;
 use crate::replication::state_parts::StateParts;
 use crate::table::{Blocks, TableError};
@@ -105,12 +105,12 @@ impl Sender<'_> {
             this.serialise_state(self.replica, move |replica, out| replica.copy_state(has_streams, out));
         let StateCopy { position, parts, rows, is_table_complete } = copy.await?;
         // Without files, a table is in memory anyway, and the log may take as much.
-        let in_memory = rows.as_ref().filter(|(rows, _)| rows.stored().is_none());
-        let keep_len = parts.len() + in_memory.map_or(0, |(rows, _)| rows.stream_len(None) as usize);
+        let in_memory = rows.as_ref().filter(|it| it.rows.stored().is_none());
+        let keep_len = parts.len() + in_memory.map_or(0, |it| it.rows.stream_len(None) as usize);
         self.replica.keep_log_for(&fence, to, Some(position), keep_len);
         // This state is newer than the last saved one, and it is committed too.
         self.header.position = position;
-        let Some((rows, hold)) = rows else { return self.send_whole(parts).await };
+        let Some(CopiedRows { rows, hold }) = rows else { return self.send_whole(parts).await };
         if !has_streams {
             return Err(TransferError::OlderReceiver);
         }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::format_switch::reads_format;
 use super::known_nodes::Departure;
+use super::legacy::reads_format;
 use super::steering::have_same_servers;
 use super::{
     AskError, Coordinator, Effect, LeaderTerm, Now, PLANNING_PAUSE, PROPOSE_RETRY_DELAY, PendingDraft,

@@ -169,19 +169,5 @@ pub struct StateSnapshotHeader {
     pub position: LogPosition,
 }
 
-/// A part of a state snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateSnapshotChunk {
-    /// Header of the state snapshot.
-    pub header: StateSnapshotHeader,
-    /// Total length in bytes.
-    pub len: u64,
-    /// Offset of these bytes from its beginning.
-    pub offset: u64,
-    /// The bytes.
-    #[serde(with = "serde_bytes")]
-    pub bytes: Vec<u8>,
-}
-
 /// Maximum length of a chunk in bytes.
 pub const CHUNK_LEN_MAX: usize = 256 << 10;

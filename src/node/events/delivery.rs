@@ -112,8 +112,8 @@ impl News for ClusterEvent {}
 impl sealed::Source for ClusterEvent {
     /// Subscribes to future events, without those of names and children. [`NameEvent`](crate::NameEvent) contains these.
     fn subscribe(node: &Node) -> Subscription<Self> {
-        let (node, listener) = (node.clone(), node.event_log().listen_after(node.event_log().newest()));
-        Subscription::new(stream::unfold((node, listener), |(node, mut listener)| async move {
+        let listener = node.event_log().listen_after(node.event_log().newest());
+        Subscription::new(stream::unfold((node.clone(), listener), |(node, mut listener)| async move {
             let numbered = tokio::select! {
                 biased;
                 numbered = listener.next() => numbered?,

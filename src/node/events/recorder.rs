@@ -14,7 +14,9 @@ use crate::node::handle::Node;
 impl EventLog {
     /// Records the events of a node until it stops.
     pub(in crate::node) fn record_events(&self, node: &Node, stopping: CancellationToken) {
-        let (writer, node, mut events) = (self.clone(), node.clone(), node.runtime().events());
+        let writer = self.clone();
+        let node = node.clone();
+        let mut events = node.runtime().events();
         let mut transfers = node.runtime().replication().transfer_events();
         let mut health_checks = node.runtime().health().subscribe();
         let mut connectivity = node.runtime().connectivity();

@@ -142,7 +142,7 @@ pub(super) fn differences(
     let Some(before) = before else { return (events, moves) };
     for (id, is) in after.partitions().filter(|(id, _)| id.group == tumen_core::GroupId::Users) {
         let Some(was) = before.assignment(id) else { continue };
-        let (event, count) = partition_event(before, after, id, (was, is));
+        let (event, count) = partition_event(before, after, id, was, is);
         moves.count += count;
         events.extend(event);
     }
@@ -197,7 +197,8 @@ fn partition_event(
     before: &Snapshot,
     after: &Snapshot,
     id: PartitionId,
-    (was, is): (&Assignment, &Assignment),
+    was: &Assignment,
+    is: &Assignment,
 ) -> (Option<EventKind>, u64) {
     let names = |snapshot: &Snapshot, of: &Assignment| -> Vec<NodeName> {
         of.copies.iter().map(|at| snapshot.members[*at as usize].name().clone()).collect()

@@ -91,5 +91,5 @@ fn a_journal_with_missing_or_changed_parts_is_not_trusted() {
     let run = store.journal_position().unwrap().boot;
     let header = FileHeader { format: FORMAT, run, machine_boot: "another".to_owned(), records_before: 0 };
     drop(create_file(&real(dir.path()), 0, &header).unwrap());
-    assert!(recover(&real(dir.path()), &store).unwrap_err().contains("machine"));
+    assert!(recover(&real(dir.path()), &store).unwrap_err().to_string().contains("machine"));
 }

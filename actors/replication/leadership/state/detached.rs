@@ -12,14 +12,13 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::session::Sessions;
 use tumen_core::table::{Part, RUNTIME_KIND};
 
-use super::format::{self, KindData};
+use super::format::{self, KindData, ReadError};
 use crate::calls::StateMachine;
 use crate::codec;
-use crate::table::{Rows, Table};
+use crate::table::{Rows, Table, TableError};
 
 /// Kind of the built-in key-value store.
 pub(crate) const VALUES_KIND: &str = "kv";
-const TRUNCATED: &str = "it is truncated";
 
 /// Reads the serialised state of the key-value store into a table.
 pub type LoadValues = fn(&[u8], &Table) -> Result<(), String>;
@@ -38,10 +37,10 @@ impl DetachedState {
         rows: Rows,
         numbering: &Numbering,
         load_values: LoadValues,
-    ) -> Result<Self, String> {
-        let sessions = format::take_part(&mut bytes).ok_or(TRUNCATED)?;
+    ) -> Result<Self, ReadError> {
+        let sessions = format::take_part(&mut bytes).ok_or(ReadError::Truncated)?;
         let (applied, _): (LogPosition, Sessions) =
-            codec::read_state(&sessions).map_err(|why| why.to_string())?;
+            codec::read_state(&sessions).map_err(|why| ReadError::Malformed(why.to_string()))?;
         let mut state = Self { applied, table: Table::of(rows), workers: BTreeMap::new() };
         if applied == LogPosition::ZERO {
             return Ok(state);
@@ -53,12 +52,14 @@ impl DetachedState {
             };
             let (stored, changes) = data.into_parts(KindId::Name(kind));
             match stored {
-                Some(stored) if part == Part::Values => load_values(&stored.bytes, &state.table)?,
+                Some(stored) if part == Part::Values => {
+                    load_values(&stored.bytes, &state.table).map_err(ReadError::Malformed)?;
+                }
                 Some(stored) => state.table.load(part, &stored.bytes)?,
                 None => {}
             }
             for change in changes {
-                state.apply_to_table(part, &change.ok_or(TRUNCATED)?)?;
+                state.apply_to_table(part, &change.ok_or(ReadError::Truncated)?)?;
             }
         }
         Ok(state)
@@ -70,9 +71,9 @@ impl DetachedState {
         entry: Bytes,
         numbering: &Numbering,
         is_for_workers: bool,
-    ) -> Result<(), String> {
-        for change in Entry::decode(entry).map_err(|why| why.to_string())?.changes() {
-            let kind = numbering.kind_of(&change.kind).ok_or("its kind is unknown")?;
+    ) -> Result<(), ReadError> {
+        for change in Entry::decode(entry).map_err(|why| ReadError::Malformed(why.to_string()))?.changes() {
+            let kind = numbering.kind_of(&change.kind).ok_or(ReadError::UnknownKind)?;
             match part_of(kind) {
                 Some(part) => self.apply_to_table(part, change)?,
                 None if is_for_workers => self.workers.entry(kind.clone()).or_default().push(change),
@@ -82,7 +83,7 @@ impl DetachedState {
         Ok(())
     }
 
-    fn apply_to_table(&self, part: Part, change: &Change) -> Result<(), String> {
+    fn apply_to_table(&self, part: Part, change: &Change) -> Result<(), TableError> {
         self.table.apply(None, std::iter::once((part, &change.payload)))
     }
 
@@ -114,13 +115,15 @@ impl DetachedState {
 /// # Errors
 /// The reason why this program cannot read it.
 pub fn load_worker(salvaged: Bytes, worker: &mut dyn StateMachine) -> Result<(), String> {
-    let (kind, data) = format::read(&Numbering::new([]), salvaged)?.pop().ok_or(TRUNCATED)?;
+    let truncated = || ReadError::Truncated.to_string();
+    let mut kinds = format::read(&Numbering::new([]), salvaged).map_err(|why| why.to_string())?;
+    let (kind, data) = kinds.pop().ok_or_else(truncated)?;
     let (stored, changes) = data.into_parts(KindId::Name(kind));
     if let Some(stored) = stored {
         worker.read_state(&stored)?;
     }
     for change in changes {
-        worker.apply_all(&[change.ok_or(TRUNCATED)?])?;
+        worker.apply_all(&[change.ok_or_else(truncated)?])?;
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use tumen_core::partitions::entry::{Change, KindId};
 use tumen_core::table::Payload;
 
 use crate::calls::state_machine::{StateFormat, StoredState};
+use crate::table::TableError;
 
 /// Takes the place of the count in a snapshot by name.
 const BY_NAME: u16 = u16::MAX;
@@ -94,27 +95,41 @@ pub(super) fn write(numbering: &Numbering, kinds: BTreeMap<Kind, KindData>, part
     }
 }
 
-/// Reads what [`write`] wrote. The error says why it is unreadable.
-pub(super) fn read(numbering: &Numbering, mut bytes: Bytes) -> Result<Vec<(Kind, KindData)>, String> {
-    let truncated = || "it is truncated".to_owned();
-    let kinds = match bytes.try_get_u16_le().map_err(|_| truncated())? {
+/// Reason why a state snapshot, or an entry that follows it, is unreadable.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("it is truncated")]
+    Truncated,
+    #[error("it is followed by {0} unexpected bytes")]
+    Trailing(usize),
+    #[error("it has {count} kinds of workers, but the cluster began with the replicated workers {numbering}")]
+    OtherKinds { count: u16, numbering: Numbering },
+    #[error("its kind is unknown")]
+    UnknownKind,
+    #[error("{0}")]
+    Malformed(String),
+    #[error(transparent)]
+    Rows(#[from] TableError),
+}
+
+/// Reads what [`write`] wrote.
+pub(super) fn read(numbering: &Numbering, mut bytes: Bytes) -> Result<Vec<(Kind, KindData)>, ReadError> {
+    let kinds = match bytes.try_get_u16_le().map_err(|_| ReadError::Truncated)? {
         BY_NAME => {
-            let count = bytes.try_get_u32_le().map_err(|_| truncated())?;
+            let count = bytes.try_get_u32_le().map_err(|_| ReadError::Truncated)?;
             (0..count).map(|_| take_named(&mut bytes)).collect::<Option<_>>()
         }
         count => {
             let numbered = numbering.kinds().get(..count.into());
             let Some(numbered) = numbered.filter(|kinds| kinds.len() >= numbering.workers().len()) else {
-                return Err(format!(
-                    "it has {count} kinds of workers, but the cluster began with the replicated workers {numbering}"
-                ));
+                return Err(ReadError::OtherKinds { count, numbering: numbering.clone() });
             };
             numbered.iter().map(|kind| Some((kind.clone(), KindData::of(take_state(&mut bytes)?)))).collect()
         }
     };
-    let kinds = kinds.ok_or_else(truncated)?;
+    let kinds = kinds.ok_or(ReadError::Truncated)?;
     if bytes.has_remaining() {
-        return Err(format!("it is followed by {} unexpected bytes", bytes.len()));
+        return Err(ReadError::Trailing(bytes.len()));
     }
     Ok(kinds)
 }

@@ -117,7 +117,7 @@ impl State {
         if state.applied == LogPosition::ZERO {
             return Ok(state);
         }
-        for (kind, data) in format::read(&numbering, bytes).map_err(unreadable)? {
+        for (kind, data) in format::read(&numbering, bytes).map_err(|why| unreadable(why.to_string()))? {
             state.restore_kind(&kind, data).map_err(|why| unreadable(format!("{kind}: {why}")))?;
         }
         Ok(state)
@@ -127,7 +127,9 @@ impl State {
     fn restore_kind(&mut self, kind: &Kind, data: KindData) -> Result<(), String> {
         if kind.as_str() == RUNTIME_KIND {
             let (stored, _) = data.into_parts(KindId::Name(kind.clone()));
-            return stored.map_or(Ok(()), |stored| self.table.load(Part::Runtime, &stored.bytes));
+            return stored
+                .map_or(Ok(()), |stored| self.table.load(Part::Runtime, &stored.bytes))
+                .map_err(|why| why.to_string());
         }
         let Some(index) = self.kinds.index_of(kind) else {
             self.kinds.record_unregistered(kind);
@@ -142,7 +144,9 @@ impl State {
         for change in changes {
             let change = change.ok_or("its changes are truncated")?;
             if let Some(part) = self.table_kinds.part_of(&change.kind) {
-                self.table.apply(None, std::iter::once((part, &change.payload)))?;
+                self.table
+                    .apply(None, std::iter::once((part, &change.payload)))
+                    .map_err(|why| why.to_string())?;
             }
             self.apply_changes(&[change])?;
         }

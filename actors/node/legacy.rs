@@ -15,6 +15,8 @@ use tumen_core::ids::{ClusterId, Version};
 use super::parts::NodeParts;
 use crate::upkeep;
 
+const LOG_TARGET: &str = "tumen_actors::node::format_switch";
+
 /// Interval between checks whether this node's side has missed the switch.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// Deadline for repeating the switch.
@@ -79,7 +81,7 @@ pub(super) fn handle_snapshot(parts: &NodeParts, previous: Option<&Snapshot>, sn
         }
     }
     if previous.is_some_and(|previous| !previous.has_tables()) && snapshot.has_tables() {
-        tracing::info!(format = %snapshot.format(), version = %snapshot.version, "data format switched");
+        tracing::info!(target: LOG_TARGET, format = %snapshot.format(), version = %snapshot.version, "data format switched");
     }
 }
 
@@ -108,7 +110,7 @@ pub(super) async fn repeat_on_other_sides(parts: Arc<NodeParts>) {
             && let Err(error) =
                 parts.leader_requests.send_to_leader(ClusterRequest::Upgrade, REPEAT_WITHIN).await
         {
-            tracing::debug!(%error, "switch of formats not repeated on this side, retrying");
+            tracing::debug!(target: LOG_TARGET, %error, "switch of formats not repeated on this side, retrying");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{AskError, Coordinator, Effect, Now};
 use crate::cluster::control::Founding;
 use crate::cluster::feature::Feature;
-use crate::cluster::format::SwitchStage;
+use crate::cluster::format::{SwitchStage, older_members};
 use crate::cluster::lease::SnapshotId;
 use crate::cluster::mark::Mark;
 use crate::cluster::member::{Member, NodeInfo};
@@ -59,7 +59,7 @@ impl Coordinator {
         self.check_is_leader()?;
         let snapshot = self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
         if snapshot.switch_stage() == SwitchStage::Open {
-            let mut older = snapshot.members_without(Feature::Tables);
+            let mut older = older_members(snapshot);
             let connected = self.known_nodes.present().map(|seen| &seen.info);
             older.extend(connected.filter(|info| !info.has(Feature::Tables)).map(|info| info.name().clone()));
             older.sort();
@@ -79,7 +79,7 @@ impl Coordinator {
         if snapshot.has_tables() {
             return self.all_applied_stage(snapshot).then_some(Ok(()));
         }
-        let older = snapshot.members_without(Feature::Tables);
+        let older = older_members(snapshot);
         (!older.is_empty()).then_some(Err(AskError::OlderNodes(older)))
     }
 
