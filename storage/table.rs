@@ -84,7 +84,7 @@ pub use self::rows::Rows;
 pub use self::scan::is_empty;
 pub use self::skipping::Scanned;
 pub use self::stored::Stored;
-pub use self::stream::{Arriving, Blocks};
+pub use self::stream::{Arriving, Blocks, Destination};
 pub use self::unnamed::UnnamedFiles;
 pub use self::waiting::blocking;
 pub use self::waiting::from_caches;

@@ -40,8 +40,8 @@ impl Table {
         }
         if rows.stored.is_none() {
             // So far the buffer has kept no deletions.
-            (rows.stored, rows.history) =
-                (Some(Arc::new(Stored::empty(files))), History::starting_at(position));
+            rows.stored = Some(Arc::new(Stored::empty(files)));
+            rows.history = History::starting_at(position);
         }
         let buffer = std::mem::take(&mut rows.buffer);
         let history = rows.history.clone();
@@ -61,6 +61,7 @@ impl Table {
             Some(stored) if stored.runs.is_empty() => TableWork::Migration,
             _ => TableWork::Checkpoint,
         };
+        // The frozen buffer and the files never change, so the table stays usable while the disk works.
         drop(contents);
         let (Some(frozen), Some(below)) = (frozen, &stored) else { return Ok(stored) };
         below.files.announce(work);
@@ -109,7 +110,12 @@ struct Checkpoint<'a> {
     /// The collections that change, as they were and as they will be.
     sizes: BTreeMap<CollectionId, (CollectionSize, CollectionSize)>,
     /// The collection of the last item, and the runs in which its items count.
-    last_runs: Option<(CollectionId, &'a [Arc<Run>])>,
+    last_runs: Option<CollectionRuns<'a>>,
+}
+
+struct CollectionRuns<'a> {
+    id: CollectionId,
+    runs: &'a [Arc<Run>],
 }
 
 impl<'a> Checkpoint<'a> {
@@ -195,18 +201,18 @@ impl<'a> Checkpoint<'a> {
         let size = self.size_of(id)?;
         size.count = 0;
         self.garbage += std::mem::take(&mut size.len);
-        self.last_runs = Some((id, &[]));
+        self.last_runs = Some(CollectionRuns { id, runs: &[] });
         Ok(())
     }
 
     fn add_item(&mut self, id: CollectionId, item: &Row) -> Result<()> {
         let is_empty = self.size_of(id)?.count == 0;
-        let runs = match self.last_runs {
-            Some((last, runs)) if last == id => runs,
+        let runs = match &self.last_runs {
+            Some(last) if last.id == id => last.runs,
             _ if is_empty => &[],
             _ => self.unless_damaged(self.below.runs_of(id))?,
         };
-        self.last_runs = Some((id, runs));
+        self.last_runs = Some(CollectionRuns { id, runs });
         let former =
             self.unless_damaged(stored::newest(runs, &cell::key(&cell::items_prefix(id), item.key())))?;
         let removed = former.map_or(0, |value| ROW_OVERHEAD + item.key().len() + value.len()) as u64;

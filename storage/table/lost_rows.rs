@@ -25,7 +25,7 @@ pub use self::layers::{Layers, Origin};
 use self::verdict::Verdict;
 use super::cell::{self, Cell};
 use super::collections::is_resident;
-use super::{Arriving, OlderRows, Rows, Table, TableFiles, is_tray};
+use super::{Arriving, Destination, OlderRows, Rows, Table, TableFiles, is_tray};
 
 /// Memory in bytes at which entities with collections are moved to files.
 const BUFFER_LEN: usize = 16 << 20;
@@ -72,8 +72,11 @@ impl Layers {
         scratch: &Arc<TableFiles>,
         sink: &mut dyn FnMut(Difference) -> io::Result<()>,
     ) -> io::Result<Owners> {
-        let owners =
-            Arriving::new(Rows::default(), LogPosition::ZERO, Some((Arc::clone(scratch), BUFFER_LEN)));
+        let owners = Arriving::new(
+            Rows::default(),
+            LogPosition::ZERO,
+            Some(Destination { files: Arc::clone(scratch), buffer_len: BUFFER_LEN }),
+        );
         let mut comparison =
             Comparison { older_rows, sink, owners, restored: BTreeSet::new(), changed: BTreeMap::new() };
         for page in pages {

@@ -97,6 +97,7 @@ impl Table {
                 }
                 return Ok(then(&reader, (!row.is_deletion()).then_some(row)));
             }
+            // Writes must not wait for the disk. A checkpoint may end meanwhile, so the result carries their count.
             drop(reader);
             in_files = Some((stored.checkpoints, read(&stored)?));
             stored.files.misses.fetch_add(1, Ordering::Relaxed);

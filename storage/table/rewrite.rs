@@ -19,7 +19,7 @@ use super::readable::Readable;
 use super::rows::Rows;
 use super::run::Merged;
 use super::stored::Stored;
-use super::stream::{Arriving, Blocks};
+use super::stream::{Arriving, Blocks, Destination};
 
 /// New files that don't count yet. The table must not be mended meanwhile.
 pub struct Rewrite {
@@ -84,7 +84,7 @@ impl Rewrite {
 
     fn add(&mut self, cells: Cells) -> Result<()> {
         let position = LogPosition { sequence: sequence_of(&self.source), ..LogPosition::ZERO };
-        let files = Some((Arc::clone(&self.source.files), self.buffer_len));
+        let files = Some(Destination { files: Arc::clone(&self.source.files), buffer_len: self.buffer_len });
         let mut arriving = Arriving::new(std::mem::take(&mut self.written), position, files);
         let mut blocks =
             Blocks::of(Box::new(cells.take_while(|cell| cell.iter().all(|it| it.key[0] < cell::SIZE))));

@@ -155,8 +155,8 @@ impl Rows {
         for collection in oldest_first.filter_map(|buffer| buffer.collections.by_id.get(&tray)) {
             let deleted = if collection.is_cleared { count } else { collection.deleted_elsewhere.min(count) };
             let deleted_len = if deleted == count { len } else { len / count * deleted };
-            (count, len) =
-                (count - deleted + collection.items.len(), len - deleted_len + collection.stored_len);
+            count = count - deleted + collection.items.len();
+            len = len - deleted_len + collection.stored_len;
         }
         (count, len)
     }

@@ -136,7 +136,13 @@ pub(super) struct Merged {
     sources: Vec<(Option<Cell>, Option<Cells>)>,
     is_descending: bool,
     /// The collection that was cleared last, and the source that did it.
-    cleared: Option<(CollectionId, usize)>,
+    cleared: Option<Cleared>,
+}
+
+#[derive(Clone, Copy)]
+struct Cleared {
+    id: CollectionId,
+    by: usize,
 }
 
 impl Merged {
@@ -184,9 +190,11 @@ impl Iterator for Merged {
                 }
             };
             if let Some(id) = cell.cleared() {
-                self.cleared = Some((id, source));
+                self.cleared = Some(Cleared { id, by: source });
             }
-            if !self.cleared.is_some_and(|(id, by)| source > by && cell::collection_of(&cell.key) == Some(id))
+            if !self
+                .cleared
+                .is_some_and(|Cleared { id, by }| source > by && cell::collection_of(&cell.key) == Some(id))
             {
                 return Some(Ok(cell));
             }

@@ -94,6 +94,7 @@ impl<K: Keyspace> Scan<K> {
                 .take_if(|known| stored.is_none_or(|stored| stored.checkpoints != known.checkpoints));
             let is_read = self.in_files.as_ref().is_some_and(|it| !it.read.is_empty() || it.unread.is_none());
             let Some(stored) = stored.filter(|_| !is_read).cloned() else { break reader };
+            // Writes must not wait for the disk. The next round discards these rows if a checkpoint ends meanwhile.
             drop(reader);
             self.read_files(&stored, bounds)?;
         };

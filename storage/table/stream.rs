@@ -25,12 +25,20 @@ const BLOCK_LEN: usize = 240 << 10;
 /// The cells of a table in blocks.
 pub struct Blocks(Peekable<Cells>);
 
+/// The place on disk for an [`Arriving`] table.
+pub struct Destination {
+    /// The node's files.
+    pub files: Arc<TableFiles>,
+    /// Memory in bytes at which the buffer is written to them.
+    pub buffer_len: usize,
+}
+
 /// A table that is arriving from another replica.
 pub struct Arriving {
     table: Table,
     position: LogPosition,
-    /// The node's files, and the memory in bytes at which the buffer is written to them. `None`: it has no disk.
-    files: Option<(Arc<TableFiles>, usize)>,
+    /// `None`: the node has no disk.
+    files: Option<Destination>,
     last_key: Option<Key>,
 }
 
@@ -100,8 +108,8 @@ impl Blocks {
 }
 
 impl Arriving {
-    /// Begins the table at `position`. `rows` are those that the stream changes. See [`Self::files`].
-    pub fn new(rows: Rows, position: LogPosition, files: Option<(Arc<TableFiles>, usize)>) -> Self {
+    /// Begins the table at `position`. `rows` are those that the stream changes. Without `files` it stays in memory.
+    pub fn new(rows: Rows, position: LogPosition, files: Option<Destination>) -> Self {
         let table = Table::of(rows.without_resident());
         table.lock().is_arriving = true;
         Self { table, position, files, last_key: None }
@@ -126,7 +134,7 @@ impl Arriving {
             self.last_key = Some(Key::from_slice(&cell.key));
         }
         let buffered = self.table.lock().rows.buffer.memory_len();
-        if self.files.as_ref().is_some_and(|(_, len_max)| buffered >= *len_max) {
+        if self.files.as_ref().is_some_and(|to| buffered >= to.buffer_len) {
             self.save()?;
             while let Some(merge) = self.table.begin_merge(false, u64::MAX) {
                 merge.run()?;
@@ -144,7 +152,7 @@ impl Arriving {
     }
 
     fn save(&self) -> Result<()> {
-        if let Some((files, _)) = &self.files {
+        if let Some(Destination { files, .. }) = &self.files {
             // The replica's own checkpoint may have been under way.
             self.table.write_frozen()?;
             self.table.freeze(files, self.position)?;

@@ -22,7 +22,7 @@ use crate::replication::replica::ReplicaActions;
 use crate::replication::shared::Replication;
 use crate::replication::state_parts::StateImage;
 use crate::store::StoreError;
-use crate::table::{Arriving, Rows, TableError};
+use crate::table::{Arriving, Destination, Rows, TableError};
 use crate::task;
 use crate::transport::{BulkStream, CHUNK_LEN_MAX, LaneError, ServeBulk};
 
@@ -211,7 +211,8 @@ impl Replication {
             (_, rows) = own.filter(|(applied, _)| *applied == since).ok_or(ReceiveError::MovedOn)?;
         }
         let buffer_len = self.shared.capacity.arriving_buffer_len();
-        let files = self.shared.disk.as_ref().map(|disk| (Arc::clone(&disk.files), buffer_len));
+        let files =
+            self.shared.disk.as_ref().map(|disk| Destination { files: Arc::clone(&disk.files), buffer_len });
         Ok(Arriving::new(rows, header.snapshot.position, files))
     }
 

@@ -67,7 +67,8 @@ struct LsmWriter {
 
 struct LsmFile {
     id: GlobalTableId,
-    key_range: (Slice, Slice),
+    first_key: Slice,
+    last_key: Slice,
     handles: ArcSwap<Handles>,
     shared: Arc<Shared>,
 }
@@ -124,7 +125,8 @@ impl Engine for LsmEngine {
         let range = &on_disk.metadata.key_range;
         Ok(Box::new(LsmFile {
             id: (0, id).into(),
-            key_range: (Slice::new(indexed(range.min())), Slice::new(indexed(range.max()))),
+            first_key: Slice::new(indexed(range.min())),
+            last_key: Slice::new(indexed(range.max())),
             handles: ArcSwap::from_pointee(Handles { on_disk, in_cache: OnceLock::new() }),
             shared: Arc::clone(&self.shared),
         }))
@@ -240,7 +242,7 @@ impl LsmFile {
 
 impl SortedFile for LsmFile {
     fn key_range(&self) -> (&[u8], &[u8]) {
-        (&self.key_range.0, &self.key_range.1)
+        (&self.first_key, &self.last_key)
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Cell>> {
@@ -259,24 +261,24 @@ impl SortedFile for LsmFile {
         let start = indexed(start);
         let (first, last) = self.key_range();
         let handles = self.handles.load();
-        let handle = match self.handle(&handles) {
+        let (table, to_error) = match self.handle(&handles) {
             Ok(handle) => handle,
             Err(error) => return Box::new(std::iter::once(Err(error))),
         };
         if !is_descending {
             let start = if start <= first { Unbounded } else { Included(Slice::new(start)) };
-            return cells(handle, handle.0.range((start, Unbounded)));
+            return cells(table, to_error, table.range((start, Unbounded)));
         }
         let counter: &[u8] = if start.len() == INDEXED_LEN { &[u8::MAX; 8] } else { &[] };
         let start = if start >= last { Unbounded } else { Included(Slice::new(&cell::key(start, counter))) };
-        cells(handle, handle.0.range((Unbounded, start)).rev())
+        cells(table, to_error, table.range((Unbounded, start)).rev())
     }
 
     fn all(&self) -> Cells {
         let table = &self.handles.load().on_disk;
         match table.scan() {
-            Ok(items) => cells((table, read_error), items),
-            Err(error) => cells((table, read_error), std::iter::once(Err(error))),
+            Ok(items) => cells(table, read_error, items),
+            Err(error) => cells(table, read_error, std::iter::once(Err(error))),
         }
     }
 
@@ -300,7 +302,8 @@ impl Drop for LsmFile {
 }
 
 fn cells(
-    (table, to_error): (&Table, ToError),
+    table: &Table,
+    to_error: ToError,
     items: impl Iterator<Item = lsm_tree::Result<InternalValue>> + Send + 'static,
 ) -> Cells {
     let path = Arc::clone(&table.path);

@@ -35,7 +35,12 @@ pub struct Layers {
     cursors: Vec<Cursor>,
     logged: BTreeMap<Slice, Vec<Version>>,
     /// The collection that is being read, and the places at which it was cleared.
-    clears: Option<(CollectionId, Vec<Origin>)>,
+    clears: Option<Clears>,
+}
+
+struct Clears {
+    id: CollectionId,
+    at: Vec<Origin>,
 }
 
 /// Log entries all of whose writes a layer has.
@@ -155,9 +160,9 @@ impl Layers {
         }
         let collection = cell::collection_of(key);
         if let Some(id) = collection.filter(|id| *cell::clear_key(*id) == **key) {
-            self.clears = Some((id, versions.iter().map(|version| version.origin).collect()));
+            self.clears = Some(Clears { id, at: versions.iter().map(|version| version.origin).collect() });
         }
-        let clears = self.clears.iter().filter(|(id, _)| Some(*id) == collection).flat_map(|(_, at)| at);
+        let clears = self.clears.iter().filter(|it| Some(it.id) == collection).flat_map(|it| &it.at);
         let whole = self.spans.iter().filter(|span| span.is_whole && !span.gaps.contains(key));
         for &origin in clears.chain(whole.map(|span| &span.until)) {
             if versions.iter().all(|version| version.origin != origin) {

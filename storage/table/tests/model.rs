@@ -112,8 +112,10 @@ fn run(dir: &DataDir, seed: u64, steps: u64) {
                 };
                 let since = Some(at(sequence)).filter(|since| rows.has_changes_since(*since, at(applied)));
                 deltas += u32::from(since.is_some());
-                let disk =
-                    random.random_ratio(3, 4).then(|| (Arc::clone(&files), random.random_range(500..4000)));
+                let disk = random.random_ratio(3, 4).then(|| Destination {
+                    files: Arc::clone(&files),
+                    buffer_len: random.random_range(500..4000),
+                });
                 let mut arriving =
                     Arriving::new(since.map_or_else(Rows::default, |_| former), at(applied), disk);
                 stream(&rows, since, &mut arriving, &mut random);
