@@ -28,7 +28,8 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tumen_core::cluster::topics::{Overflow, Presence, PublishError, PushOutcome, SubscriberId, Topic};
 use tumen_core::exchange::{
-    Batch, Config, Counts, Effect, Exchange as ExchangeLogic, MemberChange, Message, PublishReport, TopicInfo,
+    Batch, BatchId, Config, Counts, Effect, Exchange as ExchangeLogic, MemberChange, Message, PublishReport,
+    TopicInfo,
 };
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::names::Name;
@@ -458,7 +459,7 @@ impl Exchange {
         });
     }
 
-    fn handle_reply(&self, to: &NodeName, batch: (u64, u64), reply: &Result<Bytes, LaneError>) {
+    fn handle_reply(&self, to: &NodeName, batch: BatchId, reply: &Result<Bytes, LaneError>) {
         match reply {
             Ok(reply) => self.update(|logic| logic.handle_reply(to, batch, reply)),
             Err(error) => {

@@ -29,8 +29,8 @@ use bytes::Bytes;
 pub use self::message::{Config, Counts, Effect, Event, Message, PublishReport, TopicInfo};
 use self::packet::MessageFlags;
 pub use self::packet::PacketError;
-pub use self::queue::Batch;
 use self::queue::{AnnouncementKey, MessageQueue};
+pub use self::queue::{Batch, BatchId};
 use crate::cluster::topics::{MESSAGE_LEN_MAX, PublishError, SubscriberId, Topic};
 use crate::ids::{NodeBoot, NodeName};
 use crate::names::{ActorAddress, Name};
@@ -80,6 +80,12 @@ struct Position {
     number: u64,
 }
 
+#[derive(Debug)]
+struct OwnValue {
+    value: Arc<Message>,
+    number: u64,
+}
+
 #[derive(Debug, Default)]
 struct TopicState {
     subscribers: Vec<SubscriberId>,
@@ -88,7 +94,7 @@ struct TopicState {
     /// Series and number of the latest message of this node on the topic.
     last_published: Position,
     /// This node's current value, and the number of its message.
-    own_value: Option<(Arc<Message>, u64)>,
+    own_value: Option<OwnValue>,
     /// The peers that have subscribers.
     remote_subscribers: BTreeMap<NodeName, RemoteSubscribers>,
     /// Current values of other nodes.
@@ -140,7 +146,7 @@ impl TopicState {
     fn initial_entries(&self, topic: &Topic) -> impl Iterator<Item = Bytes> {
         let flags = MessageFlags { retained: true, repeated: true, wants_count: false };
         let value = self.own_value.as_ref();
-        let repeated = value.map(|(value, number)| {
+        let repeated = value.map(|OwnValue { value, number }| {
             packet::encode_message(
                 topic.as_str(),
                 flags,
@@ -246,10 +252,12 @@ impl Exchange {
         }
         self.counts.delivered += state.subscribers.len() as u64;
         if retain {
-            let former = state.own_value.replace((Arc::clone(&message), state.last_published.number));
+            let former = state
+                .own_value
+                .replace(OwnValue { value: Arc::clone(&message), number: state.last_published.number });
             self.retained.topics += usize::from(former.is_none());
             self.retained.bytes += message.body.len();
-            self.retained.bytes -= former.map_or(0, |(former, _)| former.body.len());
+            self.retained.bytes -= former.map_or(0, |former| former.value.body.len());
         }
         Ok((report, effects))
     }
@@ -281,7 +289,7 @@ impl Exchange {
         if retain {
             let former = self.topics.get(topic).and_then(|state| state.own_value.as_ref());
             let topics = self.retained.topics + usize::from(former.is_none());
-            let bytes = self.retained.bytes + body.len() - former.map_or(0, |(former, _)| former.body.len());
+            let bytes = self.retained.bytes + body.len() - former.map_or(0, |former| former.value.body.len());
             let topics_max = self.config.retained_topics_max;
             let bytes_max = self.config.retained_bytes_max;
             if topics > topics_max || bytes > bytes_max {
@@ -295,7 +303,7 @@ impl Exchange {
     /// message.
     pub fn handle_release(&mut self, topic: &Topic) -> Vec<Effect> {
         let Some(state) = self.topics.get_mut(topic) else { return Vec::new() };
-        let Some((former, _)) = state.own_value.take() else { return Vec::new() };
+        let Some(OwnValue { value: former, .. }) = state.own_value.take() else { return Vec::new() };
         self.retained.topics -= 1;
         self.retained.bytes -= former.body.len();
         let nodes: Vec<NodeName> = state.remote_subscribers.keys().cloned().collect();
@@ -360,7 +368,7 @@ impl Exchange {
         state.subscribers.push(subscriber);
         self.subscribers.insert(subscriber, topic.clone());
         let current = state.remote_values.values().map(|it| &it.value);
-        let current = current.chain(state.own_value.as_ref().map(|(own, _)| own));
+        let current = current.chain(state.own_value.as_ref().map(|own| &own.value));
         let mut effects: Vec<Effect> = current
             .map(|value| Effect::Deliver { to: subscriber, event: Event::Message(Arc::clone(value)) })
             .collect();
@@ -445,11 +453,6 @@ impl Exchange {
                 effects.push(Effect::BatchReady(node.clone()));
             }
         }
-    }
-
-    /// Number of subscribers to a topic on this node.
-    pub fn subscriber_count(&self, topic: &Topic) -> usize {
-        self.topics.get(topic).map_or(0, |state| state.subscribers.len())
     }
 
     /// Members of a group on all nodes with a session, sorted by node and number.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::packet::{self, BatchReply, Entry, HEADER_LEN, MessageEntry};
-use super::queue::{AnnouncementKey, Batch, MessageQueue};
+use super::queue::{AnnouncementKey, Batch, BatchId, MessageQueue};
 use super::{
     Effect, Event, Exchange, Message, PacketError, Peer, Position, ReceivedPosition, RemoteSubscribers,
     RemoteValue,
@@ -145,7 +145,7 @@ impl Exchange {
     }
 
     /// A node replied to a batch.
-    pub fn handle_reply(&mut self, to: &NodeName, batch: (u64, u64), reply: &[u8]) -> Vec<Effect> {
+    pub fn handle_reply(&mut self, to: &NodeName, batch: BatchId, reply: &[u8]) -> Vec<Effect> {
         let mut effects = Vec::new();
         let Some(peer) = self.peers.get_mut(to) else { return effects };
         match BatchReply::read(reply) {
@@ -168,7 +168,7 @@ impl Exchange {
     }
 
     /// A batch received no reply. `maybe_processed`: the node may have processed it.
-    pub fn handle_failed(&mut self, to: &NodeName, batch: (u64, u64), maybe_processed: bool) -> Vec<Effect> {
+    pub fn handle_failed(&mut self, to: &NodeName, batch: BatchId, maybe_processed: bool) -> Vec<Effect> {
         let mut effects = Vec::new();
         let Some(peer) = self.peers.get_mut(to) else { return effects };
         if maybe_processed {
@@ -185,7 +185,7 @@ impl Exchange {
         rejected.or_else(|| self.take_batch(now, to))
     }
 
-    fn restart_stream(&mut self, to: &NodeName, batch: (u64, u64), effects: &mut Vec<Effect>) {
+    fn restart_stream(&mut self, to: &NodeName, batch: BatchId, effects: &mut Vec<Effect>) {
         let announcements = self.all_announcements();
         let Some(peer) = self.peers.get_mut(to).filter(|peer| peer.queue.is_in_flight(batch)) else { return };
         self.last_stream += 1;

@@ -30,6 +30,13 @@ pub(super) struct QueuedMessage {
     pub(super) count_request: Option<u64>,
 }
 
+/// Identifies a [`Batch`] among those for one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchId {
+    stream: u64,
+    number: u64,
+}
+
 /// Entries that are sent to a node together.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Batch {
@@ -49,13 +56,19 @@ impl Batch {
     }
 
     /// Stream and number of the batch, to report its result.
-    pub const fn id(&self) -> (u64, u64) {
-        (self.stream, self.number)
+    pub const fn id(&self) -> BatchId {
+        BatchId { stream: self.stream, number: self.number }
     }
 
     fn count_requests(&self) -> impl Iterator<Item = u64> {
         self.messages.iter().filter_map(|message| message.count_request)
     }
+}
+
+#[derive(Debug)]
+struct SentBatch {
+    batch: Arc<Batch>,
+    at: Moment,
 }
 
 #[derive(Debug)]
@@ -68,7 +81,7 @@ pub(super) struct MessageQueue {
     messages_len: usize,
     /// Topics whose current value or position the node still has to receive.
     pub(super) unsent_topics: BTreeSet<Topic>,
-    in_flight: Option<(Arc<Batch>, Moment)>,
+    in_flight: Option<SentBatch>,
     /// True while the queue waits for a retry.
     waits_for_retry: bool,
     /// True if the node must receive the start of the stream, even without any entries.
@@ -119,7 +132,7 @@ impl MessageQueue {
 
     /// Time at which the unanswered batch was sent.
     pub(super) fn in_flight_since(&self) -> Option<Moment> {
-        self.in_flight.as_ref().map(|(_, sent)| *sent)
+        self.in_flight.as_ref().map(|sent| sent.at)
     }
 
     /// Takes the next batch. The caller supplies header and announcements, which depend on its state.
@@ -148,22 +161,22 @@ impl MessageQueue {
         }
         self.number += 1;
         let batch = Arc::new(Batch { stream, number, head, messages });
-        self.in_flight = Some((Arc::clone(&batch), now));
+        self.in_flight = Some(SentBatch { batch: Arc::clone(&batch), at: now });
         Some(batch)
     }
 
     /// The node accepted the batch. Returns the requests for recipient counts in it, in order. `None`: the batch is
     /// outdated.
-    pub(super) fn handle_accepted(&mut self, id: (u64, u64)) -> Option<Vec<u64>> {
+    pub(super) fn handle_accepted(&mut self, id: BatchId) -> Option<Vec<u64>> {
         self.is_in_flight(id).then(|| {
-            let (batch, _) = self.in_flight.take()?;
+            let SentBatch { batch, .. } = self.in_flight.take()?;
             Some(batch.count_requests().collect())
         })?
     }
 
     /// The node did not accept the batch. Returns true if the batch is to be sent again later, and false if it is
     /// outdated.
-    pub(super) fn handle_rejected(&mut self, id: (u64, u64)) -> bool {
+    pub(super) fn handle_rejected(&mut self, id: BatchId) -> bool {
         let is_current = self.is_in_flight(id);
         self.waits_for_retry |= is_current;
         is_current
@@ -172,7 +185,7 @@ impl MessageQueue {
     /// The retry delay has passed. Returns the batch that was not accepted, if there is one.
     pub(super) fn handle_retry(&mut self) -> Option<Arc<Batch>> {
         let was_waiting = std::mem::take(&mut self.waits_for_retry);
-        self.in_flight.as_ref().filter(|_| was_waiting).map(|(batch, _)| Arc::clone(batch))
+        self.in_flight.as_ref().filter(|_| was_waiting).map(|sent| Arc::clone(&sent.batch))
     }
 
     /// The result of the batch is unknown. After a delay a new stream announces everything again, and repeats the
@@ -180,7 +193,7 @@ impl MessageQueue {
     pub(super) fn restart_stream(&mut self, stream: u64, announcements: BTreeSet<AnnouncementKey>) {
         self.waits_for_retry = true;
         self.must_start_stream = true;
-        if let Some((batch, _)) = self.in_flight.take() {
+        if let Some(SentBatch { batch, .. }) = self.in_flight.take() {
             for message in batch.messages.iter().rev() {
                 self.messages_len += message.bytes.len();
                 self.messages.push_front(message.clone());
@@ -192,13 +205,13 @@ impl MessageQueue {
     }
 
     /// True if this batch is under way.
-    pub(super) fn is_in_flight(&self, id: (u64, u64)) -> bool {
-        self.in_flight.as_ref().is_some_and(|(batch, _)| batch.id() == id)
+    pub(super) fn is_in_flight(&self, id: BatchId) -> bool {
+        self.in_flight.as_ref().is_some_and(|sent| sent.batch.id() == id)
     }
 
     /// Unanswered requests for recipient counts.
     pub(super) fn count_requests(&self) -> Vec<u64> {
-        let in_flight = self.in_flight.iter().flat_map(|(batch, _)| batch.count_requests());
+        let in_flight = self.in_flight.iter().flat_map(|sent| sent.batch.count_requests());
         in_flight.chain(self.messages.iter().filter_map(|message| message.count_request)).collect()
     }
 }
