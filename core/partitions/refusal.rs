@@ -16,6 +16,9 @@ use crate::entities::mail::requests::{CUT_LOST, NEEDS_CUT, NO_SUCH_LETTER};
 
 /// Start of the text of [`Refusal::NotRunning`].
 pub const NOT_RUNNING: &str = "a worker does not run";
+/// Text of [`Refusal::NeedsIdentity`].
+pub const NEEDS_IDENTITY: &str =
+    "this message was sent as a query, but changes its worker here; nothing changed";
 /// Precedes the id of a message type that the receiver doesn't know.
 pub const BEFORE_ID: &str = "messages of type ";
 
@@ -70,6 +73,8 @@ pub enum Refusal {
     NeedsCut,
     /// The partition no longer has the requested cut.
     CutLost,
+    /// The caller's release has the message as a query, and the primary's as a handler.
+    NeedsIdentity,
     /// Any other refusal, also one that a handler has received and passed on.
     Other,
 }
@@ -128,6 +133,7 @@ impl Refusal {
             NO_SUCH_LETTER => Self::NoSuchLetter,
             NEEDS_CUT => Self::NeedsCut,
             CUT_LOST => Self::CutLost,
+            NEEDS_IDENTITY => Self::NeedsIdentity,
             _ if text.starts_with(NODE_FULL) => Self::NodeFull,
             _ if text.starts_with(BACKLOG_FULL) => Self::BacklogFull,
             _ if text.starts_with(NOT_RUNNING) => Self::NotRunning,

@@ -150,6 +150,11 @@ impl RoutingTable {
         !self.without_call_details.contains(node)
     }
 
+    /// True if all members repeat a call with an identity when its primary asks for one.
+    pub fn all_repeat_with_identity(&self) -> bool {
+        self.without_call_details.is_empty()
+    }
+
     /// Version of the snapshot, or zero before the first one.
     pub const fn version(&self) -> Version {
         self.version

@@ -163,3 +163,58 @@ async fn keys_have_short_forms() -> Result<()> {
     assert_eq!(account.balance().await?, 3);
     Ok(())
 }
+
+#[derive(Default, Serialize, Deserialize)]
+struct Page {
+    visits: u64,
+}
+
+#[tumen::worker("page", replicated)]
+impl Page {
+    fn apply(&mut self, visits: u64) {
+        self.visits += visits;
+    }
+
+    fn visit(&self) -> u64 {
+        self.visits
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct CountingPage {
+    visits: u64,
+}
+
+#[tumen::worker("page", replicated)]
+impl CountingPage {
+    fn apply(&mut self, visits: u64) {
+        self.visits += visits;
+    }
+
+    async fn visit(&mut self, cx: &mut Context<Self>) -> Result<u64> {
+        cx.commit(self, 1)?;
+        cx.durable().await?;
+        tokio::time::sleep(SECOND).await;
+        Ok(self.visits)
+    }
+}
+
+#[tokio::test]
+async fn a_query_that_is_a_handler_of_its_worker_counts_once_through_a_failover() -> Result<()> {
+    let cluster = TestCluster::new(3).start(|node| node.partitions(1).register::<CountingPage>()).await;
+    cluster.deploy(|node| node.partitions(1).register::<Page>());
+    let caller = cluster.add_node().await;
+    cluster.settle().await;
+    let page = cluster.node(caller).worker::<Page>("a");
+    assert_eq!(page.visit().await?, 1);
+    let patient = page.with_options(tumen::CallOptions { within: 60 * SECOND, ..Default::default() });
+    let failover = async {
+        tokio::time::sleep(SECOND / 2).await;
+        cluster.kill(cluster.primary_of("a")).await;
+    };
+    let (cut_off, ()) = tokio::join!(patient.visit(), failover);
+    assert_eq!(cut_off.unwrap_err().changed(), None, "its change is stored, and its reply is not");
+    let is_handler = cluster.primary_of("a") != caller;
+    assert_eq!(patient.visit().await?, 2 + u64::from(is_handler));
+    Ok(())
+}

@@ -12,7 +12,7 @@ use tumen_core::entities::events::WATCH;
 use tumen_core::entities::mail::requests::DELIVER;
 use tumen_core::ids::{GroupId, PartitionId, Version};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::refusal::{Refusal, refused};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
 use tumen_core::partitions::session::control::SessionControl;
 
@@ -232,6 +232,9 @@ impl Router {
     ) -> Reply {
         let mut retry_policy = RetryPolicy::new(duplicates, call.options.idempotent, deadline);
         loop {
+            if Refusal::of(&failure) == Some(Refusal::NeedsIdentity) {
+                return self.execute_exactly_once(call, Deadline::at(deadline), None).await;
+            }
             failure = retry_policy.check(&self.shared.lease_guard, version, failure)?;
             let partition = self.partition_of_target(&call.target);
             let remaining = retry_policy.wait(self.versions(), partition, version, failure).await?;

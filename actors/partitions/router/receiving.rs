@@ -7,12 +7,14 @@ use tumen_core::Moment;
 use tumen_core::cluster::restore;
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::fence::Fence;
+use tumen_core::partitions::refusal::NEEDS_IDENTITY;
 use tumen_core::partitions::request::{CallError, Header, MessageId};
 
 use super::unregistered::DESCRIBE;
 use super::{LIST_WORKERS, Router, RunningWorkers, restores};
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::calls::request_counters::BatchCounters;
+use crate::calls::worker::DuplicateHandling;
 use crate::codec;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::transport::{IncomingRequest, Serve};
@@ -59,6 +61,12 @@ impl Serve for Router {
                     continue;
                 }
             };
+            if delivery.identity.is_none()
+                && self.needs_identity(fence.partition.group, kind, delivery.message)
+            {
+                delivery.reply(Err(CallError::Rejected(NEEDS_IDENTITY.into())));
+                continue;
+            }
             // One number hashes fastest. Another fence of the same worker begins another group.
             let worker =
                 u64::from(fence.partition.index) << 32 | (kind as u64) << 8 | fence.partition.group as u64;
@@ -107,6 +115,17 @@ impl Router {
             return Err(self.shared.lease_guard.refusal());
         }
         Ok(slot)
+    }
+
+    /// True if this message changes a replicated worker. A caller that takes it for a query would retry it after a failover,
+    /// and it would count twice. Callers before 0.1.5 can't act on a refusal, so their calls still run.
+    #[inline]
+    fn needs_identity(&self, group: GroupId, kind: usize, message: MessageId) -> bool {
+        let kinds = &self.shared.kinds.users;
+        group == GroupId::Users
+            && kinds.iter().nth(kind).is_some_and(|kind| kind.is_replicated() && !kind.runs_entities())
+            && kinds.known_handling(message) == Some(DuplicateHandling::AppliedOnce)
+            && self.shared.routing_table.load().all_repeat_with_identity()
     }
 
     /// Index of the kind on this node that handles messages of this type.
