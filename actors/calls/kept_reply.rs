@@ -131,7 +131,7 @@ impl KeptReply {
         let mut stage = self.stage.lock();
         match std::mem::replace(&mut *stage, Stage::Over) {
             Stage::Handling(room) => {
-                *stage = Stage::Waiting(Box::new(WaitingCall { _room: Some(room), ..call }))
+                *stage = Stage::Waiting(Box::new(WaitingCall { _room: Some(room), ..call }));
             }
             Stage::Early(reply) => {
                 call.answer(reply);

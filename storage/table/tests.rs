@@ -174,7 +174,7 @@ fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and
                 let changes: Vec<_> =
                     (0..random.random_range(1..4)).map(|_| change(&mut logged, &mut random)).collect();
                 let position = LogPosition::new(Epoch(1), sequence);
-                writer.log(position, changes.iter().map(|(part, bytes)| (*part, &**bytes)), None);
+                writer.log(position, changes.iter().map(|(part, bytes)| (*part, &**bytes)));
                 entries.push_back((position, changes, logged.clone()));
             }
             _ => {

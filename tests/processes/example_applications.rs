@@ -325,7 +325,7 @@ fn ractor_actors_keep_their_names_and_their_process_group_spans_the_nodes() {
     let (mut cluster, client) = start("ractor_app", 3, false, FEW_PARTITIONS);
     let say = |room: &str, line: &str| client.ask(&format!("/children/room/{room}/say"), &json!(line));
     during_faults(&mut cluster, leader, |step| {
-        drop(say(["red", "green", "blue"][step as usize % 3], "meanwhile"))
+        drop(say(["red", "green", "blue"][step as usize % 3], "meanwhile"));
     });
     let holder = |room: &str| cluster.try_get(1, &format!("/registry/{room}"));
     let former = wait_until("the room runs", PATIENCE, || holder("red"));

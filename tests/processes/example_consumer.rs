@@ -133,7 +133,7 @@ fn each_line_counts_once_and_one_loop_reads_a_shard_at_a_time() {
 #[ignore = "long: adds kills, freezes and a rolling deploy"]
 fn each_line_counts_once_through_all_faults() {
     consume_during(3, |cluster, folder| {
-        (0..quick_or_long(1, 3)).for_each(|round| cause_faults(cluster, folder, round))
+        (0..quick_or_long(1, 3)).for_each(|round| cause_faults(cluster, folder, round));
     });
 }
 

@@ -106,7 +106,7 @@ impl Origins {
         for field in &state.children {
             let name = field.name_hash();
             field.walk(&mut |value| {
-                self.fields.extend(is_record(value).then_some((Arc::as_ptr(value), name)))
+                self.fields.extend(is_record(value).then_some((Arc::as_ptr(value), name)));
             });
         }
     }

@@ -257,10 +257,10 @@ impl Driver {
                     return Some(Next::Run(ScheduledRun::new(&self.child, schedule, due_ms, attempt)));
                 }
                 Turn::Skipped => {
-                    tracing::info!(name = %self.child, %schedule, "scheduled run is too late, skipped")
+                    tracing::info!(name = %self.child, %schedule, "scheduled run is too late, skipped");
                 }
                 Turn::GivenUp => {
-                    tracing::warn!(name = %self.child, %schedule, "scheduled run given up, the next one is due")
+                    tracing::warn!(name = %self.child, %schedule, "scheduled run given up, the next one is due");
                 }
             }
         }

@@ -71,7 +71,7 @@ fn run(dir: &DataDir, seed: u64, steps: u64) {
                     (0..random.random_range(1..4)).map(|_| change(&mut logged, &mut random)).collect();
                 let position = at(applied + entries.len() as u64 + 1);
                 for writer in [&writer, &memory_writer] {
-                    writer.log(position, changes.iter().map(|(part, bytes)| (*part, &**bytes)), None);
+                    writer.log(position, changes.iter().map(|(part, bytes)| (*part, &**bytes)));
                 }
                 entries.push_back((changes, logged.clone()));
             }

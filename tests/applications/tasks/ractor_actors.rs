@@ -73,7 +73,7 @@ impl Actor for Ticker {
             TickerMsg::Act(Act::ReplyAtNextTick, reply) => state.kept = Some(reply),
             TickerMsg::Act(Act::Fail, _) => return Err("as ordered".into()),
             TickerMsg::Act(Act::FailBelow, reply) => {
-                myself.get_children()[0].send_message(TickerMsg::Act(Act::Fail, reply))?
+                myself.get_children()[0].send_message(TickerMsg::Act(Act::Fail, reply))?;
             }
             TickerMsg::Act(Act::Panic, _) => panic!("as ordered"),
             TickerMsg::Act(Act::Stop, reply) => {

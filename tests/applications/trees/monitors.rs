@@ -195,7 +195,7 @@ async fn the_events_of_a_group_add_up_to_its_members() {
             match event.unwrap() {
                 GroupEvent::Joined(member) => known.push(member),
                 GroupEvent::Left(member) => {
-                    drop(known.remove(known.iter().position(|it| *it == member).unwrap()))
+                    drop(known.remove(known.iter().position(|it| *it == member).unwrap()));
                 }
                 other => panic!("{other:?}"),
             }

@@ -27,7 +27,7 @@ async fn shake(cluster: &TestCluster, root: &str, nodes: usize, is_over: &Cell<b
         let act = async {
             match cluster.random(8) {
                 _ if node.lookup(root).is_none() => {
-                    drop(node.start_child::<Branch>(root, levels.clone()).await)
+                    drop(node.start_child::<Branch>(root, levels.clone()).await);
                 }
                 0 if node.terminate_child(root).await.is_ok() => doomed.append(&mut extras),
                 1 => drop(node.admin().move_child(&name).await),
