@@ -35,7 +35,8 @@ use crate::trace::{self, Step};
 /// The entity for which a handler runs.
 pub(super) enum Instance {
     Live(Object),
-    NotLoaded(EntityScope),
+    /// Boxed, because each handler's future would otherwise have room for it.
+    NotLoaded(Box<EntityScope>),
 }
 
 impl Instance {

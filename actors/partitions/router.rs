@@ -131,11 +131,6 @@ impl Router {
         self.shared.routing_table.load()
     }
 
-    /// The current routing table, for readers that keep an [`arc_swap::Cache`] of it.
-    pub fn shared_routing_table(&self) -> &ArcSwap<RoutingTable> {
-        &self.shared.routing_table
-    }
-
     /// Receives the version of the routing table on every change.
     pub fn versions(&self) -> watch::Receiver<Version> {
         self.shared.version.subscribe()

@@ -166,18 +166,21 @@ impl PhaseStats {
 
 #[cfg(test)]
 mod tests {
+    use tumen_core::ids::{Epoch, Generation, PartitionId};
+
     use super::*;
 
     #[test]
     fn entries_are_counted_once_in_each_phase_and_one_at_a_time_is_timed() {
-        let at = |ms| (PartitionId::user(0), Epoch(1), Moment::from_millis(ms));
+        let fence = Fence { generation: Generation(1), partition: PartitionId::user(0), epoch: Epoch(1) };
+        let at = Moment::from_millis;
         let mut progress = PhaseProgress::at(1);
         let mut phases = Phases::default();
         progress.handle_appended(Moment::from_millis(10), 2);
         progress.handle_appended(Moment::from_millis(11), 3);
-        assert_eq!(progress.advance(at(12), (1, 1, 1), &mut phases), None);
-        assert_eq!(progress.advance(at(14), (3, 1, 3), &mut phases), Some(Duration::from_millis(4)));
-        assert_eq!(progress.advance(at(15), (3, 3, 3), &mut phases), None);
+        assert_eq!(progress.advance(&fence, at(12), 1, 1, 1, &mut phases), None);
+        assert_eq!(progress.advance(&fence, at(14), 3, 1, 3, &mut phases), Some(Duration::from_millis(4)));
+        assert_eq!(progress.advance(&fence, at(15), 3, 3, 3, &mut phases), None);
         assert_eq!(phases, Phases { prepared: 2, pre_committed: 2, committed: 2, applied: 0 });
     }
 }

@@ -75,7 +75,7 @@ impl Access {
     }
 
     /// Runs the hook.
-    pub(super) async fn is_allowed(self) -> Result<bool> {
+    pub(super) async fn decide(self) -> Result<bool> {
         let node = self.node.clone();
         let Some(hook) = &node.json().access.hook else { return Ok(false) };
         let name = ActorName::new(Role::Callback, "authorize", "");

@@ -88,7 +88,7 @@ impl EntityHost {
         activation.timers.begin(activation.entity.as_deref(), matches!(cause, Cause::Timer));
         let mut instance = match activation.entity.take() {
             Some(entity) => Instance::Live(entity),
-            None => Instance::NotLoaded(EntityScope {
+            None => Instance::NotLoaded(Box::new(EntityScope {
                 id: Arc::clone(&id),
                 fence: self.partition.slot.fence(),
                 clock,
@@ -102,7 +102,7 @@ impl EntityHost {
                 post: Post::new(self.mail.outbox.clone()),
                 stop_signal: self.stop_signal.clone(),
                 spawner: activation.spawner(),
-            }),
+            })),
         };
         let mut callers = CallChain::EMPTY;
         match &cause {

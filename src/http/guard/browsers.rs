@@ -91,7 +91,7 @@ pub(super) async fn serve(
     let mut request = Request::from_parts(head, body);
     let watch = access.message().is_none().then(|| access.clone());
     // The hook comes first, so that the application's own bearer tokens don't count as wrong ones.
-    let decision = if is_trusted { access.is_allowed().await } else { Ok(false) };
+    let decision = if is_trusted { access.decide().await } else { Ok(false) };
     if matches!(decision, Ok(true)) {
         request.extensions_mut().insert(MayChange);
         let response = next.run(request).await;
@@ -143,7 +143,7 @@ fn while_allowed(response: Response, access: Access) -> Response {
     let refused = AbortOnDropHandle::new(tokio::spawn(async move {
         loop {
             tokio::time::sleep(DECIDE_AGAIN_EVERY).await;
-            if !matches!(access.clone().is_allowed().await, Ok(true)) {
+            if !matches!(access.clone().decide().await, Ok(true)) {
                 return;
             }
         }

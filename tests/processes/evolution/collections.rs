@@ -84,6 +84,7 @@ impl Pile {
 }
 
 /// Runs a node that answers each line of its standard input with its readiness.
+#[allow(clippy::print_stdout, reason = "the parent test reads the output")]
 pub(super) fn run(depot: fn(tumen::Builder) -> tumen::Builder) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         // On a loaded machine a healthy node may be silent for longer than a short lease.
