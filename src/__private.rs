@@ -6,7 +6,7 @@ pub use tumen_core::entities::mail::effect::EffectPolicy;
 
 pub use crate::entity::effects::{Arguments, Effect, Effects, Finished};
 pub use crate::entity::methods::sending::{Outbox, Sender, not_taken_back, returned_parameters};
-pub use crate::entity::methods::{Replica, WithOptions};
+pub use crate::entity::methods::{Replica, WithOptions, keyed_options};
 pub use crate::methods::delivery::{CastWithin, Deliver, Delivered};
 pub use crate::methods::errors::{
     ConvertDirectly, ConvertThroughError, ConvertToText, ErrorSchema, MethodError, QuestionMark, conversion,

@@ -185,11 +185,10 @@ const REPLICATED_HOOKS: [Hook; 5] = [
 /// The methods that Rust finds on each reference before it looks at the typed calls.
 const OF_ALL_REFERENCES: [&str; 8] =
     ["call", "clone", "clone_from", "clone_into", "into", "to_owned", "try_into", "with_options"];
-const OF_ENTITY_REF: [&str; 17] = [
+const OF_ENTITY_REF: [&str; 15] = [
     "call_with",
     "key",
     "last_event",
-    "once_for",
     "query",
     "query_for_watch",
     "query_replica",
@@ -199,7 +198,6 @@ const OF_ENTITY_REF: [&str; 17] = [
     "send_with",
     "sender",
     "sender_after",
-    "sender_once_for",
     "sender_with",
     "watch",
     "with_idempotency_key",

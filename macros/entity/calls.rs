@@ -25,6 +25,7 @@ pub(super) fn expand(target: &Target, all: &[Typed<'_>]) -> TokenStream {
         typed.method(&quote!(&self), &future, &quote!(self.0.send(#message)))
     });
     let returned = handlers().map(|typed| returned(target, typed.method));
+    let keyed = keyed(target, all);
     quote! {
         impl ::tumen::entity::EntityMethods for #ty {
             type Calls = dyn #calls<::tumen::EntityRef<#ty>>;
@@ -45,7 +46,35 @@ pub(super) fn expand(target: &Target, all: &[Typed<'_>]) -> TokenStream {
         impl<__Sender: ::tumen::Entity> #via<#private::Outbox<'_, __Sender, #ty>> { #(#outbox)* }
         impl<'a> #via<#private::Sender<'a, #ty>> { #(#sender)* }
         #(#returned)*
+        #keyed
     }
+}
+
+/// Returns `once_for` and `sender_once_for`. As methods of `EntityRef` they would hide an older program's own with these names.
+fn keyed(target: &Target, all: &[Typed<'_>]) -> TokenStream {
+    let ty = &target.ty;
+    let calls = target.item("Calls");
+    let via = target.item("Methods");
+    let reference = quote!(::tumen::EntityRef<#ty>);
+    let method = |name: &str, way: TokenStream, call: TokenStream| {
+        let name = format_ident!("{name}");
+        all.iter().all(|typed| typed.method.name != name).then(|| {
+            quote! {
+                /// Gives the request an idempotency key of 1 to 255 bytes.
+                pub fn #name(
+                    &self,
+                    key: impl ::core::convert::AsRef<[u8]>,
+                ) -> ::tumen::Result<#via<::tumen::__private::#way<'_, #ty>>> {
+                    let entity = #calls::<#reference>::__reference(self);
+                    ::tumen::__private::keyed_options(entity, key.as_ref()).map(|options| entity.#call)
+                }
+            }
+        })
+    };
+    let call = method("once_for", quote!(WithOptions), quote!(with_options(options)));
+    let send =
+        method("sender_once_for", quote!(Sender), quote!(sender_with(::core::time::Duration::ZERO, options)));
+    quote!(impl dyn #calls<#reference> { #call #send })
 }
 
 /// Returns a method that finds the parameters of a returned message. They are fields with their names, in any form of message.

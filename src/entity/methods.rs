@@ -50,16 +50,10 @@ impl<E: EntityMethods> EntityRef<E> {
 
     /// Calls a method with an idempotency key: `account.with_idempotency_key(key).deposit(5)`. A repetition receives the first
     /// reply or error. Each entity has its own keys, and queries ignore them.
+    ///
+    /// The macro adds short forms for a text or bytes: `account.once_for("order-7")?.deposit(5)`, and `sender_once_for`.
     pub fn with_idempotency_key(&self, key: IdempotencyKey) -> E::Methods<WithOptions<'_, E>> {
         self.with_options(CallOptions { idempotency_key: Some(key), ..self.node.call_options() })
-    }
-
-    /// As [`Self::with_idempotency_key`], with a text or bytes as the key: `account.once_for("order-7")?.deposit(5)`.
-    ///
-    /// # Errors
-    /// The key is empty or longer than 255 bytes.
-    pub fn once_for(&self, key: impl AsRef<[u8]>) -> Result<E::Methods<WithOptions<'_, E>>> {
-        Ok(self.with_idempotency_key(IdempotencyKey::new(key).map_err(Error::refused)?))
     }
 
     /// Calls a query on a replica that is at most `max_age` old: `account.replica(max_age).balance()`. The reply is a
@@ -116,4 +110,10 @@ impl<'a, E: Entity> Replica<'a, E> {
     {
         self.entity.query_replica(message, self.max_age)
     }
+}
+
+/// Returns the options of `once_for` and `sender_once_for`.
+pub fn keyed_options<E: Entity>(entity: &EntityRef<E>, key: &[u8]) -> Result<CallOptions> {
+    let idempotency_key = Some(IdempotencyKey::new(key).map_err(Error::refused)?);
+    Ok(CallOptions { idempotency_key, ..entity.node.call_options() })
 }

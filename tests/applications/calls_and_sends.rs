@@ -218,3 +218,20 @@ async fn a_query_that_is_a_handler_of_its_worker_counts_once_through_a_failover(
     assert_eq!(patient.visit().await?, 2 + u64::from(is_handler));
     Ok(())
 }
+
+#[derive(Default, Serialize, Deserialize)]
+struct Voucher;
+
+#[tumen::entity("voucher")]
+impl Voucher {
+    fn once_for(&self, customer: u64) -> u64 {
+        customer
+    }
+}
+
+#[tokio::test]
+async fn an_entity_keeps_its_own_method_with_the_name_of_a_short_form() -> Result<()> {
+    let cluster = TestCluster::new(1).start(|node| node.register::<Voucher>()).await;
+    assert_eq!(cluster.node(0).entity::<Voucher>("a").once_for(7).await?, 7);
+    Ok(())
+}

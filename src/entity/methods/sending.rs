@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
+use tumen_actors::partitions::router::CallOptions;
 
 use super::EntityMethods;
 use crate::entity::{Entity, EntityContext, EntityHandler, EntityRef, Returned};
@@ -55,15 +55,6 @@ impl<E: EntityMethods> EntityRef<E> {
     /// As [`Self::sender`]. The entity gets the message after this delay.
     pub fn sender_after(&self, delay: Duration) -> E::Methods<Sender<'_, E>> {
         self.sender_with(delay, self.node.call_options())
-    }
-
-    /// As [`Self::sender`], with an idempotency key: `account.sender_once_for("order-7")?.deposit(5)`.
-    ///
-    /// # Errors
-    /// As [`Self::once_for`].
-    pub fn sender_once_for(&self, key: impl AsRef<[u8]>) -> Result<E::Methods<Sender<'_, E>>> {
-        let idempotency_key = Some(IdempotencyKey::new(key).map_err(Error::refused)?);
-        Ok(self.sender_with(Duration::ZERO, CallOptions { idempotency_key, ..self.node.call_options() }))
     }
 
     /// As [`Self::sender_after`], with another deadline or with an idempotency key.
