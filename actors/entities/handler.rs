@@ -113,7 +113,7 @@ impl HandlerRun {
             Instance::Live(entity) => entity,
             Instance::NotLoaded(scope) => {
                 oversight
-                    .run(Activity::Start, 0, activate(oversight, scope, stored.clone()).boxed())
+                    .run(Activity::Start, 0, activate(oversight, *scope, stored.clone()).boxed())
                     .await??
             }
         };
