@@ -112,7 +112,7 @@ mod tests {
         let mut second = watchers.watch(&a);
         let mut other = watchers.watch(&b);
         drop(first);
-        let name = a.clone();
+        let name = a;
         let number = FencingToken(3);
         let reason = Reason::Ignored;
         watchers.handle_event(&DirectoryEvent::Unregistered {
