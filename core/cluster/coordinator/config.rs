@@ -101,6 +101,13 @@ pub struct Config {
     pub lease: lease::Config,
 }
 
+impl Config {
+    /// Returns whether a refused dial of this node's address would prove that its process is gone.
+    pub(super) fn refusal_proves_crash(&self, node: &NodeInfo) -> bool {
+        self.crash_proof.proves(self.loopback, node)
+    }
+}
+
 impl Default for Config {
     fn default() -> Self {
         Self {

@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::Effect;
+use super::config::Config;
 use super::known_nodes::{Departure, KnownNodes};
-use super::{Config, Coordinator, Effect, LeaderTerm, Now};
 use crate::cluster::configuration::{Configuration, ExpectedVersion, Key, Write};
 use crate::cluster::control::{Command, Outcome};
 use crate::cluster::departures::{self, Departures};
 use crate::cluster::floor::Floor;
 use crate::cluster::member::{Member, Status};
-use crate::cluster::snapshot::Snapshot;
-use crate::ids::{Boot, ConfigVersion, NodeBoot, NodeName};
+use crate::cluster::snapshot::{Assignment, Snapshot};
+use crate::ids::{Boot, ConfigVersion, NodeBoot, NodeName, Term};
 use crate::time::Moment;
 use crate::wire::stable_hash;
 
@@ -30,6 +31,8 @@ pub(super) struct DepartureTracker {
     proposed: BTreeSet<Key>,
     /// Time at which a departure that is no longer needed may be removed.
     remove_at: BTreeMap<NodeName, Moment>,
+    /// The leaving members whose children have moved. `None`: no member waits for its children.
+    without_children: Option<BTreeSet<NodeBoot>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -38,40 +41,6 @@ struct RequestedDeparture {
     departure: Departure,
     /// True if the configuration has no room for it. This leader acts on it all the same, but the next one does not know it.
     not_stored: bool,
-}
-
-impl Coordinator {
-    /// Replaces the list of leaving members whose children have moved. From the first call on, only those are removed.
-    pub fn handle_children_moved(&mut self, now: Now, members: BTreeSet<NodeBoot>) -> Vec<Effect> {
-        self.without_children = Some(members);
-        self.decide(now)
-    }
-
-    /// Returns whether this node has handed over what it can. It is primary of nothing, and if it stops, the others can hold
-    /// writes without its replicas.
-    pub fn has_departed(&self, node: &NodeName) -> bool {
-        let Some(snapshot) = &self.control.snapshot else { return false };
-        let Some(member) = snapshot.member(node.as_str()) else { return true };
-        let can_take_over = |m: &Member| m.name() != node && m.status.may_lead() && m.info.weight > 0;
-        let leads = |assignment| snapshot.primary(assignment).is_some_and(|member| member.name() == node);
-        // If no other node can serve, there is nothing to wait for.
-        let leads =
-            snapshot.members.iter().any(can_take_over) && snapshot.partitions().any(|(_, a)| leads(a));
-        let stops = matches!(self.departure(member), Some(Departure::Stop { .. }));
-        let done = match stops {
-            true => {
-                self.is_idle()
-                    && member.status != Status::Up
-                    && self.departures.committed.may_exit(
-                        snapshot,
-                        node,
-                        &Floor::of(&self.control.configuration),
-                    )
-            }
-            false => self.is_settled(),
-        };
-        done && !leads
-    }
 }
 
 impl DepartureTracker {
@@ -140,34 +109,31 @@ impl DepartureTracker {
     pub(super) fn propose(
         &mut self,
         now: Moment,
-        leading: LeaderTerm,
+        term: Term,
         configuration: &Configuration,
         obsolete: Vec<Key>,
     ) -> Vec<Effect> {
         let requested = self.requested.iter().filter(|(_, asked)| !asked.not_stored);
+        let known = configuration.version();
+        let write = |key: Key, expected: ExpectedVersion, value: Option<_>| {
+            // A repeated write has the same id, and no other write has it.
+            let id = stable_hash(format!("{term}/{known}/{key}={value:?}").as_bytes());
+            Write { id, known, key, expected, value }
+        };
         let additions = requested.map(|(node, asked)| {
-            (
-                departures::key(node),
-                ExpectedVersion::Anything,
-                Some(departures::value(asked.boot, asked.departure)),
-            )
+            let value = departures::value(asked.boot, asked.departure);
+            write(departures::key(node), ExpectedVersion::Anything, Some(value))
         });
         let expired =
             self.remove_at.iter().filter(|(node, at)| **at <= now && !self.requested.contains_key(*node));
         let removals = expired.map(|(node, _)| departures::key(node)).chain(obsolete).filter_map(|key| {
             let version = configuration.get(key.as_str())?.version;
-            Some((key, ExpectedVersion::Version(version), None))
+            Some(write(key, ExpectedVersion::Version(version), None))
         });
-        let wanted: Vec<_> =
-            additions.chain(removals).filter(|(key, ..)| !self.proposed.contains(key)).collect();
-        let known = configuration.version();
-        let commit = |(key, expected, value): (Key, ExpectedVersion, Option<_>)| {
-            self.proposed.insert(key.clone());
-            // A repeated write has the same id, and no other write has it.
-            let id = stable_hash(format!("{}/{known}/{key}={value:?}", leading.term).as_bytes());
-            Effect::Propose(Command::Configure(Write { id, known, key, expected, value }))
-        };
-        wanted.into_iter().map(commit).collect()
+        let writes: Vec<Write> =
+            additions.chain(removals).filter(|write| !self.proposed.contains(&write.key)).collect();
+        self.proposed.extend(writes.iter().map(|write| write.key.clone()));
+        writes.into_iter().map(|write| Effect::Propose(Command::Configure(write))).collect()
     }
 
     /// Records which departures are over: a newer boot is a member, or the node has been gone for a while. The departure of
@@ -177,13 +143,13 @@ impl DepartureTracker {
         now: Moment,
         config: &Config,
         snapshot: &Snapshot,
-        roster: &KnownNodes,
+        nodes: &KnownNodes,
     ) {
         let mut remove_at = BTreeMap::new();
         for (node, boot, _) in self.committed.iter() {
             let member = snapshot.member(node.as_str()).map(|member| member.info.boot());
             let is_running =
-                || roster.get(node).is_some_and(|seen| seen.connected && seen.info.boot() == boot);
+                || nodes.get(node).is_some_and(|seen| seen.connected && seen.info.boot() == boot);
             match member {
                 Some(present) if present > boot => remove_at.insert(node.clone(), now),
                 Some(_) => None,
@@ -202,4 +168,70 @@ impl DepartureTracker {
     pub(super) fn due_at(&self) -> impl Iterator<Item = Moment> {
         self.remove_at.values().copied()
     }
+
+    pub(super) fn handle_children_moved(&mut self, members: BTreeSet<NodeBoot>) {
+        self.without_children = Some(members);
+    }
+
+    pub(super) fn is_stopping(&self, member: &Member) -> bool {
+        matches!(self.get(member.id()), Some(Departure::Stop { .. }))
+    }
+
+    pub(super) fn is_drained(&self, member: &Member) -> bool {
+        self.get(member.id()) == Some(Departure::Drain { leave: false })
+    }
+
+    /// Returns whether a member's replicas move to others although it may still run, because it isn't expected back.
+    fn departs_for_good(&self, member: &Member) -> bool {
+        match self.get(member.id()) {
+            Some(Departure::Drain { leave }) => leave,
+            Some(Departure::Stop { grace }) => grace.is_zero(),
+            None => false,
+        }
+    }
+
+    /// Selects the members that hand their replicas over. If only drained nodes are left, they take over from those that
+    /// leave. If all leave, no node can take anything over.
+    pub(super) fn handover_filter(&self, members: &[Member]) -> impl Fn(&Member) -> bool {
+        let could_hold =
+            || members.iter().filter(|member| member.info.weight > 0 && !self.departs_for_good(member));
+        let any_stays = could_hold().next().is_some();
+        let any_undrained = could_hold().any(|member| !self.is_drained(member));
+        move |member: &Member| {
+            (any_stays && self.departs_for_good(member)) || (any_undrained && self.is_drained(member))
+        }
+    }
+
+    /// Returns whether a leaving member has handed everything over.
+    pub(super) fn has_handed_over(&self, snapshot: &Snapshot, member: &Member) -> bool {
+        member.status == Status::Leaving
+            && self.get(member.id()) == Some(Departure::Drain { leave: true })
+            && self.without_children.as_ref().is_none_or(|members| members.contains(member.id()))
+            && holds_nothing(snapshot, member)
+    }
+
+    /// Returns whether the others can hold writes without the replicas of a member that stops.
+    pub(super) fn may_exit(&self, snapshot: &Snapshot, member: &Member, floor: &Floor) -> bool {
+        member.status != Status::Up && self.committed.may_exit(snapshot, member.name(), floor)
+    }
+
+    /// Time at which a member that is gone is removed.
+    pub(super) fn expiry(&self, member: &Member, nodes: &KnownNodes, config: &Config) -> Option<Moment> {
+        let seen = nodes.get(member.name())?;
+        let since = seen.gone_since?;
+        match member.status {
+            Status::Up | Status::Leaving => None,
+            Status::Lost => Some(since + config.rebuild_after),
+            Status::Away => match self.get(member.id()) {
+                Some(Departure::Stop { grace }) => Some(since + grace),
+                _ => Some(since + config.rebuild_after),
+            },
+        }
+    }
+}
+
+fn holds_nothing(snapshot: &Snapshot, member: &Member) -> bool {
+    let Some(index) = snapshot.member_index(member.name().as_str()) else { return true };
+    let holds = |a: &Assignment| a.copies.contains(&(index as u32)) || a.is_in_sync(member.name());
+    !snapshot.partitions().any(|(_, assignment)| holds(assignment))
 }

@@ -9,56 +9,44 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Coordinator, Departure};
+use super::departure_tracker::DepartureTracker;
+use super::known_nodes::Departure;
 use crate::cluster::member::{Member, Status};
 use crate::cluster::snapshot::{Assignment, Snapshot};
 use crate::ids::NodeBoot;
 
-impl Coordinator {
-    /// Returns whether a member's replicas move to others although it may still run, because it isn't expected back.
-    pub(super) fn departs_for_good(&self, member: &Member) -> bool {
-        match self.departure(member) {
-            Some(Departure::Drain { leave }) => leave,
-            Some(Departure::Stop { grace }) => grace.is_zero(),
-            None => false,
-        }
+/// Stops expecting any departing node back if too many go together.
+pub(super) fn stop_expecting_returns(departures: &mut DepartureTracker, snapshot: &Snapshot) {
+    let expected = |member: &&Member| matches!(departures.get(member.id()), Some(Departure::Stop { grace }) if !grace.is_zero());
+    let expected: Vec<NodeBoot> =
+        snapshot.members.iter().filter(expected).map(|member| member.id().clone()).collect();
+    if !expected.is_empty() && are_too_many_gone(departures, snapshot) {
+        expected.iter().for_each(|id| departures.request(id, Departure::Stop { grace: Duration::ZERO }));
     }
+}
 
-    /// Stops expecting any departing node back if too many go together.
-    pub(super) fn stop_expecting_returns(&mut self, snapshot: &Snapshot) {
-        let expected = |member: &&Member| matches!(self.departure(member), Some(Departure::Stop { grace }) if !grace.is_zero());
-        let expected: Vec<NodeBoot> =
-            snapshot.members.iter().filter(expected).map(|member| member.id().clone()).collect();
-        if !expected.is_empty() && self.are_too_many_gone(snapshot) {
-            expected
-                .iter()
-                .for_each(|id| self.departures.request(id, Departure::Stop { grace: Duration::ZERO }));
-        }
-    }
-
-    /// Returns whether two or more nodes go and some partition keeps less than half of its replicas, although another node
-    /// could hold one.
-    fn are_too_many_gone(&self, snapshot: &Snapshot) -> bool {
-        let is_going = |member: &Member| {
-            let how = self.departure(member);
-            member.status == Status::Away || how.is_some_and(|how| how != Departure::Drain { leave: false })
-        };
-        let gone =
-            (0..).zip(&snapshot.members).filter(|(_, member)| is_going(member) && !member.info.is_caller());
-        let gone: BTreeSet<u32> = gone.map(|(at, _)| at).collect();
-        let could_hold = |(_, member): &(u32, &Member)| member.status.may_lead() && member.info.weight > 0;
-        let others: Vec<u32> = (0..)
-            .zip(&snapshot.members)
-            .filter(could_hold)
-            .map(|(at, _)| at)
-            .filter(|at| !gone.contains(at))
-            .collect();
-        let is_short = |assignment: &Assignment| {
-            let copies = &assignment.copies;
-            let staying = copies.iter().filter(|at| !gone.contains(at)).count();
-            2 * staying < copies.len() && others.iter().any(|at| !copies.contains(at))
-        };
-        let mut replicated = snapshot.groups.iter().filter(|group| group.spec.replicated);
-        gone.len() > 1 && replicated.any(|group| group.assignments.iter().any(is_short))
-    }
+/// Returns whether two or more nodes go and some partition keeps less than half of its replicas, although another node
+/// could hold one.
+fn are_too_many_gone(departures: &DepartureTracker, snapshot: &Snapshot) -> bool {
+    let is_going = |member: &Member| {
+        let how = departures.get(member.id());
+        member.status == Status::Away || how.is_some_and(|how| how != Departure::Drain { leave: false })
+    };
+    let gone =
+        (0..).zip(&snapshot.members).filter(|(_, member)| is_going(member) && !member.info.is_caller());
+    let gone: BTreeSet<u32> = gone.map(|(at, _)| at).collect();
+    let could_hold = |(_, member): &(u32, &Member)| member.status.may_lead() && member.info.weight > 0;
+    let others: Vec<u32> = (0..)
+        .zip(&snapshot.members)
+        .filter(could_hold)
+        .map(|(at, _)| at)
+        .filter(|at| !gone.contains(at))
+        .collect();
+    let is_short = |assignment: &Assignment| {
+        let copies = &assignment.copies;
+        let staying = copies.iter().filter(|at| !gone.contains(at)).count();
+        2 * staying < copies.len() && others.iter().any(|at| !copies.contains(at))
+    };
+    let mut replicated = snapshot.groups.iter().filter(|group| group.spec.replicated);
+    gone.len() > 1 && replicated.any(|group| group.assignments.iter().any(is_short))
 }

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Coordinator, Now, RebalancePolicy};
+use super::Now;
 use crate::cluster::health::PausedFailback;
 use crate::cluster::member::{Member, Status};
 use crate::cluster::snapshot::Snapshot;
@@ -98,7 +98,7 @@ impl Failbacks {
     }
 
     /// Ends the phases that are over. Returns true if one of them was a pause.
-    fn advance(&mut self, now: Moment) -> bool {
+    pub(super) fn advance(&mut self, now: Moment) -> bool {
         let mut has_pause_ended = false;
         self.nodes.retain(|_, failures| {
             if failures.phase == Phase::Paused && failures.phase_ends_at <= now {
@@ -133,7 +133,7 @@ impl Failbacks {
         self.nodes.iter().filter(|(_, failures)| failures.phase == Phase::Paused)
     }
 
-    fn describe_pauses(&self, now: Moment, snapshot: &Snapshot) -> Vec<PausedFailback> {
+    pub(super) fn describe_pauses(&self, now: Moment, snapshot: &Snapshot) -> Vec<PausedFailback> {
         let waits = self.waiting_filter(&snapshot.members);
         let is_waiting = |node: &NodeName| {
             snapshot.member(node.as_str()).is_some_and(|it| it.status.may_lead() && waits(it))
@@ -144,21 +144,5 @@ impl Failbacks {
             seconds_left: failures.phase_ends_at.since(now).as_secs() + 1,
         };
         self.paused().filter(|(node, _)| is_waiting(node)).map(describe).collect()
-    }
-}
-
-impl Coordinator {
-    /// Returns the members that this leader keeps from becoming primaries. Empty on other nodes.
-    pub fn paused_failbacks(&self, now: Moment) -> Vec<PausedFailback> {
-        let is_deciding = self.leading.is_some() && self.config.rebalance == RebalancePolicy::Auto;
-        let snapshot = self.control.snapshot.as_ref().filter(|_| is_deciding);
-        snapshot.map_or_else(Vec::new, |snapshot| self.failbacks.describe_pauses(now, snapshot))
-    }
-
-    /// Balances the primaries again once a pause has ended.
-    pub(super) fn follow_failbacks(&mut self, now: Moment) {
-        if self.failbacks.advance(now) && self.config.rebalance == RebalancePolicy::Auto {
-            self.follow_up.repeat(now, true);
-        }
     }
 }

@@ -39,6 +39,12 @@ impl RebalanceFollowUp {
         self.handle_replicas_in_sync(now);
     }
 
+    /// A node that was full or had a stalled disk receives its share again.
+    pub(super) fn handle_recovery(&mut self, now: Moment) {
+        self.schedule(true);
+        self.handle_replicas_in_sync(now);
+    }
+
     /// New replicas are in sync, or a new leader checks for itself.
     pub(super) fn handle_replicas_in_sync(&mut self, now: Moment) {
         self.in_sync_since = self.in_sync_since.or(Some(now));

@@ -2,36 +2,36 @@
 
 use std::sync::Arc;
 
-use super::Coordinator;
 use crate::cluster::kinds::{KnownKinds, Numbering, UnknownNumbering};
 use crate::cluster::member::{Member, NodeInfo};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::GroupId;
 
-impl Coordinator {
-    /// Sets what this node knows about kinds. Without it, snapshots record no numbering.
-    pub fn set_known_kinds(&mut self, kinds: Arc<KnownKinds>) {
-        self.kinds = Some(kinds);
-    }
+/// Writes the facts about kinds into snapshots.
+#[derive(Debug, Default)]
+pub(super) struct KindRecords {
+    /// `None`: snapshots record no numbering.
+    kinds: Option<Arc<KnownKinds>>,
+}
 
-    /// Returns the reason why the cluster's numbering is unknown, once.
-    pub const fn take_kinds_failure(&mut self) -> Option<UnknownNumbering> {
-        self.kinds_failure.take()
+impl KindRecords {
+    pub(super) const fn new(kinds: Arc<KnownKinds>) -> Self {
+        Self { kinds: Some(kinds) }
     }
 
     /// Returns whether a node reads the cluster's data as the right kinds.
-    pub(super) fn reads_kinds(&self, snapshot: &Snapshot, node: &NodeInfo) -> bool {
+    pub(super) fn admits(&self, snapshot: &Snapshot, node: &NodeInfo) -> bool {
         self.kinds.as_ref().is_none_or(|kinds| kinds.admits(snapshot, node))
     }
 
-    /// Returns whether a snapshot lacks a fact that [`Self::record_kinds`] adds.
-    pub(super) fn lacks_kinds(&self, snapshot: &Snapshot) -> bool {
+    /// Returns whether a snapshot lacks a fact that [`Self::record`] adds.
+    pub(super) fn are_missing_in(&self, snapshot: &Snapshot) -> bool {
         self.kinds.is_some()
             && (Numbering::recorded_in(snapshot).is_none() || snapshot.gets_replicated_state())
     }
 
     /// Completes the members of a cluster's first snapshot.
-    pub(super) fn record_first_kinds(&self, members: &mut [Member]) {
+    pub(super) fn record_first(&self, members: &mut [Member]) {
         if let Some(kinds) = &self.kinds {
             kinds.first_numbering(members).record_in(members.iter_mut().map(|member| &mut member.info));
         }
@@ -41,11 +41,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// No snapshot may follow, because it would replace the members that tell how the data was written.
-    pub(super) fn record_kinds(
-        &self,
-        previous: &Snapshot,
-        next: &mut Snapshot,
-    ) -> Result<(), UnknownNumbering> {
+    pub(super) fn record(&self, previous: &Snapshot, next: &mut Snapshot) -> Result<(), UnknownNumbering> {
         let Some(kinds) = &self.kinds else { return Ok(()) };
         kinds.numbering_of(previous)?.record_in(next.members.iter_mut().map(|member| &mut member.info));
         let replicated = previous.users().spec.replicated || next.gets_replicated_state();

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::lease::SnapshotId;
+use crate::cluster::lease::{Request, SnapshotId};
 use crate::cluster::member::{Member, NodeInfo, Status};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{Boot, NodeBoot, NodeName};
@@ -82,16 +82,15 @@ impl KnownNodes {
     }
 
     /// Returns the entry of a node if this is the newest known boot of it.
-    pub(super) fn current(&mut self, id: &NodeBoot) -> Option<&mut KnownNode> {
+    fn current(&mut self, id: &NodeBoot) -> Option<&mut KnownNode> {
         self.nodes.get_mut(&id.node).filter(|seen| seen.info.boot() == id.boot)
     }
 
-    /// Stores a node's description of itself and returns its entry. A newer boot replaces an older one, and an older one is
-    /// ignored.
-    pub(super) fn learn(&mut self, info: &NodeInfo) -> Option<&mut KnownNode> {
+    /// A session opened. A newer boot replaces an older one, and an older one is ignored.
+    pub(super) fn handle_connected(&mut self, info: &NodeInfo) {
         let seen = self.nodes.entry(info.name().clone()).or_insert_with(|| KnownNode::new(info.clone()));
         if info.boot() < seen.info.boot() {
-            return None;
+            return;
         }
         if info.boot() > seen.info.boot() {
             let kept = KnownNode {
@@ -102,7 +101,20 @@ impl KnownNodes {
             *seen = kept;
         }
         seen.info = info.clone();
-        Some(seen)
+        seen.connected = true;
+    }
+
+    pub(super) fn handle_disconnected(&mut self, id: &NodeBoot) {
+        if let Some(seen) = self.current(id) {
+            seen.connected = false;
+        }
+    }
+
+    pub(super) fn handle_lease_request(&mut self, now: Moment, request: &Request) {
+        if let Some(seen) = self.current(&request.from) {
+            seen.last_lease_request = Some(now);
+            seen.applied_snapshot = request.applied_snapshot;
+        }
     }
 
     /// Marks a boot as surely dead.
@@ -129,10 +141,11 @@ impl KnownNodes {
 
     /// Returns whether every serving member has applied the snapshot `id` or a later one.
     pub(super) fn all_applied(&self, snapshot: &Snapshot, id: SnapshotId) -> bool {
-        snapshot.members.iter().filter(|member| member.status.may_serve()).all(|member| {
-            let seen = self.get(member.name()).filter(|seen| seen.info.id == *member.id());
-            seen.is_some_and(|seen| seen.applied_snapshot >= id)
-        })
+        snapshot
+            .members
+            .iter()
+            .filter(|member| member.status.may_serve())
+            .all(|member| self.get_boot(member.id()).is_some_and(|seen| seen.applied_snapshot >= id))
     }
 
     /// Forgets how long nodes have been gone, because a new leader starts its own count.
@@ -167,6 +180,22 @@ impl KnownNodes {
             self.nodes.insert(member.name().clone(), KnownNode::new(member.info.clone()));
         }
         self.nodes.get_mut(member.name())
+    }
+
+    /// Returns the entry of a node for reading, if this is the newest known boot of it.
+    pub(super) fn get_boot(&self, id: &NodeBoot) -> Option<&KnownNode> {
+        self.get(&id.node).filter(|seen| seen.info.id == *id)
+    }
+
+    /// Returns whether this boot is surely dead.
+    pub(super) fn is_dead(&self, id: &NodeBoot) -> bool {
+        self.get(&id.node).is_some_and(|seen| seen.is_dead(id.boot))
+    }
+
+    /// The present nodes, as members of a first snapshot. Callers join later, so that they don't count for `min_nodes`.
+    pub(super) fn present_members(&self) -> Vec<Member> {
+        let member = |seen: &KnownNode| Member { info: seen.info.clone(), status: Status::Up };
+        self.present().filter(|seen| !seen.info.is_caller()).map(member).collect()
     }
 }
 

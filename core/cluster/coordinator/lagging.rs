@@ -12,7 +12,6 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Coordinator, Effect, Now};
 use crate::cluster::member::Member;
 use crate::cluster::release::Release;
 use crate::cluster::snapshot::Snapshot;
@@ -22,31 +21,33 @@ use crate::partitions::replica_set::ReplicaId;
 /// The partitions whose replica lags, for each boot that has reported them.
 pub type LaggingReplicas = BTreeMap<NodeBoot, BTreeSet<PartitionId>>;
 
-impl Coordinator {
-    /// Replaces the reports about replicas that lag. Until the first call, none lags.
-    pub fn handle_lagging(&mut self, now: Now, reports: LaggingReplicas) -> Vec<Effect> {
+/// The reports about replicas that lag.
+#[derive(Debug, Default)]
+pub(super) struct Lagging {
+    /// `None`: no replica lags.
+    reports: Option<LaggingReplicas>,
+}
+
+impl Lagging {
+    /// Replaces the reports. Returns whether a replica may have caught up.
+    pub(super) fn replace(&mut self, reports: LaggingReplicas) -> bool {
         let has_progressed = |(boot, lagging): (&NodeBoot, &BTreeSet<PartitionId>)| {
-            let before = self.lagging.as_ref().and_then(|before| before.get(boot));
+            let before = self.reports.as_ref().and_then(|before| before.get(boot));
             before.is_none_or(|before| !before.is_subset(lagging))
         };
         let has_progressed = reports.iter().any(has_progressed);
-        self.lagging = Some(reports);
-        if !has_progressed {
-            return Vec::new();
-        }
-        self.follow_up.handle_replicas_in_sync(now.moment);
-        self.decide(now)
+        self.reports = Some(reports);
+        has_progressed
     }
 
-    /// Returns the snapshot for choosing primaries among `members`: without replicas that cannot be read or that lag, unless
-    /// a partition has no others.
-    pub(super) fn promotable_snapshot<'a>(
+    /// Removes the replicas that lag on `members` from `promotable`, a copy of `snapshot`, unless a partition has no others.
+    pub(super) fn remove_from<'a>(
         &self,
-        snapshot: &'a Snapshot,
+        mut promotable: Cow<'a, Snapshot>,
+        snapshot: &Snapshot,
         members: &[Member],
     ) -> Cow<'a, Snapshot> {
-        let mut promotable = self.readable_snapshot(snapshot);
-        let Some(reports) = self.lagging.as_ref().filter(|_| self.any_lags(members)) else {
+        let Some(reports) = self.reports.as_ref().filter(|_| self.any_lags(members)) else {
             return promotable;
         };
         // `None`: the member lags everywhere.
@@ -80,7 +81,7 @@ impl Coordinator {
 
     /// Returns whether a replica lags on one of these members that may serve.
     pub(super) fn any_lags(&self, members: &[Member]) -> bool {
-        let Some(reports) = &self.lagging else { return false };
+        let Some(reports) = &self.reports else { return false };
         let lags = |member: &Member| match reports.get(member.id()) {
             Some(lagging) => !lagging.is_empty(),
             None => member.info.release() >= Release::V0_1_2,

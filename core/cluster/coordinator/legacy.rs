@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{AskError, Coordinator, Effect, Now};
+use super::ask_error::AskError;
+use super::known_nodes::KnownNodes;
 use crate::cluster::control::Founding;
 use crate::cluster::feature::Feature;
 use crate::cluster::format::{SwitchStage, older_members};
@@ -48,52 +49,44 @@ impl FormatSwitch {
         }
         self.is_requested &= stage == SwitchStage::Open && snapshot.all_have(Feature::Tables);
     }
-}
 
-impl Coordinator {
-    /// Switches the cluster to the newest format on request, unless it has it. [`Self::upgrade_outcome`] has the result.
-    ///
-    /// # Errors
-    /// A member, or a node that is about to become one, can't read that format. Nothing changed.
-    pub fn handle_upgrade_request(&mut self, now: Now) -> Result<Vec<Effect>, AskError> {
-        self.check_is_leader()?;
-        let snapshot = self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
+    /// An operator requests the switch. It is refused if a member or a connected node can't read the newest format.
+    pub(super) fn request(&mut self, snapshot: &Snapshot, nodes: &KnownNodes) -> Result<(), AskError> {
         if snapshot.switch_stage() == SwitchStage::Open {
             let mut older = older_members(snapshot);
-            let connected = self.known_nodes.present().map(|seen| &seen.info);
+            let connected = nodes.present().map(|seen| &seen.info);
             older.extend(connected.filter(|info| !info.has(Feature::Tables)).map(|info| info.name().clone()));
             older.sort();
             older.dedup();
             if !older.is_empty() {
                 return Err(AskError::OlderNodes(older));
             }
-            self.format_switch.is_requested = true;
+            self.is_requested = true;
         }
-        Ok(self.decide(now))
+        Ok(())
     }
 
     /// Result of a requested switch: every serving member has applied it, or an older node joined first. `None`: it is
     /// under way.
-    pub fn upgrade_outcome(&self) -> Option<Result<(), AskError>> {
-        let snapshot = self.control.snapshot.as_deref()?;
+    pub(super) fn outcome(&self, snapshot: &Snapshot, nodes: &KnownNodes) -> Option<Result<(), AskError>> {
         if snapshot.has_tables() {
-            return self.all_applied_stage(snapshot).then_some(Ok(()));
+            return self.all_applied_stage(snapshot, nodes).then_some(Ok(()));
         }
         let older = older_members(snapshot);
         (!older.is_empty()).then_some(Err(AskError::OlderNodes(older)))
     }
 
     /// Sets the stage with which a side that this node founds begins.
-    pub const fn set_former_stage(&mut self, stage: SwitchStage) {
-        self.format_switch.former = stage;
+    pub(super) const fn set_former_stage(&mut self, stage: SwitchStage) {
+        self.former = stage;
     }
 
     /// Completes the members of a cluster's first snapshot.
-    pub(super) fn record_first_format(&self, founding: &Founding, members: &mut Vec<Member>) {
+    pub(super) fn record_first(&self, founding: &Founding, members: &mut Vec<Member>) {
         let wants_tables =
             |member: &Member| member.info.has(Feature::Tables) && !member.info.shows(Mark::FoundsOldFormat);
         let stage = if founding.generation != Generation::ZERO {
-            self.format_switch.former
+            self.former
         } else if members.iter().all(wants_tables) {
             SwitchStage::Done
         } else {
@@ -104,21 +97,29 @@ impl Coordinator {
     }
 
     /// Returns the stage of the snapshot that follows `previous` with these members.
-    pub(super) fn next_stage(&self, now: Moment, previous: &Snapshot, members: &[Member]) -> SwitchStage {
-        let is_stored = || self.format_switch.reached.is_some_and(|it| now.since(it.at) >= CLOSED_FOR);
+    pub(super) fn next_stage(
+        &self,
+        now: Moment,
+        previous: &Snapshot,
+        members: &[Member],
+        nodes: &KnownNodes,
+    ) -> SwitchStage {
+        let is_stored = || self.reached.is_some_and(|it| now.since(it.at) >= CLOSED_FOR);
         match previous.switch_stage() {
             SwitchStage::Done => SwitchStage::Done,
-            SwitchStage::Open if !self.format_switch.is_requested => SwitchStage::Open,
+            SwitchStage::Open if !self.is_requested => SwitchStage::Open,
             // An older node joined at the same moment, or led before the nodes had stored that they refuse it.
             _ if !members.iter().all(|member| member.info.has(Feature::Tables)) => SwitchStage::Open,
-            SwitchStage::Closed if is_stored() && self.all_applied_stage(previous) => SwitchStage::Done,
+            SwitchStage::Closed if is_stored() && self.all_applied_stage(previous, nodes) => {
+                SwitchStage::Done
+            }
             SwitchStage::Open | SwitchStage::Closed => SwitchStage::Closed,
         }
     }
 
     /// Returns whether every serving member has applied a snapshot with the present stage.
-    fn all_applied_stage(&self, snapshot: &Snapshot) -> bool {
-        self.format_switch.reached.is_some_and(|it| self.known_nodes.all_applied(snapshot, it.first))
+    fn all_applied_stage(&self, snapshot: &Snapshot, nodes: &KnownNodes) -> bool {
+        self.reached.is_some_and(|it| nodes.all_applied(snapshot, it.first))
     }
 }
 

@@ -17,16 +17,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{AskError, Coordinator, Effect, LeaderTerm, Now, PROPOSE_RETRY_DELAY, Proposal};
+use super::ask_error::AskError;
+use super::proposals::Proposals;
+use super::{Effect, Now};
 use crate::cluster::accepted_losses::AcceptedLosses;
 use crate::cluster::control::{Command, Outcome};
 use crate::cluster::draft::Draft;
 use crate::cluster::lease::Grantor;
 use crate::cluster::mark::Mark;
-use crate::cluster::proposed_snapshot::ProposedSnapshot;
 use crate::cluster::requests::AcceptLossOutcome;
 use crate::cluster::snapshot::Snapshot;
-use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Version};
+use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term, Version};
 use crate::partitions::replica_set::ReplicaId;
 use crate::partitions::replication::{LossNotAccepted, SealProgress};
 use crate::time::Moment;
@@ -97,17 +98,14 @@ impl PendingLosses {
         self.finish(partition, LossOutcome::Refused(why));
     }
 
-    fn begin(
+    pub(super) fn begin(
         &mut self,
         now: Moment,
         snapshot: &Snapshot,
         partition: PartitionId,
     ) -> Result<Vec<Effect>, AskError> {
-        let (Some(group), Some(assignment)) =
-            (snapshot.group(partition.group), snapshot.assignment(partition))
-        else {
-            return Err(AskError::NoSuchPartition(partition));
-        };
+        let group = snapshot.group(partition.group).ok_or(AskError::NoSuchPartition(partition))?;
+        let assignment = snapshot.assignment(partition).ok_or(AskError::NoSuchPartition(partition))?;
         if !group.spec.replicated {
             let why = "its workers have no replicated state".to_owned();
             return Err(AskError::NotLost { partition, why });
@@ -134,7 +132,7 @@ impl PendingLosses {
     }
 
     /// The primary has answered. `changing` is true while a snapshot is being made.
-    fn handle_release(
+    pub(super) fn handle_release(
         &mut self,
         partition: PartitionId,
         answer: Option<Result<SealProgress, LossNotAccepted>>,
@@ -163,6 +161,39 @@ impl PendingLosses {
             Ok(standing) => loss.remaining = Some(standing),
             Err(why) => self.refuse(partition, why),
         }
+    }
+
+    /// Proposes the snapshot that accepts the next loss, if its primary released the partition.
+    pub(super) fn propose(
+        &mut self,
+        now: Now,
+        term: Term,
+        leader: &NodeName,
+        snapshot: &Snapshot,
+        grantor: &mut Grantor,
+        proposals: &mut Proposals,
+    ) -> Option<Effect> {
+        self.drop_old(now.moment, snapshot);
+        let (partition, remaining) = self.next_released(now.moment, grantor)?;
+        let survivors = remaining.best_survivors();
+        let Some(next) = draft_loss(now, term, leader, snapshot, partition, remaining, &survivors) else {
+            self.refuse(partition, AskError::Overtaken(partition));
+            return None;
+        };
+        let version = next.version;
+        let outline = proposals.begin(now.moment, grantor, snapshot, next)?;
+        self.proposed = Some(ProposedLoss { partition, version });
+        Some(Effect::Propose(Command::AcceptLoss {
+            based_on: snapshot.version,
+            outline,
+            partition,
+            survivors,
+        }))
+    }
+
+    /// Returns the outcomes of requests to accept a loss since the last call.
+    pub(super) fn take_outcomes(&mut self) -> Vec<(PartitionId, LossOutcome)> {
+        std::mem::take(&mut self.finished)
     }
 
     /// Returns the next loss to propose, with the replicas that are left.
@@ -226,92 +257,32 @@ impl PendingLosses {
     }
 }
 
-impl Coordinator {
-    /// An operator accepts that a partition is lost. [`Self::take_loss_outcomes`] returns the outcome.
-    pub fn handle_loss_request(&mut self, now: Now, partition: PartitionId) -> Result<Vec<Effect>, AskError> {
-        self.check_is_leader()?;
-        let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
-        self.losses.begin(now.moment, &snapshot, partition)
+fn draft_loss(
+    now: Now,
+    term: Term,
+    leader: &NodeName,
+    snapshot: &Snapshot,
+    partition: PartitionId,
+    remaining: &SealProgress,
+    survivors: &[ReplicaId],
+) -> Option<Snapshot> {
+    let after_loss = snapshot.with_loss_accepted(partition, survivors).ok()?;
+    let mut draft = Draft::new(&after_loss, snapshot.members.clone());
+    draft.prefer_replicas(partition, &after_loss, survivors);
+    let renewed = BTreeSet::from([partition]);
+    let mut next = Snapshot {
+        version: snapshot.version.next(),
+        term,
+        leader: leader.clone(),
+        groups: draft.groups(&after_loss, &renewed),
+        computed_at: now.unix,
+        ..after_loss
+    };
+    // Without disks no replica can be set aside.
+    if !snapshot.servers().all(|member| member.info.shows(Mark::InMemory)) {
+        let mut losses = AcceptedLosses::recorded_in(snapshot);
+        losses.add(partition, remaining.newest_entry(), next.epoch_of(partition)?);
+        losses.record_in(&mut next.members);
     }
-
-    /// The partition's primary released the epoch of a lost partition, or reported why not. `None` means that it did not
-    /// answer.
-    pub fn handle_lost_release(
-        &mut self,
-        now: Now,
-        partition: PartitionId,
-        epoch: Epoch,
-        answer: Option<Result<SealProgress, LossNotAccepted>>,
-    ) -> Vec<Effect> {
-        // A snapshot that is being made may have caused the primary to release its epoch just before.
-        let changing = self.pending_draft.is_some() || self.proposed_snapshot.is_some();
-        if !self.losses.contains(partition, epoch) {
-            return Vec::new();
-        }
-        self.losses.handle_release(partition, answer, self.control.snapshot.as_deref(), changing);
-        self.decide(now)
-    }
-
-    /// Returns the outcomes of requests to accept a loss since the last call.
-    pub fn take_loss_outcomes(&mut self) -> Vec<(PartitionId, LossOutcome)> {
-        std::mem::take(&mut self.losses.finished)
-    }
-
-    /// Proposes the snapshot that accepts the next loss, if its primary released the partition.
-    pub(super) fn propose_loss(&mut self, now: Now, leading: LeaderTerm, snapshot: &Snapshot) -> Vec<Effect> {
-        self.losses.drop_old(now.moment, snapshot);
-        let Some((partition, remaining)) = self.losses.next_released(now.moment, &self.grantor) else {
-            return Vec::new();
-        };
-        let survivors = remaining.best_survivors();
-        let Some(next) = self.draft_loss(now, leading, snapshot, partition, remaining, &survivors) else {
-            self.losses.refuse(partition, AskError::Overtaken(partition));
-            return Vec::new();
-        };
-        match self.grantor.approve_proposal(now.moment, snapshot, &next) {
-            Ok(proposal) => {
-                self.losses.proposed = Some(ProposedLoss { partition, version: next.version });
-                self.proposed_snapshot =
-                    Some(Proposal { snapshot: (&next).into(), approval: Some(proposal) });
-                let based_on = self.control.version();
-                let outline = ProposedSnapshot::of(next);
-                vec![Effect::Propose(Command::AcceptLoss { based_on, outline, partition, survivors })]
-            }
-            Err(held) => {
-                self.last_error = Some(held.to_string());
-                self.proposals_paused_until = now.moment + PROPOSE_RETRY_DELAY;
-                Vec::new()
-            }
-        }
-    }
-
-    fn draft_loss(
-        &self,
-        now: Now,
-        leading: LeaderTerm,
-        snapshot: &Snapshot,
-        partition: PartitionId,
-        remaining: &SealProgress,
-        survivors: &[ReplicaId],
-    ) -> Option<Snapshot> {
-        let after_loss = snapshot.with_loss_accepted(partition, survivors).ok()?;
-        let mut draft = Draft::new(&after_loss, snapshot.members.clone());
-        draft.prefer_replicas(partition, &after_loss, survivors);
-        let renewed = BTreeSet::from([partition]);
-        let mut next = Snapshot {
-            version: snapshot.version.next(),
-            term: leading.term,
-            leader: self.me.name().clone(),
-            groups: draft.groups(&after_loss, &renewed),
-            computed_at: now.unix,
-            ..after_loss
-        };
-        // Without disks no replica can be set aside.
-        if !snapshot.servers().all(|member| member.info.shows(Mark::InMemory)) {
-            let mut losses = AcceptedLosses::recorded_in(snapshot);
-            losses.add(partition, remaining.newest_entry(), next.epoch_of(partition)?);
-            losses.record_in(&mut next.members);
-        }
-        Some(next.sealed())
-    }
+    Some(next.sealed())
 }

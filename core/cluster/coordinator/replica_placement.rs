@@ -8,161 +8,140 @@
 
 use std::collections::BTreeMap;
 
-use super::{Coordinator, Departure, layout_of};
+use super::departure_tracker::DepartureTracker;
 use crate::assignment::{Candidate, Layout};
 use crate::cluster::draft::{Draft, Row};
 use crate::cluster::member::{Member, Status};
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{GroupId, NodeName};
 
-impl Coordinator {
-    /// Returns the members as candidates for a strategy. Members that hand their replicas over, or that are left out,
-    /// have weight 0.
-    pub(super) fn candidates(
-        &self,
-        group: GroupId,
-        spec: &GroupSpec,
-        members: &[Member],
-        previous: Option<&Layout>,
-    ) -> Vec<Candidate> {
-        let left_out = self.left_out(group, spec, members, previous);
-        let hands_over = self.handover_filter(members);
-        let candidate = |member: &Member| Candidate {
-            name: member.name().clone(),
-            zone: member.info.zone.clone(),
-            weight: if hands_over(member) || left_out.contains(&member.name()) {
-                0
-            } else {
-                member.info.weight
-            },
-        };
-        members.iter().map(candidate).collect()
-    }
+/// Returns the members as candidates for a strategy. Members that hand their replicas over, or that are left out,
+/// have weight 0.
+pub(super) fn candidates(
+    departures: &DepartureTracker,
+    group: GroupId,
+    spec: &GroupSpec,
+    members: &[Member],
+    previous: Option<&Layout>,
+) -> Vec<Candidate> {
+    let left_out = left_out(departures, group, spec, members, previous);
+    let hands_over = departures.handover_filter(members);
+    let candidate = |member: &Member| Candidate {
+        name: member.name().clone(),
+        zone: member.info.zone.clone(),
+        weight: if hands_over(member) || left_out.contains(&member.name()) { 0 } else { member.info.weight },
+    };
+    members.iter().map(candidate).collect()
+}
 
-    /// Returns the members that get no replica of a group, because they could run nothing in it. As many of them stay in
-    /// as the partitions need to keep their number of replicas, so that a program without kinds never costs a copy.
-    fn left_out<'a>(
-        &self,
-        group: GroupId,
-        spec: &GroupSpec,
-        members: &'a [Member],
-        previous: Option<&Layout>,
-    ) -> Vec<&'a NodeName> {
-        let hands_over = self.handover_filter(members);
-        let holders = members.iter().filter(|member| member.info.weight > 0 && !hands_over(member));
-        let (mut idle, able): (Vec<&Member>, Vec<&Member>) =
-            holders.partition(|member| member.info.runs_nothing());
-        if group != GroupId::Users || idle.is_empty() || able.is_empty() {
-            return Vec::new();
-        }
-        let mut needed = 0;
-        // Without replicated state there is no copy to keep.
-        if let Some(previous) = previous.filter(|_| spec.replicated) {
-            needed = previous.rows().map(<[u32]>::len).min().unwrap_or(0).min(spec.replication as usize);
-            let holds = |at: u32| previous.rows().any(|row| row.contains(&at));
-            idle.sort_by_cached_key(|member| {
-                (!previous.index_of(member.name()).is_some_and(holds), !member.status.may_lead())
-            });
-        }
-        idle.into_iter().skip(needed.saturating_sub(able.len())).map(Member::name).collect()
+/// Returns the members that get no replica of a group, because they could run nothing in it. As many of them stay in
+/// as the partitions need to keep their number of replicas, so that a program without kinds never costs a copy.
+fn left_out<'a>(
+    departures: &DepartureTracker,
+    group: GroupId,
+    spec: &GroupSpec,
+    members: &'a [Member],
+    previous: Option<&Layout>,
+) -> Vec<&'a NodeName> {
+    let hands_over = departures.handover_filter(members);
+    let holders = members.iter().filter(|member| member.info.weight > 0 && !hands_over(member));
+    let (mut idle, able): (Vec<&Member>, Vec<&Member>) =
+        holders.partition(|member| member.info.runs_nothing());
+    if group != GroupId::Users || idle.is_empty() || able.is_empty() {
+        return Vec::new();
     }
-
-    /// Selects the members that hand their replicas over. If only drained nodes are left, they take over from those that
-    /// leave. If all leave, no node can take anything over.
-    fn handover_filter(&self, members: &[Member]) -> impl Fn(&Member) -> bool {
-        let could_hold =
-            || members.iter().filter(|member| member.info.weight > 0 && !self.departs_for_good(member));
-        let any_stays = could_hold().next().is_some();
-        let any_undrained = could_hold().any(|member| !self.is_drained(member));
-        move |member: &Member| {
-            (any_stays && self.departs_for_good(member)) || (any_undrained && self.is_drained(member))
-        }
-    }
-
-    fn is_drained(&self, member: &Member) -> bool {
-        self.departure(member) == Some(Departure::Drain { leave: false })
-    }
-
-    /// Adds the replicas that stay on drained nodes to a strategy's layout, if too few other nodes are present to hold them.
-    pub(super) fn with_drained_replicas(
-        &self,
-        layout: Layout,
-        snapshot: &Snapshot,
-        group: &GroupPlan,
-        spec: &GroupSpec,
-        members: &[Member],
-    ) -> Layout {
-        let wanted = spec.replication as usize;
-        let drained: Vec<&Member> = members.iter().filter(|member| self.is_drained(member)).collect();
-        if drained.is_empty() || layout.rows().all(|row| row.len() >= wanted) {
-            return layout;
-        }
-        let rows = (0..).zip(&group.assignments).map(|(partition, old)| {
-            let mut row: Row = layout.names(partition).cloned().collect();
-            keep_drained_replicas(&mut row, wanted, snapshot, old, &drained);
-            row
+    let mut needed = 0;
+    // Without replicated state there is no copy to keep.
+    if let Some(previous) = previous.filter(|_| spec.replicated) {
+        needed = previous.rows().map(<[u32]>::len).min().unwrap_or(0).min(spec.replication as usize);
+        let holds = |at: u32| previous.rows().any(|row| row.contains(&at));
+        idle.sort_by_cached_key(|member| {
+            (!previous.index_of(member.name()).is_some_and(holds), !member.status.may_lead())
         });
-        Layout::from_names(&rows.collect::<Vec<Row>>())
     }
+    idle.into_iter().skip(needed.saturating_sub(able.len())).map(Member::name).collect()
+}
 
-    /// Replaces replicas that were lost and those that have to move, and moves nothing else. A partition gets as many
-    /// replicas as it had. `node_returned` is true if a node is back that had stopped or left with its replicas. Then a
-    /// partition gets as many replicas as are wanted.
-    pub(super) fn replace_replicas(&self, draft: &mut Draft, snapshot: &Snapshot, node_returned: bool) {
-        let Draft { members, rows, specs, .. } = draft;
-        let hands_over = self.handover_filter(members);
-        let leaving: Vec<&NodeName> =
-            members.iter().filter(|member| hands_over(member)).map(Member::name).collect();
-        let drained: Vec<&Member> = members.iter().filter(|member| self.is_drained(member)).collect();
-        let can_receive = |member: &&Member| {
-            member.status == Status::Up && member.info.weight > 0 && self.departure(member).is_none()
-        };
-        for ((group, rows), spec) in snapshot.groups.iter().zip(rows).zip(specs) {
-            let left_out = self.left_out(group.id, spec, members, Some(&layout_of(snapshot, group)));
-            let receivers: Vec<&Member> = members
-                .iter()
-                .filter(can_receive)
-                .filter(|member| !left_out.contains(&member.name()))
-                .collect();
-            let mut load: BTreeMap<&NodeName, u64> =
-                receivers.iter().map(|receiver| (receiver.name(), 0)).collect();
-            for name in rows.iter().flatten() {
-                if let Some(load) = load.get_mut(name) {
+/// Adds the replicas that stay on drained nodes to a strategy's layout, if too few other nodes are present to hold them.
+pub(super) fn with_drained_replicas(
+    departures: &DepartureTracker,
+    layout: Layout,
+    snapshot: &Snapshot,
+    group: &GroupPlan,
+    spec: &GroupSpec,
+    members: &[Member],
+) -> Layout {
+    let wanted = spec.replication as usize;
+    let drained: Vec<&Member> = members.iter().filter(|member| departures.is_drained(member)).collect();
+    if drained.is_empty() || layout.rows().all(|row| row.len() >= wanted) {
+        return layout;
+    }
+    let rows = (0..).zip(&group.assignments).map(|(partition, old)| {
+        let mut row: Row = layout.names(partition).cloned().collect();
+        keep_drained_replicas(&mut row, wanted, snapshot, old, &drained);
+        row
+    });
+    Layout::from_names(&rows.collect::<Vec<Row>>())
+}
+
+/// Replaces replicas that were lost and those that have to move, and moves nothing else. A partition gets as many
+/// replicas as it had. `node_returned` is true if a node is back that had stopped or left with its replicas. Then a
+/// partition gets as many replicas as are wanted.
+pub(super) fn replace_replicas(
+    departures: &DepartureTracker,
+    draft: &mut Draft,
+    snapshot: &Snapshot,
+    node_returned: bool,
+) {
+    let Draft { members, rows, specs, .. } = draft;
+    let hands_over = departures.handover_filter(members);
+    let leaving: Vec<&NodeName> =
+        members.iter().filter(|member| hands_over(member)).map(Member::name).collect();
+    let drained: Vec<&Member> = members.iter().filter(|member| departures.is_drained(member)).collect();
+    let can_receive = |member: &&Member| {
+        member.status == Status::Up && member.info.weight > 0 && departures.get(member.id()).is_none()
+    };
+    for ((group, rows), spec) in snapshot.groups.iter().zip(rows).zip(specs) {
+        let left_out = left_out(departures, group.id, spec, members, Some(&layout_of(snapshot, group)));
+        let receivers: Vec<&Member> =
+            members.iter().filter(can_receive).filter(|member| !left_out.contains(&member.name())).collect();
+        let mut load: BTreeMap<&NodeName, u64> =
+            receivers.iter().map(|receiver| (receiver.name(), 0)).collect();
+        for name in rows.iter().flatten() {
+            if let Some(load) = load.get_mut(name) {
+                *load += 1;
+            }
+        }
+        for (row, old) in rows.iter_mut().zip(&group.assignments) {
+            let wanted = spec.replication as usize;
+            let had = old.copies.len().max(old.high as usize);
+            let enough = if node_returned { wanted } else { had.min(wanted) };
+            row.retain(|name| !leaving.contains(&name));
+            row.truncate(wanted);
+            while row.len() < enough {
+                let zone_of = |name: &NodeName| {
+                    let member = members.binary_search_by(|member| member.name().cmp(name)).ok()?;
+                    members[member].info.zone.as_ref()
+                };
+                let same_zone_count = |receiver: &Member| {
+                    let zone = receiver.info.zone.as_ref();
+                    row.iter().filter(|name| zone.is_some() && zone_of(name) == zone).count()
+                };
+                // Lowest load relative to the weight, without fractions.
+                let load_of =
+                    |receiver: &Member| load[receiver.name()] * 1_000_000 / u64::from(receiver.info.weight);
+                let free = receivers.iter().filter(|receiver| !row.contains(receiver.name()));
+                let Some(best) = free
+                    .min_by_key(|receiver| (same_zone_count(receiver), load_of(receiver), receiver.name()))
+                else {
+                    break;
+                };
+                if let Some(load) = load.get_mut(best.name()) {
                     *load += 1;
                 }
+                row.push(best.name().clone());
             }
-            for (row, old) in rows.iter_mut().zip(&group.assignments) {
-                let wanted = spec.replication as usize;
-                let had = old.copies.len().max(old.high as usize);
-                let enough = if node_returned { wanted } else { had.min(wanted) };
-                row.retain(|name| !leaving.contains(&name));
-                row.truncate(wanted);
-                while row.len() < enough {
-                    let zone_of = |name: &NodeName| {
-                        let member = members.binary_search_by(|member| member.name().cmp(name)).ok()?;
-                        members[member].info.zone.as_ref()
-                    };
-                    let same_zone_count = |receiver: &Member| {
-                        let zone = receiver.info.zone.as_ref();
-                        row.iter().filter(|name| zone.is_some() && zone_of(name) == zone).count()
-                    };
-                    // Lowest load relative to the weight, without fractions.
-                    let load_of = |receiver: &Member| {
-                        load[receiver.name()] * 1_000_000 / u64::from(receiver.info.weight)
-                    };
-                    let free = receivers.iter().filter(|receiver| !row.contains(receiver.name()));
-                    let Some(best) = free.min_by_key(|receiver| {
-                        (same_zone_count(receiver), load_of(receiver), receiver.name())
-                    }) else {
-                        break;
-                    };
-                    if let Some(load) = load.get_mut(best.name()) {
-                        *load += 1;
-                    }
-                    row.push(best.name().clone());
-                }
-                keep_drained_replicas(row, enough, snapshot, old, &drained);
-            }
+            keep_drained_replicas(row, enough, snapshot, old, &drained);
         }
     }
 }
@@ -189,4 +168,12 @@ fn keep_drained_replicas(
         |member: &&Member| (!old.is_in_sync(member.name()), !member.status.may_serve(), !is_assigned(member));
     staying.sort_by_key(rank);
     row.extend(staying.iter().take(enough - row.len()).map(|member| member.name().clone()));
+}
+
+/// Returns one group of a snapshot as a layout over all members.
+pub fn layout_of(snapshot: &Snapshot, group: &GroupPlan) -> Layout {
+    let mut layout = Layout::new(snapshot.members.iter().map(|member| member.name().clone()).collect());
+    layout.reserve(group.assignments.len(), group.spec.replication as usize);
+    group.assignments.iter().for_each(|assignment| layout.push_row(&assignment.copies));
+    layout
 }

@@ -1,109 +1,16 @@
-//! Requests to the leader: create partitions, balance them, change their in-sync replicas, or let a node depart.
+//! Requests of operators and primaries to the leader, and their outcomes.
 
-use serde::{Deserialize, Serialize};
-
-use super::{Coordinator, Departure, Effect, Now};
+use super::ask_error::AskError;
+use super::known_nodes::Departure;
+use super::losses::LossOutcome;
+use super::strategies::Preview;
+use super::{Coordinator, Effect, Now};
 use crate::cluster::control::InSyncUpdate;
-use crate::cluster::settings::InvalidSetting;
-use crate::ids::{NodeName, PartitionId, Term};
-
-/// Why the coordinator did not carry out a request. Nothing changed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum AskError {
-    /// Another node leads.
-    #[error(
-        "this node is not the leader; nothing changed; {}",
-        .leader.as_ref().map_or_else(|| "retry later".to_owned(), |l| format!("ask {l}"))
-    )]
-    NotLeader {
-        /// The leader, if it is known.
-        leader: Option<NodeName>,
-    },
-    /// Fewer nodes are present than `--min-nodes` requires.
-    #[error(
-        "{present} of {wanted} required nodes are present (--min-nodes {wanted}); nothing changed; start {} more",
-        .wanted - .present
-    )]
-    TooFewNodes {
-        /// Number of present nodes.
-        present: usize,
-        /// Required number of nodes.
-        wanted: usize,
-    },
-    /// There are no partitions yet.
-    #[error("no partitions exist yet; nothing changed; create them first")]
-    NoPlan,
-    /// No member has this name.
-    #[error("no member is named {0}")]
-    NoSuchNode(NodeName),
-    /// The snapshot has no such partition.
-    #[error("the cluster has no {0}")]
-    NoSuchPartition(PartitionId),
-    /// The partition is not lost, so none of its data is abandoned.
-    #[error("the loss of {partition} was not accepted: {why}; nothing changed")]
-    NotLost {
-        /// The partition.
-        partition: PartitionId,
-        /// Reason why it is not lost.
-        why: String,
-    },
-    /// No node may serve the partition.
-    #[error("no present node can serve {0}; nothing changed; start a node that can, then retry")]
-    Unserved(PartitionId),
-    /// The node that should serve the partition did not report its state.
-    #[error("{node} did not report the remaining replicas of {partition} in time; nothing changed; retry")]
-    Unanswered {
-        /// The partition.
-        partition: PartitionId,
-        /// The node.
-        node: NodeName,
-    },
-    /// The partition has another primary or other replicas by now.
-    #[error("{0} has another primary by now; nothing changed; retry if it is still lost")]
-    Overtaken(PartitionId),
-    /// Too many losses are being accepted already.
-    #[error("the loss of {0} other partitions is being accepted; nothing changed; retry in a moment")]
-    TooManyLosses(usize),
-    /// The snapshot is too large to be committed.
-    #[error(
-        "the snapshot has {len} bytes, and the voters can commit at most {max}; nothing changed; use fewer \
-         partitions, replicas or members"
-    )]
-    PlanTooLong {
-        /// Its size in bytes.
-        len: usize,
-        /// Maximum size in bytes.
-        max: usize,
-    },
-    /// The strategy failed, or its layout was rejected.
-    #[error("strategy {strategy:?} returned no valid layout: {why}; nothing changed")]
-    Strategy {
-        /// The strategy's name.
-        strategy: String,
-        /// Reason.
-        why: String,
-    },
-    /// Members run a version that does not support the request.
-    #[error(
-        "{} run an older version of tumen, which does not support this request; nothing changed; \
-         upgrade them first", .0.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
-    )]
-    OlderNodes(Vec<NodeName>),
-    /// The setting does not exist, is fixed, or cannot have this value.
-    #[error("{0}; nothing changed")]
-    Setting(#[from] InvalidSetting),
-    /// Another setting is being changed. Settings change one by one.
-    #[error("another setting is being changed; this request changed nothing; retry in a moment")]
-    SettingChanging,
-    /// A primary did not release a partition that was to start in the new mode.
-    #[error("{node} did not stop serving {partition} in time; the setting was not changed; retry")]
-    NotReleased {
-        /// The partition.
-        partition: PartitionId,
-        /// Its primary.
-        node: NodeName,
-    },
-}
+use crate::cluster::floor::Floor;
+use crate::cluster::member::Member;
+use crate::cluster::settings::ClusterSetting;
+use crate::ids::{Epoch, NodeName, PartitionId, Term};
+use crate::partitions::replication::{LossNotAccepted, SealProgress};
 
 impl Coordinator {
     /// A node announced its departure, or an operator ordered it. It is carried out once the voters have committed it.
@@ -113,7 +20,7 @@ impl Coordinator {
         node: &NodeName,
         departure: Departure,
     ) -> Result<Vec<Effect>, AskError> {
-        self.check_is_leader()?;
+        self.leadership.check_is_leader()?;
         let member = self.control.snapshot.as_ref().and_then(|s| s.member(node.as_str()));
         let Some(id) = member.map(|member| member.id().clone()) else {
             return Err(AskError::NoSuchNode(node.clone()));
@@ -123,14 +30,35 @@ impl Coordinator {
         Ok(self.decide(now))
     }
 
+    /// Returns whether this node has handed over what it can. It is primary of nothing, and if it stops, the others can hold
+    /// writes without its replicas.
+    pub fn has_departed(&self, node: &NodeName) -> bool {
+        let Some(snapshot) = &self.control.snapshot else { return false };
+        let Some(member) = snapshot.member(node.as_str()) else { return true };
+        let can_take_over = |m: &Member| m.name() != node && m.status.may_lead() && m.info.weight > 0;
+        let leads = |assignment| snapshot.primary(assignment).is_some_and(|member| member.name() == node);
+        // If no other node can serve, there is nothing to wait for.
+        let leads =
+            snapshot.members.iter().any(can_take_over) && snapshot.partitions().any(|(_, a)| leads(a));
+        let stops = self.departures.is_stopping(member);
+        let done = match stops {
+            true => {
+                self.is_idle()
+                    && self.departures.may_exit(snapshot, member, &Floor::of(&self.control.configuration))
+            }
+            false => self.is_settled(),
+        };
+        done && !leads
+    }
+
     /// Creates the partitions on request. If they exist already, nothing changes. Also returns whether this request is the
     /// one that creates them: no earlier request did, and they were not being created.
     pub fn handle_create_request(&mut self, now: Now) -> Result<(Vec<Effect>, bool), AskError> {
-        self.check_is_leader()?;
+        self.leadership.check_is_leader()?;
         let first =
-            self.control.snapshot.is_none() && !self.creation_requested && self.proposed_snapshot.is_none();
+            self.control.snapshot.is_none() && !self.creation_requested && !self.proposals.awaits_snapshot();
         if self.control.snapshot.is_none() {
-            let present = self.present_members();
+            let present = self.known_nodes.present_members();
             let wanted = self.config.min_nodes;
             if present.len() < wanted {
                 return Err(AskError::TooFewNodes { present: present.len(), wanted });
@@ -147,14 +75,20 @@ impl Coordinator {
 
     /// Balances the partitions on request.
     pub fn handle_rebalance_request(&mut self, now: Now) -> Result<Vec<Effect>, AskError> {
-        self.check_is_leader()?;
+        self.leadership.check_is_leader()?;
         let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
         // Tried once here, so that the requester receives the error of a failing strategy.
         self.draft_balanced(&snapshot, snapshot.members.clone())?;
         self.rebalance_requested = true;
-        self.failbacks.end_pauses(now.moment);
+        self.primaries.handle_rebalance_request(now.moment);
         self.planning_paused_until = now.moment;
         Ok(self.decide(now))
+    }
+
+    /// Computes the moves if `add` nodes of the default weight joined and those in `remove` left. Changes nothing.
+    pub fn preview(&self, add: usize, remove: &[NodeName]) -> Result<Preview, AskError> {
+        let snapshot = self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
+        self.strategies.preview(snapshot, add, remove, &self.me, &self.departures, &self.primaries)
     }
 
     /// A partition's primary requests a change of its in-sync replicas. A later request for a partition replaces an earlier
@@ -164,15 +98,89 @@ impl Coordinator {
         now: Now,
         updates: Vec<InSyncUpdate>,
     ) -> Result<Vec<Effect>, AskError> {
-        self.check_is_leader()?;
-        self.in_sync_updates.extend(updates.into_iter().map(|update| (update.partition, update)));
+        self.leadership.check_is_leader()?;
+        self.proposals.queue_in_sync_updates(updates);
         Ok(self.decide(now))
     }
 
-    pub(super) fn check_is_leader(&self) -> Result<(), AskError> {
-        match self.leading {
-            Some(_) => Ok(()),
-            None => Err(AskError::NotLeader { leader: self.leader.clone() }),
+    /// Changes a setting on request. If it has this value already, nothing changes. The change is complete once
+    /// [`Self::is_changing_setting`] returns false, unless [`Self::take_setting_failure`] returns a reason why it failed.
+    ///
+    /// # Errors
+    /// The request was rejected. Nothing changed, and nothing will.
+    pub fn handle_setting_request(
+        &mut self,
+        now: Now,
+        setting: ClusterSetting,
+    ) -> Result<Vec<Effect>, AskError> {
+        self.leadership.check_is_leader()?;
+        let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
+        if !self.setting_change.begin(setting, &snapshot)? {
+            return Ok(self.decide(now));
         }
+        // Tried once here, so that the requester receives the error of a failing strategy.
+        if let Err(error) = self.draft_balanced(&snapshot, snapshot.members.clone()) {
+            self.setting_change.clear();
+            return Err(error);
+        }
+        self.planning_paused_until = now.moment;
+        Ok(self.decide(now))
+    }
+
+    /// Returns whether a setting is being changed, or members have not yet applied the snapshot that changed it.
+    pub const fn is_changing_setting(&self) -> bool {
+        self.setting_change.is_under_way()
+    }
+
+    /// Returns the reason why the last change of a setting was abandoned, once.
+    pub fn take_setting_failure(&mut self) -> Option<AskError> {
+        self.setting_change.take_failure()
+    }
+
+    /// An operator accepts that a partition is lost. [`Self::take_loss_outcomes`] returns the outcome.
+    pub fn handle_loss_request(&mut self, now: Now, partition: PartitionId) -> Result<Vec<Effect>, AskError> {
+        self.leadership.check_is_leader()?;
+        let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
+        self.losses.begin(now.moment, &snapshot, partition)
+    }
+
+    /// The partition's primary released the epoch of a lost partition, or reported why not. `None` means that it did not
+    /// answer.
+    pub fn handle_lost_release(
+        &mut self,
+        now: Now,
+        partition: PartitionId,
+        epoch: Epoch,
+        answer: Option<Result<SealProgress, LossNotAccepted>>,
+    ) -> Vec<Effect> {
+        // A snapshot that is being made may have caused the primary to release its epoch just before.
+        let changing = self.pending_draft.is_some() || self.proposals.awaits_snapshot();
+        if !self.losses.contains(partition, epoch) {
+            return Vec::new();
+        }
+        self.losses.handle_release(partition, answer, self.control.snapshot.as_deref(), changing);
+        self.decide(now)
+    }
+
+    /// Returns the outcomes of requests to accept a loss since the last call.
+    pub fn take_loss_outcomes(&mut self) -> Vec<(PartitionId, LossOutcome)> {
+        self.losses.take_outcomes()
+    }
+
+    /// Switches the cluster to the newest format on request, unless it has it. [`Self::upgrade_outcome`] has the result.
+    ///
+    /// # Errors
+    /// A member, or a node that is about to become one, can't read that format. Nothing changed.
+    pub fn handle_upgrade_request(&mut self, now: Now) -> Result<Vec<Effect>, AskError> {
+        self.leadership.check_is_leader()?;
+        let snapshot = self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
+        self.format_switch.request(snapshot, &self.known_nodes)?;
+        Ok(self.decide(now))
+    }
+
+    /// Result of a requested switch: every serving member has applied it, or an older node joined first. `None`: it is
+    /// under way.
+    pub fn upgrade_outcome(&self) -> Option<Result<(), AskError>> {
+        self.format_switch.outcome(self.control.snapshot.as_deref()?, &self.known_nodes)
     }
 }

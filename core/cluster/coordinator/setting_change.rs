@@ -17,8 +17,8 @@
 
 use std::sync::Arc;
 
+use super::ask_error::AskError;
 use super::known_nodes::KnownNodes;
-use super::{AskError, Coordinator, Effect, Now};
 use crate::cluster::draft::{Draft, Handover};
 use crate::cluster::lease::SnapshotId;
 use crate::cluster::member::Member;
@@ -111,7 +111,11 @@ impl SettingChange {
     }
 
     /// Begins a change. Returns whether it has to be committed, which it need not if the snapshot has the setting.
-    fn begin(&mut self, setting: ClusterSetting, snapshot: &Arc<Snapshot>) -> Result<bool, AskError> {
+    pub(super) fn begin(
+        &mut self,
+        setting: ClusterSetting,
+        snapshot: &Arc<Snapshot>,
+    ) -> Result<bool, AskError> {
         setting.validate()?;
         let older = snapshot.members_before(Release::V0_1_1);
         if !older.is_empty() {
@@ -149,41 +153,15 @@ impl SettingChange {
         draft.renewed_groups.clear();
         draft.specs = snapshot.groups.iter().map(|group| group.spec.clone()).collect();
     }
-}
-
-impl Coordinator {
-    /// Changes a setting on request. If it has this value already, nothing changes. The change is complete once
-    /// [`Self::is_changing_setting`] returns false, unless [`Self::take_setting_failure`] returns a reason why it failed.
-    ///
-    /// # Errors
-    /// The request was rejected. Nothing changed, and nothing will.
-    pub fn handle_setting_request(
-        &mut self,
-        now: Now,
-        setting: ClusterSetting,
-    ) -> Result<Vec<Effect>, AskError> {
-        self.check_is_leader()?;
-        let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
-        if !self.setting_change.begin(setting, &snapshot)? {
-            return Ok(self.decide(now));
-        }
-        // Tried once here, so that the requester receives the error of a failing strategy.
-        if let Err(error) = self.draft_balanced(&snapshot, snapshot.members.clone()) {
-            self.setting_change.clear();
-            return Err(error);
-        }
-        self.planning_paused_until = now.moment;
-        Ok(self.decide(now))
-    }
 
     /// Returns whether a setting is being changed, or members have not yet applied the snapshot that changed it.
-    pub const fn is_changing_setting(&self) -> bool {
-        self.setting_change.stage.is_some()
+    pub(super) const fn is_under_way(&self) -> bool {
+        self.stage.is_some()
     }
 
     /// Returns the reason why the last change of a setting was abandoned, once.
-    pub fn take_setting_failure(&mut self) -> Option<AskError> {
-        self.setting_change.failure.take()
+    pub(super) fn take_failure(&mut self) -> Option<AskError> {
+        self.failure.take()
     }
 }
 

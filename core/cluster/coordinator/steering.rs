@@ -12,99 +12,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::fitness::{Contender, Handicap, contenders};
-use super::{Coordinator, Effect, Now, RebalancePolicy};
-use crate::cluster::draft::{Draft, Row, put_first};
-use crate::cluster::failed_starts::Reports;
+use super::fitness::{Contender, Handicap};
+use crate::cluster::draft::{Row, put_first};
 use crate::cluster::member::Member;
-use crate::cluster::programs::Programs;
 use crate::cluster::snapshot::{Assignment, Snapshot};
-use crate::ids::{GroupId, NodeName};
-use crate::time::Moment;
-
-impl Coordinator {
-    /// Replaces the reports about workers that don't start.
-    pub fn handle_failed_starts(&mut self, now: Now, reports: Reports) -> Vec<Effect> {
-        if self.failed_starts == reports {
-            return Vec::new();
-        }
-        self.failed_starts = reports;
-        self.follow_up.repeat(now.moment, self.config.rebalance == RebalancePolicy::Auto);
-        self.decide(now)
-    }
-
-    /// Takes a change of members with different programs for a step of a deploy.
-    pub(super) fn notice_deploy(&mut self, now: Moment, next: &Snapshot) {
-        let previous = self.control.snapshot.as_ref();
-        if previous.is_none_or(|previous| !have_same_servers(&previous.members, &next.members)) {
-            self.deploy_ends_at = Programs::differ(&next.members).then(|| now + self.config.rebuild_after);
-        }
-    }
-
-    /// Plans again once the members' programs count as different for good.
-    pub(super) fn follow_deploy(&mut self, now: Moment) {
-        if self.deploy_ends_at.take_if(|at| *at <= now).is_some() {
-            self.follow_up.repeat(now, self.config.rebalance == RebalancePolicy::Auto);
-        }
-    }
-
-    /// Chooses the primaries of a draft: as [`Draft::promote`] does, and on the fittest members.
-    pub(super) fn promote(
-        &self,
-        draft: &mut Draft,
-        snapshot: &Snapshot,
-        kept_running: impl Fn(&Member) -> bool,
-    ) {
-        let promotable = self.promotable_snapshot(snapshot, &draft.members);
-        let users = snapshot.groups.iter().position(|group| group.id == GroupId::Users);
-        if let Some((users, steering)) = users.zip(self.steering(snapshot, &draft.members)) {
-            steering.place_replicas(&mut draft.rows[users], |_, _| true);
-        }
-        draft.promote(&promotable, kept_running);
-        if let Some((users, steering)) = users.zip(self.steering(snapshot, &draft.members)) {
-            // A row that had no node left has just got any.
-            steering.place_replicas(&mut draft.rows[users], |old, first| !old.is_in_sync(first));
-            steering.choose_primaries(&mut draft.rows[users], |partition, node| {
-                let assignment = &promotable.users().assignments[partition as usize];
-                assignment.members.is_empty() || assignment.is_in_sync(node)
-            });
-        }
-    }
-
-    /// Corrects the rows of the users' partitions to what they become once all their replicas are in sync.
-    pub(super) fn steer(&self, rows: &mut [Row], snapshot: &Snapshot, members: &[Member]) {
-        if let Some(steering) = self.steering(snapshot, members) {
-            steering.place_replicas(rows, |_, _| true);
-            steering.choose_primaries(rows, |_, _| true);
-        }
-    }
-
-    fn steering<'a>(&'a self, snapshot: &'a Snapshot, members: &'a [Member]) -> Option<Steering<'a>> {
-        let contenders = contenders(members, &self.failed_starts)?;
-        let waits = self.failbacks.waiting_filter(members);
-        let waiting = members.iter().filter(|member| waits(member)).map(Member::name);
-        Some(Steering {
-            snapshot,
-            members,
-            contenders,
-            impaired: waiting.chain(&self.full_nodes).chain(&self.stalled_disks).collect(),
-            is_deploying: self.deploy_ends_at.is_some() || !have_same_servers(&snapshot.members, members),
-        })
-    }
-}
-
-/// Returns whether two lists of members differ at most in their callers.
-pub(super) fn have_same_servers(before: &[Member], after: &[Member]) -> bool {
-    let mut before = before.iter().filter(|member| !member.info.is_caller());
-    let mut after = after.iter().filter(|member| !member.info.is_caller());
-    // Services aren't compared, because those of the first member include the cluster's records.
-    let is_same =
-        |a: &Member, b: &Member| a.id() == b.id() && a.status == b.status && a.info.weight == b.info.weight;
-    before.all(|was| after.next().is_some_and(|member| is_same(was, member))) && after.next().is_none()
-}
+use crate::ids::NodeName;
 
 /// The facts for correcting one draft.
-struct Steering<'a> {
+pub(super) struct Steering<'a> {
     snapshot: &'a Snapshot,
     members: &'a [Member],
     contenders: BTreeMap<&'a NodeName, Contender<'a>>,
@@ -113,9 +28,19 @@ struct Steering<'a> {
     is_deploying: bool,
 }
 
-impl Steering<'_> {
+impl<'a> Steering<'a> {
+    pub(super) const fn new(
+        snapshot: &'a Snapshot,
+        members: &'a [Member],
+        contenders: BTreeMap<&'a NodeName, Contender<'a>>,
+        impaired: BTreeSet<&'a NodeName>,
+        is_deploying: bool,
+    ) -> Self {
+        Self { snapshot, members, contenders, impaired, is_deploying }
+    }
+
     /// Gives a fitter node a replica in each row that has none on one. `applies` selects rows by their first node.
-    fn place_replicas(&self, rows: &mut [Row], applies: impl Fn(&Assignment, &NodeName) -> bool) {
+    pub(super) fn place_replicas(&self, rows: &mut [Row], applies: impl Fn(&Assignment, &NodeName) -> bool) {
         let mut load = Load::of(rows.iter().flatten());
         for ((partition, row), old) in (0..).zip(rows).zip(&self.snapshot.users().assignments) {
             if !row.first().is_some_and(|first| applies(old, first)) {
@@ -159,7 +84,7 @@ impl Steering<'_> {
     }
 
     /// Puts the fittest node first in each row, among its nodes and its present primary.
-    fn choose_primaries(&self, rows: &mut [Row], has_data: impl Fn(u32, &NodeName) -> bool) {
+    pub(super) fn choose_primaries(&self, rows: &mut [Row], has_data: impl Fn(u32, &NodeName) -> bool) {
         let mut load = Load::of(rows.iter().filter_map(|row| row.first()));
         for ((partition, row), old) in (0..).zip(rows).zip(&self.snapshot.users().assignments) {
             let Some(first) = row.first().and_then(|name| self.contenders.get(name)) else { continue };

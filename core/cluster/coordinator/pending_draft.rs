@@ -1,0 +1,167 @@
+//! A draft that waits until the present primaries have released the partitions that it moves.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::Effect;
+use super::losses::PendingLosses;
+use super::primaries::Primaries;
+use super::setting_change::SettingChange;
+use crate::cluster::draft::{Draft, Handover};
+use crate::cluster::lease::{Grantor, Release};
+use crate::cluster::member::Member;
+use crate::cluster::snapshot::Snapshot;
+use crate::ids::{NodeBoot, PartitionId};
+use crate::time::Moment;
+
+/// If no further release arrives for this long, the remaining partitions are busy.
+const RELEASES_GAP: Duration = Duration::from_millis(50);
+
+/// A draft that waits for releases.
+#[derive(Debug)]
+pub(super) struct PendingDraft {
+    draft: Draft,
+    /// Handovers whose former primary has not released the partition yet.
+    unreleased: Vec<Handover>,
+    /// Time at which the partitions that are released by then move without the others.
+    interim_at: Option<Moment>,
+    requested_at: Moment,
+    deadline: Moment,
+}
+
+impl PendingDraft {
+    pub(super) fn new(
+        now: Moment,
+        draft: Draft,
+        snapshot: &Snapshot,
+        grantor: &Grantor,
+        within: Duration,
+    ) -> Self {
+        let unreleased = still_serving(now, grantor, draft.handovers(snapshot));
+        Self { draft, unreleased, interim_at: None, requested_at: now, deadline: now + within }
+    }
+
+    /// Returns one request for each primary that has partitions to release.
+    pub(super) fn request_releases(&self) -> Vec<Effect> {
+        let mut effects: Vec<Effect> = Vec::new();
+        let mut unreleased: Vec<&Handover> = self.unreleased.iter().collect();
+        unreleased.sort_by(|a, b| a.from.cmp(&b.from));
+        for handover in unreleased {
+            let release = Release { partition: handover.partition, epoch: handover.epoch };
+            match effects.last_mut() {
+                Some(Effect::RequestRelease { to, partitions }) if *to == handover.from => {
+                    partitions.push(release);
+                }
+                _ => {
+                    effects.push(Effect::RequestRelease {
+                        to: handover.from.clone(),
+                        partitions: vec![release],
+                    });
+                }
+            }
+        }
+        effects
+    }
+
+    /// Stops waiting for the releases that have arrived. Returns whether the wait for others continues.
+    pub(super) fn collect_releases(&mut self, now: Moment, grantor: &Grantor) -> bool {
+        let awaited = self.unreleased.len();
+        self.unreleased = still_serving(now, grantor, std::mem::take(&mut self.unreleased));
+        let continues = !self.unreleased.is_empty() && now < self.deadline;
+        if continues && self.unreleased.len() < awaited {
+            self.interim_at = Some(now + RELEASES_GAP);
+        }
+        continues
+    }
+
+    /// Returns the part of a waiting draft that is possible now, once its releases have stopped arriving. No node serves a
+    /// released partition, and the handler of a busy one may be calling it.
+    pub(super) fn interim_draft(
+        &mut self,
+        now: Moment,
+        snapshot: &Snapshot,
+        grantor: &Grantor,
+        losses: &PendingLosses,
+        primaries: &Primaries,
+    ) -> Option<Draft> {
+        self.interim_at.take_if(|at| *at <= now)?;
+        // A new mode begins in all partitions or in none.
+        if !self.draft.renewed_groups.is_empty() || released_partitions(snapshot, grantor, losses).is_empty()
+        {
+            return None;
+        }
+        primaries.promote(&mut self.draft, snapshot, |_| true);
+        let mut draft = self.draft.clone();
+        self.unreleased.iter().for_each(|handover| draft.keep_partition(snapshot, handover.partition));
+        still_serving(now, grantor, draft.handovers(snapshot)).is_empty().then_some(draft)
+    }
+
+    /// Ends the wait, and leaves the unreleased partitions in place. Returns their handovers.
+    pub(super) fn end_wait(
+        &mut self,
+        snapshot: &Snapshot,
+        primaries: &Primaries,
+        setting_change: &mut SettingChange,
+    ) -> Vec<Handover> {
+        // During the wait, in-sync replicas may have changed, so the chosen primary may no longer be in sync. The
+        // former primary of a partition that was released meanwhile then continues, under another epoch.
+        primaries.promote(&mut self.draft, snapshot, |_| true);
+        let late = std::mem::take(&mut self.unreleased);
+        setting_change.abandon_unreleased(&mut self.draft, snapshot, &late);
+        late.iter().for_each(|handover| self.draft.keep_partition(snapshot, handover.partition));
+        late
+    }
+
+    /// Begins another wait for the partitions that can't stay in place. Returns whether there are any.
+    pub(super) fn wait_again(
+        &mut self,
+        now: Moment,
+        snapshot: &Snapshot,
+        grantor: &Grantor,
+        within: Duration,
+    ) -> bool {
+        self.unreleased = still_serving(now, grantor, self.draft.handovers(snapshot));
+        self.deadline = now + within;
+        !self.unreleased.is_empty()
+    }
+
+    /// Returns whether the draft changes nothing in the snapshot.
+    pub(super) fn matches(&self, snapshot: &Snapshot) -> bool {
+        self.draft.matches(snapshot)
+    }
+
+    /// Times at which the draft advances without a further release.
+    pub(super) fn due_at(&self) -> impl Iterator<Item = Moment> {
+        self.interim_at.into_iter().chain([self.deadline])
+    }
+
+    pub(super) fn finish(self, now: Moment) -> Draft {
+        let waited = now.since(self.requested_at);
+        debug_assert!(waited <= Duration::from_secs(3600), "a plan waits for releases, not for ever");
+        self.draft
+    }
+}
+
+/// Keeps only the handovers whose former primary may still be serving.
+pub(super) fn still_serving(now: Moment, grantor: &Grantor, handovers: Vec<Handover>) -> Vec<Handover> {
+    let free = |h: &Handover| grantor.allows_new_epoch(now, &h.from, h.partition, h.epoch);
+    handovers.into_iter().filter(|handover| !free(handover)).collect()
+}
+
+/// Returns the partitions that their primaries have released, and that need a new epoch.
+pub(super) fn released_partitions(
+    snapshot: &Snapshot,
+    grantor: &Grantor,
+    losses: &PendingLosses,
+) -> BTreeSet<PartitionId> {
+    let releases: BTreeSet<(&NodeBoot, Release)> = grantor.unanswered_releases().collect();
+    (snapshot.partitions())
+        .filter(|(partition, assignment)| {
+            let primary = snapshot.primary(assignment).map(Member::id);
+            let epoch = assignment.epoch;
+            primary.is_some_and(|id| releases.contains(&(id, Release { partition: *partition, epoch })))
+                && !losses.contains(*partition, epoch)
+        })
+        .map(|(partition, _)| partition)
+        .collect()
+}

@@ -1,0 +1,227 @@
+//! Chooses the primaries among the replicas, by everything that speaks against a node.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use super::Now;
+use super::config::{Config, RebalancePolicy};
+use super::failback::Failbacks;
+use super::fitness::contenders;
+use super::follow_up::RebalanceFollowUp;
+use super::lagging::{Lagging, LaggingReplicas};
+use super::members::have_same_servers;
+use super::stalled_disks::{without_full_nodes, without_stalled_disks};
+use super::steering::Steering;
+use super::unreadable::{UnreadableReplicas, without_unreadable};
+use crate::cluster::draft::{Draft, Row};
+use crate::cluster::failed_starts::Reports;
+use crate::cluster::member::Member;
+use crate::cluster::programs::Programs;
+use crate::cluster::snapshot::Snapshot;
+use crate::ids::{GroupId, NodeName, Version};
+use crate::time::Moment;
+
+/// The reasons why a replica should not be primary.
+#[derive(Debug, Default)]
+pub(super) struct Primaries {
+    failbacks: Failbacks,
+    lagging: Lagging,
+    /// Replicas that their node's program cannot read.
+    unreadable: UnreadableReplicas,
+    /// Nodes whose disk is stalled.
+    stalled_disks: BTreeSet<NodeName>,
+    full_nodes: BTreeSet<NodeName>,
+    /// The snapshot in which no unreadable, stalled or full replica is primary without need.
+    checked: Option<CheckedSnapshot>,
+    failed_starts: Reports,
+    /// Until then, members with different programs count as a deploy in progress.
+    deploy_ends_at: Option<Moment>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct CheckedSnapshot {
+    version: Version,
+    steps: u64,
+}
+
+impl Primaries {
+    /// Counts the failures in an applied snapshot, and notices a deploy.
+    pub(super) fn handle_snapshot(
+        &mut self,
+        now: Now,
+        previous: Option<&Snapshot>,
+        next: &Snapshot,
+        config: &Config,
+        follow_up: &mut RebalanceFollowUp,
+    ) {
+        if let Some(previous) = previous.filter(|previous| previous.version < next.version) {
+            self.follow_failbacks(now.moment, config, follow_up);
+            self.failbacks.handle_snapshot(now, previous, next, config.failback_pause);
+        }
+        // A change of members with different programs counts as a step of a deploy.
+        if previous.is_none_or(|previous| !have_same_servers(&previous.members, &next.members)) {
+            self.deploy_ends_at = Programs::differ(&next.members).then(|| now.moment + config.rebuild_after);
+        }
+    }
+
+    /// Replaces the list of replicas that cannot be read. Returns whether it changed.
+    pub(super) fn handle_unreadable(&mut self, unreadable: UnreadableReplicas) -> bool {
+        if self.unreadable == unreadable {
+            return false;
+        }
+        self.unreadable = unreadable;
+        self.checked = None;
+        true
+    }
+
+    /// Replaces the list of nodes whose disk is stalled. Returns whether it changed.
+    pub(super) fn handle_stalled_disks(
+        &mut self,
+        now: Moment,
+        nodes: BTreeSet<NodeName>,
+        config: &Config,
+        follow_up: &mut RebalanceFollowUp,
+    ) -> bool {
+        if self.stalled_disks == nodes {
+            return false;
+        }
+        if !self.stalled_disks.is_subset(&nodes) && config.rebalance == RebalancePolicy::Auto {
+            follow_up.handle_recovery(now);
+        }
+        self.stalled_disks = nodes;
+        self.checked = None;
+        true
+    }
+
+    /// Replaces the list of full nodes. Returns whether it changed.
+    pub(super) fn handle_full_nodes(
+        &mut self,
+        now: Moment,
+        nodes: BTreeSet<NodeName>,
+        config: &Config,
+        follow_up: &mut RebalanceFollowUp,
+    ) -> bool {
+        if self.full_nodes == nodes {
+            return false;
+        }
+        if !self.full_nodes.is_subset(&nodes) && config.rebalance == RebalancePolicy::Auto {
+            follow_up.handle_recovery(now);
+        }
+        self.full_nodes = nodes;
+        self.checked = None;
+        true
+    }
+
+    /// Replaces the reports about workers that don't start. Returns whether they changed.
+    pub(super) fn handle_failed_starts(&mut self, reports: Reports) -> bool {
+        std::mem::replace(&mut self.failed_starts, reports) != self.failed_starts
+    }
+
+    /// Replaces the reports about replicas that lag. Returns whether one may have caught up.
+    pub(super) fn handle_lagging(&mut self, reports: LaggingReplicas) -> bool {
+        self.lagging.replace(reports)
+    }
+
+    /// An operator's rebalance includes the nodes that have failed repeatedly.
+    pub(super) fn handle_rebalance_request(&mut self, now: Moment) {
+        self.failbacks.end_pauses(now);
+    }
+
+    /// Plans again once a pause has ended, or the members' programs count as different for good.
+    pub(super) fn advance(&mut self, now: Moment, config: &Config, follow_up: &mut RebalanceFollowUp) {
+        self.follow_failbacks(now, config, follow_up);
+        if self.deploy_ends_at.take_if(|at| *at <= now).is_some() {
+            follow_up.repeat(now, config.rebalance == RebalancePolicy::Auto);
+        }
+    }
+
+    /// Balances the primaries again once a pause has ended.
+    fn follow_failbacks(&mut self, now: Moment, config: &Config, follow_up: &mut RebalanceFollowUp) {
+        if self.failbacks.advance(now) && config.rebalance == RebalancePolicy::Auto {
+            follow_up.repeat(now, true);
+        }
+    }
+
+    /// Returns a draft that moves partitions away from unreadable, stalled or full primaries, if any can move.
+    pub(super) fn replace_impaired(&mut self, snapshot: &Snapshot) -> Option<Draft> {
+        let current = CheckedSnapshot { version: snapshot.version, steps: snapshot.steps };
+        let all_may_lead =
+            self.unreadable.is_empty() && self.stalled_disks.is_empty() && self.full_nodes.is_empty();
+        if all_may_lead || self.checked == Some(current) {
+            return None;
+        }
+        let mut draft = Draft::new(snapshot, snapshot.members.clone());
+        self.promote(&mut draft, snapshot, |_| true);
+        if draft.matches(snapshot) {
+            self.checked = Some(current);
+            return None;
+        }
+        Some(draft)
+    }
+
+    /// Chooses the primaries of a draft: as [`Draft::promote`] does, and on the fittest members.
+    pub(super) fn promote(
+        &self,
+        draft: &mut Draft,
+        snapshot: &Snapshot,
+        kept_running: impl Fn(&Member) -> bool,
+    ) {
+        let promotable = self.promotable_snapshot(snapshot, &draft.members);
+        let users = snapshot.groups.iter().position(|group| group.id == GroupId::Users);
+        if let Some((users, steering)) = users.zip(self.steering(snapshot, &draft.members)) {
+            steering.place_replicas(&mut draft.rows[users], |_, _| true);
+        }
+        draft.promote(&promotable, kept_running);
+        if let Some((users, steering)) = users.zip(self.steering(snapshot, &draft.members)) {
+            // A row that had no node left has just got any.
+            steering.place_replicas(&mut draft.rows[users], |old, first| !old.is_in_sync(first));
+            steering.choose_primaries(&mut draft.rows[users], |partition, node| {
+                let assignment = &promotable.users().assignments[partition as usize];
+                assignment.members.is_empty() || assignment.is_in_sync(node)
+            });
+        }
+    }
+
+    /// Corrects the rows of the users' partitions to what they become once all their replicas are in sync.
+    pub(super) fn steer(&self, rows: &mut [Row], snapshot: &Snapshot, members: &[Member]) {
+        if let Some(steering) = self.steering(snapshot, members) {
+            steering.place_replicas(rows, |_, _| true);
+            steering.choose_primaries(rows, |_, _| true);
+        }
+    }
+
+    fn steering<'a>(&'a self, snapshot: &'a Snapshot, members: &'a [Member]) -> Option<Steering<'a>> {
+        let contenders = contenders(members, &self.failed_starts)?;
+        let waits = self.failbacks.waiting_filter(members);
+        let waiting = members.iter().filter(|member| waits(member)).map(Member::name);
+        let impaired = waiting.chain(&self.full_nodes).chain(&self.stalled_disks).collect();
+        let is_deploying = self.deploy_ends_at.is_some() || !have_same_servers(&snapshot.members, members);
+        Some(Steering::new(snapshot, members, contenders, impaired, is_deploying))
+    }
+
+    /// Returns the snapshot for choosing primaries among `members`: without the replicas that should not lead.
+    pub(super) fn promotable_snapshot<'a>(
+        &self,
+        snapshot: &'a Snapshot,
+        members: &[Member],
+    ) -> Cow<'a, Snapshot> {
+        // Each step keeps its replicas if too few others are left, so an earlier reason weighs more.
+        let promotable = without_unreadable(&self.unreadable, snapshot);
+        let promotable = without_stalled_disks(&self.stalled_disks, promotable);
+        let promotable = without_full_nodes(&self.full_nodes, promotable);
+        self.lagging.remove_from(promotable, snapshot, members)
+    }
+
+    pub(super) const fn failbacks(&self) -> &Failbacks {
+        &self.failbacks
+    }
+
+    pub(super) const fn lagging(&self) -> &Lagging {
+        &self.lagging
+    }
+
+    /// Times at which a pause or a deploy ends.
+    pub(super) fn due_at(&self) -> impl Iterator<Item = Moment> {
+        self.failbacks.due_at().chain(self.deploy_ends_at)
+    }
+}
