@@ -62,7 +62,8 @@ pub struct Journal<R> {
     /// Boot id of the machine. Empty if it is unknown; a killed process then counts as a power cut.
     pub machine_boot: String,
     writer: Mutex<JournalWriter<R>>,
-    /// Held during an fsync.
+    /// Held during an fsync. It is taken before `writer`. A second caller must not return while the first one still syncs the
+    /// former segment.
     sync_lock: Mutex<()>,
     /// Number of the last record in a segment that the disk has.
     synced: AtomicU64,
@@ -99,9 +100,11 @@ impl<R: Journaled> Journal<R> {
     /// Writes the changes of these replicas with one append. After `Ok` they survive a killed process. Replicas that
     /// acknowledge only after an fsync are left to the next batch.
     pub fn write_changes<'a>(&self, replicas: impl IntoIterator<Item = &'a Arc<R>>) -> io::Result<()> {
+        // Taking and appending changes under one lock keeps the records of each replica in order.
         let mut writer = self.lock();
         writer.add_changes(replicas, false);
         writer.write()?;
+        // The mark follows the records. Otherwise a kill in between would look like a lost tail (K5).
         let records = writer.count;
         writer.end_mark.mark_written(records);
         Ok(())

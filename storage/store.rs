@@ -248,6 +248,7 @@ impl Store {
         let disk = disk::Disk::open(data_dir, file, commit_mode, new_boot)?;
         let path = disk.path().to_owned();
         let inner = Self::begin_boot(Backing::Disk(disk), &path, node, new_boot, clock)?;
+        // A new file gets its name only after this first commit, so that no start finds one without its node's record.
         if let Backing::Disk(disk) = &inner.backing {
             disk.finish()?;
         }

@@ -208,6 +208,7 @@ impl Table {
 
     /// Takes over the key-value store of a table without files. Its own files must have no values.
     pub fn replace_values(&self, other: &Self) {
+        // The other lock ends with this statement, so no thread holds those of two tables.
         let Rows { mut buffer, version, .. } = std::mem::take(&mut other.lock().rows);
         let rows = &mut self.lock().rows;
         Arc::make_mut(&mut rows.buffer).values = std::mem::take(&mut Arc::make_mut(&mut buffer).values);
@@ -233,6 +234,7 @@ impl Table {
             }
             return Ok(());
         }
+        // All changes are decoded first, so that an unreadable one leaves the rows as they were.
         let mut writes = SmallVec::<[Write; 2]>::new();
         let mut version = rows.version();
         for (part, change) in changes {
@@ -295,6 +297,7 @@ impl OverlayWriter {
 impl Drop for OverlayWriter {
     fn drop(&mut self) {
         let Contents { rows, overlay, .. } = &mut *self.0.lock();
+        // The overlay of the next epoch may have begun already.
         if Some(overlay.number) == self.0.overlay {
             *overlay = overlay.next(rows);
         }

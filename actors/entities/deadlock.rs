@@ -21,7 +21,7 @@ use crate::codec;
 use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
 
-/// Maximum number of entities that one search asks.
+/// Maximum number of entities that one search asks. Each costs a request. A cycle beyond them ends with a timeout.
 const ASKED_MAX: usize = 256;
 /// Time that a call waits in a queue before the search begins. Most calls have left the queue by then.
 const SEARCH_AFTER: Duration = Duration::from_millis(10);

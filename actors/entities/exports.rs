@@ -15,7 +15,8 @@ use crate::calls::export_parts::{Parts, parts_of};
 use crate::codec;
 use crate::table::{Scanned, Table};
 
-/// Number of copies that a partition keeps for further pages. One more replaces the one that would expire first.
+/// Number of copies that a partition keeps for further pages. One more replaces the one that would expire first. Each keeps its
+/// rows and files from being freed.
 const COPIES_MAX: usize = 16;
 /// Time for which a copy waits for the request of its next page.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(300);
@@ -81,6 +82,7 @@ impl Exports {
         let mut page = ExportPage::default();
         let mut room = PAGE_LEN_MAX.min(len_max as usize);
         if let Some((mark, read)) = after.within {
+            // The map's lock ends with this statement, because reading a page may wait for the disk.
             let kept = self.lock().get(&mark).map(|kept| Arc::clone(&kept.pages));
             let parts = kept.as_ref().map(|it| it.lock().read(read, PAGE_LEN_MAX));
             let ((parts, has_more), pages) = parts.transpose()?.flatten().zip(kept).ok_or_else(|| {

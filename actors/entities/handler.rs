@@ -155,6 +155,7 @@ async fn handle(
         Err(_) if scope.has_rejected => Ending::Rejected,
         _ => Ending::Handled,
     };
+    // Appending may read files, so it can't be part of `next_update`, which doesn't wait.
     let mut appended = None;
     if let Some(produced) =
         scope.post.produced.as_ref().filter(|it| !it.events.is_empty() && !scope.is_deleted)
@@ -216,6 +217,7 @@ fn next_update(
     }
     let EncodedState { bytes, mut collections, mut items, .. } =
         entity.encode(stored).map_err(|why| format!("the state cannot be encoded: {why}"))?;
+    // Every change logs the whole state, but only the changed items of a collection.
     if bytes.len() > STATE_LEN_MAX {
         let len = bytes.len();
         return Err(format!(

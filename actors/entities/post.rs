@@ -23,7 +23,7 @@ use crate::call_chain;
 use crate::clock::random_u64;
 use crate::table::Table;
 
-/// Maximum length of one handler's messages and events together, in bytes.
+/// Maximum length of one handler's messages and events together, in bytes. They share one log entry with its state.
 const POST_LEN_MAX: usize = 4 << 20;
 
 /// A partition's outbox. Its worker changes it, and handlers check its limits.

@@ -97,6 +97,7 @@ impl Records {
                     Lookup::InFiles => None,
                 }
             });
+            // Queries run the application's code, and lock the table again to read collections.
             drop(reader);
             replies.extend(queries.iter().zip(stored).take(group.len()).map(|(query, stored)| {
                 let Some(query) = query else { return Some(Err(malformed())) };

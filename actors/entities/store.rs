@@ -105,6 +105,7 @@ impl EntityStore {
             return self.query(message, body);
         }
         let query = Envelope::decode(&body).ok_or_else(malformed)?;
+        // A handler may be logged during the query, so record and items are taken at one moment.
         match self.table.entity_with_items(query.id)? {
             Some((record, table)) => Self { kinds: self.kinds.clone(), table }.answer(&query, Some(&record)),
             None => self.answer(&query, None),

@@ -20,9 +20,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 const CHECKED_AT_ONCE: usize = 128;
 /// Length of the states after which a round ends, in bytes.
 const CHECKED_LEN_MAX: usize = 128 << 10;
-/// Number of unreadable entities in one partition that are logged.
+/// Number of unreadable entities in one partition that are logged. A bad deploy can make all of them unreadable.
 const LOGGED_MAX: usize = 3;
-/// Number of unreadable entities in one partition that are counted.
+/// Number of unreadable entities in one partition that are counted. Their ids stay in memory.
 const FOUND_MAX: usize = 65_536;
 
 pub(super) struct UnreadableEntities {
@@ -97,6 +97,7 @@ impl UnreadableEntities {
                     break;
                 };
                 self.unchecked = place;
+                // The record is cloned, because the check runs the application's code and must not hold the table's lock.
                 let Some(stored) = table.read().entity_at(place).cloned() else { continue };
                 len += stored.state().len();
                 self.check(&stored);

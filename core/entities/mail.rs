@@ -34,7 +34,8 @@ use crate::partitions::identity::LogPosition;
 
 /// Maximum length of an encoded message, in bytes.
 pub const MESSAGE_LEN_MAX: usize = 1 << 20;
-/// Maximum number of messages that one handler sends.
+/// Maximum number of messages that one handler sends. They share one log entry, and a [`Number`] has 16 bits for the place in
+/// it.
 pub const SENT_AT_ONCE_MAX: usize = 4096;
 /// Length of a partition's delayed letters at which it refuses further ones, in bytes.
 pub const DELAYED_LEN_MAX: usize = 128 << 20;

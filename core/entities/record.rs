@@ -102,6 +102,7 @@ impl EntityRecord {
             bytes.get(record.state_end()..)?.get(..COLLECTIONS_HEADER_LEN)?;
         }
         Reminders::decode(bytes.get(record.reminders_start()..)?)?;
+        // `owns` searches the collections by bisection, so they must be sorted.
         if record.has_collections() && (record.is_deletion() || !record.collection_ids().is_sorted()) {
             return None;
         }

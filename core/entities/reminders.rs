@@ -111,15 +111,18 @@ impl Reminders {
         delay: Duration,
         repeats: bool,
     ) -> Result<(), ReminderError> {
+        // The stored length of a name has one byte.
         if !(1..=255).contains(&name.len()) {
             return Err(ReminderError::Name(name.len()));
         }
         if repeats && delay.is_zero() {
             return Err(ReminderError::Period);
         }
+        // The former one goes first, so that an entity at the limit can still replace a reminder.
         if self.take(name).is_none() && self.0.len() >= REMINDERS_MAX {
             return Err(ReminderError::TooMany);
         }
+        // This rounds up, because a period of zero would mean that the reminder fires once.
         let delay = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
         let due = UnixMillis(now.0.saturating_add(delay));
         let period_ms = if repeats { delay } else { 0 };

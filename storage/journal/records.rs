@@ -590,6 +590,7 @@ fn read_log(
 /// Reads all parts of a state.
 pub fn read_state(store: &Store, partition: PartitionId, state: StateRecord) -> Result<Bytes, ReadError> {
     let len = usize::try_from(state.len).unwrap_or(usize::MAX);
+    // The stored length decides the allocation below.
     if len > codec::STATE_LEN_MAX + MANIFEST_LEN_MAX {
         return Err(ReadError::Foreign(partition, format!("a state of {len} bytes")));
     }

@@ -124,6 +124,7 @@ impl<R: Journaled> Journal<R> {
     /// present one.
     pub fn continue_in(&self, manifest: &Manifest, file: DataFile) -> io::Result<()> {
         let mut writer = self.lock();
+        // Replicas have noted the present segment as the place of the buffered records.
         writer.write()?;
         let former = std::mem::replace(&mut writer.file, Arc::new(file));
         let Some(Segments { mut earlier, .. }) = writer.segments.take() else {
@@ -142,6 +143,7 @@ impl<R: Journaled> Journal<R> {
         let mut writes = Vec::with_capacity(replicas.len());
         for replica in replicas {
             writes.extend(replica.write_for_sync(&mut writer.buffer).map(|ticket| (replica, ticket)));
+            // Many replicas may write their whole logs at once, and the buffer is a second copy of those.
             if writer.buffer.bytes.len() > super::BUFFER_LEN_MAX {
                 writer.write()?;
             }
@@ -188,6 +190,7 @@ impl<R: Journaled> Journal<R> {
         // The effect of a failed fsync is unknown, and a second one would hide that.
         writer.is_broken |= result.is_err();
         result.inspect_err(|_| failed_sync(&self.dir).set())?;
+        // The mark comes before anybody can learn that these records are durable (K5).
         writer.end_mark.mark_synced(count);
         self.synced.store(count, Ordering::SeqCst);
         let stamp = stamp(SYNCED, salt, writer.number, count);
@@ -226,6 +229,7 @@ impl<R: Journaled> Journal<R> {
 
     /// Removes the segments before this one.
     pub fn free_before(&self, first: u64) {
+        // The lock ends with this statement, so that appends don't wait for the removal of files.
         let freed = self.lock().segments.as_mut().map(|segments| {
             let kept = segments.earlier.split_off(&first);
             std::mem::replace(&mut segments.earlier, kept)

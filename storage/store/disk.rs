@@ -63,7 +63,8 @@ pub(super) enum CommitMode {
 pub(super) struct Disk {
     path: PathBuf,
     jobs: mpsc::Sender<Job>,
-    /// `None` once the store is closed.
+    /// `None` once the store is closed. Transactions share the read lock, because redb orders them itself. Only closing takes
+    /// the write lock.
     database: Arc<RwLock<Option<Database>>>,
     commit_mode: CommitMode,
     rolled_back: bool,
@@ -340,6 +341,7 @@ impl Writer {
         let awaited = closing || jobs.iter().any(|job| matches!(job, Job::Write { done: Some(_), .. }));
         let durability = if awaited { Durability::Immediate } else { Durability::None };
         let result = self.commit(&jobs, durability);
+        // The file is closed before the answer, so that the caller can open it again at once.
         if closing {
             self.close();
         }
@@ -373,6 +375,7 @@ impl Writer {
         drop(running);
         let result = result.map_err(|fault| fault.of_write(&self.path));
         drop(guard);
+        // Other nodes remember this count. If it ran ahead of the disk, a crash would look like a restored volume (V7).
         if result.is_ok() && matches!(durability, Durability::Immediate) {
             self.writes.store(self.written, Ordering::Release);
         }
@@ -470,6 +473,7 @@ fn rewrite_after_failure(data_dir: &Path, file: &str) -> io::Result<()> {
     if failed.is_set()? {
         tracing::warn!(target: LOG_TARGET, file, "a write of the last run failed, writing the file again");
         dir.rewrite(file)?;
+        // The mark goes last, so that a start which ends in between writes the file again (K3).
         failed.clear()?;
     }
     Ok(())

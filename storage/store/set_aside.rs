@@ -62,6 +62,7 @@ pub fn create(
 pub fn move_votes(file: &Path, why: &str) -> io::Result<PathBuf> {
     let data_dir = file.parent().unwrap_or(Path::new("."));
     let dir = create(data_dir, "votes", why, |dir| link(file, &dir.join(super::FILE_NAME)))?;
+    // The old name goes only once the disk has the new one (K1).
     fs::remove_file(file)?;
     sync(data_dir).map(|()| dir)
 }

@@ -70,6 +70,7 @@ impl RowCache {
 
     #[inline]
     pub(super) fn get<R: Cacheable>(&self, table: u64, key: &[u8]) -> Option<R> {
+        // Entries are found by a hash, which two keys can share.
         R::unwrap(self.rows.get(&self.key::<R>(table, key))?).filter(|row| row.key() == key)
     }
 

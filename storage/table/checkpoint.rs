@@ -66,6 +66,7 @@ impl Table {
         let (Some(frozen), Some(below)) = (frozen, &stored) else { return Ok(stored) };
         below.files.announce(work);
         let (run, totals) = Checkpoint::write(below, cache_number, &frozen)?;
+        // The frozen buffer still hides these entries, so no reader meets an outdated one.
         if let Some(table) = cache_number {
             frozen.buffer.entities.writes().for_each(|record| below.files.cache.replace(table, record));
             frozen.buffer.values.writes().for_each(|row| below.files.cache.replace(table, row));

@@ -8,7 +8,7 @@ use tumen_core::table::{CollectionId, Row, collections};
 
 use super::space::{AnyRow, Deletions, ROW_OVERHEAD};
 
-/// A deleted collection with more items is freed on another thread.
+/// A deleted collection with more items is freed on another thread. The caller holds the table's lock.
 const FREED_AT_ONCE: usize = 1024;
 /// Length of a collection in a state snapshot without its items, in bytes.
 const COLLECTION_LEN: usize = 21;

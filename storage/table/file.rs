@@ -128,6 +128,7 @@ impl File {
 
     /// Reads all of it. The result replaces all that was known, so a fault that has passed is forgotten.
     pub(super) fn check(&self, engine: &dyn Engine) -> Result<()> {
+        // This reads the whole file, so it runs before the lock that lookups take.
         let remains = engine.check(self.id, self.len)?.map(Arc::new);
         if remains.is_none() && self.fault().is_some() {
             match self.sorted.get() {

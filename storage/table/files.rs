@@ -119,6 +119,7 @@ impl TableFiles {
     pub(super) async fn read<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
         let permit = Arc::clone(&self.readers).acquire_owned().await;
         let reading = task::spawn_blocking(move || {
+            // The job keeps the permit, because it continues if its caller is dropped.
             let _permit = permit;
             job()
         });
@@ -179,6 +180,7 @@ impl TableFiles {
 
     /// Checks a file, unless it was removed. Returns the number of bytes that it has read.
     pub fn scrub(&self, id: u64) -> Result<u64> {
+        // The lock ends with this statement. The clone keeps the file from being removed during the check.
         let file = self.lock().get(&id).cloned();
         // Cached pages would hide the damage until the machine restarts. The check reports a file that doesn't open.
         if let DataDir::Real(dir) = &self.dir
@@ -254,6 +256,7 @@ impl TableFiles {
         let is_unused =
             |_: &u64, file: &mut Arc<File>| Arc::get_mut(file).is_some() && self.check_open().is_ok();
         let unused: Vec<_> = open.extract_if(.., is_unused).collect();
+        // Checkpoints and merges need the lock for their new files, and must not wait for the removals.
         drop(open);
         for (id, file) in unused {
             self.remove(id);

@@ -109,6 +109,7 @@ impl Table {
         let rows = self.committed();
         let sequence = rows.stored().and_then(|stored| stored.runs.first()).map_or(0, |run| run.sequence);
         let mut page = rows.read_page(range)?;
+        // While this clone lives, a write would copy the whole write buffer.
         drop(rows);
         if page.has_read_errors {
             return Err(TableError::Unavailable("the disk refuses reads".into()));
@@ -131,6 +132,7 @@ impl Table {
             if sequence < stored.runs[damaged].sequence {
                 return Ok(false);
             }
+            // This reads files, so it runs without the lock. Its result counts only if the runs are still the same.
             let writes = absent_from(&stored.runs[..damaged], page)?;
             let rows = &mut self.lock().rows;
             if !rows.stored.as_ref().is_some_and(|present| Arc::ptr_eq(present, &stored)) {

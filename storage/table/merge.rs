@@ -66,6 +66,7 @@ impl Table {
         let files = Arc::clone(&stored.files);
         let is_oldest = is_oldest(&chosen);
         let runs = stored.runs[chosen].to_vec();
+        // Choice and hold share one lock, so that two merges never take the same run.
         let hold = Arc::new(runs[0].sequence);
         contents.holds.push(Arc::downgrade(&hold));
         Some(Merge { table: self.clone(), files, runs, is_oldest, _hold: Hold(hold) })
@@ -91,6 +92,7 @@ impl Merge {
         }
         let rows = &mut self.table.lock().rows;
         let Some(stored) = &mut rows.stored else { return Ok(()) };
+        // Checkpoints may have added runs in front meanwhile, and a rewrite may have replaced all of them.
         let Some(first) = stored.runs.iter().position(|run| Arc::ptr_eq(run, &self.runs[0])) else {
             return Ok(());
         };

@@ -10,7 +10,8 @@ use super::reminders::ReminderIndex;
 use super::rows::{Rows, key_time_in};
 use super::space::AnyRow;
 
-/// Number of writes for which an idle overlay keeps its memory.
+/// Number of writes for which an idle overlay keeps its memory. Every primary has an overlay, and each would keep the memory of
+/// its largest burst.
 const KEPT_CAPACITY: usize = 256;
 
 #[derive(Clone, Default)]

@@ -61,6 +61,7 @@ impl Table {
         id: &str,
         then: impl FnOnce(&Reader<'_>, Option<EntityRecord>) -> T,
     ) -> Result<T> {
+        // The cache notes an absent entity as a deletion, and no record can have such an id.
         if id.len() > usize::from(u16::MAX) || split_id(id).is_none() {
             return Ok(then(&self.read(), None));
         }
@@ -112,6 +113,7 @@ impl Table {
             (Lookup::InFiles, None) => return Ok(None),
             (Lookup::Found(item), _) => return Ok(item),
         };
+        // Writes must not wait for the disk. These files never change, so the result is the item of this moment.
         drop(reader);
         let value = stored.get(&cell::key(&cell::items_prefix(id), key))?;
         Ok(value.map(|value| Row::put(key, &[&value])))
@@ -165,6 +167,7 @@ impl Table {
 
     /// Returns a job that counts the entities as they are now. It looks up each one that has changed since the last checkpoint.
     pub fn entity_counter(&self) -> impl FnOnce() -> Result<BTreeMap<String, u64>> + Send + use<> {
+        // One lock covers counts and records, because a checkpoint in between would move entities from one to the other.
         let reader = self.read();
         let stored = reader.stored().cloned();
         let mut counts = reader.entity_counts();

@@ -21,7 +21,7 @@ use super::space::AnyRow;
 use super::stored::Stored;
 use super::{Bounds, Table};
 
-/// Number of rows in the largest step.
+/// Number of rows in the largest step. A step holds the table's lock while it collects them.
 const STEP_MAX: usize = 1024;
 /// Length of the rows after which a step reads no further one from the files, in bytes.
 const STEP_LEN: usize = 256 << 10;
@@ -118,6 +118,7 @@ impl<K: Keyspace> Scan<K> {
                 Some(if self.is_descending { (low, Excluded(last)) } else { (Excluded(last), high) });
         }
         self.ready = rows.into_iter();
+        // Steps begin small, because many scans want only the first row.
         self.step = STEP_MAX.min(8 * self.step);
         Ok(())
     }

@@ -75,6 +75,8 @@ impl<R: AnyRow> Space<R> {
         let former = if row.is_deletion() {
             self.sorted.get_mut().map(|sorted| sorted.remove(row.key()));
             let former = self.rows.swap_take(row.key());
+            // This frees the memory of deleted rows. The distance between the two factors keeps the set from resizing all the
+            // time.
             if self.rows.capacity() > 8 * self.rows.len().max(16) {
                 self.rows.shrink_to(2 * self.rows.len());
             }

@@ -136,6 +136,7 @@ impl Activations {
 
     pub(super) fn remove(&mut self, place: Place) {
         self.by_id.remove(&self.all.remove(place.0).id);
+        // This frees the memory of a burst. The distance between the two factors keeps the map from resizing all the time.
         if self.by_id.capacity() > 8 * self.by_id.len().max(16) {
             self.by_id.shrink_to(2 * self.by_id.len());
             self.all.shrink_to_fit();

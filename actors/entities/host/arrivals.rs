@@ -70,6 +70,7 @@ fn add_batch(mail: &Mail, body: &[u8], moves: &mut Moves) -> Result<(), CallErro
         Err(_) => (codec::decode_body(body).map_err(|_| malformed())?, None),
     };
     let offered = batch.letters.len();
+    // A batch and its repetition can meet in one entry, whose marks the log doesn't have yet (O5).
     for marks in [mail.marks(), &moves.marks] {
         let known = batch.letters.len() - batch.new_for(marks).ok_or(CallError::Overloaded)?.len();
         batch.letters.drain(..known);

@@ -163,6 +163,7 @@ impl EntityHost {
             Some(Cause::Letter(letter)) => Some((**letter).clone()),
             _ => None,
         };
+        // The letter leaves its inbox in the entry of its handler. Otherwise a failover could deliver it twice (O8).
         let taken = letter.as_ref().filter(|_| !has_failed).map(|letter| (Tray::Inbox, letter.number));
         let moves_with = |added: Vec<_>| {
             (taken.is_some() || !added.is_empty())

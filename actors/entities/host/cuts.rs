@@ -21,9 +21,11 @@ use crate::codec;
 use crate::entities::exports::{KEPT_FOR, Pages};
 use crate::entities::store::{encode_reply, malformed};
 
-/// Number of cuts that a partition keeps. One more replaces the one that would expire first.
+/// Number of cuts that a partition keeps. One more replaces the one that would expire first. Each keeps a copy of the table
+/// from being freed.
 const CUTS_MAX: usize = 4;
-/// Time after which a partition accepts letters again without having been released.
+/// Time after which a partition accepts letters again without having been released. Otherwise a backup that dies would stop all
+/// letters.
 const HELD_FOR: Duration = Duration::from_secs(10);
 
 /// The cuts of a partition, by their ids.
@@ -96,6 +98,7 @@ impl Cuts {
     ) -> Result<Outcome, CallError> {
         let (id, step): (u64, CutStep) = codec::decode_body(body).map_err(|_| malformed())?;
         let now = partition.now.instant;
+        // This comes first, because letters may have passed an expired hold. Its later steps must fail (O9).
         self.expire(now);
         mail.activate();
         match (step, self.by_id.get_mut(&id)) {

@@ -59,6 +59,7 @@ impl Effects {
         while let Some(receiver) = mail.inboxes.take_ready_effect() {
             self.enqueue(partition, mail, receiver);
         }
+        // While the log refuses results, further effects would only add results that a failover loses.
         self.is_held = !self.queues.is_empty() && (!may_begin || !self.unlogged.is_empty());
         if self.is_held {
             return self.queues.values_mut().for_each(Queue::stop_asking);

@@ -28,10 +28,12 @@ const LETTERS_FOR: Duration = Duration::from_millis(20);
 impl EntityHost {
     /// Logs what letters need at the end of an event.
     pub(super) fn move_letters(&mut self) {
+        // A restore may write further letters for as long as it blocks calls.
         if self.mail.is_stale() && !self.partition.lease_guard.restore_pause().blocks_calls() {
             self.reload_mail();
         }
         if !self.may_begin_letters() {
+            // Otherwise only an entry with letters measures the lag, and the lag may be what prevents one.
             self.mail.measure_lag(&self.partition);
         }
         // Letters are accepted before any begins, so that their handlers share this event's flush.

@@ -168,6 +168,7 @@ impl Mail {
             self.find_next_delayed(table);
         }
         if self.backlog(table).is_used {
+            // The former primary may have left letters in the outbox. They leave only after a wait for the quorum (O2).
             self.quorum.want();
             self.is_active = true;
             self.has_changed = true;

@@ -64,6 +64,7 @@ impl Queues {
             let delay = tokio::time::sleep(deadlock::delay(&id, &delivery.callers));
             self.searches.push(delay.map(move |()| DeadlockSearch { id, call, result: None }).boxed());
         }
+        // The call has left the mailbox, but still counts towards the router's limit.
         self.waiting.fetch_add(1, Ordering::Relaxed);
         activation.queue.push_back(QueuedCall { number: call, delivery });
     }

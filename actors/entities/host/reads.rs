@@ -23,9 +23,10 @@ use crate::entities::records::Records;
 use crate::entities::unreadable::UnreadableEntities;
 use crate::table::{Table, TableError};
 
-/// Number of records that one job reads.
+/// Number of records that one job reads. They share one hand-off to a reader thread.
 const READ_TOGETHER: usize = 16;
-/// Number of jobs of a partition. Further requests that only read are `Overloaded`.
+/// Number of jobs of a partition. Further requests that only read are `Overloaded`. It bounds the requests that a hung disk
+/// collects.
 const JOBS_MAX: usize = 4096;
 
 pub(super) struct Reads {
@@ -109,6 +110,7 @@ impl Reads {
     pub(super) fn answer_from_files(&self, partition: &Partition, mut requests: Vec<Delivery>) {
         while !requests.is_empty() {
             let group = requests.split_off(requests.len().saturating_sub(READ_TOGETHER));
+            // Each of these jobs holds a whole group of requests.
             if self.jobs.len() >= JOBS_MAX / READ_TOGETHER {
                 group.into_iter().for_each(|delivery| delivery.reply(Err(CallError::Overloaded)));
                 continue;

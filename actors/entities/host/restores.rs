@@ -69,6 +69,7 @@ impl EntityHost {
             return delivery.send_outcome(outcome);
         }
         let logged = log.finish(Some(Answer { delivery, reply: Ok(reply) }), changes);
+        // Checking the records runs the application's code, which must not hold up the replica.
         drop(log);
         // Letters are read again once, when the restore has written all of them.
         if has_dropped_letters(&self.partition, &self.mail) {

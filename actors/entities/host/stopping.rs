@@ -72,6 +72,7 @@ impl EntityHost {
         for place in self.active.places() {
             self.deactivate(place);
             self.run_batch();
+            // Hooks that never wait would otherwise keep this thread until all entities have ended.
             tokio::task::consume_budget().await;
         }
         self.partition.log.flush();

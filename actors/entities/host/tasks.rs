@@ -88,6 +88,7 @@ impl EntityHost {
     }
 
     pub(super) fn advance_woken(&mut self) {
+        // The lock ends with this statement, because a turn can wake its entity again.
         let woken = std::mem::take(&mut *self.woken.lock());
         for id in woken {
             if let Some(place) = self.active.find(&id) {
@@ -198,6 +199,7 @@ impl EntityTasks {
         if !self.tasks.has_news() {
             return None;
         }
+        // A task that sends without a pause would otherwise starve the entity's calls and letters.
         if self.in_row == NEWS_AT_ONCE {
             self.in_row = 0;
             self.waker.wake_by_ref();
@@ -216,6 +218,7 @@ impl Drop for EntityTasks {
 
 impl Wake for EntityWaker {
     fn wake(self: Arc<Self>) {
+        // The id comes first, so that the host finds it when it wakes.
         self.woken.lock().push(Arc::clone(&self.id));
         self.host.wake_by_ref();
     }

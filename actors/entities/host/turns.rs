@@ -62,6 +62,7 @@ impl EntityHost {
         };
         let Some(stored) = found else {
             let place = self.active.insert(id, kind, hosting, None, self.partition.now.instant);
+            // The entity counts as busy, so that its calls queue in order and nothing changes the record that is being read.
             self.active[place].running = Some(Cause::Loading);
             self.reads.load(place, Arc::clone(&self.active[place].id));
             return Ok(place);

@@ -105,6 +105,7 @@ pub(super) fn burying(
     letter: &Letter<'_>,
     cause: &str,
 ) -> Option<Moves> {
+    // Dead letters stay until an operator acts, so only this limit bounds them.
     (partition.records.read().letters_len(Tray::DEAD) < DEAD_LEN_MAX).then(|| {
         let entity = letter.to;
         let name = letter.name;

@@ -81,6 +81,7 @@ impl Outbox {
             }
             let mut len = 0;
             let letters = lane.letters.iter().take(BATCH_COUNT_MAX).take_while(|(number, letter)| {
+                // A letter that left before a write quorum has it could outlive its cause (O2).
                 let fits = number < replicated && len < BATCH_LEN;
                 len += letter.len();
                 fits
@@ -118,6 +119,7 @@ impl Outbox {
             lane.failures = lane.failures.saturating_add(1);
             lane.wake_at = now + PAUSE.after(lane.failures);
         }
+        // A lane without letters stays while receivers are full, because `fill` would forget them otherwise.
         if lane.letters.is_empty() && lane.full.is_empty() {
             self.lanes.remove(&target);
         } else {

@@ -191,6 +191,7 @@ impl<E: Payload> Log<E> {
         let fits = |entry: &&Entry<E>| {
             let first = bytes == 0;
             bytes = bytes.saturating_add(entry.wire_len());
+            // An entry above the limit could never be sent otherwise.
             first || bytes <= bytes_max
         };
         let count = self.entries.range(from..until).take_while(fits).count();

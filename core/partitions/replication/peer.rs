@@ -99,6 +99,7 @@ impl Peer {
         commit_position: LogPosition,
     ) {
         if self.id.as_ref() != Some(&replica) {
+            // What the former store acknowledged says nothing about this one (R7).
             let retry_timer = self.retry_timer;
             *self = Self { id: Some(replica), retry_timer, ..Self::new(self.node.clone()) };
         }
@@ -199,6 +200,7 @@ impl Peer {
         let store_id = self.id.as_ref()?.life;
         let prev = log.position_at(self.next - 1)?;
         let entries = log.batch(self.next, u64::MAX, limits.entries, limits.bytes);
+        // Later batches leave the timer alone. Otherwise steady writes would postpone the retry of a lost one.
         if self.in_flight() == 0 {
             self.retry_timer = Some(now);
         }

@@ -440,6 +440,7 @@ impl<E: Payload> Primary<E> {
     /// snapshot, or requests a new one.
     fn catch_up(&mut self, now: Moment, at: usize, effects: &mut Vec<Effect<E>>) {
         let peer = &mut self.peers[at];
+        // Before the opening entry, this log may still be replaced by a better one.
         if self.opening_sequence == 0 || matches!(peer.stage, Stage::StateSnapshot(_)) {
             return;
         }
@@ -450,6 +451,7 @@ impl<E: Payload> Primary<E> {
         peer.missing = None;
         peer.keep_len_max = 0;
         let (position, Some(id)) = (self.own.snapshot_position(), &peer.id) else { return };
+        // The replica refuses a state snapshot that is not ahead of its committed entries.
         if position <= peer.commit_position {
             effects.push(Effect::SaveStateSnapshot);
             return;
@@ -519,6 +521,7 @@ impl<E: Payload> Primary<E> {
 
     /// Takes all steps that the present state allows.
     fn advance(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
+        // Each step can enable the ones after it.
         self.adopt_if_sealed(now, effects);
         self.open_if_adopted(now, effects);
         self.advance_commit_index(now, effects);

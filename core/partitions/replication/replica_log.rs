@@ -147,6 +147,7 @@ impl<E: Payload> ReplicaLog<E> {
     /// Processes a primary's request.
     pub fn handle_request(&mut self, now: Moment, config: &Config, request: Request<E>) -> DeferredReply<E> {
         let fence = *request.fence();
+        // Every request seals, because a replica may have missed the `Seal` of this primary (R1).
         if let Err(sealed_fence) = self.seal(fence) {
             return self.reply_refused(fence, sealed_fence);
         }
@@ -233,6 +234,7 @@ impl<E: Payload> ReplicaLog<E> {
         }
         if fence.supersedes(&self.sealed_fence) {
             self.sealed_fence = fence;
+            // The log has matched that of the former primary, and may differ from that of the new one.
             self.matched = 0;
             self.writes.dirty = true;
         }
@@ -296,6 +298,7 @@ impl<E: Payload> ReplicaLog<E> {
     }
 
     pub(super) fn advance_commit_index(&mut self, now: Moment, commit_index: u64) {
+        // Entries beyond `matched` may be those of a former primary, which this commit index doesn't cover.
         self.commit_index = self.commit_index.max(commit_index.min(self.matched));
         self.last_contact = Some(now);
     }
@@ -337,6 +340,7 @@ impl<E: Payload> ReplicaLog<E> {
         let last = self.log.last();
         let commit_position = self.commit_position();
         DeferredReply {
+            // The primary counts the common entries in this reply as acknowledged (R8).
             after: self.write_for_ack(),
             reply: Reply::Behind { fence, replica, prev, last, commit_position },
         }

@@ -29,7 +29,8 @@ use crate::table::cell::{self, Cell, Cells};
 use crate::table::error::{Result, TableError};
 use crate::table::waiting::{avoids_disk, missed};
 
-/// Number of files that stay open, unless that is more than a quarter of what the process may open.
+/// Number of files that stay open, unless that is more than a quarter of what the process may open. Connections and the journal
+/// need descriptors too.
 const OPEN_FILES_MAX: u64 = 2048;
 /// A file has far fewer sections.
 const SECTIONS_MAX: u32 = 64;

@@ -41,6 +41,7 @@ impl<E: Payload> Primary<E> {
         if self.phase != Phase::Serving {
             return Err(AppendError::NotServing(self.phase));
         }
+        // A primary that is cut off would otherwise collect entries without end, and `async` could lose them all.
         let pending = self.own.log.end() - self.quorum_index;
         if pending >= self.config.pending_entries_max {
             return Err(AppendError::Overloaded(pending));

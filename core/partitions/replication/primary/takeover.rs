@@ -166,6 +166,7 @@ impl<E: Payload> Primary<E> {
 
     /// This node has the best log. An opening entry of the present epoch makes it the log of this epoch.
     pub(super) fn open_if_adopted(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
+        // The own seal counts like any other, so it must survive a restart before the epoch opens (R3).
         if self.phase != Phase::Adopting || self.source.is_some() || !self.own.is_written(self.own_seal_write)
         {
             return;
