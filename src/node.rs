@@ -6,15 +6,18 @@
 //!                                                                ▼
 //!                                                         drop: nothing stops, `stop` does
 //! ```
+//!
+//! [`Node`] and [`Admin`] have the public methods. The work behind them is done by parts, which `start.rs` creates and
+//! `handle.rs` lists. A part has private fields and holds the parts that it needs, never the node.
 
 mod admin;
 mod application;
 mod backup;
 mod builder;
 mod calls;
-mod casts;
 mod certificates;
 mod changed_methods;
+mod cluster_client;
 mod cluster_event;
 mod cluster_settings;
 mod cluster_view;
@@ -31,6 +34,7 @@ mod group;
 mod handle;
 mod health;
 mod http_discovery;
+mod inquiries;
 mod keyed_calls;
 mod leader_requests;
 mod letters;
@@ -41,17 +45,20 @@ mod message_check;
 mod message_names;
 mod meta;
 mod monitors;
+mod name_client;
 mod name_events;
 mod names;
 mod old_methods;
 mod partition;
 mod partition_client;
 mod partitions;
+mod readiness;
 mod recovery;
 mod replica_reads;
 mod replicas;
 mod resources;
 mod restores;
+mod room;
 mod round_trips;
 mod secrets;
 mod set_aside;
@@ -71,15 +78,18 @@ mod worker_registry;
 
 pub use admin::Admin;
 pub(crate) use application::{Application, NodeCell, OwnNode};
+pub(crate) use backup::Backups;
 pub use builder::{Builder, Settings};
-pub(crate) use calls::EncodedMessage;
-pub(crate) use casts::wait_for_room;
+pub use calls::WithPosition;
+pub(crate) use calls::{EncodedMessage, WorkerClient};
 pub(crate) use changed_methods::call_instead;
+pub(crate) use cluster_client::ClusterClient;
 pub use cluster_event::{
     ClusterEvent, EventKind, MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
 };
 pub use cluster_settings::SettingChanged;
 pub use cluster_wide::{ClusterConfig, ConfigEvent, ConfigValue, ConfigWriteEvent};
+pub(crate) use entity_records::EntityClient;
 pub(crate) use events::NotStored;
 #[doc(hidden)]
 #[allow(deprecated, reason = "earlier versions delivered events in this form")]
@@ -90,13 +100,17 @@ pub(crate) use keyed_calls::KeyedContent;
 pub use leader_requests::{CreateOutcome, RebalanceOutcome};
 pub use letters::{MessageBacklog, UndeliveredMessage};
 pub use message_check::{MessageCheck, MessageGap};
-pub(crate) use message_names::{Address, Forms, is_unknown_type, readdressed, with_message_name};
+pub(crate) use message_names::{Address, Forms, Payload, is_unknown_type, readdressed, with_message_name};
 pub use monitors::Down;
+pub(crate) use name_client::NameClient;
+pub use name_client::{ChildInfo, Registration};
 pub use name_events::NameEvent;
-pub use names::{ChildCounts, ChildInfo, Registration};
+pub use names::ChildCounts;
 pub use partition::{Partition, PartitionStats, Replicas};
-pub use replica_reads::{ReplicaRead, WithPosition};
+pub(crate) use partition_client::PartitionClient;
+pub use replica_reads::ReplicaRead;
 pub use replicas::{ReplicaComparison, SyncTask};
+pub(crate) use room::wait_for_room;
 pub(crate) use secrets::Secrets;
 pub use secrets::SecretsReloaded;
 /// Only for the package `tumen-cli`; it may change in every version.

@@ -9,34 +9,24 @@
 //! partitions itself. An export contains the data of the built-in worker `kv`. It does not contain the data of your own
 //! workers.
 
-use bytes::Bytes;
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use tumen_core::GroupId;
 use tumen_core::cluster::local_view::LocalView;
 use tumen_core::cluster::snapshot::Mode;
-use tumen_core::partitions::identity::LogPosition;
-use tumen_core::{Epoch, GroupId, Kind, PartitionId};
 
 use crate::error::{Error, Result};
-use crate::http::shapes::{Gaps, MissingData};
-use crate::kv::{Change, CompareAndSet, Compared, Get, Kv, PAGE_LEN_MAX, Precondition, Put, Scan, Value};
+use crate::kv::Value;
 use crate::node::Admin;
 use crate::node::{Node, Partition};
-use crate::worker::Worker;
-use crate::worker::backup::decode_backup;
 
+mod kv_data;
 mod kv_entry;
 
+pub(crate) use kv_data::{FailedImport, KvData};
 pub use kv_entry::{KvEntry, Octets};
 
 /// Newest format of [`ClusterState`] that this version writes. This version also reads all older formats.
 pub const FORMAT: u32 = 1;
-
-/// Number of keys that an import writes concurrently.
-const CONCURRENCY: usize = 64;
-
-/// Number of attempts to read a partition that changes while it is read.
-const TRIES: usize = 3;
 
 /// The state of a cluster as one node knows it. An exported state also contains the data of the worker `kv`.
 ///
@@ -188,7 +178,7 @@ impl ClusterState {
 impl Admin<'_> {
     /// Returns the members and partitions that this node knows, without any data. It sends no request to other nodes.
     pub fn state(self) -> ClusterState {
-        self.node.cluster_view().map_or_else(
+        self.node.cluster().view().map_or_else(
             || ClusterState {
                 format: FORMAT,
                 cluster: self.node.config().cluster.to_string(),
@@ -207,7 +197,7 @@ impl Admin<'_> {
     pub async fn export_state(self) -> Result<ClusterState> {
         let mut state = self.state();
         for partition in self.list_partitions() {
-            state.kv.push(self.node.export_partition(&partition).await?);
+            state.kv.push(self.node.kv_data().export_partition(&partition).await?);
         }
         Ok(state)
     }
@@ -224,14 +214,15 @@ impl Admin<'_> {
         state.check()?;
         if !overwrite {
             for partition in &state.kv {
-                self.node.refuse_existing(&partition.entries).await?;
+                self.node.kv_data().refuse_existing(&partition.entries).await?;
             }
         }
         let mut done = Imported::default();
         for partition in &state.kv {
-            let (one, failed) = match self.node.import_entries(&partition.entries, overwrite).await {
+            let (one, failed) = match self.node.kv_data().import_entries(&partition.entries, overwrite).await
+            {
                 Ok(one) => (one, None),
-                Err((one, why)) => (one, Some(why)),
+                Err(FailedImport { done, why }) => (done, Some(why)),
             };
             done.written += one.written;
             done.overwritten += one.overwritten;
@@ -248,146 +239,6 @@ impl Admin<'_> {
             }
         }
         Ok(done)
-    }
-}
-
-impl Node {
-    /// Reads the data of `kv` in one partition from its primary.
-    pub(crate) async fn export_partition(&self, partition: &Partition) -> Result<KvState> {
-        let mut tries = 1;
-        loop {
-            let state = self.read_partition(partition).await?;
-            if state.exact || tries == TRIES {
-                return Ok(state);
-            }
-            tries += 1;
-        }
-    }
-
-    async fn read_partition(&self, partition: &Partition) -> Result<KvState> {
-        let mut state = KvState { partition: partition.name.clone(), exact: true, ..KvState::default() };
-        let mut after = None;
-        loop {
-            let page = self.scan(partition.id, after.clone()).await?;
-            let first = after.is_none();
-            let position = (page.epoch, page.sequence);
-            state.exact &= first || (state.epoch, state.sequence) == position;
-            (state.epoch, state.sequence) = position;
-            after = page.entries.last().map(|entry| entry.key.0.clone());
-            state.entries.extend(page.entries);
-            if page.exact {
-                return Ok(state);
-            }
-        }
-    }
-
-    /// Reads the next entries of a partition in the order of their keys, at most about one MiB. `exact` is `true` if no
-    /// further entries follow.
-    pub(crate) async fn scan(&self, partition: PartitionId, after: Option<Bytes>) -> Result<KvState> {
-        self.kv_kind()?;
-        let page = self.call_partition_with_position(partition, Scan { after }, self.call_options()).await?;
-        let entries = page.value.entries.into_iter().map(|(key, Value { bytes, content_type })| KvEntry {
-            key: Octets(key),
-            value: Octets(bytes),
-            content_type,
-        });
-        let Epoch(epoch) = page.epoch;
-        let sequence = page.sequence;
-        let exact = !page.value.more;
-        Ok(KvState { partition: partition.to_string(), epoch, sequence, exact, entries: entries.collect() })
-    }
-
-    /// As [`Self::scan`], but it skips the rows that no replica can read, and adds them to `gaps`.
-    pub(crate) async fn scan_readable(
-        &self,
-        partition: PartitionId,
-        after: Bytes,
-        gaps: &mut Gaps,
-    ) -> Result<KvState> {
-        let page = self.backups().read_parts(&self.kv_kind()?, partition, after, PAGE_LEN_MAX as u32).await?;
-        gaps.missing.extend(page.missing.into_iter().map(|rows| MissingData::new(partition, rows)));
-        let mut entries = Vec::with_capacity(page.parts.len());
-        for part in page.parts {
-            if let Change::Set(key, Value { bytes, content_type }) =
-                decode_backup(&part.change).map_err(Error::failed)?
-            {
-                entries.push(KvEntry { key: Octets(key), value: Octets(bytes), content_type });
-            }
-        }
-        let LogPosition { epoch: Epoch(epoch), sequence } = page.position;
-        Ok(KvState { partition: partition.to_string(), epoch, sequence, exact: !page.more, entries })
-    }
-
-    fn kv_kind(&self) -> Result<Kind> {
-        let hosted = Kind::new(Kv::KIND).ok().filter(|_| self.hosts(Kv::KIND));
-        hosted.ok_or_else(|| Error::NotFound("this node does not host kv; add .kv() to its builder".into()))
-    }
-
-    /// Checks that none of the keys has a value.
-    ///
-    /// # Errors
-    /// A key has a value already, or a primary does not answer. Nothing changed.
-    pub(crate) async fn refuse_existing(&self, entries: &[KvEntry]) -> Result<()> {
-        let mut count = 0_u64;
-        let mut example = None;
-        for chunk in entries.chunks(CONCURRENCY) {
-            let reads = chunk.iter().map(|entry| self.call(&entry.key.0, Get { key: entry.key.0.clone() }));
-            for (entry, found) in chunk.iter().zip(join_all(reads).await) {
-                if found?.is_some() {
-                    count += 1;
-                    example = example.or(Some(entry));
-                }
-            }
-        }
-        match example {
-            None => Ok(()),
-            Some(entry) => Err(Error::refused(format!(
-                "{count} of the keys already have a value, such as {:?}; nothing was changed; set overwrite to replace the values",
-                entry.key
-            ))),
-        }
-    }
-
-    /// Writes the entries. An error contains what was written before it.
-    pub(crate) async fn import_entries(
-        &self,
-        entries: &[KvEntry],
-        overwrite: bool,
-    ) -> Result<Imported, (Imported, Error)> {
-        let mut done = Imported::default();
-        for chunk in entries.chunks(CONCURRENCY) {
-            let mut failed = None;
-            for written in join_all(chunk.iter().map(|entry| self.import_entry(entry, overwrite))).await {
-                match written {
-                    Ok(new) => {
-                        done.written += 1;
-                        done.overwritten += u64::from(!new);
-                        done.changed = true;
-                    }
-                    Err(why) => failed = failed.or(Some(why)),
-                }
-            }
-            if let Some(why) = failed {
-                return Err((done, why));
-            }
-        }
-        Ok(done)
-    }
-
-    /// Writes one entry. Returns whether the key had no value before.
-    async fn import_entry(&self, entry: &KvEntry, overwrite: bool) -> Result<bool> {
-        let KvEntry { key: Octets(key), value: Octets(bytes), content_type } = entry.clone();
-        let value = Value { bytes, content_type };
-        if overwrite {
-            return Ok(self.call(key.clone(), Put { key, value }).await?.new);
-        }
-        let request = CompareAndSet { key: key.clone(), expected: Precondition::Nothing, value: Some(value) };
-        match self.call(key.clone(), request).await? {
-            Compared::Stored(stored) => Ok(stored.new),
-            Compared::Differs(_) | Compared::Removed => Err(Error::refused(format!(
-                "another client has meanwhile written the key {key:?}; its value was kept; set overwrite to replace it"
-            ))),
-        }
     }
 }
 

@@ -25,8 +25,8 @@ pub use tumen_actors::supervision::{TreeEntry, TreeQuery, TreeRole};
 pub use tumen_core::supervision::{Role, Supervision, Trouble};
 
 pub(crate) use self::callbacks::CallbackGuard;
-pub(crate) use self::restart::ASK_RESTART;
 pub use self::restart::ActorId;
-pub(crate) use self::tree::{ASK_TREE, answer_tree, follow_failures};
+pub(crate) use self::restart::{ASK_RESTART, Restarts};
+pub(crate) use self::tree::{ASK_TREE, Trees, follow_failures};
 pub use self::tree::{ClusterTree, NodeTree};
 pub use self::troubled::TroubledActor;

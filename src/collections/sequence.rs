@@ -55,7 +55,7 @@ impl<T> Sequence<T> {
     }
 
     /// The rows in a range, as far as it is within the sequence.
-    async fn rows(&self, (start, end): (Bound<usize>, Bound<usize>)) -> Result<Vec<Row>> {
+    async fn rows(&self, start: Bound<usize>, end: Bound<usize>) -> Result<Vec<Row>> {
         let index = |bound: Bound<usize>, is_end: bool| match bound {
             Bound::Included(index) => index.saturating_add(is_end.into()).min(self.len()),
             Bound::Excluded(index) => index.saturating_add((!is_end).into()).min(self.len()),
@@ -89,7 +89,7 @@ impl<T: Serialize + DeserializeOwned> Sequence<T> {
 
     pub(super) async fn set(&mut self, index: usize, item: &T) -> Result<()> {
         let former =
-            self.rows((Bound::Included(index), Bound::Included(index))).await?.pop().ok_or_else(|| {
+            self.rows(Bound::Included(index), Bound::Included(index)).await?.pop().ok_or_else(|| {
                 Error::refused(format!("the list has {} items, and none with the index {index}", self.len()))
             })?;
         let row = encode_item(former.key(), item)?;
@@ -97,7 +97,7 @@ impl<T: Serialize + DeserializeOwned> Sequence<T> {
     }
 
     pub(super) async fn range(&self, range: impl RangeBounds<usize>) -> Result<Vec<T>> {
-        self.rows((range.start_bound().cloned(), range.end_bound().cloned()))
+        self.rows(range.start_bound().cloned(), range.end_bound().cloned())
             .await?
             .iter()
             .map(|row| self.items.decode(SHAPE, row))

@@ -16,7 +16,7 @@ use tumen_core::partitions::request::MessageId;
 use super::traits::{Entity, EntityAsyncQuery, EntityHandler};
 use crate::error::{Error, Result};
 use crate::node::{
-    Address, EncodedMessage, Forms, KeyedContent, Node, ReplicaRead, call_instead, is_unknown_type,
+    Address, EncodedMessage, Forms, KeyedContent, Node, Payload, ReplicaRead, call_instead, is_unknown_type,
     readdressed, with_message_name,
 };
 use crate::worker::{Message, encode_named_after};
@@ -166,7 +166,7 @@ impl<E: Entity> EntityRef<E> {
                     node.message_sender()
                         .call_in_forms(
                             Target::Key(key),
-                            (request, body, Encoding::Named),
+                            Payload { id: request, body, encoding: Encoding::Named },
                             forms,
                             first(),
                             None,

@@ -24,7 +24,7 @@ pub(super) async fn call(
     if !has_kind(node, &name, route.kind) {
         return Err(Error::NotFound(format!("there is no child {name} of the kind {}", route.kind)));
     }
-    let call = |id| node.call_name_encoded(&name, id, body.clone(), options);
+    let call = |id| node.name_client().call_encoded(&name, id, body.clone(), options);
     let sender = node.message_sender();
     match sender.message_address(route.message_name, encoding) {
         Address { id, moved: None } => call(id).await,
@@ -35,5 +35,5 @@ pub(super) async fn call(
 }
 
 fn has_kind(node: &Node, name: &Name, kind: &str) -> bool {
-    node.child_info(name).is_some_and(|child| child.spec.kind.as_str() == kind)
+    node.name_client().child_info(name).is_some_and(|child| child.spec.kind.as_str() == kind)
 }

@@ -53,7 +53,7 @@ fn respond_with_list(
     is_wanted: fn(&Spec) -> bool,
 ) -> Result<Response, ErrorResponse> {
     let (prefix, limit) = list_query(uri)?;
-    let found = app.node.children_where(&prefix, limit + 1, is_wanted);
+    let found = app.node.name_client().children_where(&prefix, limit + 1, is_wanted);
     let more = found.len() > limit;
     let children: Vec<_> = found.iter().take(limit).map(child_shape).collect();
     Ok(tagged_by_content(headers, &shapes::Children { count: children.len(), children, more }))
@@ -64,7 +64,7 @@ pub(super) async fn show(
     uri: Uri,
 ) -> Result<Json<shapes::Child>, ErrorResponse> {
     let name = name_in_path(&uri)?;
-    let found = app.node.child_info(&name).ok_or_else(|| no_child(&name))?;
+    let found = app.node.name_client().child_info(&name).ok_or_else(|| no_child(&name))?;
     Ok(Json(child_shape(&found)))
 }
 
@@ -113,10 +113,10 @@ async fn start_child(
     let name = Name::new(&request.name).map_err(Error::from)?;
     let (spec, value) = spec(app, request, args)?;
     let before = app.node.lookup(name.as_bytes());
-    let found = app.node.start_named(&name, spec, value.into()).await?;
+    let found = app.node.name_client().start(&name, spec, value.into()).await?;
     let was_running = before.is_some_and(|before| before.fence == found.fence);
     let status = if was_running { StatusCode::OK } else { StatusCode::CREATED };
-    let child = app.node.child_info(&name).ok_or_else(|| ended_error(&found))?;
+    let child = app.node.name_client().child_info(&name).ok_or_else(|| ended_error(&found))?;
     Ok((status, Json(child_shape(&child))))
 }
 
@@ -142,7 +142,7 @@ fn spec(app: &AppState, request: shapes::StartChild, args: &str) -> Result<(Spec
 
 /// Encodes the arguments for the kind's start function. Only a node that can start the kind knows the encoding.
 fn read_args(app: &AppState, kind: &Kind, args: &str) -> Result<bytes::Bytes, ErrorResponse> {
-    if let Some(read) = app.node.read_args(kind) {
+    if let Some(read) = app.node.name_client().read_args(kind) {
         let bytes = match args {
             // A kind that takes text gets an empty text if there are no arguments.
             "null" => read("null").or_else(|why| read(r#""""#).map_err(|_| why)),

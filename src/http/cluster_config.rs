@@ -97,7 +97,7 @@ pub(super) async fn put(State(app): State<AppState>, request: Request) -> Result
     let (body, _permit) = kv::read_body(&app, request.into_body(), VALUE_LEN_MAX, "the value").await?;
     let value = parse_json(&body).map_err(|why| Error::from(ConfigFailure::from(why)))?;
     let written = match condition {
-        None => app.node.write_cluster_wide(&key, ExpectedVersion::Anything, Some(value)).await?,
+        None => app.node.config_client().write(&key, ExpectedVersion::Anything, Some(value)).await?,
         Some(condition) => compare_and_set(&app, &key, &condition, Some(value)).await?,
     };
     Ok(written_response(key, written))
@@ -110,7 +110,7 @@ pub(super) async fn delete(
 ) -> Result<Response, ErrorResponse> {
     let key = key(&uri)?;
     let written = match Condition::of(&headers)? {
-        None => app.node.write_cluster_wide(&key, ExpectedVersion::Anything, None).await?,
+        None => app.node.config_client().write(&key, ExpectedVersion::Anything, None).await?,
         Some(Condition::Nothing) => {
             return Err(ErrorResponse::bad_request("DELETE does not support If-None-Match; use If-Match"));
         }
@@ -145,7 +145,7 @@ async fn compare_and_set(
         Condition::OneOf(versions) => (ExpectedVersion::Version(ConfigVersion(versions[0])), versions.len()),
     };
     loop {
-        let written = app.node.write_cluster_wide(key, expected, value.clone()).await;
+        let written = app.node.config_client().write(key, expected, value.clone()).await;
         tries -= 1;
         if let Err(Error::ClusterConfig(ConfigFailure::Refused(Refused::Differs { found }))) = &written
             && let ExpectedVersion::Version(version) = expected
@@ -190,8 +190,8 @@ fn requested_keys(uri: &Uri) -> Result<Option<(String, bool)>, ErrorResponse> {
     Ok(if watches { Some((prefix.unwrap_or_default(), true)) } else { prefix.map(|prefix| (prefix, false)) })
 }
 
-fn entry_shape((key, value): (String, ConfigValue)) -> ExactEntry {
-    ExactEntry { key, version: value.version().0, value: json(&value) }
+fn entry_shape(key: String, value: &ConfigValue) -> ExactEntry {
+    ExactEntry { key, version: value.version().0, value: json(value) }
 }
 
 fn json(value: &ConfigValue) -> Box<RawValue> {
@@ -202,7 +202,7 @@ fn watch(app: AppState, prefix: String, headers: &HeaderMap) -> Result<Response,
     let slot = reserve_slot(&app)?;
     let cluster = app.node.snapshot().map(|snapshot| snapshot.cluster.to_string()).unwrap_or_default();
     let changes = match last_event_version(headers, &cluster) {
-        Some(last_version) => app.node.watch_cluster_wide_after(prefix, last_version),
+        Some(last_version) => app.node.config_client().watch_after(prefix, last_version),
         None => app.node.cluster_config().watch(prefix),
     };
     let stopping = app.stopping;
@@ -248,7 +248,13 @@ pub(super) async fn list(State(app): State<AppState>, headers: HeaderMap) -> Res
 
 fn entries(app: &AppState, prefix: &str) -> ExactEntries {
     let version = app.node.cluster_config().version().0;
-    let values: Vec<_> = app.node.cluster_config().values(prefix).into_iter().map(entry_shape).collect();
+    let values: Vec<_> = app
+        .node
+        .cluster_config()
+        .values(prefix)
+        .into_iter()
+        .map(|(key, value)| entry_shape(key, &value))
+        .collect();
     ExactEntries { count: values.len(), values, version }
 }
 

@@ -59,11 +59,19 @@ struct Viewer {
     app: AppState,
     last_event: u64,
     hashes: BTreeMap<&'static str, u64>,
-    map_version: Option<(u64, u64, u64)>,
+    map_version: Option<MapVersion>,
     /// The node's snapshot with the later changes of the counted replicas, from the leader.
     counted: Option<Arc<Snapshot>>,
     /// Earliest time of the next request for that.
     count_at: Instant,
+}
+
+/// What the map of the partitions depends on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct MapVersion {
+    snapshot_hash: u64,
+    counted_steps: u64,
+    view_tag: u64,
 }
 
 impl Viewer {
@@ -81,14 +89,18 @@ impl Viewer {
         let events = events.iter().map(|(at, event)| json!([at.0, shapes::Event::from(event)]));
         let now = node.runtime().lease_guard().clock().unix().0;
         let mut frame = format!("{{\"now\":{now},\"events\":{}", Value::from_iter(events));
-        let known = node.cluster_view();
+        let known = node.cluster().view();
         let view = known.as_ref().map(|known| known.view());
         if let Some(view) = view {
             self.count_replicas(view).await;
         }
         let counted = self.counted.clone();
         let views = view.map(|view| (view, counted.as_deref().unwrap_or(view.snapshot())));
-        let version = views.map(|(view, counted)| (view.snapshot().hash, counted.steps, view.tag()));
+        let version = views.map(|(view, counted)| MapVersion {
+            snapshot_hash: view.snapshot().hash,
+            counted_steps: counted.steps,
+            view_tag: view.tag(),
+        });
         if std::mem::replace(&mut self.map_version, version) != version {
             let map = views.map(|(view, counted)| partition_map(view, counted));
             self.add_changed(&mut frame, "map", &json!(map).to_string());
@@ -122,7 +134,8 @@ impl Viewer {
         if Instant::now() < self.count_at || !has_joining(view, self.counted.as_deref().unwrap_or(known)) {
             return;
         }
-        if let Ok(Ok(counted)) = tokio::time::timeout(FRAME_EVERY, self.app.node.counted_snapshot()).await
+        if let Ok(Ok(counted)) =
+            tokio::time::timeout(FRAME_EVERY, self.app.node.cluster().counted_snapshot()).await
             && continues(&counted)
             && counted.steps >= self.counted.as_deref().unwrap_or(known).steps
         {
@@ -148,7 +161,7 @@ impl Viewer {
         // The task releases the lock even if this page's stream is no longer polled.
         let round = tokio::spawn(async move {
             let begun = Instant::now();
-            let loads = json!(node.loads().await).to_string().into();
+            let loads = json!(node.inquiries().loads.all().await).to_string().into();
             Arc::clone(&cache.insert((begun, loads)).1)
         });
         round.await.unwrap_or_else(|_| "{}".into())

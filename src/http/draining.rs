@@ -153,12 +153,12 @@ pub(super) async fn departed_shape(
     let drained: Vec<&Member> = members.iter().filter(is_drained).collect();
     let mut drains = BTreeMap::new();
     if !drained.is_empty()
-        && let Ok(snapshot) = node.counted_snapshot().await
+        && let Ok(snapshot) = node.cluster().counted_snapshot().await
     {
         let view = node.runtime().configuration().view();
         for name in drained.into_iter().map(Member::name) {
             if let Some(mut progress) = Progress::of(&snapshot, view.configuration(), name) {
-                node.add_children(&mut progress, &snapshot, name);
+                node.orders().add_children(&mut progress, &snapshot, name);
                 drains.insert(name.to_string(), progress.stage.name().to_owned());
             }
         }
@@ -174,13 +174,13 @@ pub(super) fn cluster_and_departed(
 ) -> (shapes::Cluster, Vec<NodeInfo>) {
     let runtime = node.runtime();
     let snapshot = view.map(|view| view.snapshot());
-    let mut reachable = node.live_node_infos();
+    let mut reachable = node.cluster().live_node_infos();
     let left = remove_departed(node, snapshot, &mut reachable);
     let input = ClusterInput {
         name: node.config().cluster.as_str(),
         view,
         reachable: &reachable,
-        leader: node.leader(),
+        leader: node.cluster().leader(),
         term: snapshot.map_or(Term::ZERO, |snapshot| snapshot.term).max(runtime.term()),
         voting: &runtime.voters(),
         mode: node.admin().replication_mode(),

@@ -40,7 +40,7 @@ pub(super) async fn publish(
     serde_json::from_slice::<IgnoredAny>(&body).map_err(|why| {
         ErrorResponse::bad_request(format!("the message must be JSON, such as \"text\" or 7: {why}"))
     })?;
-    let published = app.node.publish_json(&topic, body, scope).await?;
+    let published = app.node.exchange().publish_json(&topic, body, scope).await?;
     let report = shapes::Said {
         local: published.local,
         remote: published.remote,

@@ -40,7 +40,7 @@ fn respond(
 /// Returns a reason for the health report if this node knows another cluster with the same name. The message says how to
 /// resolve the conflict.
 pub(super) fn two_clusters(node: &Node) -> Option<shapes::HealthReason> {
-    let rival = node.rival()?;
+    let rival = node.runtime().rival()?;
     let message = format!(
         "there are two clusters named {}: {} here, and {} at {}. Both may contain data that is in use, so neither is removed \
          automatically. Choose the one to keep, and run `tumen cluster rejoin --http http://HOST:PORT` for each node of the other: \

@@ -16,7 +16,7 @@ use super::shapes;
 use super::transfers::partition_name;
 
 pub(super) async fn cluster(State(app): State<AppState>) -> Json<shapes::ClusterHealth> {
-    let (health, ago) = app.node.last_health();
+    let (health, ago) = app.node.cluster().last_health();
     let snapshot = app.node.snapshot();
     let millis = |time: std::time::Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let interval_ms = millis(app.node.runtime().health().interval());
@@ -30,12 +30,12 @@ pub(super) async fn cluster(State(app): State<AppState>) -> Json<shapes::Cluster
 }
 
 pub(super) async fn views(State(app): State<AppState>) -> Json<shapes::NodeViews> {
-    Json(shapes::NodeViews { views: app.node.views().await })
+    Json(shapes::NodeViews { views: app.node.inquiries().views.all().await })
 }
 
 pub(super) async fn nodes(State(app): State<AppState>) -> Json<shapes::NodesHealth> {
     let health = app.node.health();
-    let known = app.node.cluster_view();
+    let known = app.node.cluster().view();
     let view = known.as_ref().map(|known| known.view());
     let nodes: Vec<_> = health.nodes.iter().map(|node| node_shape(view, node)).collect();
     let status = nodes.iter().map(|node| node.status).max().unwrap_or_default();

@@ -22,7 +22,7 @@ use super::role::MayChange;
 use super::{child_messages, kv};
 use crate::error::Error;
 use crate::json::{JsonRoute, Receiver};
-use crate::node::{Address, Forms, call_instead, is_unknown_type, with_message_name};
+use crate::node::{Address, Forms, Payload, call_instead, is_unknown_type, with_message_name};
 use crate::text;
 use crate::worker::check_key;
 
@@ -102,7 +102,9 @@ pub(super) async fn call(State(app): State<AppState>, request: Request) -> Resul
         }
         None => (node.runtime().router().call_target(target, message, body, options, None).await, encoding),
         Some(forms) => {
-            node.message_sender().call_in_forms(target, (message, body, encoding), forms, options, None).await
+            node.message_sender()
+                .call_in_forms(target, Payload { id: message, body, encoding }, forms, options, None)
+                .await
         }
     };
     if let Some(query) = query.filter(|_| reply.as_ref().is_err_and(is_unknown_type)) {

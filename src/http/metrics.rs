@@ -29,6 +29,7 @@ use tumen_core::partitions::request_stats::Reason;
 
 use self::page::{Kind, Page, Seconds};
 use super::app::AppState;
+use crate::http::shapes::NodeStorage;
 use crate::node::{Node, PartitionStats};
 
 /// Content type of the response.
@@ -54,7 +55,7 @@ fn page(app: &AppState) -> String {
     put_entities(&mut page, node);
     put_backlogs(&mut page, node);
     actors::put(&mut page, node);
-    storage::put(&mut page, &node.storage());
+    storage::put(&mut page, &NodeStorage::of(node.runtime()));
     put_durations(&mut page, app);
     put_queues(&mut page, node);
     put_round_trips(&mut page, node);
@@ -110,7 +111,7 @@ fn put_queues(page: &mut Page, node: &Node) {
 fn put_round_trips(page: &mut Page, node: &Node) {
     let help = "Last round trip of a request to each connected node, with the queues of both nodes.";
     page.family("tumen_peer_round_trip_seconds", Kind::Gauge, help);
-    for (peer, time) in node.round_trips() {
+    for (peer, time) in node.round_trips().latest() {
         page.sample(&[("peer", peer.as_str())], time.as_secs_f64());
     }
 }
@@ -230,7 +231,7 @@ fn put_node(page: &mut Page, node: &Node) {
 
 fn put_cluster(page: &mut Page, node: &Node) {
     let runtime = node.runtime();
-    let known = node.cluster_view();
+    let known = node.cluster().view();
     let consensus = runtime.raft_metrics();
     let view = known.as_ref().map(|known| known.view());
     let snapshot = view.map(|view| view.snapshot());
@@ -248,7 +249,7 @@ fn put_cluster(page: &mut Page, node: &Node) {
         Format::NEWEST.number().into(),
     );
     page.gauge("tumen_term", "Newest term of a leader that this node knows.", runtime.term().0);
-    let is_leader = node.leader().as_ref() == Some(node.name());
+    let is_leader = node.cluster().leader().as_ref() == Some(node.name());
     page.gauge("tumen_leader", "1 if this node is the leader.", u64::from(is_leader));
     page.counter(
         "tumen_elections_total",

@@ -74,7 +74,7 @@ pub(super) async fn show(
     if let Some(found) = app.node.lookup(name.as_bytes()) {
         return Ok(Json(registration_shape(found)));
     }
-    Err(ErrorResponse::not_found(match app.node.child_info(&name) {
+    Err(ErrorResponse::not_found(match app.node.name_client().child_info(&name) {
         Some(_) => {
             format!("the child {name} does not run at present; GET /children returns its state")
         }

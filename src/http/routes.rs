@@ -225,12 +225,14 @@ async fn ready(
     query: Result<Query<ReadyQuery>, QueryRejection>,
 ) -> Result<Json<shapes::Ready>, ErrorResponse> {
     let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
-    app.node.wait_for_short_changes().await;
+    app.node.readiness().wait_for_short_changes().await;
     let obstacle = match query.replicas.as_deref() {
-        None => app.node.not_ready_text(),
-        Some("all") => {
-            app.node.not_ready_text().or_else(|| Some(app.node.runtime().complete().err()?.to_string()))
-        }
+        None => app.node.readiness().not_ready_text(),
+        Some("all") => app
+            .node
+            .readiness()
+            .not_ready_text()
+            .or_else(|| Some(app.node.runtime().complete().err()?.to_string())),
         Some(_) => {
             return Err(ErrorResponse::bad_request("the only value of `replicas` is `all`".to_owned()));
         }
@@ -250,7 +252,7 @@ async fn cluster(State(app): State<AppState>, headers: HeaderMap) -> Response {
         #[serde(flatten)]
         departed: shapes::Departed,
     }
-    let known = app.node.cluster_view();
+    let known = app.node.cluster().view();
     let view = known.as_ref().map(|known| known.view());
     let (cluster, left) = draining::cluster_and_departed(&app.node, view);
     let snapshot = view.map(|view| view.snapshot());
@@ -287,7 +289,7 @@ async fn partitions(
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
     let Query(query) = query.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
-    let known = app.node.cluster_view();
+    let known = app.node.cluster().view();
     let lost = app.node.runtime().lost_partitions();
     let view = known.as_ref().map(|known| known.view());
     if query.group == GroupId::Names {
@@ -307,7 +309,7 @@ async fn partitions(
 }
 
 async fn stats(State(app): State<AppState>, headers: HeaderMap) -> Response {
-    let known = app.node.cluster_view();
+    let known = app.node.cluster().view();
     let view = known.as_ref().map(|known| known.view());
     tagged_by_view(view, &headers, || -> shapes::PartitionStats {
         view.map(PartitionStats::of).unwrap_or_default().into()
@@ -327,7 +329,7 @@ async fn partition_for_key(
         ErrorResponse::bad_request("the key contains a % without two hexadecimal digits after it")
     })?;
     check_key(&key)?;
-    let known = app.node.cluster_view().ok_or_else(no_snapshot)?;
+    let known = app.node.cluster().view().ok_or_else(no_snapshot)?;
     let partition = Partition::for_key(known.view(), &key)?;
     Ok(tagged_by_view(Some(known.view()), &headers, || responses::partition(partition, known.lost())))
 }
@@ -338,11 +340,11 @@ async fn partition(
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
     let Path(id) = id.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
-    let known = app.node.cluster_view().ok_or_else(no_snapshot)?;
+    let known = app.node.cluster().view().ok_or_else(no_snapshot)?;
     let partition = Partition::or_directory(known.view(), &id)?;
     let id = partition.id;
     let replicated = known.view().snapshot().group(id.group).is_some_and(|group| group.spec.replicated);
-    let report = if replicated { app.node.report(id).await } else { None };
+    let report = if replicated { app.node.cluster().report(id).await } else { None };
     let mut partition_shape = responses::partition(partition, known.lost());
     if let Some(report) = &report {
         // The primary knows about a loss before other nodes do.
@@ -360,7 +362,7 @@ async fn partitions_for_node(
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
     let Path(name) = name.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
-    let known = app.node.cluster_view().ok_or_else(no_snapshot)?;
+    let known = app.node.cluster().view().ok_or_else(no_snapshot)?;
     let partitions = Partition::on(known.view(), &name).ok_or_else(|| no_member(&name))?;
     Ok(tagged_by_view(Some(known.view()), &headers, || responses::partitions(partitions, known.lost())))
 }

@@ -7,7 +7,7 @@ use super::app::AppState;
 use super::shapes;
 
 pub(super) async fn list(State(app): State<AppState>) -> Json<shapes::Seeds> {
-    let unreached = app.node.unreached().into_iter().map(|one| shapes::UnreachedSeed {
+    let unreached = app.node.readiness().unreached().into_iter().map(|one| shapes::UnreachedSeed {
         address: one.address,
         cause: one.cause,
         next_try_ms: u64::try_from(one.next_try.as_millis()).unwrap_or(u64::MAX),

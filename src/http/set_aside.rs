@@ -15,7 +15,7 @@ use super::messages::segment;
 use super::shapes::{SetAsideList, SetAsideRemoval};
 
 pub(super) async fn list(State(app): State<AppState>) -> Json<SetAsideList> {
-    Json(app.node.set_aside().await)
+    Json(app.node.inquiries().set_aside.list().await)
 }
 
 pub(super) async fn mark_restored(
@@ -26,7 +26,7 @@ pub(super) async fn mark_restored(
     let name = segment(&uri, 3)?;
     let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
     let mark = RestoreMark::new(&snapshot, flag(&uri, "older_rows")?);
-    app.node.mark_set_aside(&node, name.clone(), mark).await.map_err(|why| {
+    app.node.inquiries().set_aside.mark(&node, name.clone(), mark).await.map_err(|why| {
         let message = format!("{node} may not have marked {name:?} as restored: {why}");
         ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "not_marked", message).after_partial_change()
     })?;
@@ -42,7 +42,7 @@ pub(super) async fn remove(
     if !app.node.live_nodes().contains(&node) {
         return Err(ErrorResponse::not_found(format!("no live node is named {node}")));
     }
-    let why = match app.node.remove_set_aside(&node, &name).await {
+    let why = match app.node.inquiries().set_aside.remove(&node, &name).await {
         Some(SetAsideRemoval::Removed) => return Ok(StatusCode::NO_CONTENT),
         Some(SetAsideRemoval::Unknown) => {
             return Err(ErrorResponse::not_found(format!(

@@ -42,11 +42,11 @@ pub(super) fn effective_config(node: &Node) -> impl Serialize {
     }
     let differences = node.admin().setting_differences().into_iter();
     let started_with = differences.map(|one| (one.setting, one.started_with)).collect();
-    ConfigResponse { config: node.effective_config(), started_with }
+    ConfigResponse { config: node.cluster_settings().effective_config(), started_with }
 }
 
 pub(super) async fn list(State(app): State<AppState>) -> Json<shapes::ClusterSettings> {
-    let config = app.node.effective_config();
+    let config = app.node.cluster_settings().effective_config();
     let differences = app.node.admin().setting_differences();
     let settings = [
         ("mode", config.mode.to_string()),

@@ -13,7 +13,7 @@ use super::kv::{self, percent_decoded};
 use super::shapes::{Gaps, Import};
 use crate::error::Error;
 use crate::kv::Kv;
-use crate::state::{ClusterState, Imported, KvState, user_partition};
+use crate::state::{ClusterState, FailedImport, Imported, KvState, user_partition};
 use crate::worker::Worker;
 
 /// Maximum length of a part in bytes. A value of the maximum length fits as hexadecimal digits.
@@ -51,9 +51,9 @@ pub(super) async fn page(
     let after = after.transpose()?;
     let mut gaps = Gaps::default();
     let page = if flag(&uri, "gaps")? {
-        app.node.scan_readable(partition.id, after.unwrap_or_default(), &mut gaps).await?
+        app.node.kv_data().scan_readable(partition.id, after.unwrap_or_default(), &mut gaps).await?
     } else {
-        app.node.scan(partition.id, after).await?
+        app.node.kv_data().scan(partition.id, after).await?
     };
     Ok(Json(KvPage { state: KvState { partition: partition.name, ..page }, gaps }))
 }
@@ -72,14 +72,16 @@ pub(super) async fn import(State(app): State<AppState>, body: Body) -> Result<Js
             "rejected" => ErrorResponse::new(StatusCode::CONFLICT, "exists", why.to_string()),
             _ => why.into(),
         };
-        app.node.refuse_existing(&entries).await.map_err(error_response)?;
+        app.node.kv_data().refuse_existing(&entries).await.map_err(error_response)?;
     }
     if dry_run {
         return Ok(Json(Imported::default()));
     }
-    match app.node.import_entries(&entries, overwrite).await {
+    match app.node.kv_data().import_entries(&entries, overwrite).await {
         Ok(done) => Ok(Json(done)),
-        Err((done, why)) if done.changed => Err(ErrorResponse::from(why).after_partial_change()),
-        Err((_, why)) => Err(why.into()),
+        Err(FailedImport { done, why }) if done.changed => {
+            Err(ErrorResponse::from(why).after_partial_change())
+        }
+        Err(FailedImport { why, .. }) => Err(why.into()),
     }
 }

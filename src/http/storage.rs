@@ -7,7 +7,7 @@ use super::app::AppState;
 use super::shapes::ClusterStorage;
 
 pub(super) async fn list(State(app): State<AppState>) -> Json<ClusterStorage> {
-    let loads = app.node.loads().await.into_iter();
+    let loads = app.node.inquiries().loads.all().await.into_iter();
     let nodes = loads.filter_map(|(name, mut load)| {
         Some((name, serde_json::from_value(load.get_mut("storage")?.take()).ok()?))
     });

@@ -27,7 +27,8 @@ pub(super) struct MovesWithProgress {
 
 pub(super) async fn list(State(app): State<AppState>) -> Json<MovesWithProgress> {
     let snapshot = app.node.snapshot();
-    let ((moves, missing), catch_ups) = tokio::join!(app.node.admin().moves(), app.node.catch_ups());
+    let ((moves, missing), catch_ups) =
+        tokio::join!(app.node.admin().moves(), app.node.cluster().catch_ups());
     let moves: Vec<_> = moves.iter().map(|transfer| transfer_shape(snapshot.as_deref(), transfer)).collect();
     let unreachable = missing.iter().map(ToString::to_string).collect();
     Json(MovesWithProgress {

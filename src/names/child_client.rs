@@ -54,7 +54,7 @@ impl<C: Child> ChildClient<C> {
     where
         C: Receive<M>,
     {
-        self.node.call_named(name_of(self)?, message, self.options).await
+        self.node.name_client().call(name_of(self)?, message, self.options).await
     }
 
     /// Returns a reference whose calls have another deadline. They fail if the options have an idempotency key, because a
@@ -90,7 +90,7 @@ impl<M: Message, C: Receive<M>> Deliver<M> for &ChildClient<C> {
     type Output = Result<()>;
 
     fn deliver(self, message: M) -> Result<()> {
-        self.node.cast_named(name_of(self)?, message)
+        self.node.name_client().cast(name_of(self)?, message)
     }
 }
 
@@ -99,7 +99,9 @@ impl<'a, M: Message, C: Receive<M>> Deliver<M> for CastWithin<'a, ChildClient<C>
 
     fn deliver(self, message: M) -> Self::Output {
         let Self { receiver, within } = self;
-        Box::pin(async move { receiver.node.cast_named_within(name_of(receiver)?, message, within).await })
+        Box::pin(
+            async move { receiver.node.name_client().cast_within(name_of(receiver)?, message, within).await },
+        )
     }
 }
 

@@ -46,7 +46,7 @@ impl<C: Child> ChildRef<C> {
     where
         C: Receive<M>,
     {
-        node.call_named(&self.name, message, node.call_options()).await
+        node.name_client().call(&self.name, message, node.call_options()).await
     }
 
     /// Sends the child a message through `node` and does not wait for a reply.
@@ -79,7 +79,7 @@ impl<C: Child> ChildRef<C> {
     where
         C: Receive<M>,
     {
-        node.cast_named(&self.name, message)
+        node.name_client().cast(&self.name, message)
     }
 
     /// Like [`Self::cast`], but waits up to `within` for room. It does not wait for the handler.
@@ -90,7 +90,7 @@ impl<C: Child> ChildRef<C> {
     where
         C: Receive<M>,
     {
-        node.cast_named_within(&self.name, message, within).await
+        node.name_client().cast_within(&self.name, message, within).await
     }
 }
 

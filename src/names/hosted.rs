@@ -260,12 +260,12 @@ impl<M: Message> RemoteRef<M> {
     /// # Errors
     /// [`CallError::Fenced`]: the actor has ended, and nothing changed. See [`CallError`] for the others.
     pub async fn call(&self, node: &Node, message: M) -> Result<M::Reply> {
-        let encoded = EncodedMessage::new(node, &message)?;
+        let encoded = EncodedMessage::new(node.message_sender(), &message)?;
         drop(message);
         let deadline = Deadline::after(node.config().call_deadline);
         let encoding = encoded.encoding();
         let call = |id, body| node.names().call_actor(&self.address, id, body, deadline);
-        let reply = encoded.send_with(node, call, |reply| reply.as_ref().err()).await;
+        let reply = encoded.send_with(node.message_sender(), call, |reply| reply.as_ref().err()).await;
         EncodedMessage::reply(encoding, reply).decode::<M>()
     }
 
@@ -277,7 +277,7 @@ impl<M: Message> RemoteRef<M> {
     /// The message was not sent. [`CallError::Overloaded`]: there is no room; [`Self::cast_within`] waits for it. Otherwise the
     /// actor's node is gone, or the actor ran on this node and has ended.
     pub fn cast(&self, node: &Node, message: M) -> Result<()> {
-        let EncodedMessage { id, body, .. } = EncodedMessage::new(node, &message)?;
+        let EncodedMessage { id, body, .. } = EncodedMessage::new(node.message_sender(), &message)?;
         drop(message);
         self.cast_encoded(node, id, body)
     }
@@ -287,7 +287,7 @@ impl<M: Message> RemoteRef<M> {
     /// # Errors
     /// As [`Self::cast`].
     pub async fn cast_within(&self, node: &Node, message: M, within: Duration) -> Result<()> {
-        let EncodedMessage { id, body, .. } = EncodedMessage::new(node, &message)?;
+        let EncodedMessage { id, body, .. } = EncodedMessage::new(node.message_sender(), &message)?;
         drop(message);
         wait_for_room(within, || self.cast_encoded(node, id, body.clone())).await
     }

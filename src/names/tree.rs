@@ -76,7 +76,7 @@ impl<C> ChildContext<C> {
     /// The name of the group is invalid, or the node has stopped.
     pub fn join(&self, group: impl AsRef<[u8]>) -> Result<bool> {
         let node = self.node_handle();
-        Ok(node.exchange()?.join(node.names(), &Name::new(group)?, self.info.actor))
+        Ok(node.exchange().open()?.join(node.names(), &Name::new(group)?, self.info.actor))
     }
 
     /// Removes this instance from a group. Returns `false` if it was not a member.
@@ -94,9 +94,7 @@ impl Node {
 
     /// Returns the names of the children that a child [owns](ChildContext::start_child), sorted. This is a local read.
     pub fn children_of(&self, owner: impl AsRef<[u8]>) -> Vec<Name> {
-        let Ok(owner) = Name::new(owner) else { return Vec::new() };
-        let table = self.names().table();
-        table.forest(|forest| forest.children_of(&owner).iter().map(|it| it.record.name.clone()).collect())
+        self.name_client().children_of(owner)
     }
 }
 

@@ -4,17 +4,20 @@
 //!  message ─ encoding that every member can read ─▶ EncodedMessage { id, body } ─ send ─▶ EncodedReply ─ decode ─▶ reply
 //! ```
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tumen_actors::partitions::router::{CallOptions, Target};
-use tumen_core::PartitionId;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::{Epoch, PartitionId};
 
 use super::handle::Node;
 use super::keyed_calls::KeyedContent;
-use super::message_names::{Address, Forms, with_message_name};
+use super::message_names::{Address, Forms, MessageSender, Payload, with_message_name};
+use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
 use crate::worker::{Message, check_key, decode, encode};
 
@@ -47,11 +50,54 @@ impl Node {
         message: M,
         options: CallOptions,
     ) -> impl Future<Output = Result<M::Reply>> {
+        self.worker_client().call_with(key, message, options)
+    }
+
+    /// Sends a message to the worker of a partition. Use it for requests that concern all keys of the partition.
+    ///
+    /// # Errors
+    /// As [`Node::call`]. [`Error::NotFound`]: the partition does not exist.
+    pub async fn call_partition<M: Message>(&self, partition: PartitionId, message: M) -> Result<M::Reply> {
+        Ok(self.worker_client().call_partition(partition, message, self.call_options()).await?.value)
+    }
+}
+
+/// A reply of a primary, with its position in the partition's log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WithPosition<R> {
+    /// The reply.
+    pub value: R,
+    /// Epoch of the last change that the reply reflects. For a write, this is its own change or a later one. Together with
+    /// [`Self::sequence`] it orders the replies of one partition.
+    pub epoch: Epoch,
+    /// Sequence number of that change in the partition's log. Zero if the worker is not replicated and has no log.
+    pub sequence: u64,
+}
+
+/// The part of a node that calls workers with typed messages. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct WorkerClient {
+    partitions: PartitionClient,
+    sender: Arc<MessageSender>,
+}
+
+impl WorkerClient {
+    pub(super) const fn new(partitions: PartitionClient, sender: Arc<MessageSender>) -> Self {
+        Self { partitions, sender }
+    }
+
+    #[inline(always)]
+    pub(crate) fn call_with<M: Message>(
+        &self,
+        key: impl AsRef<[u8]>,
+        message: M,
+        options: CallOptions,
+    ) -> impl Future<Output = Result<M::Reply>> {
         // The message is encoded before the future is created, and nothing is sent before the future is polled. An
         // `async fn` would store the message twice in its future. Many concurrent calls would then exceed the processor's
         // cache.
         let mut prepared = check_key(key.as_ref())
-            .and_then(|()| EncodedMessage::of(self, &message, &options))
+            .and_then(|()| EncodedMessage::of(&self.sender, &message, &options))
             .map_err(Box::new);
         drop(message);
         let options = with_idempotence::<M>(options);
@@ -60,18 +106,23 @@ impl Node {
                 Ok(ref mut encoded) => encoded,
                 Err(error) => return Err(*error),
             };
-            self.partition_client().check_served(|| self.partition_client().partition_of(key.as_ref()))?;
+            self.partitions.check_served(|| self.partitions.partition_of(key.as_ref()))?;
             // `EncodedMessage::send` does the same with a larger future.
             let reply = if let Some(forms) = encoded.forms.take() {
-                let message = (encoded.id, std::mem::take(&mut encoded.body), encoded.encoding);
+                let message = Payload {
+                    id: encoded.id,
+                    body: std::mem::take(&mut encoded.body),
+                    encoding: encoded.encoding,
+                };
                 let reply;
                 (reply, encoded.encoding) = self
-                    .message_sender()
+                    .sender
                     .call_in_forms(target_of::<M>(key.as_ref()), message, forms, options, None)
                     .await;
                 reply
             } else {
-                self.runtime()
+                self.partitions
+                    .runtime()
                     .router()
                     .call_target(
                         target_of::<M>(key.as_ref()),
@@ -82,24 +133,27 @@ impl Node {
                     )
                     .await
             };
-            self.partition_client()
-                .check_cause(&reply, || self.partition_client().partition_of(key.as_ref()))?;
+            self.partitions.check_cause(&reply, || self.partitions.partition_of(key.as_ref()))?;
             EncodedReply { body: reply, encoding: encoded.encoding }.decode::<M>()
         }
     }
 
-    /// Sends a message to the worker of a partition. Use it for requests that concern all keys of the partition.
-    ///
-    /// # Errors
-    /// As [`Node::call`]. [`Error::NotFound`]: the partition does not exist.
-    pub async fn call_partition<M: Message>(&self, partition: PartitionId, message: M) -> Result<M::Reply> {
-        self.partition_client().check_partition(partition)?;
-        let options = with_idempotence::<M>(self.call_options());
-        let encoded = EncodedMessage::of(self, &message, &options)?;
-        self.partition_client().check_served(|| Ok(partition))?;
-        let reply = encoded.send(self, Target::Partition(partition), options, &Mutex::default()).await;
-        self.partition_client().check_cause(&reply.body, || Ok(partition))?;
-        reply.decode::<M>()
+    pub(crate) async fn call_partition<M: Message>(
+        &self,
+        partition: PartitionId,
+        message: M,
+        options: CallOptions,
+    ) -> Result<WithPosition<M::Reply>> {
+        self.partitions.check_partition(partition)?;
+        let encoded = EncodedMessage::of(&self.sender, &message, &options)?;
+        drop(message);
+        self.partitions.check_served(|| Ok(partition))?;
+        let position = Mutex::new(LogPosition::ZERO);
+        let options = with_idempotence::<M>(options);
+        let reply = encoded.send(&self.sender, Target::Partition(partition), options, &position).await;
+        self.partitions.check_cause(&reply.body, || Ok(partition))?;
+        let LogPosition { epoch, sequence } = *position.lock();
+        Ok(WithPosition { value: reply.decode::<M>()?, epoch, sequence })
     }
 }
 
@@ -120,24 +174,24 @@ pub(crate) struct EncodedReply {
 impl EncodedMessage {
     /// Encodes a message for the nodes of this node's cluster.
     #[inline]
-    pub(crate) fn new<M: Message>(node: &Node, message: &M) -> Result<Self> {
-        Self::with_key(node, message, false)
+    pub(crate) fn new<M: Message>(sender: &MessageSender, message: &M) -> Result<Self> {
+        Self::with_key(sender, message, false)
     }
 
     /// Encodes a message for a call with these options.
     #[inline]
-    pub(crate) fn of<M: Message>(node: &Node, message: &M, options: &CallOptions) -> Result<Self> {
-        Self::with_key(node, message, options.idempotency_key.is_some())
+    pub(crate) fn of<M: Message>(sender: &MessageSender, message: &M, options: &CallOptions) -> Result<Self> {
+        Self::with_key(sender, message, options.idempotency_key.is_some())
     }
 
     #[inline(always)]
-    fn with_key<M: Message>(node: &Node, message: &M, has_key: bool) -> Result<Self> {
+    fn with_key<M: Message>(sender: &MessageSender, message: &M, has_key: bool) -> Result<Self> {
         let name = M::name();
         let (encoding, Address { id, moved }) = if M::IS_BUILT_IN {
             (Encoding::Positional, Address { id: MessageId::of(name), moved: None })
         } else {
-            let encoding = node.runtime().encoding();
-            (encoding, node.message_sender().message_address(name, encoding))
+            let encoding = sender.runtime().encoding();
+            (encoding, sender.message_address(name, encoding))
         };
         let body =
             encode(message, encoding).map_err(|why| Error::refused(format!("the message {name:?} {why}")))?;
@@ -146,10 +200,10 @@ impl EncodedMessage {
     }
 
     /// Sends the message without an idempotency key, under each id that a member may know. See
-    /// [`try_paths`](super::message_names::MessageSender::try_paths).
+    /// [`MessageSender::try_paths`].
     pub(crate) async fn send_with<T, F: Future<Output = T>>(
         self,
-        node: &Node,
+        sender: &MessageSender,
         send: impl Fn(MessageId, Bytes) -> F,
         refusal: fn(&T) -> Option<&CallError>,
     ) -> T {
@@ -157,13 +211,7 @@ impl EncodedMessage {
         match forms.and_then(|forms| forms.moved) {
             None => send(id, body).await,
             Some(name) => {
-                Box::pin(node.message_sender().try_paths(
-                    name,
-                    encoding,
-                    |_, id| send(id, body.clone()),
-                    refusal,
-                ))
-                .await
+                Box::pin(sender.try_paths(name, encoding, |_, id| send(id, body.clone()), refusal)).await
             }
         }
     }
@@ -176,17 +224,17 @@ impl EncodedMessage {
     /// Sends the message and waits for the reply. `position` receives the position on which the reply depends.
     pub(crate) async fn send(
         self,
-        node: &Node,
+        sender: &MessageSender,
         target: Target<'_>,
         options: CallOptions,
         position: &Mutex<LogPosition>,
     ) -> EncodedReply {
         let Self { id, body, encoding, forms } = self;
-        let router = node.runtime().router();
+        let router = sender.runtime().router();
         let (body, encoding) = match forms {
             Some(forms) => {
-                node.message_sender()
-                    .call_in_forms(target, (id, body, encoding), forms, options, Some(position))
+                sender
+                    .call_in_forms(target, Payload { id, body, encoding }, forms, options, Some(position))
                     .await
             }
             None => (router.call_target(target, id, body, options, Some(position)).await, encoding),

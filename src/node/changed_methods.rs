@@ -12,6 +12,7 @@ use tumen_core::entities::requests::{CALL, Envelope};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::Reply;
 
+use super::message_names::Payload;
 use super::{Forms, KeyedContent, Node, is_unknown_type};
 
 /// Repeats the envelope of a query that its receiver didn't know. `None`: it is no handler either.
@@ -36,7 +37,13 @@ pub(crate) fn call_instead<'a>(
             Some(forms) => {
                 let (reply, _) = node
                     .message_sender()
-                    .call_in_forms(target, (CALL, body, Encoding::Named), forms, options, position)
+                    .call_in_forms(
+                        target,
+                        Payload { id: CALL, body, encoding: Encoding::Named },
+                        forms,
+                        options,
+                        position,
+                    )
                     .await;
                 reply
             }

@@ -1,6 +1,7 @@
 //! Settings that the whole cluster shares: changes at run time, and comparison with the settings with which this node was
 //! started.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -16,6 +17,7 @@ use tumen_core::partitions::replication::State;
 use tumen_core::{GroupId, PartitionId, Version};
 
 use super::admin::Admin;
+use super::cluster_client::ClusterClient;
 use super::handle::Node;
 use super::leader_requests::unexpected_answer;
 use super::subscription::{AssignmentsUpdated, Subscription};
@@ -59,7 +61,7 @@ impl Admin<'_> {
     /// Repeating the call is safe.
     pub async fn set_cluster_setting(self, setting: ClusterSetting) -> Result<SettingChanged> {
         let what = format!("set cluster setting {setting}");
-        let done = self.node.change_setting(setting).await;
+        let done = self.node.cluster_settings().change_setting(setting).await;
         audit::record_program_call(self.node.name(), &what, &done);
         done
     }
@@ -68,14 +70,25 @@ impl Admin<'_> {
     /// value applies. The result contains only settings that were configured on this node, and it is empty before the node
     /// knows a snapshot.
     pub fn setting_differences(self) -> Vec<Difference> {
-        self.node.snapshot().map(|snapshot| self.node.differences_to(&snapshot)).unwrap_or_default()
+        self.node.cluster_settings().differences()
     }
 }
 
-impl Node {
+/// The part of a node that changes the cluster's settings, and compares them with its own. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct ClusterSettings {
+    cluster: ClusterClient,
+    config: Arc<Config>,
+}
+
+impl ClusterSettings {
+    pub(super) const fn new(cluster: ClusterClient, config: Arc<Config>) -> Self {
+        Self { cluster, config }
+    }
+
     async fn change_setting(&self, setting: ClusterSetting) -> Result<SettingChanged> {
         setting.validate().map_err(AskError::from)?;
-        if let Some(snapshot) = self.snapshot() {
+        if let Some(snapshot) = self.cluster.snapshot() {
             // A leader with an older version cannot read the request and would never answer it.
             let older = snapshot.members_before(Release::V0_1_1);
             if !older.is_empty() {
@@ -89,7 +102,7 @@ impl Node {
             // not ready for a moment.
             self.store_lowered(&after).await?;
         }
-        match self.request_leader(ClusterRequest::ChangeSetting(setting), SET_WITHIN).await? {
+        match self.cluster.request_leader(ClusterRequest::ChangeSetting(setting), SET_WITHIN).await? {
             ClusterReply::SettingApplied { version, changed } => {
                 if (after.mode < before.mode || after.replication < before.replication)
                     && let Err(error) = self.store_lowered(&after).await
@@ -105,13 +118,17 @@ impl Node {
         }
     }
 
+    fn differences(&self) -> Vec<Difference> {
+        self.cluster.snapshot().map(|snapshot| self.differences_to(&snapshot)).unwrap_or_default()
+    }
+
     fn differences_to(&self, snapshot: &Snapshot) -> Vec<Difference> {
-        self.config().started_with().differences(&snapshot.users().spec, &self.lowered())
+        self.config.started_with().differences(&snapshot.users().spec, &self.lowered())
     }
 
     /// Returns the guarantees that an operator has lowered, as far as this node knows.
     fn lowered(&self) -> Lowered {
-        let view = self.runtime().configuration().view();
+        let view = self.cluster.runtime().configuration().view();
         let entry = view.configuration().get(Lowered::KEY);
         // A later version may write further fields, which are ignored.
         entry.and_then(|entry| serde_json::from_str(entry.value.as_str()).ok()).unwrap_or_default()
@@ -120,7 +137,7 @@ impl Node {
     /// Returns the lowered guarantees before and after a change of this setting.
     fn lowered_before_and_after(&self, setting: &ClusterSetting) -> (Lowered, Lowered) {
         let before = self.lowered();
-        let after = self.snapshot().map(|snapshot| before.after(&snapshot.users().spec, setting));
+        let after = self.cluster.snapshot().map(|snapshot| before.after(&snapshot.users().spec, setting));
         (before, after.unwrap_or(before))
     }
 
@@ -128,7 +145,7 @@ impl Node {
         let key = Key::new(Lowered::KEY).map_err(ConfigFailure::from)?;
         let json = serde_json::to_string(lowered).map_err(Error::failed)?;
         let json = Json::new(&json).map_err(ConfigFailure::from)?;
-        self.runtime().configure_reserved(key, json, STORE_WITHIN).await?;
+        self.cluster.runtime().configure_reserved(key, json, STORE_WITHIN).await?;
         Ok(())
     }
 
@@ -136,14 +153,14 @@ impl Node {
     /// node works nevertheless. The reason warns operators before they rely on the guarantee.
     pub(super) fn weaker_guarantee(&self) -> Option<NotReady> {
         let weaker = |difference: &Difference| difference.kind == DifferenceKind::Stronger;
-        let difference = self.admin().setting_differences().into_iter().find(weaker)?;
+        let difference = self.differences().into_iter().find(weaker)?;
         Some(NotReady::PromisesLess(difference.to_string()))
     }
 
     /// Returns the configuration of this node with the present settings of the cluster.
     pub(crate) fn effective_config(&self) -> Config {
-        let mut config = self.config().clone();
-        if let Some(snapshot) = self.snapshot() {
+        let mut config = Config::clone(&self.config);
+        if let Some(snapshot) = self.cluster.snapshot() {
             let spec = &snapshot.users().spec;
             config.partitions = spec.partitions;
             config.partitioner = spec.partitioner.clone();
@@ -158,10 +175,10 @@ impl Node {
     /// `strong` opens once a majority of the replicas has stored all acknowledged writes on disk.
     async fn wait_until_open(&self, version: Version) {
         let deadline = Instant::now() + OPEN_WITHIN;
-        while self.admin().current_epoch() < version && Instant::now() < deadline {
+        while self.cluster.runtime().snapshots().version() < version && Instant::now() < deadline {
             tokio::time::sleep(POLL_EVERY).await;
         }
-        let Some(snapshot) = self.snapshot() else { return };
+        let Some(snapshot) = self.cluster.snapshot() else { return };
         let replicated = |group: &GroupId| snapshot.group(*group).is_some_and(is_replicated);
         let partitions: Vec<PartitionId> = snapshot
             .partitions()
@@ -177,7 +194,7 @@ impl Node {
     }
 
     async fn is_open(&self, partition: PartitionId) -> bool {
-        let state = self.report(partition).await.map(|report| report.state);
+        let state = self.cluster.report(partition).await.map(|report| report.state);
         // A lost partition waits for an operator.
         matches!(state, Some(State::Serving | State::Stalled | State::Lost))
     }
@@ -204,7 +221,7 @@ pub(super) async fn watch_settings(node: Node, mut snapshots: Subscription<Assig
                 tracing::info!(setting, from, to, version = %snapshot.version, "cluster setting changed");
             }
         }
-        let differences = node.differences_to(&snapshot);
+        let differences = node.cluster_settings().differences_to(&snapshot);
         if differences == differing {
             continue;
         }

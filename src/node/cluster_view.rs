@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tumen_actors::node::Runtime;
 use tumen_core::cluster::local_view::{Connectivity, LocalView};
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::{Epoch, NodeName, PartitionId};
-
-use super::handle::Node;
+use tumen_core::{Epoch, PartitionId};
 
 /// The newest snapshot that a node knows, with the information that limits its validity.
 #[derive(Clone, Debug)]
@@ -18,6 +17,13 @@ pub(crate) struct ClusterView {
 }
 
 impl ClusterView {
+    /// Returns `None` before the node's first snapshot.
+    pub(super) fn of(runtime: &Runtime) -> Option<Self> {
+        let snapshot = runtime.snapshots().newest()?;
+        let contact = runtime.connectivity().borrow().clone();
+        Some(Self { snapshot, contact, lost: runtime.lost_partitions() })
+    }
+
     pub(crate) fn view(&self) -> LocalView<'_> {
         self.contact.view(&self.snapshot, &self.lost)
     }
@@ -25,23 +31,5 @@ impl ClusterView {
     /// Returns the lost partitions with their epochs.
     pub(crate) fn lost(&self) -> &BTreeMap<PartitionId, Epoch> {
         &self.lost
-    }
-}
-
-impl Node {
-    /// Returns the node's present knowledge. `None` before its first snapshot.
-    pub(crate) fn cluster_view(&self) -> Option<ClusterView> {
-        let snapshot = self.snapshot()?;
-        let contact = self.runtime().connectivity().borrow().clone();
-        Some(ClusterView { snapshot, contact, lost: self.runtime().lost_partitions() })
-    }
-
-    /// Returns the leader, as far as this node knows.
-    pub(crate) fn leader(&self) -> Option<NodeName> {
-        let leader = self.runtime().leader();
-        match self.cluster_view() {
-            Some(known) => known.view().leader(self.name(), leader),
-            None => leader,
-        }
     }
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::cluster::config_store::ConfigWatch;
 use tumen_actors::cluster::pubsub;
-use tumen_actors::node::{ConfigFailure, ConfigWriteStep};
+use tumen_actors::node::{ConfigFailure, ConfigWriteStep, Runtime};
 use tumen_core::cluster::configuration::{self, Entry, ExpectedVersion, Invalid, Json, Key, Written};
 use tumen_core::{ConfigVersion, NodeBoot};
 
@@ -124,7 +124,7 @@ impl ClusterConfig<'_> {
     ) -> impl Future<Output = Result<ConfigVersion>> + Send + use<T> {
         let written = encode_value(&value);
         drop(value);
-        self.node.write_value(key, ExpectedVersion::Anything, Some(written))
+        self.node.config_client().write_value(key, ExpectedVersion::Anything, Some(written))
     }
 
     /// Stores a value if the present value is the expected one. If several callers try this at the same time, one succeeds.
@@ -140,7 +140,7 @@ impl ClusterConfig<'_> {
     ) -> impl Future<Output = Result<ConfigVersion>> + Send + use<T> {
         let written = encode_value(&value);
         drop(value);
-        self.node.write_value(key, expected, Some(written))
+        self.node.config_client().write_value(key, expected, Some(written))
     }
 
     /// Deletes a key, if it exists. Returns a version at which the key has no value.
@@ -148,7 +148,7 @@ impl ClusterConfig<'_> {
     /// # Errors
     /// As [`ClusterConfig::set`].
     pub fn delete(self, key: &str) -> impl Future<Output = Result<ConfigVersion>> + Send + use<> {
-        self.node.write_value(key, ExpectedVersion::Anything, None)
+        self.node.config_client().write_value(key, ExpectedVersion::Anything, None)
     }
 
     /// Returns the value of a key as this node knows it, or `None` if there is none. This is a local read that never waits.
@@ -209,7 +209,7 @@ impl ClusterConfig<'_> {
     /// # }
     /// ```
     pub fn watch(self, prefix: impl Into<String>) -> Subscription<ConfigEvent> {
-        self.node.subscription_of(self.node.runtime().configuration().watch(prefix.into()))
+        self.node.config_client().subscription_of(self.node.runtime().configuration().watch(prefix.into()))
     }
 }
 
@@ -219,25 +219,33 @@ impl Node {
     pub const fn cluster_config(&self) -> ClusterConfig<'_> {
         ClusterConfig { node: self }
     }
+}
+
+/// The part of a node that writes and watches the cluster-wide configuration.
+pub(crate) struct ConfigClient {
+    runtime: Runtime,
+    call_deadline: Duration,
+}
+
+impl ConfigClient {
+    pub(super) const fn new(runtime: Runtime, call_deadline: Duration) -> Self {
+        Self { runtime, call_deadline }
+    }
 
     /// Subscribes after this change, for a client that has received all changes up to it.
-    pub(crate) fn watch_cluster_wide_after(
-        &self,
-        prefix: String,
-        after: ConfigVersion,
-    ) -> Subscription<ConfigEvent> {
-        self.subscription_of(self.runtime().configuration().watch_after(prefix, after))
+    pub(crate) fn watch_after(&self, prefix: String, after: ConfigVersion) -> Subscription<ConfigEvent> {
+        self.subscription_of(self.runtime.configuration().watch_after(prefix, after))
     }
 
     /// Carries out a write whose value is encoded already.
-    pub(crate) async fn write_cluster_wide(
+    pub(crate) async fn write(
         &self,
         key: &str,
         expected: ExpectedVersion,
         value: Option<Json>,
     ) -> Result<Written> {
         let key = Key::new(key).map_err(ConfigFailure::from)?;
-        Ok(self.runtime().configure(key, expected, value, self.config().call_deadline).await?)
+        Ok(self.runtime.configure(key, expected, value, self.call_deadline).await?)
     }
 
     fn write_value(
@@ -246,18 +254,18 @@ impl Node {
         expected: ExpectedVersion,
         value: Option<Result<Json, ConfigFailure>>,
     ) -> impl Future<Output = Result<ConfigVersion>> + Send + use<> {
-        let node = self.clone();
+        let runtime = self.runtime.clone();
         let key = key.to_owned();
-        let within: Duration = self.config().call_deadline;
+        let within = self.call_deadline;
         async move {
             let what = format!("{} configuration {key}", if value.is_some() { "set" } else { "delete" });
             let done = async {
                 let key = Key::new(&key).map_err(ConfigFailure::from)?;
-                let written = node.runtime().configure(key, expected, value.transpose()?, within).await?;
+                let written = runtime.configure(key, expected, value.transpose()?, within).await?;
                 Ok(written.version)
             };
             let done = done.await;
-            audit::record_program_call(node.name(), &what, &done);
+            audit::record_program_call(&runtime.id().node, &what, &done);
             done
         }
     }
@@ -265,16 +273,16 @@ impl Node {
     fn subscription_of(&self, watch: ConfigWatch) -> Subscription<ConfigEvent> {
         let pending = Vec::new().into_iter();
         Subscription::new(stream::unfold(
-            (self.clone(), watch, pending),
-            |(node, mut watch, mut pending)| async move {
+            (self.runtime.clone(), watch, pending),
+            |(runtime, mut watch, mut pending)| async move {
                 loop {
                     if let Some(event) = pending.next() {
-                        return Some((to_event(event), (node, watch, pending)));
+                        return Some((to_event(event), (runtime, watch, pending)));
                     }
                     pending = tokio::select! {
                         biased;
                         heard = watch.next() => heard.into_iter(),
-                        _ = node.ended() => return None,
+                        _ = runtime.ended() => return None,
                     };
                 }
             },

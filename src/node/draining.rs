@@ -5,7 +5,6 @@
 //!                                  └ rejected because the key was changed meanwhile: repeated with the new value
 //! ```
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -21,15 +20,15 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::weights;
 use tumen_core::names::{ChildStatus, Claim, Name};
 use tumen_core::partitions::request::CallError;
-use tumen_core::partitions::routing::RouteError;
 use tumen_core::supervision::Role;
 use tumen_core::{NodeName, Version};
 
 use super::admin::Admin;
-use super::handle::Node;
+use super::cluster_client::ClusterClient;
 use super::leader_requests::unexpected_answer;
 use crate::audit;
 use crate::error::{Error, Result};
+use crate::supervision::TroubledActor;
 
 /// Maximum time until a majority of the voters has committed an order.
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);
@@ -39,8 +38,6 @@ const DRAIN_WITHIN: Duration = Duration::from_secs(60);
 const REPLICAS_WITHIN: Duration = Duration::from_secs(10);
 /// Time to wait for the leader's next snapshot. A later one still takes effect.
 const SNAPSHOT_WITHIN: Duration = Duration::from_secs(5);
-/// Maximum time for the leader to report which replicas count for quorums.
-const COUNT_WITHIN: Duration = Duration::from_secs(1);
 /// Interval between two checks of the newest snapshot.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
@@ -67,15 +64,15 @@ impl Admin<'_> {
     /// No member has this name, or the cluster has no leader: nothing changed. [`Error::NoAnswer`]: other nodes have not
     /// taken over everything within 60 s. They continue.
     pub async fn drain_node(self, node: NodeName, leave: bool) -> Result<Version> {
-        if !self.node.supports_node_orders(&node) {
-            return self.node.request_departure(node, leave).await;
+        if !self.node.orders().supports_node_orders(&node) {
+            return self.node.orders().request_departure(node, leave).await;
         }
         self.begin_drain(&node, leave).await?;
         let begun = Instant::now();
         loop {
             let progress = self.drain_progress(&node).await?;
             // A node with the status `Up` has not received the order yet.
-            let serves = progress.primaries > 0 || progress.children > 0 || self.node.is_up(&node);
+            let serves = progress.primaries > 0 || progress.children > 0 || self.node.orders().is_up(&node);
             if progress.is_done() || (!serves && begun.elapsed() >= REPLICAS_WITHIN) {
                 return Ok(self.current_epoch());
             }
@@ -93,19 +90,20 @@ impl Admin<'_> {
     /// # Errors
     /// No member has this name, or the cluster has no leader: nothing changed.
     pub async fn begin_drain(self, node: &NodeName, leave: bool) -> Result<()> {
-        if !self.node.supports_node_orders(node) {
-            let this = self.node.clone();
+        if !self.node.orders().supports_node_orders(node) {
+            let orders = self.node.orders().clone();
             let node = node.clone();
             // A leader with an older version answers only after the drain is complete. It rejects an invalid request
             // immediately.
-            let request = tokio::spawn(async move { this.request_departure(node, leave).await });
+            let request = tokio::spawn(async move { orders.request_departure(node, leave).await });
             return match tokio::time::timeout(Duration::from_secs(1), request).await {
                 Ok(Ok(done)) => done.map(drop),
                 Ok(Err(_)) => Err(Error::Stopped),
                 Err(_) => Ok(()),
             };
         }
-        let done = self.node.commit_order(|snapshot, all| drains::drain(snapshot, all, node, leave)).await;
+        let done =
+            self.node.orders().commit_order(|snapshot, all| drains::drain(snapshot, all, node, leave)).await;
         audit::record_program_call(self.node.name(), &drain_text(node, leave), &done);
         done.map(drop)
     }
@@ -117,13 +115,13 @@ impl Admin<'_> {
     /// # Errors
     /// No member has this name, or there is no snapshot yet.
     pub async fn drain_progress(self, node: &NodeName) -> Result<Progress> {
-        let snapshot = self.node.counted_snapshot().await?;
+        let snapshot = self.node.cluster().counted_snapshot().await?;
         // After a caller has learned that a node is drained, other answers of this node must show it, too.
-        self.node.await_snapshot(|known| known.version >= snapshot.version).await;
+        self.node.orders().await_snapshot(|known| known.version >= snapshot.version).await;
         let progress =
             Progress::of(&snapshot, self.node.runtime().configuration().view().configuration(), node);
         let mut progress = progress.ok_or_else(|| AskError::NoSuchNode(node.clone()))?;
-        self.node.add_children(&mut progress, &snapshot, node);
+        self.node.orders().add_children(&mut progress, &snapshot, node);
         Ok(progress)
     }
 
@@ -133,12 +131,14 @@ impl Admin<'_> {
     /// # Errors
     /// No member has this name, the node has left or is stopping, or the cluster has no leader: nothing changed.
     pub async fn undrain_node(self, node: &NodeName) -> Result<bool> {
-        self.node.check_node_orders_supported()?;
-        let done = self.node.commit_order(|snapshot, all| drains::undrain(snapshot, all, node)).await;
+        self.node.orders().check_node_orders_supported()?;
+        let done =
+            self.node.orders().commit_order(|snapshot, all| drains::undrain(snapshot, all, node)).await;
         audit::record_program_call(self.node.name(), &format!("undrain {node}"), &done);
         let changed = done?;
         if changed {
             self.node
+                .orders()
                 .await_snapshot(|snapshot| {
                     snapshot.member(node.as_str()).is_none_or(|m| m.status == Status::Up)
                 })
@@ -155,8 +155,14 @@ impl Admin<'_> {
     /// The weight is invalid, no member has this name, the node cannot be reached, or the cluster has no leader: nothing
     /// changed.
     pub async fn set_weight(self, node: &NodeName, weight: u32) -> Result<bool> {
-        self.node.check_node_orders_supported()?;
-        if self.node.newest_snapshot()?.member(node.as_str()).is_some_and(|member| member.info.is_caller()) {
+        self.node.orders().check_node_orders_supported()?;
+        if self
+            .node
+            .cluster()
+            .require_snapshot()?
+            .member(node.as_str())
+            .is_some_and(|member| member.info.is_caller())
+        {
             return Err(Error::refused(format!(
                 "{node} is a caller, which holds no partitions; nothing changed; start it without --caller"
             )));
@@ -164,28 +170,38 @@ impl Admin<'_> {
         let make_order = |snapshot: &Snapshot, all: &Configuration| {
             let member =
                 snapshot.member(node.as_str()).ok_or_else(|| NodeOrderError::NoSuchNode(node.clone()))?;
-            let info = self.node.live_node_infos().into_iter().find(|info| info.id == *member.id());
+            let info = self.node.cluster().live_node_infos().into_iter().find(|info| info.id == *member.id());
             weights::set(all, &info.ok_or_else(|| NodeOrderError::Unreachable(node.clone()))?, weight)
         };
-        let done = self.node.commit_order(make_order).await;
+        let done = self.node.orders().commit_order(make_order).await;
         audit::record_program_call(self.node.name(), &format!("set the weight of {node} to {weight}"), &done);
         let changed = done?;
         if changed {
             let has_weight =
                 |snapshot: &Snapshot| snapshot.member(node.as_str()).is_none_or(|m| m.info.weight == weight);
-            self.node.await_snapshot(has_weight).await;
+            self.node.orders().await_snapshot(has_weight).await;
         }
         Ok(changed)
     }
 }
 
-impl Node {
+/// The part of a node that commits orders about members, and follows their progress. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct NodeOrders {
+    cluster: ClusterClient,
+}
+
+impl NodeOrders {
+    pub(super) const fn new(cluster: ClusterClient) -> Self {
+        Self { cluster }
+    }
+
     /// Adds the children of a departing node to the progress of its replicas.
     pub(crate) fn add_children(&self, progress: &mut Progress, snapshot: &Snapshot, node: &NodeName) {
         if progress.stage == Stage::None {
             return;
         }
-        let children = DepartingChildren::of(self.names().table(), snapshot, node);
+        let children = DepartingChildren::of(self.cluster.runtime().names().table(), snapshot, node);
         progress.children = u32::try_from(children.moving).unwrap_or(u32::MAX);
         progress.children_staying = u32::try_from(children.staying).unwrap_or(u32::MAX);
         progress.waits_for =
@@ -197,7 +213,7 @@ impl Node {
 
     fn describe_wait(&self, name: &Name, claim: &Claim) -> String {
         let name = name.to_string();
-        let mut troubled = self.admin().troubled_actors().into_iter();
+        let mut troubled = TroubledActor::all(self.cluster.runtime()).into_iter();
         if let Some(actor) =
             troubled.find(|it| it.name == name && matches!(it.role, Role::Child | Role::Singleton))
         {
@@ -214,15 +230,6 @@ impl Node {
         }
     }
 
-    /// Returns the present snapshot with the replicas that count for quorums. Between two snapshots only voters know them.
-    pub(crate) async fn counted_snapshot(&self) -> Result<Arc<Snapshot>> {
-        let known = self.newest_snapshot()?;
-        match self.request_leader(ClusterRequest::PullSnapshot { known: Version::ZERO }, COUNT_WITHIN).await {
-            Ok(ClusterReply::NewerSnapshot(Some(newer))) if newer.order() >= known.order() => Ok(newer),
-            Ok(_) | Err(_) => Ok(known),
-        }
-    }
-
     /// Commits an order that is derived from the present snapshot and configuration. Returns whether anything had to change.
     async fn commit_order(
         &self,
@@ -230,13 +237,14 @@ impl Node {
     ) -> Result<bool> {
         let deadline = Instant::now() + COMMIT_WITHIN;
         loop {
-            let snapshot = self.counted_snapshot().await?;
-            let Some(order) = make_order(&snapshot, self.runtime().configuration().view().configuration())?
+            let snapshot = self.cluster.counted_snapshot().await?;
+            let Some(order) =
+                make_order(&snapshot, self.cluster.runtime().configuration().view().configuration())?
             else {
                 return Ok(false);
             };
             let within = deadline.saturating_duration_since(Instant::now());
-            match self.runtime().carry_out(order, within).await {
+            match self.cluster.runtime().carry_out(order, within).await {
                 Ok(_) => return Ok(true),
                 // Another client changed the key. This node receives the change in a moment.
                 Err(ConfigFailure::Refused(Refused::Differs { .. })) if Instant::now() < deadline => {
@@ -252,17 +260,15 @@ impl Node {
     /// Waits for a snapshot that meets a condition, for at most [`SNAPSHOT_WITHIN`].
     async fn await_snapshot(&self, condition: impl Fn(&Snapshot) -> bool) {
         let deadline = Instant::now() + SNAPSHOT_WITHIN;
-        while Instant::now() < deadline && !self.snapshot().is_some_and(|snapshot| condition(&snapshot)) {
+        while Instant::now() < deadline
+            && !self.cluster.snapshot().is_some_and(|snapshot| condition(&snapshot))
+        {
             tokio::time::sleep(POLL_EVERY).await;
         }
     }
 
-    fn newest_snapshot(&self) -> Result<Arc<Snapshot>> {
-        self.snapshot().ok_or(Error::Route(RouteError::NoPlan))
-    }
-
     fn is_up(&self, node: &NodeName) -> bool {
-        let snapshot = self.snapshot();
+        let snapshot = self.cluster.snapshot();
         snapshot.is_some_and(|snapshot| {
             snapshot.member(node.as_str()).is_some_and(|member| member.status == Status::Up)
         })
@@ -270,14 +276,14 @@ impl Node {
 
     /// Returns whether the node is a member and all members support committed orders. If not, the leader decides.
     fn supports_node_orders(&self, node: &NodeName) -> bool {
-        let snapshot = self.snapshot();
+        let snapshot = self.cluster.snapshot();
         snapshot.is_some_and(|snapshot| {
             snapshot.member(node.as_str()).is_some() && snapshot.oldest_release() >= Release::V0_1_1
         })
     }
 
     fn check_node_orders_supported(&self) -> Result<()> {
-        let snapshot = self.newest_snapshot()?;
+        let snapshot = self.cluster.require_snapshot()?;
         let older = snapshot.members.iter().filter(|member| member.info.release() < Release::V0_1_1);
         let older: Vec<NodeName> = older.map(|member| member.name().clone()).collect();
         if older.is_empty() { Ok(()) } else { Err(AskError::OlderNodes(older).into()) }
@@ -287,12 +293,12 @@ impl Node {
     async fn request_departure(&self, node: NodeName, leave: bool) -> Result<Version> {
         let what = drain_text(&node, leave);
         let request = ClusterRequest::Depart { node, departure: Departure::Drain { leave } };
-        let done = match self.request_leader(request, DRAIN_WITHIN).await {
+        let done = match self.cluster.request_leader(request, DRAIN_WITHIN).await {
             Ok(ClusterReply::Done { version }) => Ok(version),
             Ok(other) => Err(unexpected_answer(&other)),
             Err(why) => Err(why),
         };
-        audit::record_program_call(self.name(), &what, &done);
+        audit::record_program_call(self.cluster.own_name(), &what, &done);
         done
     }
 }

@@ -38,12 +38,18 @@ const SILENT_MAX: Duration = Duration::from_secs(30);
 type PageFuture = BoxFuture<'static, Result<Arc<EventPage>, CallError>>;
 
 /// The requests that are under way, by entity and last event.
-type UnderWay = foldhash::HashMap<(String, EventId), WeakShared<PageFuture>>;
+type UnderWay = foldhash::HashMap<RequestKey, WeakShared<PageFuture>>;
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct RequestKey {
+    entity: String,
+    after: EventId,
+}
 
 /// Removes a request when it has ended, or has no reader left.
 struct Listed {
     requests: EventRequests,
-    key: (String, EventId),
+    key: RequestKey,
 }
 
 impl Drop for Listed {
@@ -133,7 +139,7 @@ impl EventRequests {
     }
 
     fn shared_request(&self, id: &str, after: EventId) -> Shared<PageFuture> {
-        let key = (id.to_owned(), after);
+        let key = RequestKey { entity: id.to_owned(), after };
         let mut requests = self.under_way.lock();
         if let Some(request) = requests.get(&key).and_then(WeakShared::upgrade) {
             return request;

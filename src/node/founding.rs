@@ -1,14 +1,11 @@
 //! Decisions of an operator about clusters: founding one without lost members, and giving up one of two with the same name.
 
-use tumen_actors::node::RivalCluster;
-
 use super::admin::Admin;
-use super::handle::Node;
 
 impl Admin<'_> {
-    /// Founds a new, empty cluster without the missing members of this node's former cluster. [`Node::not_ready`] names the
-    /// members for which the node waits. If the node finds a running cluster, it joins that instead. Returns `false` if the
-    /// node was not waiting. Nothing changed then.
+    /// Founds a new, empty cluster without the missing members of this node's former cluster. [`Node::not_ready`](crate::Node::not_ready)
+    /// names the members for which the node waits. If the node finds a running cluster, it joins that instead. Returns
+    /// `false` if the node was not waiting. Nothing changed then.
     ///
     /// Call this only if those members are lost for good. A member that returns with its data still belongs to the old
     /// cluster, and neither cluster gives way to the other.
@@ -21,13 +18,5 @@ impl Admin<'_> {
     /// that you want to abandon. Returns `false` if the node knows no other cluster. Nothing changed then.
     pub fn join_other_cluster(self) -> bool {
         self.node.runtime().join_rival()
-    }
-}
-
-impl Node {
-    /// Returns the other cluster with the same name, if this node has found one and cannot join it without losing data that
-    /// may be in use.
-    pub(crate) fn rival(&self) -> Option<RivalCluster> {
-        self.runtime().rival()
     }
 }

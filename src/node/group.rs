@@ -17,9 +17,9 @@ use tumen_core::names::Name;
 
 use super::admin::Admin;
 use super::calls::EncodedMessage;
-use super::casts::wait_for_room;
 use super::handle::Node;
 use super::message_names::is_unknown_type;
+use super::room::wait_for_room;
 use super::subscription::Subscription;
 use crate::error::{Error, Result};
 use crate::names::{HostedActor, RemoteRef};
@@ -112,7 +112,7 @@ impl<M: Message> Group<M> {
     /// The node has stopped.
     pub fn join(&self, actor: &HostedActor<M>) -> Result<bool> {
         let node = actor.node();
-        Ok(node.exchange()?.join(node.names(), &self.name, actor.number()))
+        Ok(node.exchange().open()?.join(node.names(), &self.name, actor.number()))
     }
 
     /// Removes an actor from the group. Returns `false` if it was not a member.
@@ -160,10 +160,10 @@ impl<M: Message> Group<M> {
     /// # Errors
     /// As [`Group::ask`].
     pub async fn ask_within(&self, message: M, within: Duration) -> Result<GroupReplies<M>> {
-        let encoded = EncodedMessage::new(&self.node, &message)?;
+        let encoded = EncodedMessage::new(self.node.message_sender(), &message)?;
         drop(message);
         let encoding = encoded.encoding();
-        let exchange = self.node.exchange()?;
+        let exchange = self.node.exchange().open()?;
         let moved = encoded.moved();
         let body = encoded.body;
         let deadline = Deadline::after(within);
@@ -193,11 +193,11 @@ impl<M: Message> Group<M> {
     /// # Errors
     /// The message cannot be encoded, or the node has stopped.
     pub fn cast(&self, message: M) -> Result<CastReport> {
-        let EncodedMessage { id, body, .. } = EncodedMessage::new(&self.node, &message)?;
+        let EncodedMessage { id, body, .. } = EncodedMessage::new(self.node.message_sender(), &message)?;
         drop(message);
         let mut report = CastReport::default();
         let within = self.node.config().call_deadline;
-        for member in self.node.exchange()?.members(&self.name) {
+        for member in self.node.exchange().open()?.members(&self.name) {
             match self.node.names().cast_actor(&member, id, body.clone(), within) {
                 Ok(()) => report.sent += 1,
                 Err(_) => report.not_sent += 1,
@@ -211,10 +211,10 @@ impl<M: Message> Group<M> {
     /// # Errors
     /// As [`Group::cast`].
     pub async fn cast_within(&self, message: M, within: Duration) -> Result<CastReport> {
-        let EncodedMessage { id, body, .. } = EncodedMessage::new(&self.node, &message)?;
+        let EncodedMessage { id, body, .. } = EncodedMessage::new(self.node.message_sender(), &message)?;
         drop(message);
         let mut casts = Vec::new();
-        for member in self.node.exchange()?.members(&self.name) {
+        for member in self.node.exchange().open()?.members(&self.name) {
             let member = RemoteRef::<M>::of(member);
             let body = &body;
             casts.push(wait_for_room(within, move || member.cast_encoded(&self.node, id, body.clone())));

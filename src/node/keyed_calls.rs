@@ -15,7 +15,7 @@ use tumen_core::partitions::message_names::enclosing_names;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::keys::KeyConflict;
 
-use super::message_names::{MessageSender, is_unknown_type};
+use super::message_names::{MessageSender, Payload, is_unknown_type};
 use crate::error::{Error, Result};
 use crate::worker::{Message, encode};
 
@@ -94,7 +94,7 @@ impl MessageSender {
     pub(super) async fn call_keyed(
         &self,
         target: Target<'_>,
-        (id, body, encoding): (MessageId, Bytes, Encoding),
+        Payload { id, body, encoding }: Payload,
         keyed: &KeyedContent,
         path: Option<&str>,
         options: CallOptions,

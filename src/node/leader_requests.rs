@@ -41,7 +41,7 @@ impl Admin<'_> {
     /// # Errors
     /// Fewer than [`Config::min_nodes`](crate::config::Config::min_nodes) nodes are present, or the cluster has no leader.
     pub async fn create_partitions(self) -> Result<CreateOutcome> {
-        match self.node.request_leader(ClusterRequest::CreatePartitions, COMMIT_WITHIN).await? {
+        match self.node.cluster().request_leader(ClusterRequest::CreatePartitions, COMMIT_WITHIN).await? {
             ClusterReply::Created { version, changed } => Ok(CreateOutcome { version, changed }),
             other => Err(unexpected_answer(&other)),
         }
@@ -53,7 +53,7 @@ impl Admin<'_> {
     /// # Errors
     /// There are no partitions yet, the strategy failed, or the cluster has no leader.
     pub async fn rebalance_partitions(self) -> Result<RebalanceOutcome> {
-        match self.node.request_leader(ClusterRequest::Rebalance, COMMIT_WITHIN).await? {
+        match self.node.cluster().request_leader(ClusterRequest::Rebalance, COMMIT_WITHIN).await? {
             ClusterReply::Rebalanced { version, changed, certificate } => {
                 Ok(RebalanceOutcome { version, changed, certificate })
             }
@@ -66,7 +66,12 @@ impl Admin<'_> {
     /// # Errors
     /// There are no partitions yet, a name in `remove` is not that of a member, or the cluster has no leader.
     pub async fn preview(self, add: u32, remove: Vec<NodeName>) -> Result<Preview> {
-        match self.node.request_leader(ClusterRequest::Preview { add, remove }, COMMIT_WITHIN).await? {
+        match self
+            .node
+            .cluster()
+            .request_leader(ClusterRequest::Preview { add, remove }, COMMIT_WITHIN)
+            .await?
+        {
             ClusterReply::Preview(preview) => Ok(preview),
             other => Err(unexpected_answer(&other)),
         }

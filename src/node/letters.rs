@@ -21,7 +21,7 @@ use tumen_core::partitions::request::MessageId;
 use super::admin::Admin;
 use super::entity_records::EntityClient;
 use super::keyed_calls::KeyedContent;
-use super::message_names::{Forms, MessageSender, is_unknown_type};
+use super::message_names::{Forms, MessageSender, Payload, is_unknown_type};
 use super::partition_client::PartitionClient;
 use crate::error::{Error, Result, TypedError};
 use crate::json::untyped;
@@ -165,7 +165,13 @@ impl Letters {
             None => self.partitions.runtime().router().call(key, SEND, body, options).await,
             Some(forms) => {
                 self.sender
-                    .call_in_forms(Target::Key(key), (SEND, body, Encoding::Named), forms, options, None)
+                    .call_in_forms(
+                        Target::Key(key),
+                        Payload { id: SEND, body, encoding: Encoding::Named },
+                        forms,
+                        options,
+                        None,
+                    )
                     .await
                     .0
             }

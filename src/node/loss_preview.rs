@@ -25,7 +25,7 @@ impl Admin<'_> {
         let snapshot = self.node.snapshot().ok_or(AskError::NoPlan)?;
         snapshot.assignment(partition).ok_or(AskError::NoSuchPartition(partition))?;
         check_versions(&snapshot)?;
-        self.node.check_majority()?;
+        self.node.cluster().check_majority()?;
         let (primary, _) = snapshot.primary_of(partition).ok_or(AskError::Unserved(partition))?;
         let unanswered = || AskError::Unanswered { partition, node: primary.node.clone() };
         let mut preview = LossPreview {
@@ -39,7 +39,7 @@ impl Admin<'_> {
         };
         match self.node.runtime().preview_loss(&primary.node, partition).await.ok_or_else(unanswered)? {
             Ok(remains) => {
-                let report = self.node.report(partition).await.ok_or_else(unanswered)?;
+                let report = self.node.cluster().report(partition).await.ok_or_else(unanswered)?;
                 add_replicas(&mut preview, &snapshot, &report, &remains);
             }
             Err(why) => {
@@ -56,13 +56,13 @@ impl Admin<'_> {
     /// This node knows no snapshot, or reaches no majority of the voters.
     pub async fn partitions_with_losses(self) -> Result<Vec<PartitionId>> {
         let snapshot = self.node.snapshot().ok_or(AskError::NoPlan)?;
-        self.node.check_majority()?;
+        self.node.cluster().check_majority()?;
         let replication = self.node.runtime().replication();
         let mut found = BTreeSet::from_iter(replication.partitions_with_lost_rows());
         let mut asked: Vec<PartitionId> = snapshot.partitions().map(|(partition, _)| partition).collect();
         asked.retain(|partition| replication.has_log(&snapshot, *partition));
         let reports = stream::iter(asked)
-            .map(|partition| async move { (partition, self.node.report(partition).await) });
+            .map(|partition| async move { (partition, self.node.cluster().report(partition).await) });
         let mut reports = reports.buffered(REPORTS_MAX);
         while let Some((partition, report)) = reports.next().await {
             if report.is_none_or(|report| matches!(report.state, State::Lost | State::Stalled)) {

@@ -8,11 +8,10 @@ use tumen_core::cluster::release::Release;
 use tumen_core::cluster::requests::{AcceptLossOutcome, ClusterReply, ClusterRequest};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::partitions::damage::RowsNotGivenUp;
-use tumen_core::partitions::replication::{LogPosition, Report};
+use tumen_core::partitions::replication::LogPosition;
 use tumen_core::{GroupId, PartitionId};
 
 use super::admin::Admin;
-use super::handle::Node;
 use super::leader_requests::unexpected_answer;
 use super::partition::Partition;
 use crate::error::{Error, Result};
@@ -22,8 +21,6 @@ use crate::error::{Error, Result};
 const ACCEPT_WITHIN: Duration = Duration::from_secs(14);
 /// Delay before the request is repeated if another snapshot was committed meanwhile.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Maximum time for a primary to report the state of its partition.
-const REPORT_WITHIN: Duration = Duration::from_secs(2);
 
 /// What an accepted loss gave up.
 pub(crate) struct GivenUp {
@@ -36,7 +33,7 @@ impl Admin<'_> {
     /// Returns the lost partitions that this node knows, by index. Too few of their replicas are left to know the last
     /// writes. Such a partition is not served until a replica returns or [`Admin::accept_loss`] is called.
     pub fn lost_partitions(self) -> Vec<Partition> {
-        let Some(known) = self.node.cluster_view() else { return Vec::new() };
+        let Some(known) = self.node.cluster().view() else { return Vec::new() };
         let users = known.lost().keys().filter(|partition| partition.group == GroupId::Users);
         users.filter_map(|partition| Partition::of(known.view(), partition.index)).collect()
     }
@@ -84,7 +81,7 @@ impl Admin<'_> {
         let rows = self.node.runtime().replication().give_up_rows(partition).await;
         let rows = rows_or_refusal(partition, rows, why)?;
         let epoch = snapshot.epoch_of(partition).unwrap_or_default();
-        let copies = self.node.report(partition).await.into_iter().flat_map(|report| report.copies);
+        let copies = self.node.cluster().report(partition).await.into_iter().flat_map(|report| report.copies);
         let survivors =
             copies.map(|copy| (copy.id, LogPosition::new(epoch, copy.sequence.unwrap_or(0)))).collect();
         let replicas = AcceptLossOutcome {
@@ -101,7 +98,7 @@ impl Admin<'_> {
         let deadline = Instant::now() + ACCEPT_WITHIN;
         loop {
             let within = deadline.saturating_duration_since(Instant::now());
-            match self.node.request_leader(ClusterRequest::AcceptLoss { partition }, within).await {
+            match self.node.cluster().request_leader(ClusterRequest::AcceptLoss { partition }, within).await {
                 Ok(ClusterReply::LossAccepted(accepted)) => return Ok(accepted),
                 Ok(other) => return Err(unexpected_answer(&other)),
                 // Another snapshot was committed meanwhile, and nothing was given up. The partition may still be lost.
@@ -137,21 +134,4 @@ pub(super) fn rows_or_refusal(
         }
     };
     Err(AskError::NotLost { partition, why }.into())
-}
-
-impl Node {
-    /// Returns an error if this node has missed the majority of the voters for longer than an election takes.
-    pub(super) fn check_majority(&self) -> Result<()> {
-        if self.cluster_view().is_some_and(|known| known.view().is_cut_off()) {
-            Err(Error::NoLeader)
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Returns the state of a partition as reported by its primary. `None` if there is no primary, the partition is not
-    /// replicated, or the primary did not answer in time.
-    pub(crate) async fn report(&self, partition: PartitionId) -> Option<Report> {
-        self.runtime().partition_report(partition, REPORT_WITHIN).await
-    }
 }

@@ -46,6 +46,13 @@ pub(crate) struct Address {
     pub(crate) moved: Option<&'static str>,
 }
 
+/// One form of a request to a partition.
+pub(crate) struct Payload {
+    pub(crate) id: MessageId,
+    pub(crate) body: Bytes,
+    pub(crate) encoding: Encoding,
+}
+
 /// What a call to a partition needs if it may have to be sent in several forms.
 pub(crate) struct Forms {
     keyed: Option<Box<KeyedContent>>,
@@ -158,7 +165,7 @@ impl MessageSender {
     pub(crate) fn call_in_forms<'a>(
         &'a self,
         target: Target<'a>,
-        (id, body, encoding): (MessageId, Bytes, Encoding),
+        Payload { id, body, encoding }: Payload,
         forms: Box<Forms>,
         options: CallOptions,
         position: Option<&'a Mutex<LogPosition>>,
@@ -168,10 +175,10 @@ impl MessageSender {
             let unused = Mutex::default();
             let router = self.runtime().router();
             let position = position.unwrap_or(&unused);
-            let send = |path: Option<String>, (id, body): (MessageId, Bytes)| async move {
+            let send = |path: Option<String>, id: MessageId, body: Bytes| async move {
                 let reply = match keyed {
                     Some(keyed) => {
-                        let message = (id, body, encoding);
+                        let message = Payload { id, body, encoding };
                         return self
                             .call_keyed(target, message, keyed, path.as_deref(), options, position)
                             .await;
@@ -180,11 +187,14 @@ impl MessageSender {
                 };
                 (reply, encoding)
             };
-            let Some(name) = forms.moved else { return send(None, (id, body)).await };
+            let Some(name) = forms.moved else { return send(None, id, body).await };
             if let (Some(_), CALL, Target::Key(key)) = (keyed, id, target) {
                 self.find_path_for_entity(name, key, &body, options).await;
             }
-            let send = |path, message| send(Some(path), readdressed(id, &body, message));
+            let send = |path, message| {
+                let (id, body) = readdressed(id, &body, message);
+                send(Some(path), id, body)
+            };
             self.try_paths(name, encoding, send, |(reply, _)| reply.as_ref().err()).await
         })
     }

@@ -11,7 +11,7 @@ use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::{ActorAddress, FencingToken, Name, Reason};
 
 use super::handle::Node;
-use super::names::Registration;
+use super::name_client::Registration;
 use super::subscription::{News, Subscription, sealed};
 
 /// An event of a registered name. A subscription contains the events from its start on. [`Node::registered`] returns the

@@ -1,63 +1,20 @@
 //! Names, children and singletons: lookups and requests of this node.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use tokio::time::Instant;
-use tumen_actors::call_chain;
-use tumen_actors::calls::call_durations::Outcome;
-use tumen_actors::names::{NameEntry, NameFailure, NameHolder, Names};
-use tumen_actors::partitions::router::CallOptions;
-use tumen_actors::trace::{self, Step};
-use tumen_core::call_chain::{CHAINED, child_label};
+use tumen_actors::names::{NameEntry, NameFailure};
 use tumen_core::names::directory::Refused;
-use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Spec};
-use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
-use tumen_core::{Kind, NodeBoot};
+use tumen_core::names::{ChildStatus, Name, Owner, Spec};
 
 use super::admin::Admin;
-use super::calls::{EncodedMessage, with_idempotence};
 use super::handle::Node;
+use super::name_client::{ChildInfo, Registration, registration};
 use crate::audit;
 use crate::error::{Error, Result};
 use crate::names::{Child, ChildRef, ChildSpec};
 use crate::worker::Message;
-
-/// A registered name and its holder.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registration {
-    /// The name.
-    pub name: Name,
-    /// Fencing token. Each claim, and each start of a child, has a larger one.
-    pub fence: FencingToken,
-    /// Node and boot on which the holder runs.
-    pub node: NodeBoot,
-    /// Number of the actor. It is unique for this boot of the node.
-    pub actor: u64,
-    /// Kind, if the holder is a child.
-    pub kind: Option<Kind>,
-    /// Public value of the name.
-    pub value: Bytes,
-}
-
-/// A supervised child, which may be running or not.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChildInfo {
-    /// Name of the child.
-    pub name: Name,
-    /// Fencing token of the newest start. If the child was never started, it is that of its claim.
-    pub fence: FencingToken,
-    /// Present stage, with the node that runs the child.
-    pub stage: ChildStatus,
-    /// Specification of the child.
-    pub spec: Arc<Spec>,
-    /// Number of starts after the first one.
-    pub restarts: u32,
-    /// Public value of the name.
-    pub value: Bytes,
-}
 
 /// Number of children in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,22 +25,7 @@ pub struct ChildCounts {
     pub running: usize,
 }
 
-impl ChildInfo {
-    /// Converts the claim of a name, if a child holds it.
-    pub(crate) fn of((name, claim): (Name, Claim)) -> Option<Self> {
-        let Owner::Child(child) = claim.owner else { return None };
-        let stage = child.status;
-        let spec = child.spec;
-        let restarts = child.restarts;
-        Some(Self { name, fence: claim.number, stage, spec, restarts, value: claim.value })
-    }
-}
-
 impl Node {
-    pub(crate) fn names(&self) -> &Names {
-        self.runtime().names()
-    }
-
     /// Starts a child of the kind `C` under a name and waits until it runs. The cluster chooses the node. The child is
     /// always restarted when it ends; use [`Node::start_child_with`] for other policies. If several nodes start the same
     /// child, it runs only once.
@@ -131,7 +73,7 @@ impl Node {
         let name = Name::new(name)?;
         let (spec, value) = spec.of_child::<C>(&args)?;
         drop(args);
-        self.start_named(&name, spec, value).await?;
+        self.name_client().start(&name, spec, value).await?;
         Ok(ChildRef::of(name))
     }
 
@@ -150,7 +92,8 @@ impl Node {
         drop(args);
         let deadline = Instant::now() + self.config().start_deadline;
         loop {
-            let spec = match self.child_info(&name).filter(|child| child.spec.kind == spec.kind) {
+            let spec = match self.name_client().child_info(&name).filter(|child| child.spec.kind == spec.kind)
+            {
                 Some(child) if matches!(child.stage, ChildStatus::Running { .. }) => {
                     return Ok(ChildRef::of(name));
                 }
@@ -161,7 +104,7 @@ impl Node {
                 _ => spec.clone(),
             };
             let kind = spec.kind.clone();
-            let started = self.start_named(&name, spec, Bytes::new()).await;
+            let started = self.name_client().start(&name, spec, Bytes::new()).await;
             let is_taken =
                 matches!(started, Err(Error::Name(NameFailure::Refused(Refused::AlreadyRegistered { .. }))));
             let is_foreign =
@@ -201,14 +144,6 @@ impl Node {
         ChildRef::named(name)
     }
 
-    pub(crate) async fn start_named(&self, name: &Name, spec: Spec, value: Bytes) -> Result<Registration> {
-        let config = self.config();
-        let call_within = config.call_deadline;
-        let start_within = config.start_deadline;
-        let found = self.names().start_with_timeouts(name, spec, value, call_within, start_within).await?;
-        Ok(registration(name.clone(), found))
-    }
-
     /// Terminates a child and waits until it has ended. It is not restarted, and its name becomes free. A child that was
     /// given up is no longer reported in health.
     ///
@@ -221,24 +156,7 @@ impl Node {
 
     /// Returns at most `limit` children whose names have this prefix, ordered by name. This is a local read.
     pub fn which_children(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Vec<ChildInfo> {
-        self.children_where(prefix.as_ref(), limit, |_| true)
-    }
-
-    pub(crate) fn children_where(
-        &self,
-        prefix: &[u8],
-        limit: usize,
-        wanted: impl Fn(&Spec) -> bool,
-    ) -> Vec<ChildInfo> {
-        let wanted =
-            |_: &Name, standing: &NameEntry| standing.child().is_some_and(|child| wanted(&child.spec));
-        let found = self.names().table().select(prefix, limit, wanted);
-        found.into_iter().filter_map(ChildInfo::of).collect()
-    }
-
-    /// Returns the child with this name.
-    pub(crate) fn child_info(&self, name: &Name) -> Option<ChildInfo> {
-        ChildInfo::of((name.clone(), self.names().table().claim(name)?))
+        self.name_client().children_where(prefix.as_ref(), limit, |_| true)
     }
 
     /// Returns the number of children in the cluster. This is a local read.
@@ -286,80 +204,43 @@ impl Node {
     /// # Errors
     /// [`Error::NotFound`]: the name is not registered. [`Error::Name`] with [`NameFailure::QueueFull`]: the queue of the
     /// name has reached its limit. [`Error::Name`] with [`NameFailure::Overtaken`]: the message could not be delivered, but
-    /// later ones could. In these cases nothing changed. [`Error::Call`] contains a [`CallError`], which says whether
+    /// later ones could. In these cases nothing changed. [`Error::Call`] contains a [`CallError`](crate::CallError), which says whether
     /// anything may have changed. A call that may have been carried out is repeated only if a second execution does no harm
     /// ([`Message::IDEMPOTENT`]). Such a repetition may arrive after later messages.
     pub async fn call_name<M: Message>(&self, name: impl AsRef<[u8]>, message: M) -> Result<M::Reply> {
         let name = Name::new(name)?;
-        self.call_named(&name, message, self.call_options()).await
+        self.name_client().call(&name, message, self.call_options()).await
     }
 
-    pub(crate) async fn call_named<M: Message>(
+    /// Sends a message to the holder of a name, on whichever node it runs, and does not wait for a reply. The order is the same
+    /// as for [`Node::call_name`].
+    ///
+    /// After `Ok` the holder handles the message, however long that takes. If a child moves or restarts first, this node sends
+    /// it to the next instance. It is dropped if the holder ends for good or a node is lost, and counted in
+    /// `tumen_actor_dropped_casts_total`. A message that is lost with its mailbox is repeated only if a second execution does no
+    /// harm ([`Message::IDEMPOTENT`]).
+    ///
+    /// # Errors
+    /// The message was not sent. [`Error::NotFound`]: the name is not registered. [`Error::Call`] with
+    /// [`CallError::Overloaded`](crate::CallError::Overloaded), or [`Error::Name`] with [`NameFailure::QueueFull`]: there is no room;
+    /// [`Node::cast_name_within`] waits for it.
+    pub fn cast_name<M: Message>(&self, name: impl AsRef<[u8]>, message: M) -> Result<()> {
+        self.name_client().cast(&Name::new(name)?, message)
+    }
+
+    /// Like [`Node::cast_name`], but waits up to `within` for room. It does not wait for the handler. If the future is dropped
+    /// before it completes, nothing was sent.
+    ///
+    /// # Errors
+    /// As [`Node::cast_name`].
+    pub async fn cast_name_within<M: Message>(
         &self,
-        name: &Name,
+        name: impl AsRef<[u8]>,
         message: M,
-        options: CallOptions,
-    ) -> Result<M::Reply> {
-        let encoded = EncodedMessage::new(self, &message)?;
-        drop(message);
-        let options = with_idempotence::<M>(options);
-        let encoding = encoded.encoding();
-        let call = |id, body| self.call_name_encoded(name, id, body, options);
-        let reply = encoded.send_with(self, call, |result| result.as_ref().ok()?.as_ref().err()).await?;
-        EncodedMessage::reply(encoding, reply).decode::<M>()
-    }
-
-    pub(crate) fn call_name_encoded<'a>(
-        &'a self,
-        name: &'a Name,
-        id: MessageId,
-        body: Bytes,
-        options: CallOptions,
-    ) -> BoxFuture<'a, Result<Reply>> {
-        fn outcome(result: &Result<Reply>) -> Outcome {
-            match result {
-                Ok(reply) => Outcome::of(reply.as_ref().err()),
-                Err(Error::Name(NameFailure::QueueFull(_))) => Outcome::Unavailable,
-                Err(_) => Outcome::Rejected,
-            }
-        }
-        let call = async move {
-            let begun = Instant::now();
-            self.partition_client().check_not_restoring()?;
-            if options.idempotency_key.is_some() {
-                return Err(Error::refused(
-                    "a child stores no idempotency keys, so the message was not sent; send it without a key",
-                ));
-            }
-            let (id, body) = self.with_call_chain(name, id, body)?;
-            let result = match self.names().call_with(name, id, body, options).await {
-                Ok(body) => Ok(Ok(body)),
-                Err(NameFailure::Call(failure)) if !matches!(failure, CallError::NoPartition(_)) => {
-                    Ok(Err(failure))
-                }
-                Err(failure) => Err(call_error(failure)),
-            };
-            self.runtime().router().durations().record(outcome(&result), begun.elapsed());
-            result
-        };
-        if !trace::is_enabled() {
-            return Box::pin(call);
-        }
-        call_chain::traced(Step::Call, &child_label(name), None, call, outcome)
-    }
-
-    /// Rejects a call to a child that waits for it. Any other call from a handler gets its chain, if there is room for it.
-    fn with_call_chain(&self, name: &Name, id: MessageId, body: Bytes) -> Result<(MessageId, Bytes)> {
-        let callers = call_chain::current();
-        if !callers.is_empty() {
-            callers.check(&child_label(name))?;
-            let chained = callers.wrap(id, &body);
-            if self.runtime().router().routing_table().all_read_call_chains() && chained.len() <= BODY_LEN_MAX
-            {
-                return Ok((CHAINED, chained));
-            }
-        }
-        Ok((id, body))
+        within: Duration,
+    ) -> Result<()> {
+        let name = Name::new(name)?;
+        self.name_client().cast_within(&name, message, within).await
     }
 }
 
@@ -373,38 +254,9 @@ impl Admin<'_> {
         let name = Name::new(name)?;
         self.node.names().relocate(&name, self.node.config().call_deadline).await?;
         // This node knows at least the version of the directory that answered.
-        match self.node.child_info(&name) {
+        match self.node.name_client().child_info(&name) {
             Some(_) => Ok(()),
             None => Err(Error::NotFound(format!("there is no child {name}"))),
         }
-    }
-}
-
-/// Converts the failure of a message to a name into the error that callers receive.
-pub(super) fn call_error(failure: NameFailure) -> Error {
-    match failure {
-        NameFailure::Call(CallError::NoPartition(why)) => Error::NotFound(why),
-        NameFailure::Call(failure) => failure.into(),
-        other => Error::Name(other),
-    }
-}
-
-#[inline]
-fn registration(name: Name, found: NameHolder) -> Registration {
-    let NameHolder { number, holder, kind, value } = found;
-    Registration { name, fence: number, node: holder.node, actor: holder.actor, kind, value }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn callers_by_name_are_told_what_callers_by_key_are() {
-        let name = Name::new("a").unwrap();
-        assert!(matches!(call_error(CallError::Overloaded.into()), Error::Call(CallError::Overloaded)));
-        assert!(matches!(call_error(CallError::NoPartition("no".into()).into()), Error::NotFound(_)));
-        let full = call_error(NameFailure::QueueFull(name));
-        assert_eq!((full.code(), full.changed(), full.is_safe_to_retry()), ("queue_full", Some(false), true));
     }
 }

@@ -42,7 +42,8 @@ impl PartitionClient {
         Self { runtime, call_deadline }
     }
 
-    pub(super) const fn runtime(&self) -> &Runtime {
+    #[inline]
+    pub(crate) const fn runtime(&self) -> &Runtime {
         &self.runtime
     }
 
@@ -50,7 +51,8 @@ impl PartitionClient {
         self.runtime.snapshots().newest()
     }
 
-    pub(super) fn call_options(&self) -> CallOptions {
+    #[inline]
+    pub(crate) fn call_options(&self) -> CallOptions {
         CallOptions { within: self.call_deadline, ..CallOptions::default() }
     }
 

@@ -3,28 +3,22 @@
 
 use std::sync::Arc;
 
-use tumen_core::cluster::member::NodeInfo;
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
-use tumen_core::partitions::invariants::Report as InvariantReport;
 use tumen_core::partitions::request_stats::RequestStats;
-use tumen_core::partitions::routing::RouteError;
 use tumen_core::{NodeName, PartitionId, Version};
 
 use super::admin::Admin;
-use super::cluster_view::ClusterView;
 use super::handle::Node;
 use super::partition::{Partition, PartitionStats, Replicas};
 use crate::error::{Error, Result};
 use crate::worker::check_key;
 
+use tumen_core::partitions::invariants::Report as InvariantReport;
+
 impl Node {
     /// Returns the newest snapshot that this node knows. `None` before the first one.
     pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
         self.runtime().snapshots().newest()
-    }
-
-    fn require_cluster_view(&self) -> Result<ClusterView> {
-        self.cluster_view().ok_or(Error::Route(RouteError::NoPlan))
     }
 
     /// Returns the partition of a key.
@@ -33,17 +27,12 @@ impl Node {
     /// There is no snapshot yet, or the key is empty, too long, or outside all ranges.
     pub fn partition_for_key(&self, key: impl AsRef<[u8]>) -> Result<Partition> {
         check_key(key.as_ref())?;
-        Partition::for_key(self.require_cluster_view()?.view(), key.as_ref())
+        Partition::for_key(self.cluster().require_view()?.view(), key.as_ref())
     }
 
     /// Returns the nodes that this node considers alive, sorted. They always include this node.
     pub fn live_nodes(&self) -> Vec<NodeName> {
-        self.runtime().members().live_nodes()
-    }
-
-    /// Returns the descriptions of the nodes that this node considers alive, sorted by name. They always include this node.
-    pub(crate) fn live_node_infos(&self) -> Vec<NodeInfo> {
-        self.runtime().members().view().alive().map(|node| (*node.info).clone()).collect()
+        self.cluster().live_nodes()
     }
 }
 
@@ -59,7 +48,7 @@ impl Admin<'_> {
     /// # Errors
     /// There is no such partition, or no snapshot yet.
     pub fn partition(self, name: &str) -> Result<Partition> {
-        Partition::named(self.node.require_cluster_view()?.view(), name)
+        Partition::named(self.node.cluster().require_view()?.view(), name)
     }
 
     /// Returns the partitions of which a node holds a replica, including its primaries, by index.
@@ -67,18 +56,18 @@ impl Admin<'_> {
     /// # Errors
     /// No member has this name, or there is no snapshot yet.
     pub fn partitions_for_node(self, node: &str) -> Result<Vec<Partition>> {
-        Partition::on(self.node.require_cluster_view()?.view(), node)
+        Partition::on(self.node.cluster().require_view()?.view(), node)
             .ok_or_else(|| Error::NotFound(format!("no member is named {node:?}")))
     }
 
     /// Returns all partitions, by index. Empty before the first snapshot.
     pub fn list_partitions(self) -> Vec<Partition> {
-        self.node.cluster_view().map(|known| Partition::all(known.view())).unwrap_or_default()
+        self.node.cluster().view().map(|known| Partition::all(known.view())).unwrap_or_default()
     }
 
     /// Returns the distribution of the partitions. All numbers are zero before the first snapshot.
     pub fn partition_stats(self) -> PartitionStats {
-        self.node.cluster_view().map(|known| PartitionStats::of(known.view())).unwrap_or_default()
+        self.node.cluster().view().map(|known| PartitionStats::of(known.view())).unwrap_or_default()
     }
 
     /// Returns the nodes that hold the partition with this index. Before the first snapshot, the result is provisional and
@@ -89,7 +78,7 @@ impl Admin<'_> {
     pub fn get_replicas(self, index: u32) -> Result<Replicas> {
         let partitions = self.node.config().partitions;
         let missing = || Error::NotFound(format!("there is no partition {}", PartitionId::user(index)));
-        let Some(known) = self.node.cluster_view() else {
+        let Some(known) = self.node.cluster().view() else {
             let primary_node = Some(self.node.name().clone());
             let alone = Replicas { primary_node, replica_nodes: Vec::new(), provisional: true };
             return if index < partitions { Ok(alone) } else { Err(missing()) };

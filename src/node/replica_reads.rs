@@ -4,16 +4,16 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tumen_actors::partitions::router::CallOptions;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::{Epoch, PartitionId};
 
-use super::calls::{EncodedMessage, target_of, with_idempotence};
+use super::calls::{EncodedMessage, WithPosition, target_of, with_idempotence};
 use super::handle::Node;
 use super::message_names::with_message_name;
 use crate::error::Result;
 use crate::worker::Message;
 use crate::worker::check_key;
-use tumen_actors::partitions::router::{CallOptions, Target};
 
 /// A reply of a replica, with its log position and its age.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,18 +27,6 @@ pub struct ReplicaRead<R> {
     pub sequence: u64,
     /// Maximum age of the reply. It was certainly up to date this long ago, and may still be.
     pub age: Duration,
-}
-
-/// A reply of a primary, with its position in the partition's log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WithPosition<R> {
-    /// The reply.
-    pub value: R,
-    /// Epoch of the last change that the reply reflects. For a write, this is its own change or a later one. Together with
-    /// [`Self::sequence`] it orders the replies of one partition.
-    pub epoch: Epoch,
-    /// Sequence number of that change in the partition's log. Zero if the worker is not replicated and has no log.
-    pub sequence: u64,
 }
 
 impl Node {
@@ -56,12 +44,12 @@ impl Node {
     ) -> Result<WithPosition<M::Reply>> {
         let key = key.as_ref();
         check_key(key)?;
-        let encoded = EncodedMessage::of(self, &message, &options)?;
+        let encoded = EncodedMessage::of(self.message_sender(), &message, &options)?;
         drop(message);
         self.partition_client().check_served(|| self.partition_client().partition_of(key))?;
         let position = Mutex::new(LogPosition::ZERO);
         let options = with_idempotence::<M>(options);
-        let reply = encoded.send(self, target_of::<M>(key), options, &position).await;
+        let reply = encoded.send(self.message_sender(), target_of::<M>(key), options, &position).await;
         self.partition_client().check_cause(&reply.body, || self.partition_client().partition_of(key))?;
         let LogPosition { epoch, sequence } = *position.lock();
         Ok(WithPosition { value: reply.decode::<M>()?, epoch, sequence })
@@ -77,16 +65,7 @@ impl Node {
         message: M,
         options: CallOptions,
     ) -> Result<WithPosition<M::Reply>> {
-        self.partition_client().check_partition(partition)?;
-        let encoded = EncodedMessage::of(self, &message, &options)?;
-        drop(message);
-        self.partition_client().check_served(|| Ok(partition))?;
-        let position = Mutex::new(LogPosition::ZERO);
-        let options = with_idempotence::<M>(options);
-        let reply = encoded.send(self, Target::Partition(partition), options, &position).await;
-        self.partition_client().check_cause(&reply.body, || Ok(partition))?;
-        let LogPosition { epoch, sequence } = *position.lock();
-        Ok(WithPosition { value: reply.decode::<M>()?, epoch, sequence })
+        self.worker_client().call_partition(partition, message, options).await
     }
 
     #[doc(hidden)]
@@ -130,11 +109,11 @@ impl Node {
         let key = key.as_ref();
         check_key(key)?;
         self.partition_client().check_not_restoring()?;
-        let encoded = EncodedMessage::new(self, &message)?;
+        let encoded = EncodedMessage::new(self.message_sender(), &message)?;
         let within = self.config().call_deadline;
         let encoding = encoded.encoding();
         let read = |id, body| self.runtime().replica_reads().read(key, id, body, max_age, within);
-        let reply = encoded.send_with(self, read, |reply| reply.as_ref().err()).await;
+        let reply = encoded.send_with(self.message_sender(), read, |reply| reply.as_ref().err()).await;
         let reply = reply.map_err(|failure| with_message_name(failure, M::name()))?;
         let epoch = reply.position.epoch;
         let sequence = reply.position.sequence;

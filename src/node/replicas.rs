@@ -4,14 +4,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::task::JoinHandle;
+use tumen_actors::node::Runtime;
 use tumen_core::partitions::replica_check::Report;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::transfers::messages::Shown;
-use tumen_core::partitions::transfers::progress::CatchUp;
 use tumen_core::{NodeName, PartitionId};
 
 use super::admin::Admin;
-use super::handle::Node;
 use crate::error::{Error, Result};
 
 /// Result of comparing the replicas of partitions.
@@ -24,6 +23,11 @@ pub struct ReplicaComparison {
 }
 
 impl ReplicaComparison {
+    async fn run(runtime: &Runtime, nodes: &[NodeName], only: Option<PartitionId>) -> Self {
+        let (report, unreachable) = runtime.replication().full_sync_on(nodes, only).await;
+        Self { report, unreachable }
+    }
+
     /// Returns whether all members answered, and all replicas were compared and are equal.
     pub fn is_equal(&self) -> bool {
         self.unreachable.is_empty() && self.report.is_equal()
@@ -71,7 +75,8 @@ impl Admin<'_> {
     /// # Errors
     /// There is no snapshot yet.
     pub async fn full_sync_everywhere(self) -> Result<ReplicaComparison> {
-        self.node.compare(self.node.members()?, None).await
+        let members = self.node.cluster().serving_members()?;
+        Ok(ReplicaComparison::run(self.node.runtime(), &members, None).await)
     }
 
     /// Brings every replica of one partition up to date and compares them. Any node can lead the partition.
@@ -83,7 +88,7 @@ impl Admin<'_> {
         let snapshot = self.node.snapshot().ok_or_else(missing)?;
         let assignment = snapshot.assignment(partition).ok_or_else(missing)?;
         let primary = snapshot.primary(assignment).map(|member| member.name().clone());
-        let found = self.node.compare(primary.into_iter().collect(), Some(partition)).await?;
+        let found = ReplicaComparison::run(self.node.runtime(), primary.as_slice(), Some(partition)).await;
         match found.report.partitions.is_empty() {
             true => Err(Error::Call(CallError::NotReady)),
             false => Ok(found),
@@ -93,27 +98,8 @@ impl Admin<'_> {
     /// Returns the transfers of state snapshots and of missed log entries in the cluster, including waiting ones, and the
     /// members that did not answer.
     pub async fn moves(self) -> (Vec<Shown>, Vec<NodeName>) {
-        let members = self.node.members().unwrap_or_else(|_| vec![self.node.name().clone()]);
+        let members =
+            self.node.cluster().serving_members().unwrap_or_else(|_| vec![self.node.name().clone()]);
         self.node.runtime().replication().transfers_of(&members).await
-    }
-}
-
-impl Node {
-    /// Returns the progress of the nodes that receive replicas.
-    pub(crate) async fn catch_ups(&self) -> Vec<CatchUp> {
-        let Some(snapshot) = self.snapshot() else { return Vec::new() };
-        self.runtime().replication().catch_ups(&snapshot).await
-    }
-
-    async fn compare(&self, nodes: Vec<NodeName>, only: Option<PartitionId>) -> Result<ReplicaComparison> {
-        let (report, unreachable) = self.runtime().replication().full_sync_on(&nodes, only).await;
-        Ok(ReplicaComparison { report, unreachable })
-    }
-
-    fn members(&self) -> Result<Vec<NodeName>> {
-        let snapshot = self.snapshot();
-        let snapshot = snapshot.ok_or(Error::Route(tumen_core::partitions::routing::RouteError::NoPlan))?;
-        let serving = snapshot.members.iter().filter(|member| member.status.may_serve());
-        Ok(serving.map(|member| member.name().clone()).collect())
     }
 }

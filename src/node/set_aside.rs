@@ -9,10 +9,9 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tumen_actors::store::set_aside;
-use tumen_actors::transport::Service;
 use tumen_core::NodeName;
 
-use super::handle::Node;
+use super::cluster_client::ClusterClient;
 use crate::http::shapes::{SetAside, SetAsideList, SetAsideRemoval};
 
 /// Body of a request for a node's list.
@@ -23,15 +22,22 @@ const ASK_REMOVAL: &[u8] = b"set-aside remove ";
 const LIST_WITHIN: Duration = Duration::from_secs(1);
 const REMOVE_WITHIN: Duration = Duration::from_secs(10);
 
-impl Node {
+/// The part of a node that reaches the data that it or another node has set aside.
+pub(crate) struct SetAsideData {
+    cluster: ClusterClient,
+}
+
+impl SetAsideData {
+    pub(super) const fn new(cluster: ClusterClient) -> Self {
+        Self { cluster }
+    }
+
     /// The entries of all live nodes.
-    pub(crate) async fn set_aside(&self) -> SetAsideList {
-        let mut nodes = self.live_nodes();
+    pub(crate) async fn list(&self) -> SetAsideList {
+        let mut nodes = self.cluster.live_nodes();
         nodes.sort();
-        let lists: Vec<_> = nodes
-            .iter()
-            .map(|node| self.ask_about_set_aside::<Vec<SetAside>>(node, ASK_SET_ASIDE, LIST_WITHIN))
-            .collect();
+        let lists: Vec<_> =
+            nodes.iter().map(|node| self.ask::<Vec<SetAside>>(node, ASK_SET_ASIDE, LIST_WITHIN)).collect();
         let lists = join_all(lists).await;
         let mut all = SetAsideList::default();
         for (node, list) in nodes.iter().zip(lists) {
@@ -44,37 +50,28 @@ impl Node {
     }
 
     /// Removes an entry for good. `None`: the node did not answer.
-    pub(crate) async fn remove_set_aside(&self, node: &NodeName, name: &str) -> Option<SetAsideRemoval> {
-        self.ask_about_set_aside(node, &[ASK_REMOVAL, name.as_bytes()].concat(), REMOVE_WITHIN).await
+    pub(crate) async fn remove(&self, node: &NodeName, name: &str) -> Option<SetAsideRemoval> {
+        self.ask(node, &[ASK_REMOVAL, name.as_bytes()].concat(), REMOVE_WITHIN).await
     }
 
     /// An older node answers with its load, which parses as neither answer.
-    async fn ask_about_set_aside<T: DeserializeOwned>(
-        &self,
-        node: &NodeName,
-        request: &[u8],
-        within: Duration,
-    ) -> Option<T> {
-        if node == self.name() {
-            let answer = tokio::time::timeout(within, self.clone().answer_set_aside(request.to_vec()));
+    async fn ask<T: DeserializeOwned>(&self, node: &NodeName, request: &[u8], within: Duration) -> Option<T> {
+        if node == self.cluster.own_name() {
+            let answer = tokio::time::timeout(within, self.answer(request));
             return serde_json::from_slice(&answer.await.ok()?).ok();
         }
-        let answer = self
-            .runtime()
-            .transport()
-            .call(node, Service::Load, within, |body| body.extend_from_slice(request));
-        serde_json::from_slice(&answer.await.ok()?).ok()
+        self.cluster.ask_json(node, request, within).await
     }
 
     /// Answers any of the requests.
-    pub(super) async fn answer_set_aside(self, request: Vec<u8>) -> Vec<u8> {
+    pub(super) async fn answer(&self, request: &[u8]) -> Vec<u8> {
         if let Some(request) = request.strip_prefix(restoring::ASK_FOR_RESTORE) {
             return self.answer_for_restore(request).await;
         }
         let removed =
             request.strip_prefix(ASK_REMOVAL).map(|name| String::from_utf8_lossy(name).into_owned());
-        let node = self.name().clone();
-        let answer = match self.runtime().replication().data_dir().map(Path::to_owned) {
+        let node = self.cluster.own_name().clone();
+        let answer = match self.cluster.runtime().replication().data_dir().map(Path::to_owned) {
             Some(dir) => {
                 let work = move || {
                     removed.map_or_else(|| json!(list(&dir, &node)), |name| json!(remove(&dir, &name)))

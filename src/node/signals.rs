@@ -9,6 +9,7 @@ use std::io;
 use std::pin::pin;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tumen_core::NodeName;
 
 use super::handle::Node;
 use super::secrets::SecretsReloaded;
@@ -80,7 +81,7 @@ impl Node {
             tokio::select! {
                 action = signals.next() => match action {
                     SignalAction::Stop => break,
-                    SignalAction::Reload => self.handle_hangup().await,
+                    SignalAction::Reload => log_reload(self.name(), self.admin().reload_secrets().await),
                 },
                 ended = self.ended() => {
                     self.stop().await;
@@ -98,16 +99,15 @@ impl Node {
             }
         }
     }
+}
 
-    async fn handle_hangup(&self) {
-        let done = self.admin().reload_secrets().await;
-        if let Err(why) = &done {
-            tracing::error!(%why, "secrets not reloaded after SIGHUP");
-        }
-        let result = match done {
-            Ok(SecretsReloaded { changed, .. }) => if changed { "changed" } else { "unchanged" }.to_owned(),
-            Err(why) => why.to_string(),
-        };
-        audit::write_line("SIGHUP", self.name().as_str(), "reload secrets", &result);
+fn log_reload(node: &NodeName, done: Result<SecretsReloaded>) {
+    if let Err(why) = &done {
+        tracing::error!(%why, "secrets not reloaded after SIGHUP");
     }
+    let result = match done {
+        Ok(SecretsReloaded { changed, .. }) => if changed { "changed" } else { "unchanged" }.to_owned(),
+        Err(why) => why.to_string(),
+    };
+    audit::write_line("SIGHUP", node.as_str(), "reload secrets", &result);
 }

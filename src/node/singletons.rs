@@ -99,15 +99,22 @@ async fn request_start(node: &Node, Singleton { name, spec }: &Singleton) {
 
 /// Makes the directory keep the singleton, and returns the number of its claim. It may not run yet.
 async fn request(node: &Node, name: &Name, spec: &Spec) -> Result<FencingToken, Error> {
-    let kept =
-        || node.child_info(name).filter(|child| is_same_child(&child.spec, spec)).map(|child| child.fence);
+    let kept = || {
+        node.name_client()
+            .child_info(name)
+            .filter(|child| is_same_child(&child.spec, spec))
+            .map(|child| child.fence)
+    };
     // A wait for the restart of a known singleton would mistake its termination for a failed start.
-    if node.child_info(name).is_some_and(|child| child.restarts > 0 && child.stage.holder().is_none())
+    if node
+        .name_client()
+        .child_info(name)
+        .is_some_and(|child| child.restarts > 0 && child.stage.holder().is_none())
         && let Some(number) = kept()
     {
         return Ok(number);
     }
-    let started = node.start_named(name, spec.clone(), bytes::Bytes::new()).await;
+    let started = node.name_client().start(name, spec.clone(), bytes::Bytes::new()).await;
     audit::record_program_call(node.name(), &format!("start singleton {name}"), &started);
     match started {
         Ok(found) => Ok(found.fence),
@@ -120,7 +127,9 @@ async fn request(node: &Node, name: &Name, spec: &Spec) -> Result<FencingToken, 
 }
 
 fn runs_with_other_arguments(node: &Node, name: &Name, spec: &Spec) -> bool {
-    node.child_info(name).is_some_and(|child| child.spec.kind == spec.kind && child.spec.args != spec.args)
+    node.name_client()
+        .child_info(name)
+        .is_some_and(|child| child.spec.kind == spec.kind && child.spec.args != spec.args)
 }
 
 /// Waits until the cluster has given the singleton up and returns the reason. Returns `None` if it was terminated, if it is
@@ -152,7 +161,7 @@ async fn wait_until_lost(
             },
             // The reason was missed. The singleton may have been terminated, which is final, so it must not be started
             // again.
-            Err(RecvError::Lagged(_)) if node.child_info(singleton).is_none() => return None,
+            Err(RecvError::Lagged(_)) if node.name_client().child_info(singleton).is_none() => return None,
             Err(RecvError::Lagged(_)) => {}
             Err(RecvError::Closed) => return None,
         }

@@ -1,7 +1,6 @@
 //! Start of a node: it binds its ports, starts the runtime, and then serves HTTP.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
@@ -20,31 +19,43 @@ use tumen_core::names::placement_registry::PlacementRegistry;
 
 use super::application::Application;
 use super::backup::{self, Backups};
+use super::calls::WorkerClient;
 use super::certificates;
-use super::cluster_settings;
+use super::cluster_client::ClusterClient;
+use super::cluster_settings::{self, ClusterSettings};
+use super::cluster_wide::ConfigClient;
 use super::cuts::Cuts;
+use super::draining::NodeOrders;
 use super::entity_copies::EntityCopies;
 use super::entity_events::EventRequests;
 use super::entity_records::EntityClient;
 use super::events::{EventLog, delivery};
 use super::handle::{Inner, Node};
 use super::http_discovery::{self, HttpDiscovery};
+use super::inquiries::Inquiries;
 use super::letters::Letters;
+use super::load::Loads;
 use super::message_names::{MessageNames, MessageSender};
+use super::name_client::NameClient;
 use super::partition_client::PartitionClient;
+use super::readiness::Readiness;
 use super::restores::Restores;
-use super::round_trips;
+use super::round_trips::RoundTrips;
 use super::secrets::Secrets;
+use super::set_aside::SetAsideData;
 use super::settings::{
     Addresses, ChildRegistrations, HostedCode, Placements, Ports, RuntimeHooks, Surroundings, connect,
     settings,
 };
 use super::singletons;
 use super::subscription::{AssignmentsUpdated, Subscription};
+use super::topic::ExchangeGate;
+use super::views::Views;
 use crate::config::{Address, Config};
 use crate::error::{ChildError, Error, Result};
 use crate::http;
-use crate::supervision::{CallbackGuard, follow_failures};
+use crate::state::KvData;
+use crate::supervision::{CallbackGuard, Restarts, Trees, follow_failures};
 
 /// Starts a node. After an error, all ports are closed again.
 ///
@@ -137,16 +148,45 @@ async fn start_node(
     let entity_copies = EntityCopies::new(partitions.clone());
     let entities = EntityClient::new(partitions.clone(), entity_copies.clone(), entity_kinds);
     let message_sender = Arc::new(MessageSender::new(runtime.clone(), message_names));
-    let inner = Inner {
-        config,
-        runtime,
-        http_seeds,
+    let config = Arc::new(config);
+    let cluster = ClusterClient::new(runtime.clone());
+    let cluster_settings = ClusterSettings::new(cluster.clone(), Arc::clone(&config));
+    let readiness =
+        Arc::new(Readiness::new(cluster.clone(), Arc::clone(&config), cluster_settings.clone(), http_seeds));
+    let round_trips = Arc::new(RoundTrips::new(cluster.clone()));
+    let workers = WorkerClient::new(partitions.clone(), Arc::clone(&message_sender));
+    let names = Arc::new(NameClient::new(
+        partitions.clone(),
+        Arc::clone(&message_sender),
+        Arc::clone(&config),
         read_args,
+    ));
+    let backups = Arc::new(Backups::new(partitions.clone(), entity_copies.clone(), replicated_kinds));
+    let inquiries = Arc::new(Inquiries {
+        loads: Loads::new(cluster.clone(), entities.clone()),
+        views: Views::new(cluster.clone(), Arc::clone(&readiness)),
+        set_aside: SetAsideData::new(cluster.clone()),
+        trees: Trees::new(cluster.clone(), Arc::clone(&names)),
+        restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
+    });
+    let inner = Inner {
+        config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
+        exchange: ExchangeGate::new(runtime.clone(), stopping.clone()),
+        orders: NodeOrders::new(cluster.clone()),
+        kv_data: KvData::new(partitions.clone(), workers.clone(), Arc::clone(&backups)),
         event_requests: EventRequests::new(partitions.clone(), entities.clone(), stopping.clone()),
         letters: Letters::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
-        backups: Backups::new(partitions.clone(), entity_copies.clone(), replicated_kinds),
         cuts: Cuts::new(partitions.clone(), entities.clone()),
         restores: Restores::new(partitions.clone()),
+        config,
+        runtime,
+        cluster,
+        cluster_settings,
+        readiness,
+        inquiries,
+        backups,
+        worker_client: workers,
+        name_client: names,
         partition_client: partitions,
         entity_copies,
         entity_client: entities,
@@ -155,8 +195,7 @@ async fn start_node(
         message_sender,
         resources,
         secrets,
-        round_trips: Mutex::default(),
-        is_shutting_down: AtomicBool::new(false),
+        round_trips: Arc::clone(&round_trips),
         stopping: stopping.clone(),
         listener: Mutex::new(listener),
         http: OnceLock::new(),
@@ -164,7 +203,7 @@ async fn start_node(
     };
     let node = Node { inner: Arc::new(inner) };
     node_cell.set(&node);
-    node.serve_load();
+    node.inner.inquiries.serve(node.runtime());
     node.event_log().record_events(&node, stopping.clone());
     delivery::start(&node, listeners, &stopping);
     for singleton in singletons {
@@ -176,7 +215,7 @@ async fn start_node(
     tokio::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
     tokio::spawn(stopping.clone().run_until_cancelled_owned(follow_failures(node.clone())));
     if http.is_some() {
-        tokio::spawn(stopping.clone().run_until_cancelled_owned(round_trips::measure(node.clone())));
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(round_trips.measure()));
     }
     tokio::spawn(stopping.run_until_cancelled_owned(warn_about_node_count(node.clone(), node.subscribe())));
     if let Some(listener) = http {

@@ -1,18 +1,18 @@
 //! The stored bytes and the room of this node, for operators.
 
+use tumen_actors::node::Runtime;
 use tumen_core::cluster::capacity::{Budget, Level};
 
-use super::handle::Node;
 use crate::http::shapes::{NodeStorage, ResourceRoom};
 
 /// Number of partitions whose size is shown. A cluster can have 65,536.
 const PARTITIONS_SHOWN: usize = 16;
 
-impl Node {
+impl NodeStorage {
     /// The last measurement. It takes no lock of a replica.
-    pub(crate) fn storage(&self) -> NodeStorage {
-        let usage = self.runtime().replication().usage();
-        let snapshot = self.snapshot();
+    pub(crate) fn of(runtime: &Runtime) -> Self {
+        let usage = runtime.replication().usage();
+        let snapshot = runtime.snapshots().newest();
         let named = |(partition, len)| Some((snapshot.as_ref()?.name_of(partition), len));
         let room = |budget: &Budget| {
             let Budget { resource, level, limit, free, room, .. } = *budget;
@@ -23,7 +23,7 @@ impl Node {
                 ResourceRoom { limit_bytes: limit, free_bytes: free, room_bytes, full },
             )
         };
-        NodeStorage {
+        Self {
             stored_bytes: usage.stored.total(),
             log_bytes: usage.stored.logs,
             file_bytes: usage.stored.files.len,
@@ -31,7 +31,7 @@ impl Node {
             cache_hits: usage.stored.files.hits,
             cache_misses: usage.stored.files.misses,
             memory_bytes: usage.stored.in_memory,
-            memory_budget_bytes: self.runtime().replication().memory_budget().0,
+            memory_budget_bytes: runtime.replication().memory_budget().0,
             kinds: usage.stored.kinds.iter().map(|(kind, len)| (kind.to_string(), *len)).collect(),
             largest_partitions: usage
                 .stored

@@ -161,7 +161,13 @@ impl sealed::Source for AssignmentsUpdated {
 struct SnapshotEvents {
     first: Option<Arc<Snapshot>>,
     events: broadcast::Receiver<Event>,
-    last: Option<(ClusterId, Version)>,
+    last: Option<SnapshotId>,
+}
+
+#[derive(Clone, Copy)]
+struct SnapshotId {
+    cluster: ClusterId,
+    version: Version,
 }
 
 impl SnapshotEvents {
@@ -176,8 +182,9 @@ impl SnapshotEvents {
                     Err(RecvError::Closed) => return None,
                 },
             };
-            if let Some(skipped) = skipped_between(self.last, (snapshot.cluster, snapshot.version)) {
-                self.last = Some((snapshot.cluster, snapshot.version));
+            let id = SnapshotId { cluster: snapshot.cluster, version: snapshot.version };
+            if let Some(skipped) = skipped_between(self.last, id) {
+                self.last = Some(id);
                 return Some(AssignmentsUpdated { snapshot, skipped });
             }
         }
@@ -185,10 +192,12 @@ impl SnapshotEvents {
 }
 
 /// Returns the number of snapshots that were left out before this one. `None` if it was delivered already.
-fn skipped_between(last: Option<(ClusterId, Version)>, next: (ClusterId, Version)) -> Option<u64> {
+fn skipped_between(last: Option<SnapshotId>, next: SnapshotId) -> Option<u64> {
     match last {
         // A node that leaves its own cluster for an older one begins with that cluster's snapshots.
-        Some((cluster, version)) if cluster == next.0 => next.1.0.checked_sub(version.0)?.checked_sub(1),
+        Some(last) if last.cluster == next.cluster => {
+            next.version.0.checked_sub(last.version.0)?.checked_sub(1)
+        }
         _ => Some(0),
     }
 }
@@ -199,7 +208,7 @@ mod tests {
 
     #[test]
     fn plans_are_told_once_and_gaps_are_counted() {
-        let at = |cluster, version| (ClusterId(cluster), Version(version));
+        let at = |cluster, version| SnapshotId { cluster: ClusterId(cluster), version: Version(version) };
         assert_eq!(skipped_between(None, at(1, 7)), Some(0));
         assert_eq!(skipped_between(Some(at(1, 7)), at(1, 7)), None);
         assert_eq!(skipped_between(Some(at(1, 7)), at(1, 6)), None);

@@ -20,8 +20,10 @@ use ractor::ActorRef;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
 use tumen_actors::codec;
 use tumen_actors::exchange::{Exchange, PublishAcks, SubscriptionEvent};
+use tumen_actors::node::Runtime;
 use tumen_core::NodeBoot;
 use tumen_core::cluster::topics::{self, MESSAGE_LEN_MAX, Overflow, PublishError, TOPIC_LEN_MAX};
 use tumen_core::encoding::Encoding;
@@ -117,6 +119,35 @@ impl Node {
     pub fn topic<T: Serialize + DeserializeOwned>(&self, name: &str) -> Result<Topic<T>> {
         Ok(Topic { node: self.clone(), name: parse_name(name)?, value_type: PhantomData })
     }
+}
+
+impl Admin<'_> {
+    /// Returns the topics that this node knows to have a subscriber or a retained value, sorted.
+    pub fn topics(self) -> Vec<TopicInfo> {
+        self.node.runtime().exchange().topics()
+    }
+}
+
+/// The part of a node that admits messages to topics and groups until it stops.
+pub(crate) struct ExchangeGate {
+    runtime: Runtime,
+    stopping: CancellationToken,
+}
+
+impl ExchangeGate {
+    pub(super) const fn new(runtime: Runtime, stopping: CancellationToken) -> Self {
+        Self { runtime, stopping }
+    }
+
+    /// Returns the exchange, unless the node stops.
+    pub(crate) fn open(&self) -> Result<&Exchange> {
+        // Handlers and hooks still run while their node stops.
+        if self.stopping.is_cancelled() && tumen_actors::call_chain::current().actors().is_empty() {
+            Err(Error::Stopped)
+        } else {
+            Ok(self.runtime.exchange())
+        }
+    }
 
     /// Publishes JSON. Each [`Topic`] decodes it as a value of its type.
     pub(crate) async fn publish_json(
@@ -126,28 +157,12 @@ impl Node {
         scope: PublishScope,
     ) -> Result<PublishReport> {
         let name = parse_name(name)?;
-        let exchange = self.exchange()?;
+        let exchange = self.open()?;
         if scope == PublishScope::Local {
             let local = exchange.publish_local(&name, json).map_err(topic_error)?;
             return Ok(PublishReport { local, ..PublishReport::default() });
         }
         exchange.publish(&name, scope == PublishScope::Retained, json).await.map_err(topic_error)
-    }
-
-    pub(crate) fn exchange(&self) -> Result<&Exchange> {
-        // Handlers and hooks still run while their node stops.
-        if self.inner.stopping.is_cancelled() && tumen_actors::call_chain::current().actors().is_empty() {
-            Err(Error::Stopped)
-        } else {
-            Ok(self.runtime().exchange())
-        }
-    }
-}
-
-impl Admin<'_> {
-    /// Returns the topics that this node knows to have a subscriber or a retained value, sorted.
-    pub fn topics(self) -> Vec<TopicInfo> {
-        self.node.runtime().exchange().topics()
     }
 }
 
@@ -193,7 +208,7 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         let node = self.node.clone();
         let name = self.name.clone();
         async move {
-            let published = node.exchange()?.publish(&name, retain, written?).await;
+            let published = node.exchange().open()?.publish(&name, retain, written?).await;
             published.map_err(topic_error)
         }
     }
@@ -212,7 +227,7 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         let node = self.node.clone();
         let name = self.name.clone();
         async move {
-            let confirmed = node.exchange()?.publish_confirmed(&name, written?, within).await;
+            let confirmed = node.exchange().open()?.publish_confirmed(&name, written?, within).await;
             confirmed.map_err(topic_error)
         }
     }
@@ -222,7 +237,7 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
     /// # Errors
     /// As [`Topic::publish`].
     pub fn publish_local(&self, value: &T) -> Result<usize> {
-        self.node.exchange()?.publish_local(&self.name, self.encode(value)?).map_err(topic_error)
+        self.node.exchange().open()?.publish_local(&self.name, self.encode(value)?).map_err(topic_error)
     }
 
     /// Removes this node's retained value. Subscribers are not notified.

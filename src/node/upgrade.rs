@@ -8,7 +8,7 @@ use tumen_core::cluster::format::{Format, older_members};
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 
 use super::admin::Admin;
-use super::handle::Node;
+use super::cluster_client::ClusterClient;
 use super::leader_requests::unexpected_answer;
 use crate::audit;
 use crate::error::Result;
@@ -41,24 +41,22 @@ impl Admin<'_> {
     /// Nothing changed: the error names the nodes that run an older version, even if they are stopped, or the cluster has no
     /// leader. [`Error::NoAnswer`](crate::Error::NoAnswer): the switch may still happen. Repeating the call is safe.
     pub async fn upgrade_cluster(self) -> Result<UpgradeOutcome> {
-        let done = self.node.request_upgrade().await;
+        let done = request_upgrade(self.node.cluster()).await;
         audit::record_program_call(self.node.name(), "upgrade the cluster's data format", &done);
         done
     }
 }
 
-impl Node {
-    async fn request_upgrade(&self) -> Result<UpgradeOutcome> {
-        // A leader with an older version cannot read the request.
-        let older = older_members(self.snapshot().as_deref().ok_or(AskError::NoPlan)?);
-        if !older.is_empty() {
-            return Err(AskError::OlderNodes(older).into());
+async fn request_upgrade(cluster: &ClusterClient) -> Result<UpgradeOutcome> {
+    // A leader with an older version cannot read the request.
+    let older = older_members(cluster.snapshot().as_deref().ok_or(AskError::NoPlan)?);
+    if !older.is_empty() {
+        return Err(AskError::OlderNodes(older).into());
+    }
+    match cluster.request_leader(ClusterRequest::Upgrade, UPGRADE_WITHIN).await? {
+        ClusterReply::SettingApplied { version, changed } => {
+            Ok(UpgradeOutcome { format: Format::NEWEST, version, changed })
         }
-        match self.request_leader(ClusterRequest::Upgrade, UPGRADE_WITHIN).await? {
-            ClusterReply::SettingApplied { version, changed } => {
-                Ok(UpgradeOutcome { format: Format::NEWEST, version, changed })
-            }
-            other => Err(unexpected_answer(&other)),
-        }
+        other => Err(unexpected_answer(&other)),
     }
 }

@@ -7,8 +7,8 @@ use tumen_actors::partitions::router::Cast;
 use tumen_core::{GroupId, PartitionId};
 
 use super::calls::EncodedMessage;
-use super::casts::wait_for_room;
 use super::handle::Node;
+use super::room::wait_for_room;
 use crate::error::{Error, Result};
 use crate::worker::Message;
 
@@ -80,7 +80,7 @@ fn prepare<'a, M: Message>(
         )));
     }
     node.partition_client().check_partition(partition)?;
-    let EncodedMessage { id, body, .. } = EncodedMessage::new(node, &message)?;
+    let EncodedMessage { id, body, .. } = EncodedMessage::new(node.message_sender(), &message)?;
     drop(message);
     let key = if M::WITH_KEY { Bytes::copy_from_slice(key) } else { Bytes::new() };
     Ok(move || -> Result<()> {

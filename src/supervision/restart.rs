@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use tumen_actors::transport::Service;
 use tumen_core::cluster::release::Release;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, Role};
@@ -13,7 +12,7 @@ use tumen_core::{NodeName, PartitionId};
 
 use crate::audit;
 use crate::error::{Error, Result};
-use crate::node::{Admin, Node};
+use crate::node::{Admin, ClusterClient, EntityClient, Partition, PartitionClient};
 
 /// Beginning of a request that restarts the actor whose id follows as JSON.
 pub(crate) const ASK_RESTART: &[u8] = b"restart ";
@@ -92,18 +91,33 @@ impl Admin<'_> {
     /// # Errors
     /// [`Error::NotFound`]: no node has the actor. [`CallError::Timeout`]: a node that may have it did not answer.
     pub async fn restart_actor(self, actor: ActorId) -> Result<Vec<NodeName>> {
-        let result = self.node.order_restart(&actor).await;
+        let result = self.node.inquiries().restarts.order(&actor).await;
         audit::record_program_call(self.node.name(), &format!("restart {actor}"), &result);
         result
     }
 }
 
-impl Node {
-    async fn order_restart(&self, actor: &ActorId) -> Result<Vec<NodeName>> {
+/// The part of a node that sends and carries out orders to restart an actor.
+pub(crate) struct Restarts {
+    cluster: ClusterClient,
+    partitions: PartitionClient,
+    entities: EntityClient,
+}
+
+impl Restarts {
+    pub(crate) const fn new(
+        cluster: ClusterClient,
+        partitions: PartitionClient,
+        entities: EntityClient,
+    ) -> Self {
+        Self { cluster, partitions, entities }
+    }
+
+    async fn order(&self, actor: &ActorId) -> Result<Vec<NodeName>> {
         let (nodes, older): (Vec<_>, Vec<_>) =
-            self.live_node_infos().into_iter().partition(|node| node.release() >= Release::V0_1_4);
+            self.cluster.live_node_infos().into_iter().partition(|node| node.release() >= Release::V0_1_4);
         let request = [ASK_RESTART, serde_json::json!(actor).to_string().as_bytes()].concat();
-        let answers: Vec<_> = nodes.iter().map(|node| self.ask_to_restart(node.name(), &request)).collect();
+        let answers: Vec<_> = nodes.iter().map(|node| self.ask(node.name(), &request)).collect();
         let answers = join_all(answers).await;
         let accepted = nodes.iter().zip(&answers).filter(|(_, answer)| **answer == Some(true));
         let accepted: Vec<_> = accepted.map(|(node, _)| node.name().clone()).collect();
@@ -121,18 +135,15 @@ impl Node {
     }
 
     /// `None`: the node did not answer.
-    async fn ask_to_restart(&self, node: &NodeName, request: &[u8]) -> Option<bool> {
-        if node == self.name() {
-            return Some(self.answer_restart(request));
+    async fn ask(&self, node: &NodeName, request: &[u8]) -> Option<bool> {
+        if node == self.cluster.own_name() {
+            return Some(self.answer(request));
         }
-        let transport = self.runtime().transport();
-        let answer =
-            transport.call(node, Service::Load, ANSWER_WITHIN, |body| body.extend_from_slice(request));
-        serde_json::from_slice(&answer.await.ok()?).ok()
+        self.cluster.ask_json(node, request, ANSWER_WITHIN).await
     }
 
     /// Carries an order out. Returns whether this node has the actor.
-    pub(crate) fn answer_restart(&self, request: &[u8]) -> bool {
+    pub(crate) fn answer(&self, request: &[u8]) -> bool {
         let actor =
             request.strip_prefix(ASK_RESTART).and_then(|it| serde_json::from_slice::<ActorId>(it).ok());
         let Some(actor) = actor.filter(|actor| self.restart_here(&actor.0)) else { return false };
@@ -141,7 +152,7 @@ impl Node {
     }
 
     fn restart_here(&self, target: &Target) -> bool {
-        let overseer = self.runtime().lease_guard().overseer();
+        let overseer = self.cluster.runtime().lease_guard().overseer();
         match target {
             Target::Worker { kind, name } => self.partition_id(name).is_some_and(|partition| {
                 let worker = ActorName::new(Role::Worker, kind, partition.to_string());
@@ -157,9 +168,8 @@ impl Node {
             }
             Target::Entity { kind, name } => {
                 let entity = ActorName::new(Role::Entity, kind, name);
-                let has_kind =
-                    self.entity_client().entity_kinds().all.iter().any(|it| it.name == kind.as_str());
-                let partition = self.partition_client().partition_of(name.as_bytes());
+                let has_kind = self.entities.entity_kinds().all.iter().any(|it| it.name == kind.as_str());
+                let partition = self.partitions.partition_of(name.as_bytes());
                 let is_running = has_kind && partition.is_ok_and(|it| overseer.restart_entity(&entity, it));
                 overseer.start_waiting(|it| *it == entity) || is_running
             }
@@ -169,6 +179,6 @@ impl Node {
 
     fn partition_id(&self, text: &str) -> Option<PartitionId> {
         let by_number = text.parse().map(PartitionId::user).ok().or_else(|| text.parse().ok());
-        by_number.or_else(|| Some(self.admin().partition(text).ok()?.id))
+        by_number.or_else(|| Some(Partition::named(self.cluster.view()?.view(), text).ok()?.id))
     }
 }

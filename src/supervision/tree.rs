@@ -9,7 +9,6 @@ use tokio::sync::broadcast::error::RecvError;
 use tumen_actors::names::child::actor_name;
 use tumen_actors::supervision::{TreeEntry, TreeQuery, TreeRole};
 use tumen_actors::task;
-use tumen_actors::transport::Service;
 use tumen_core::NodeName;
 use tumen_core::cluster::release::Release;
 use tumen_core::names::directory::DirectoryEvent;
@@ -17,7 +16,7 @@ use tumen_core::names::{Name, Reason};
 use tumen_core::supervision::{Case, Finding, Role, Trouble};
 
 use crate::error::{Error, Result};
-use crate::node::{Admin, ChildInfo, Node};
+use crate::node::{Admin, ChildInfo, ClusterClient, NameClient, Node};
 
 /// Beginning of a request for a node's tree. The query follows as JSON.
 pub(crate) const ASK_TREE: &[u8] = b"tree ";
@@ -72,7 +71,7 @@ impl Admin<'_> {
                 return Err(Error::NotFound(format!("no member is named {wanted:?}")));
             }
         }
-        let trees: Vec<_> = names.iter().map(|name| ask(node, name, &query)).collect();
+        let trees: Vec<_> = names.iter().map(|name| node.inquiries().trees.ask(name, &query)).collect();
         let trees = join_all(trees).await;
         let nodes = names.into_iter().zip(trees).map(|(node, tree)| match tree {
             Ok(root) => NodeTree { node, root: Some(root), error: None },
@@ -82,74 +81,92 @@ impl Admin<'_> {
     }
 }
 
-async fn ask(node: &Node, name: &NodeName, query: &TreeQuery) -> Result<TreeEntry, String> {
-    if name == node.name() {
-        return own_tree(node.clone(), query.clone()).await.ok_or_else(|| "it is stopping".to_owned());
+/// The part of a node that surveys its supervision tree, and asks for those of the others. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Trees {
+    cluster: ClusterClient,
+    names: Arc<NameClient>,
+}
+
+impl Trees {
+    pub(crate) const fn new(cluster: ClusterClient, names: Arc<NameClient>) -> Self {
+        Self { cluster, names }
     }
-    let release = node.live_node_infos().iter().find(|it| it.name() == name).map(|it| it.release());
-    if release.ok_or("it is unreachable")? < Release::V0_1_5 {
-        return Err("it runs a version before 0.1.5, which shows no tree".to_owned());
-    }
-    let within = if query.node.is_some() { ONE_WITHIN } else { ALL_WITHIN };
-    let request = [ASK_TREE, serde_json::json!(query).to_string().as_bytes()].concat();
-    let transport = node.runtime().transport();
-    let answer = transport.call(name, Service::Load, within, |body| body.extend_from_slice(&request)).await;
-    answer.ok().and_then(|answer| serde_json::from_slice(&answer).ok()).ok_or_else(|| {
+
+    async fn ask(&self, name: &NodeName, query: &TreeQuery) -> Result<TreeEntry, String> {
+        if name == self.cluster.own_name() {
+            return self.own(query.clone()).await.ok_or_else(|| "it is stopping".to_owned());
+        }
+        let release =
+            self.cluster.live_node_infos().iter().find(|it| it.name() == name).map(|it| it.release());
+        if release.ok_or("it is unreachable")? < Release::V0_1_5 {
+            return Err("it runs a version before 0.1.5, which shows no tree".to_owned());
+        }
+        let within = if query.node.is_some() { ONE_WITHIN } else { ALL_WITHIN };
+        let request = [ASK_TREE, serde_json::json!(query).to_string().as_bytes()].concat();
+        self.cluster.ask_json(name, &request, within).await.ok_or_else(|| {
         format!(
             "it did not answer within {within:?}; `tumen actors` shows whether a handler blocks its threads"
         )
     })
-}
+    }
 
-/// Answers another node's request.
-pub(crate) async fn answer_tree(node: Node, request: Vec<u8>) -> Vec<u8> {
-    let query = serde_json::from_slice(&request[ASK_TREE.len()..]).unwrap_or_default();
-    serde_json::to_vec(&own_tree(node, query).await).unwrap_or_default()
-}
+    /// Answers another node's request.
+    pub(crate) async fn answer(&self, request: &[u8]) -> Vec<u8> {
+        let query = serde_json::from_slice(&request[ASK_TREE.len()..]).unwrap_or_default();
+        serde_json::to_vec(&self.own(query).await).unwrap_or_default()
+    }
 
-async fn own_tree(node: Node, query: TreeQuery) -> Option<TreeEntry> {
-    task::spawn_blocking(move || survey(&node, &query)).await.ok()
-}
+    async fn own(&self, query: TreeQuery) -> Option<TreeEntry> {
+        let trees = self.clone();
+        task::spawn_blocking(move || trees.survey(&query)).await.ok()
+    }
 
-fn survey(node: &Node, query: &TreeQuery) -> TreeEntry {
-    let reports = node.runtime().health().actor_reports();
-    let mut troubles = Vec::new();
-    for (reporter, report) in &reports {
-        for kind in &report.kinds {
-            for Case { actor, detail, age } in kind.cases() {
-                // A directory reports the failures of a child that may run on another node.
-                let is_of_instance = matches!(kind.trouble, Trouble::Stuck | Trouble::Blocking);
-                let child = child_named(node, actor.role, &actor.name).filter(|_| !is_of_instance);
-                let host = child.as_ref().and_then(|it| it.stage.node()).map_or(reporter, |it| &it.node);
-                if host == node.name() {
-                    troubles.push(Finding { actor, trouble: kind.trouble, detail, age: *age });
+    fn survey(&self, query: &TreeQuery) -> TreeEntry {
+        let reports = self.cluster.runtime().health().actor_reports();
+        let mut troubles = Vec::new();
+        for (reporter, report) in &reports {
+            for kind in &report.kinds {
+                for Case { actor, detail, age } in kind.cases() {
+                    // A directory reports the failures of a child that may run on another node.
+                    let is_of_instance = matches!(kind.trouble, Trouble::Stuck | Trouble::Blocking);
+                    let child = self.child_named(actor.role, &actor.name).filter(|_| !is_of_instance);
+                    let host = child.as_ref().and_then(|it| it.stage.node()).map_or(reporter, |it| &it.node);
+                    if host == self.cluster.own_name() {
+                        troubles.push(Finding { actor, trouble: kind.trouble, detail, age: *age });
+                    }
                 }
             }
         }
+        let owned = query
+            .name
+            .iter()
+            .flat_map(|owner| self.names.children_of(owner))
+            .map(|name| name.to_string())
+            .collect();
+        let mut root = self.cluster.runtime().lease_guard().overseer().tree(query, &owned, &troubles);
+        self.add_directory_facts(&mut root);
+        root
     }
-    let owned =
-        query.name.iter().flat_map(|owner| node.children_of(owner)).map(|name| name.to_string()).collect();
-    let mut root = node.runtime().lease_guard().overseer().tree(query, &owned, &troubles);
-    add_directory_facts(node, &mut root);
-    root
-}
 
-/// Only its directory knows a child's owner, and how often it has started on other nodes.
-fn add_directory_facts(node: &Node, entry: &mut TreeEntry) {
-    if let TreeRole::Actor(role) = entry.role
-        && let Some(child) = child_named(node, role, &entry.name)
-    {
-        entry.restarts = child.restarts.into();
-        entry.owner = node.names().table().owner_of(&child.name).map(|owner| owner.to_string());
+    /// Only its directory knows a child's owner, and how often it has started on other nodes.
+    fn add_directory_facts(&self, entry: &mut TreeEntry) {
+        if let TreeRole::Actor(role) = entry.role
+            && let Some(child) = self.child_named(role, &entry.name)
+        {
+            entry.restarts = child.restarts.into();
+            entry.owner =
+                self.cluster.runtime().names().table().owner_of(&child.name).map(|owner| owner.to_string());
+        }
+        entry.below.iter_mut().for_each(|entry| self.add_directory_facts(entry));
     }
-    entry.below.iter_mut().for_each(|entry| add_directory_facts(node, entry));
-}
 
-fn child_named(node: &Node, role: Role, escaped: &str) -> Option<ChildInfo> {
-    if !matches!(role, Role::Child | Role::Singleton) {
-        return None;
+    fn child_named(&self, role: Role, escaped: &str) -> Option<ChildInfo> {
+        if !matches!(role, Role::Child | Role::Singleton) {
+            return None;
+        }
+        self.names.child_info(&Name::new(unescaped(escaped)?).ok()?)
     }
-    node.child_info(&Name::new(unescaped(escaped)?).ok()?)
 }
 
 /// Reverses the escapes with which a [`Name`] is displayed.
@@ -183,7 +200,7 @@ pub(crate) async fn follow_failures(node: Node) {
         };
         if let DirectoryEvent::Unregistered { name, reason, .. } = Arc::as_ref(&event)
             && let Reason::Crashed(why) | Reason::StartFailed(why) = reason
-            && let Some(child) = node.child_info(name)
+            && let Some(child) = node.name_client().child_info(name)
         {
             node.runtime().lease_guard().overseer().remember_error(&actor_name(name, &child.spec), why);
         }

@@ -1,6 +1,7 @@
 //! The list of the cluster's troubled actors.
 
 use serde::{Deserialize, Serialize};
+use tumen_actors::node::Runtime;
 use tumen_core::NodeName;
 use tumen_core::supervision::{Case, Role, Trouble};
 
@@ -28,14 +29,12 @@ pub struct TroubledActor {
     pub of_kind: u64,
 }
 
-impl Admin<'_> {
-    /// Returns the troubled actors of the whole cluster, without waiting. Each node names up to 128: those of each kind whose
-    /// trouble is oldest. Reports are up to 4 s old, and nodes before 0.1.4 make none.
-    pub fn troubled_actors(self) -> Vec<TroubledActor> {
+impl TroubledActor {
+    pub(crate) fn all(runtime: &Runtime) -> Vec<Self> {
         let mut actors = Vec::new();
-        for (node, report) in self.node.runtime().health().actor_reports() {
+        for (node, report) in runtime.health().actor_reports() {
             for kind in &report.kinds {
-                actors.extend(kind.cases().cloned().map(|Case { actor, detail, age }| TroubledActor {
+                actors.extend(kind.cases().cloned().map(|Case { actor, detail, age }| Self {
                     node: node.clone(),
                     role: actor.role,
                     kind: actor.kind,
@@ -48,5 +47,13 @@ impl Admin<'_> {
             }
         }
         actors
+    }
+}
+
+impl Admin<'_> {
+    /// Returns the troubled actors of the whole cluster, without waiting. Each node names up to 128: those of each kind whose
+    /// trouble is oldest. Reports are up to 4 s old, and nodes before 0.1.4 make none.
+    pub fn troubled_actors(self) -> Vec<TroubledActor> {
+        TroubledActor::all(self.node.runtime())
     }
 }

@@ -141,7 +141,7 @@ async fn restore_config(
     let key = text(&record.key.0)?;
     let value = text(&record.value.0)?;
     if existing == Existing::Remove {
-        node.write_cluster_wide(&key, ExpectedVersion::Anything, None).await?;
+        node.config_client().write(&key, ExpectedVersion::Anything, None).await?;
     }
     let present = match node.cluster_config().value(&key) {
         None => PresentValue::Nothing,
@@ -155,7 +155,7 @@ async fn restore_config(
         let json = Json::new(&value).map_err(tumen_actors::node::ConfigFailure::from)?;
         let expected =
             if existing == Existing::Keep { ExpectedVersion::Nothing } else { ExpectedVersion::Anything };
-        node.write_cluster_wide(&key, expected, Some(json)).await?;
+        node.config_client().write(&key, expected, Some(json)).await?;
     }
     Ok((key, present, written))
 }
@@ -191,7 +191,7 @@ async fn restore_child(
 ) -> Result<(String, PresentValue, bool)> {
     let name = Name::new(&record.name.0)?;
     if existing == Existing::Remove {
-        if node.child_info(&name).is_some() {
+        if node.name_client().child_info(&name).is_some() {
             node.terminate_child(name.as_bytes()).await?;
         }
         return Ok((text_of(name.as_bytes()), PresentValue::Nothing, false));
@@ -212,14 +212,14 @@ async fn restore_child(
         // This check also applies if records are only counted, so that the problem is found before anything is written.
         return Err(NameFailure::NoSuchKind { kind: spec.kind, known }.into());
     }
-    let present = match node.child_info(&name) {
+    let present = match node.name_client().child_info(&name) {
         Some(found) if *found.spec == spec && has_same_owner() => PresentValue::Same,
         Some(_) => PresentValue::Other,
         None if node.lookup(name.as_bytes()).is_some() => PresentValue::Other,
         None => PresentValue::Nothing,
     };
     let written = must_write(&present, existing);
-    if written && matches!(present, PresentValue::Other) && node.child_info(&name).is_some() {
+    if written && matches!(present, PresentValue::Other) && node.name_client().child_info(&name).is_some() {
         node.terminate_child(name.as_bytes()).await?;
     }
     // A child that stays needs its link again, because the restore may replace its owner.
@@ -229,7 +229,7 @@ async fn restore_child(
             let wanted = WantedChild { name: name.clone(), spec, value };
             trees.restore(&wanted, link, node.config().start_deadline).await.map_err(tree_error)?;
         }
-        None if written => drop(node.start_named(&name, spec, value).await?),
+        None if written => drop(node.name_client().start(&name, spec, value).await?),
         _ => {}
     }
     Ok((text_of(name.as_bytes()), present, written))

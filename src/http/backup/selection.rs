@@ -51,6 +51,6 @@ impl Selection {
 
 /// Finds the partitions and directories in a list with commas.
 pub(super) fn parse_partitions(node: &Node, names: &str) -> Result<BTreeSet<PartitionId>> {
-    let known = node.cluster_view().ok_or(RouteError::NoPlan)?;
+    let known = node.cluster().view().ok_or(RouteError::NoPlan)?;
     names.split_terminator(',').map(|name| Ok(Partition::or_directory(known.view(), name)?.id)).collect()
 }

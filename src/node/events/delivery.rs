@@ -69,7 +69,7 @@ impl EventSource {
             tokio::select! {
                 // Name events may arrive without a pause, so the other events have precedence.
                 biased;
-                numbered = self.listener.next() => return numbered.map(numbered_event),
+                numbered = self.listener.next() => return numbered.map(|(number, kind)| numbered_event(number, kind)),
                 change = next_name => match change {
                     Ok(change) => return Some(ClusterEvent { number: None, kind: EventKind::of_name(&change) }),
                     Err(RecvError::Lagged(count)) => {
@@ -82,7 +82,7 @@ impl EventSource {
     }
 }
 
-fn numbered_event((number, kind): (u64, EventKind)) -> ClusterEvent {
+fn numbered_event(number: u64, kind: EventKind) -> ClusterEvent {
     // The count of missed events has no number of its own.
     let number = Some(number).filter(|_| !matches!(kind, EventKind::Missed { .. }));
     ClusterEvent { number, kind }
@@ -114,12 +114,12 @@ impl sealed::Source for ClusterEvent {
     fn subscribe(node: &Node) -> Subscription<Self> {
         let listener = node.event_log().listen_after(node.event_log().newest());
         Subscription::new(stream::unfold((node.clone(), listener), |(node, mut listener)| async move {
-            let numbered = tokio::select! {
+            let (number, kind) = tokio::select! {
                 biased;
                 numbered = listener.next() => numbered?,
                 _ = node.ended() => return None,
             };
-            Some((numbered_event(numbered), (node, listener)))
+            Some((numbered_event(number, kind), (node, listener)))
         }))
     }
 }

@@ -10,11 +10,10 @@ use serde::{Deserialize, Serialize};
 use tumen_actors::codec::{self, FRAME_LEN_MAX};
 use tumen_actors::replication::offline::RestoreMark;
 use tumen_actors::store::set_aside;
-use tumen_actors::transport::Service;
 use tumen_core::NodeName;
 
+use super::SetAsideData;
 use crate::http::lost_rows::{FilePiece, FilePlace};
-use crate::node::handle::Node;
 
 /// Beginning of a request. An encoded [`Request`] follows.
 pub(super) const ASK_FOR_RESTORE: &[u8] = b"set-aside restore ";
@@ -38,33 +37,24 @@ enum Step {
 /// `None`: no piece was requested, or the entry has fewer files.
 type Answer = Result<Option<FilePiece>, String>;
 
-impl Node {
+impl SetAsideData {
     /// Reads a piece of one of an entry's files.
-    pub(crate) async fn read_set_aside(&self, node: &NodeName, entry: String, place: FilePlace) -> Answer {
+    pub(crate) async fn read(&self, node: &NodeName, entry: String, place: FilePlace) -> Answer {
         self.ask_for_restore(node, &Request { entry, step: Step::Read(place) }).await
     }
 
     /// Notes in an entry that its rows were restored.
-    pub(crate) async fn mark_set_aside(
-        &self,
-        node: &NodeName,
-        entry: String,
-        mark: RestoreMark,
-    ) -> Result<(), String> {
+    pub(crate) async fn mark(&self, node: &NodeName, entry: String, mark: RestoreMark) -> Result<(), String> {
         self.ask_for_restore(node, &Request { entry, step: Step::Mark(mark) }).await.map(drop)
     }
 
     async fn ask_for_restore(&self, node: &NodeName, request: &Request) -> Answer {
         let request = codec::encode(request);
-        let answer = if node == self.name() {
+        let answer = if node == self.cluster.own_name() {
             tokio::time::timeout(ANSWER_WITHIN, self.answer_for_restore(&request)).await.ok().map(Bytes::from)
         } else {
             let request = [ASK_FOR_RESTORE, &request[..]].concat();
-            let transport = self.runtime().transport();
-            transport
-                .call(node, Service::Load, ANSWER_WITHIN, |body| body.extend_from_slice(&request))
-                .await
-                .ok()
+            self.cluster.ask(node, &request, ANSWER_WITHIN).await.ok()
         };
         answer
             .and_then(|answer| codec::decode::<Answer>(&answer, FRAME_LEN_MAX).ok())
@@ -73,7 +63,7 @@ impl Node {
 
     pub(super) async fn answer_for_restore(&self, request: &[u8]) -> Vec<u8> {
         let request = codec::decode::<Request>(request, FRAME_LEN_MAX).ok();
-        let dir = self.runtime().replication().data_dir().map(Path::to_owned);
+        let dir = self.cluster.runtime().replication().data_dir().map(Path::to_owned);
         let work = move || {
             let answer: Answer = match dir.zip(request) {
                 Some((dir, request)) => carry_out(&dir, &request).map_err(|error| error.to_string()),

@@ -1,0 +1,254 @@
+//! Starts children, looks them up, and sends messages to the holders of names.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+use tumen_actors::call_chain;
+use tumen_actors::calls::call_durations::Outcome;
+use tumen_actors::names::{NameEntry, NameFailure, NameHolder, Names};
+use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::trace::{self, Step};
+use tumen_core::call_chain::{CHAINED, child_label};
+use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Owner, Spec};
+use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
+use tumen_core::{Kind, NodeBoot};
+
+use super::calls::{EncodedMessage, with_idempotence};
+use super::message_names::MessageSender;
+use super::partition_client::PartitionClient;
+use super::room::wait_for_room;
+use crate::config::Config;
+use crate::error::{Error, Result};
+use crate::json::ReadArgs;
+use crate::worker::Message;
+
+/// A registered name and its holder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Registration {
+    /// The name.
+    pub name: Name,
+    /// Fencing token. Each claim, and each start of a child, has a larger one.
+    pub fence: FencingToken,
+    /// Node and boot on which the holder runs.
+    pub node: NodeBoot,
+    /// Number of the actor. It is unique for this boot of the node.
+    pub actor: u64,
+    /// Kind, if the holder is a child.
+    pub kind: Option<Kind>,
+    /// Public value of the name.
+    pub value: Bytes,
+}
+
+/// A supervised child, which may be running or not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChildInfo {
+    /// Name of the child.
+    pub name: Name,
+    /// Fencing token of the newest start. If the child was never started, it is that of its claim.
+    pub fence: FencingToken,
+    /// Present stage, with the node that runs the child.
+    pub stage: ChildStatus,
+    /// Specification of the child.
+    pub spec: Arc<Spec>,
+    /// Number of starts after the first one.
+    pub restarts: u32,
+    /// Public value of the name.
+    pub value: Bytes,
+}
+
+impl ChildInfo {
+    /// Converts the claim of a name, if a child holds it.
+    pub(crate) fn of(name: Name, claim: Claim) -> Option<Self> {
+        let Owner::Child(child) = claim.owner else { return None };
+        let stage = child.status;
+        let spec = child.spec;
+        let restarts = child.restarts;
+        Some(Self { name, fence: claim.number, stage, spec, restarts, value: claim.value })
+    }
+}
+
+/// The part of a node that reaches children and other named actors.
+pub(crate) struct NameClient {
+    partitions: PartitionClient,
+    sender: Arc<MessageSender>,
+    config: Arc<Config>,
+    read_args: BTreeMap<Kind, ReadArgs>,
+}
+
+impl NameClient {
+    pub(super) const fn new(
+        partitions: PartitionClient,
+        sender: Arc<MessageSender>,
+        config: Arc<Config>,
+        read_args: BTreeMap<Kind, ReadArgs>,
+    ) -> Self {
+        Self { partitions, sender, config, read_args }
+    }
+
+    /// Returns the function that reads the arguments of a kind of child, if this node can start it.
+    pub(crate) fn read_args(&self, kind: &Kind) -> Option<ReadArgs> {
+        self.read_args.get(kind).copied()
+    }
+
+    pub(crate) async fn start(&self, name: &Name, spec: Spec, value: Bytes) -> Result<Registration> {
+        let call_within = self.config.call_deadline;
+        let start_within = self.config.start_deadline;
+        let found = self.names().start_with_timeouts(name, spec, value, call_within, start_within).await?;
+        Ok(registration(name.clone(), found))
+    }
+
+    /// Returns the child with this name.
+    pub(crate) fn child_info(&self, name: &Name) -> Option<ChildInfo> {
+        ChildInfo::of(name.clone(), self.names().table().claim(name)?)
+    }
+
+    pub(crate) fn children_where(
+        &self,
+        prefix: &[u8],
+        limit: usize,
+        wanted: impl Fn(&Spec) -> bool,
+    ) -> Vec<ChildInfo> {
+        let wanted =
+            |_: &Name, standing: &NameEntry| standing.child().is_some_and(|child| wanted(&child.spec));
+        let found = self.names().table().select(prefix, limit, wanted);
+        found.into_iter().filter_map(|(name, claim)| ChildInfo::of(name, claim)).collect()
+    }
+
+    pub(crate) fn children_of(&self, owner: impl AsRef<[u8]>) -> Vec<Name> {
+        let Ok(owner) = Name::new(owner) else { return Vec::new() };
+        let table = self.names().table();
+        table.forest(|forest| forest.children_of(&owner).iter().map(|it| it.record.name.clone()).collect())
+    }
+
+    pub(crate) async fn call<M: Message>(
+        &self,
+        name: &Name,
+        message: M,
+        options: CallOptions,
+    ) -> Result<M::Reply> {
+        let encoded = EncodedMessage::new(&self.sender, &message)?;
+        drop(message);
+        let options = with_idempotence::<M>(options);
+        let encoding = encoded.encoding();
+        let call = |id, body| self.call_encoded(name, id, body, options);
+        let reply =
+            encoded.send_with(&self.sender, call, |result| result.as_ref().ok()?.as_ref().err()).await?;
+        EncodedMessage::reply(encoding, reply).decode::<M>()
+    }
+
+    pub(crate) fn call_encoded<'a>(
+        &'a self,
+        name: &'a Name,
+        id: MessageId,
+        body: Bytes,
+        options: CallOptions,
+    ) -> BoxFuture<'a, Result<Reply>> {
+        fn outcome(result: &Result<Reply>) -> Outcome {
+            match result {
+                Ok(reply) => Outcome::of(reply.as_ref().err()),
+                Err(Error::Name(NameFailure::QueueFull(_))) => Outcome::Unavailable,
+                Err(_) => Outcome::Rejected,
+            }
+        }
+        let call = async move {
+            let begun = Instant::now();
+            self.partitions.check_not_restoring()?;
+            if options.idempotency_key.is_some() {
+                return Err(Error::refused(
+                    "a child stores no idempotency keys, so the message was not sent; send it without a key",
+                ));
+            }
+            let (id, body) = self.with_call_chain(name, id, body)?;
+            let result = match self.names().call_with(name, id, body, options).await {
+                Ok(body) => Ok(Ok(body)),
+                Err(NameFailure::Call(failure)) if !matches!(failure, CallError::NoPartition(_)) => {
+                    Ok(Err(failure))
+                }
+                Err(failure) => Err(call_error(failure)),
+            };
+            self.partitions.runtime().router().durations().record(outcome(&result), begun.elapsed());
+            result
+        };
+        if !trace::is_enabled() {
+            return Box::pin(call);
+        }
+        call_chain::traced(Step::Call, &child_label(name), None, call, outcome)
+    }
+
+    /// Rejects a call to a child that waits for it. Any other call from a handler gets its chain, if there is room for it.
+    fn with_call_chain(&self, name: &Name, id: MessageId, body: Bytes) -> Result<(MessageId, Bytes)> {
+        let callers = call_chain::current();
+        if !callers.is_empty() {
+            callers.check(&child_label(name))?;
+            let chained = callers.wrap(id, &body);
+            if self.partitions.runtime().router().routing_table().all_read_call_chains()
+                && chained.len() <= BODY_LEN_MAX
+            {
+                return Ok((CHAINED, chained));
+            }
+        }
+        Ok((id, body))
+    }
+
+    pub(crate) fn cast<M: Message>(&self, name: &Name, message: M) -> Result<()> {
+        let EncodedMessage { id, body, .. } = EncodedMessage::new(&self.sender, &message)?;
+        drop(message);
+        self.cast_encoded::<M>(name, id, body)
+    }
+
+    pub(crate) async fn cast_within<M: Message>(
+        &self,
+        name: &Name,
+        message: M,
+        within: Duration,
+    ) -> Result<()> {
+        let EncodedMessage { id, body, .. } = EncodedMessage::new(&self.sender, &message)?;
+        drop(message);
+        wait_for_room(within, || self.cast_encoded::<M>(name, id, body.clone())).await
+    }
+
+    fn cast_encoded<M: Message>(&self, name: &Name, id: MessageId, body: Bytes) -> Result<()> {
+        self.partitions.check_not_restoring()?;
+        self.names()
+            .cast(name, id, body, with_idempotence::<M>(self.partitions.call_options()))
+            .map_err(call_error)
+    }
+
+    #[inline]
+    fn names(&self) -> &Names {
+        self.partitions.runtime().names()
+    }
+}
+
+/// Converts the failure of a message to a name into the error that callers receive.
+fn call_error(failure: NameFailure) -> Error {
+    match failure {
+        NameFailure::Call(CallError::NoPartition(why)) => Error::NotFound(why),
+        NameFailure::Call(failure) => failure.into(),
+        other => Error::Name(other),
+    }
+}
+
+#[inline]
+pub(super) fn registration(name: Name, found: NameHolder) -> Registration {
+    let NameHolder { number, holder, kind, value } = found;
+    Registration { name, fence: number, node: holder.node, actor: holder.actor, kind, value }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn callers_by_name_are_told_what_callers_by_key_are() {
+        let name = Name::new("a").unwrap();
+        assert!(matches!(call_error(CallError::Overloaded.into()), Error::Call(CallError::Overloaded)));
+        assert!(matches!(call_error(CallError::NoPartition("no".into()).into()), Error::NotFound(_)));
+        let full = call_error(NameFailure::QueueFull(name));
+        assert_eq!((full.code(), full.changed(), full.is_safe_to_retry()), ("queue_full", Some(false), true));
+    }
+}

@@ -1,0 +1,131 @@
+//! Whether a node is ready, and what it waits for.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tumen_actors::cluster::membership::ALONE_WAIT_MAX;
+use tumen_actors::node::NotReady;
+use tumen_core::cluster::coordinator::CreatePolicy;
+use tumen_core::cluster::transport::reachability::{UnreachableAddress, list_addresses};
+
+use super::cluster_client::ClusterClient;
+use super::cluster_settings::ClusterSettings;
+use super::http_discovery::HttpDiscovery;
+use crate::config::Config;
+use crate::error::{Error, Result};
+
+/// Interval between two checks of readiness while a caller waits for it.
+const POLL_EVERY: Duration = Duration::from_millis(20);
+/// Maximum wait of a readiness probe for partitions that start, or for a change of the voters.
+const SHORT_CHANGE_WITHIN: Duration = Duration::from_millis(500);
+
+/// The part of a node that decides whether it is ready.
+pub(crate) struct Readiness {
+    cluster: ClusterClient,
+    config: Arc<Config>,
+    settings: ClusterSettings,
+    http_seeds: Option<HttpDiscovery>,
+    /// `true` if the node was asked to stop and keeps running until load balancers have noticed.
+    is_shutting_down: AtomicBool,
+}
+
+impl Readiness {
+    pub(super) const fn new(
+        cluster: ClusterClient,
+        config: Arc<Config>,
+        settings: ClusterSettings,
+        http_seeds: Option<HttpDiscovery>,
+    ) -> Self {
+        Self { cluster, config, settings, http_seeds, is_shutting_down: AtomicBool::new(false) }
+    }
+
+    /// Reports the node as not ready from now on. Returns `true` for the first call.
+    pub(super) fn begin_shutdown(&self) -> bool {
+        !self.is_shutting_down.swap(true, Ordering::AcqRel)
+    }
+
+    /// Waits until the node is ready or stops.
+    pub(super) async fn wait(&self) -> Result<()> {
+        let mut progress = self.cluster.runtime().progress();
+        loop {
+            match self.missing_condition() {
+                None => return Ok(()),
+                Some(NotReady::Stopping) => return Err(Error::Stopped),
+                // Not every missing condition reports progress. The lease does not, for example.
+                Some(_) => drop(tokio::time::timeout(POLL_EVERY, progress.changed()).await),
+            }
+        }
+    }
+
+    pub(crate) fn not_ready(&self) -> Option<NotReady> {
+        Some(match self.missing_condition()? {
+            NotReady::NoPlan(why) => NotReady::NoPlan(why + &self.unreached_text()),
+            NotReady::NotMember(why) => NotReady::NotMember(why + &self.unreached_text()),
+            why => why,
+        })
+    }
+
+    fn missing_condition(&self) -> Option<NotReady> {
+        if self.is_shutting_down.load(Ordering::Acquire) {
+            return Some(NotReady::Stopping);
+        }
+        self.cluster.runtime().ready().err().or_else(|| self.settings.weaker_guarantee())
+    }
+
+    /// Returns the reason as text for people, with what has to happen first.
+    pub(crate) fn not_ready_text(&self) -> Option<String> {
+        let why = self.not_ready()?;
+        let present = self.cluster.live_nodes().len();
+        let wanted = self.config.min_nodes as usize;
+        Some(match why {
+            NotReady::NoPlan(_) if present < wanted => {
+                let not_reached = self.unreached_text();
+                format!(
+                    "no partitions exist yet: {present} of {wanted} nodes are present (--min-nodes {wanted}){not_reached}"
+                )
+            }
+            NotReady::NoPlan(why) if self.config.create == CreatePolicy::Manual => {
+                format!("no partitions exist yet; create them with POST /partitions ({why})")
+            }
+            why => why.to_string(),
+        })
+    }
+
+    /// Waits briefly while the node applies a snapshot or the voters change. That happens on all nodes at the same time, so
+    /// a probe that failed for it would take them all out of service.
+    pub(crate) async fn wait_for_short_changes(&self) {
+        let is_changing = || {
+            matches!(
+                self.missing_condition(),
+                Some(NotReady::Starting { failing: None, .. } | NotReady::NotVoting)
+            )
+        };
+        let changed = async {
+            while is_changing() {
+                tokio::time::sleep(POLL_EVERY).await;
+            }
+        };
+        drop(tokio::time::timeout(SHORT_CHANGE_WITHIN, changed).await);
+    }
+
+    /// Returns the addresses at which the last search for other nodes failed, each with the cause.
+    pub(crate) fn unreached(&self) -> Vec<UnreachableAddress> {
+        let runtime = self.cluster.runtime();
+        let is_alone = runtime.snapshots().newest().is_none();
+        let next_try = if is_alone { ALONE_WAIT_MAX } else { runtime.members().seeds().refresh };
+        let mut all = runtime.transport().unreached();
+        all.extend(self.http_seeds.iter().flat_map(|known| known.unreached(next_try)));
+        all
+    }
+
+    /// Returns a sentence about these addresses that can follow another one, or an empty text if there are none.
+    fn unreached_text(&self) -> String {
+        let unreached = self.unreached();
+        if unreached.is_empty() {
+            String::new()
+        } else {
+            format!(". Unreachable: {}", list_addresses(&unreached))
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! The wait of a cast for room at its receiver.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_actors::names::NameFailure;
+use tumen_core::backoff::Backoff;
+use tumen_core::partitions::request::CallError;
+
+use crate::error::{Error, Result};
+
+/// Pauses of a sender without room. The receiver has a full mailbox to work on meanwhile.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
+
+/// Repeats a cast while it finds no room, for at most `within`.
+pub(crate) async fn wait_for_room(within: Duration, cast: impl Fn() -> Result<()>) -> Result<()> {
+    // A loop of casts would otherwise keep its thread from the tasks that carry them.
+    tokio::task::coop::consume_budget().await;
+    let begun = Instant::now();
+    let mut pause = PAUSES.first;
+    loop {
+        match cast() {
+            Err(Error::Call(CallError::Overloaded) | Error::Name(NameFailure::QueueFull(_)))
+                if begun.elapsed() < within => {}
+            result => return result,
+        }
+        tokio::time::sleep(pause.min(within.saturating_sub(begun.elapsed()))).await;
+        pause = PAUSES.next(pause);
+    }
+}
