@@ -588,7 +588,7 @@ impl Runtime {
         if !self.votes_if_required(&snapshot) {
             return Err(NotReady::NotVoting);
         }
-        let unreadable = parts.runtime.replication.unreadable();
+        let unreadable = parts.runtime.replication.replicas().unreadable();
         if let Some((partition, why)) = unreadable.first_key_value() {
             let count = unreadable.len();
             let partition = *partition;
@@ -600,7 +600,7 @@ impl Runtime {
             let failing = progress.failing.values().next().cloned();
             return Err(NotReady::Starting { running: progress.running, wanted: progress.wanted, failing });
         }
-        match parts.runtime.replication.check_caught_up(&snapshot) {
+        match parts.runtime.replication.completeness().check_caught_up(&snapshot) {
             Some((whole, all)) => Err(NotReady::Copying { whole, all }),
             None => Ok(()),
         }

@@ -1,94 +1,106 @@
 //! The replicas on this node, and how the replicas of one partition stay up to date.
 //!
 //! ```text
-//!  PartitionManager ─ snapshots ─▶ Replication ─ perform ─┬─▶ leadership: LocalReplica ─▶ ReplicaLog, Primary (core)
-//!  PartitionWorker ── WorkerLog ─▶      │  ▲              ├─▶ store: journal, copies.redb
-//!  other nodes ◀── frames, state snapshots ┘              └─▶ transfer: other nodes
+//!  snapshots ─▶ Replication, Leadership ─┐                                            ┌─▶ ReplicaStorage: journal
+//!  workers ───▶ WorkerLog ───────────────┼─▶ LocalReplica ─ ReplicaActions ─▶ Driver ─┼─▶ PeerQueues, StateSender
+//!  other nodes ─▶ FrameReceiver ─────────┘                                            └─▶ the leader, callers
 //! ```
 //!
-//! | Part | Its state | Its files |
-//! |---|---|---|
-//! | [`store`] | [`Disk`]: queued changes, journal, failure | records, journal, trimming, loading |
-//! | [`transfer`] | messages for each node, running and waiting [`Transfers`] | peer queue, frames, schedule, compress, listing |
-//! | [`leadership`] | [`LocalReplica`]: log, state, primary | local replica, in-sync updates, state |
-//! | [`capacity_guard`] | [`CapacityGuard`]: last measurement, write gate | [`reclaiming`] frees room |
-//! | [`damage`] | [`DamageReports`], attempts, progress of the scrub | fetching, giving up, reports, scrub |
-//! | [`peers`] | [`Peers`]: the connections | [`questions`] answers them |
+//! | Layer, from the lowest | Parts |
+//! |---|---|
+//! | what the node has | [`LocalNode`], [`ReplicaTable`], [`CapacityGuard`], [`Peers`], [`Transfers`], [`KeptCopies`], [`ReplicaStorage`] |
+//! | effects of replicas | [`PeerQueues`], [`StateSender`], [`Driver`] |
+//! | disk | [`DiskWriter`], [`StateWriter`], [`Reclaimer`] |
+//! | checks | [`Repairs`], [`Comparisons`], [`Completeness`], [`TransferList`] |
+//! | primaries and quorums | [`StalledDisks`], [`Floors`], [`Leadership`], [`UncountedReplicas`] |
+//! | requests of other nodes | [`FrameReceiver`], [`StateReceiver`], [`ReplicaRequestHandler`] |
 //!
-//! [`shared`] connects them. This file starts everything and applies the snapshots. `Replication` belongs to the node and
+//! No part knows [`Replication`].
+//! This file starts everything and applies the snapshots. `Replication` belongs to the node and
 //! not to the actors that use it. So a restarted worker or manager finds the same replicas, with the same store ids.
 
+mod api;
 mod capacity_guard;
 mod comparison;
 mod completeness;
 mod damage;
+mod driver;
 mod leadership;
 mod legacy;
+mod local_node;
 mod peers;
+mod perform;
 pub mod phases;
 mod questions;
 mod reclaiming;
 mod replica;
 mod replica_table;
-mod shared;
 mod stalled_disks;
 mod state_parts;
 mod store;
 pub(crate) mod transfer;
 
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tumen_core::cluster::capacity::Resource;
 use tumen_core::cluster::departures::Departures;
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::Member;
-use tumen_core::cluster::recovery::{HeldReplica, Lineage};
 use tumen_core::cluster::release::Release;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::{GroupId, Kind, PartitionId};
+use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{Config, Phase};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use self::capacity_guard::CapacityGuard;
 use self::comparison::Comparisons;
+use self::completeness::Completeness;
 pub use self::damage::RepairStats;
-use self::damage::reports::DamageReports;
+use self::damage::Repairs;
 pub(crate) use self::damage::reports::{ClusterDamage, DamageReport};
-use self::leadership::in_sync_updates::InSyncUpdateQueue;
+use self::driver::Driver;
+pub use self::driver::{EpochReleaser, InSyncUpdateSender};
+use self::leadership::Leadership;
+use self::leadership::floor::Floors;
+use self::leadership::uncounted::UncountedReplicas;
 pub(crate) use self::leadership::worker_log::LockedLog;
+use self::leadership::worker_log::LogServices;
 pub use self::leadership::worker_log::{RunningRequest, WorkerLog};
+use self::local_node::LocalNode;
 use self::peers::Peers;
-use self::phases::{MODES, PhaseStats, ReplicationStats};
+use self::perform::Perform;
 use self::questions::ReplicaRequestHandler;
-use self::replica::{Freshness, LocalReplica, ReplicaActions};
-use self::replica_table::ReplicaTable;
-use self::shared::Shared;
-pub use self::shared::{EpochReleaser, InSyncUpdateSender, Replication};
+use self::reclaiming::Reclaimer;
+use self::replica::{Freshness, ReplicaActions};
+pub(crate) use self::replica_table::ReplicaTable;
 use self::stalled_disks::StalledDisks;
+use self::store::TableUpkeep;
 pub use self::store::loading::{LoadError, LoadedReplicas};
 pub use self::store::offline;
-use self::store::{Disk, TableUpkeep};
+use self::store::states::StateWriter;
+use self::store::storage::ReplicaStorage;
+use self::store::writer::DiskWriter;
+use self::transfer::StateSender;
 pub use self::transfer::compress::CompressionStats;
+use self::transfer::frame_receiver::FrameReceiver;
+use self::transfer::kept::KeptCopies;
+use self::transfer::listing::TransferList;
 use self::transfer::peer_queue::PeerQueues;
+use self::transfer::receiving::StateReceiver;
 use self::transfer::schedule::Transfers;
 pub use self::transfer::schedule::{Pace, TransferEvent};
 use crate::calls::invariant_monitor::InvariantMonitor;
+use crate::capacity::Usage;
 use crate::clock::Clock;
 use crate::cluster::lease_guard::LeaseGuard;
-use crate::task;
 use crate::transport::{Service, Transport};
-use crate::upkeep;
+use crate::{task, upkeep};
 
 /// Interval at which expired client sessions are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(1);
-/// Maximum time for serialising the states of all replicas together.
-const EXPORT_WITHIN: Duration = Duration::from_secs(30);
 
 /// State of this node's replicas, for operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,6 +122,41 @@ pub struct ReplicaStatus {
     pub phase: Option<Phase>,
 }
 
+/// The replicas on this node. Cheap to clone.
+#[derive(Clone)]
+pub struct Replication {
+    parts: Arc<Parts>,
+}
+
+/// Each part knows only parts that [`Replication::new`] creates before it.
+struct Parts {
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    capacity: Arc<CapacityGuard>,
+    transfers: Arc<Transfers>,
+    kept_copies: Arc<KeptCopies>,
+    storage: Arc<ReplicaStorage>,
+    state_sender: Arc<StateSender>,
+    driver: Arc<Driver>,
+    disk_writer: Arc<DiskWriter>,
+    state_writer: Arc<StateWriter>,
+    reclaimer: Reclaimer,
+    repairs: Arc<Repairs>,
+    comparisons: Arc<Comparisons>,
+    completeness: Completeness,
+    stalled_disks: Arc<StalledDisks>,
+    floors: Arc<Floors>,
+    leadership: Leadership,
+    uncounted: UncountedReplicas,
+    transfer_list: Arc<TransferList>,
+}
+
+impl std::fmt::Debug for Replication {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Replication").field("me", &self.parts.local.me).finish_non_exhaustive()
+    }
+}
+
 impl Replication {
     /// Continues with these replicas and serves the requests of other nodes immediately.
     pub fn new(
@@ -122,177 +169,211 @@ impl Replication {
         loaded: LoadedReplicas,
     ) -> Self {
         let LoadedReplicas { disk, replicas, cluster, replicated_kinds, budget } = loaded;
-        let me = transport.local().node.clone();
-        let has_disk = disk.is_some();
-        let shared = Shared {
-            transfers: Transfers::new(clock.now(), me.clone(), pace),
-            replicas: ReplicaTable::new(
-                me.clone(),
-                clock,
-                config,
-                replicated_kinds,
-                has_disk,
-                replicas,
-                cluster,
-            ),
-            stalled_disks: StalledDisks::new(me.clone()),
-            peers: Peers::new(transport.clone()),
-            me,
+        let local = Arc::new(LocalNode::new(transport.local().clone(), clock, lease_guard));
+        let disk = disk.map(Arc::new);
+        let transfers = Arc::new(Transfers::new(clock.now(), local.me.clone(), pace));
+        let replicas = Arc::new(ReplicaTable::new(
+            local.me.clone(),
             clock,
-            lease_guard,
-            transport,
-            invariant_monitor,
-            disk: disk.map(Arc::new),
-            peer_queues: PeerQueues::default(),
-            in_sync_updates: InSyncUpdateQueue::default(),
-            epoch_releaser: OnceLock::new(),
-            departures: RwLock::default(),
-            floors: Mutex::default(),
-            kept_copies: transfer::kept::KeptCopies::default(),
-            capacity: CapacityGuard::new(budget),
-            newest_snapshot: arc_swap::ArcSwapOption::default(),
-            damage: DamageReports::default(),
-            phase_stats: PhaseStats::new(),
-            comparisons: Comparisons::default(),
-            repairs: damage::Repairs::default(),
-            has_caught_up: false.into(),
-            stopping: CancellationToken::new(),
+            config,
+            replicated_kinds,
+            disk.is_some(),
+            replicas,
+            cluster,
+        ));
+        let capacity = Arc::new(CapacityGuard::new(budget));
+        let peers = Arc::new(Peers::new(transport));
+        let kept_copies = Arc::new(KeptCopies::default());
+
+        let storage = Arc::new(ReplicaStorage::new(&local, &replicas, disk));
+        let peer_queues = PeerQueues::new(&local, &replicas, &peers, &transfers, &storage);
+        let state_sender = Arc::new(StateSender::new(&local, &replicas, &peers, &transfers, &kept_copies));
+        let driver =
+            Arc::new(Driver::new(&local, &replicas, &storage, &state_sender, peer_queues, invariant_monitor));
+
+        let disk_writer = Arc::new(DiskWriter::new(&local, &replicas, &storage, &driver));
+        let state_writer = Arc::new(StateWriter::new(&local, &replicas, &capacity, &storage, &driver));
+        let reclaimer = Reclaimer::new(&local, &replicas, &capacity, &storage, &driver, &state_writer);
+        let repairs = Arc::new(Repairs::new(&local, &replicas, &capacity, &peers, &storage, &state_writer));
+        let comparisons = Arc::new(Comparisons::new(&local, &replicas, &capacity, &peers, &storage, &driver));
+        let completeness = Completeness::new(&local, &replicas);
+        let stalled_disks = Arc::new(StalledDisks::new(&local, &replicas, &driver));
+        let floors = Arc::new(Floors::new(&local, &replicas));
+        let log_services = Arc::new(LogServices::new(&local, &replicas, &capacity, &storage, &driver));
+        let leadership =
+            Leadership::new(&local, &replicas, &storage, &driver, &stalled_disks, &floors, &log_services);
+        let uncounted = UncountedReplicas::new(&local, &replicas, &storage, &driver, &repairs);
+        let transfer_list = Arc::new(TransferList::new(&local, &replicas, &peers, &transfers));
+
+        let frame_receiver = Arc::new(FrameReceiver::new(&local, &replicas, &capacity, &storage, &driver));
+        let state_receiver = Arc::new(StateReceiver::new(
+            &local,
+            &replicas,
+            &capacity,
+            &transfers,
+            &kept_copies,
+            &storage,
+            &driver,
+        ));
+        let questions = Arc::new(ReplicaRequestHandler::new(
+            &local,
+            &repairs,
+            &comparisons,
+            &transfer_list,
+            &state_receiver,
+        ));
+        peers.transport().serve(Service::Replication, frame_receiver);
+        peers.transport().serve_bulk(Service::Handover, state_receiver);
+        peers.transport().serve(Service::Handover, questions);
+
+        let parts = Parts {
+            local,
+            replicas,
+            capacity,
+            transfers,
+            kept_copies,
+            storage,
+            state_sender,
+            driver,
+            disk_writer,
+            state_writer,
+            reclaimer,
+            repairs,
+            comparisons,
+            completeness,
+            stalled_disks,
+            floors,
+            leadership,
+            uncounted,
+            transfer_list,
         };
-        let replication = Self { shared: Arc::new(shared) };
-        let transport = &replication.shared.transport;
-        transport.serve(Service::Replication, Arc::new(replication.clone()));
-        transport.serve_bulk(Service::Handover, Arc::new(replication.clone()));
-        transport.serve(Service::Handover, Arc::new(ReplicaRequestHandler::new(replication.clone())));
-        replication
+        Self { parts: Arc::new(parts) }
     }
 
     /// Starts the tasks that run timers, send steps to the leader, and write to disk. They end with [`Self::stop`].
     pub fn start(&self, update_sender: InSyncUpdateSender, epoch_releaser: EpochReleaser) {
-        if !self.has_replicated_kinds() || self.shared.epoch_releaser.set(epoch_releaser).is_err() {
+        if self.parts.replicas.kinds().is_empty() || !self.parts.driver.set_epoch_releaser(epoch_releaser) {
             return;
         }
         let this = self.clone();
-        self.spawn(async move { this.run_timers().await });
+        self.parts.local.spawn(async move { this.run_timers().await });
         let this = self.clone();
-        self.spawn(async move { this.run_in_sync_updates(update_sender).await });
+        self.parts.local.spawn(async move { this.parts.driver.run_in_sync_updates(update_sender).await });
         // The next three tasks watch for the stop themselves, because a write must not be cancelled halfway.
         let this = self.clone();
-        task::spawn(async move { this.run_reclaiming().await });
-        let Some(disk) = &self.shared.disk else { return };
+        task::spawn(async move { this.parts.reclaimer.run_reclaiming().await });
+        let Some(disk) = self.parts.storage.disk() else { return };
         let handles = || (self.clone(), Arc::clone(disk));
         let (this, disk) = handles();
-        task::spawn(async move { this.run_disk_writer(disk).await });
+        task::spawn(async move { this.parts.disk_writer.run_disk_writer(disk).await });
         let (this, disk) = handles();
         task::spawn(async move {
-            if let Err(error) = disk.run_trimming(&this.shared.replicas, &this.shared.stopping).await {
-                this.handle_disk_failed(&disk, &error);
+            if let Err(error) = disk.run_trimming(&this.parts.replicas, &this.parts.local.stopping).await {
+                this.parts.storage.handle_disk_failed(&disk, &error);
             }
         });
         let (this, disk) = handles();
-        self.spawn(async move {
-            TableUpkeep::new(&disk, &this.shared.replicas, &this.shared.capacity).run_checkpoints().await;
+        self.parts.local.spawn(async move {
+            TableUpkeep::new(&disk, &this.parts.replicas, &this.parts.capacity).run_checkpoints().await;
         });
         for len_max in [store::SMALL_MERGE_LEN, u64::MAX] {
             let (this, disk) = handles();
-            self.spawn(async move {
-                let tables = TableUpkeep::new(&disk, &this.shared.replicas, &this.shared.capacity);
+            self.parts.local.spawn(async move {
+                let tables = TableUpkeep::new(&disk, &this.parts.replicas, &this.parts.capacity);
                 let error = tables.run_merges(len_max).await;
-                this.handle_disk_failed(&disk, &error);
+                this.parts.storage.handle_disk_failed(&disk, &error);
             });
         }
         let this = self.clone();
-        self.spawn(async move { this.run_repairs().await });
+        self.parts.local.spawn(async move { this.parts.repairs.run_repairs().await });
         let (this, disk) = handles();
-        self.spawn(async move { this.run_state_writer(disk).await });
+        self.parts.local.spawn(async move { this.parts.state_writer.run_state_writer(disk).await });
     }
 
     /// Ends all tasks.
     pub fn stop(&self) {
-        self.shared.stopping.cancel();
-        self.shared.disk.iter().for_each(|disk| disk.files.close());
+        self.parts.local.stopping.cancel();
+        self.parts.storage.disk().iter().for_each(|disk| disk.files.close());
     }
 
     /// Applies a new snapshot to the replicas. This must happen before any other component acts on the snapshot, so
     /// that a deposed primary sends nothing further.
     pub fn handle_snapshot(&self, snapshot: &Arc<Snapshot>) {
-        self.shared.replicas.kinds().common_encoding().handle_snapshot(snapshot);
+        self.parts.replicas.kinds().common_encoding().handle_snapshot(snapshot);
         let has_disk = |member: &Member| member.info.weight == 0 || !member.info.shows(Mark::InMemory);
-        self.shared
-            .disk
+        self.parts
+            .storage
+            .disk()
             .iter()
             .for_each(|disk| disk.files.set_lifts_limit(snapshot.members.iter().all(has_disk)));
-        self.shared.newest_snapshot.store(Some(Arc::clone(snapshot)));
-        self.shared.transfers.set_all_read_frames(snapshot.oldest_release() >= Release::V0_1_1);
-        if !self.has_replicated_kinds() {
+        self.parts.local.set_snapshot(snapshot);
+        self.parts.transfers.set_all_read_frames(snapshot.oldest_release() >= Release::V0_1_1);
+        if self.parts.replicas.kinds().is_empty() {
             return;
         }
-        self.shared.replicas.handle_generation(snapshot.generation);
-        self.shared.stalled_disks.follow_snapshot(snapshot);
+        self.parts.replicas.handle_generation(snapshot.generation);
+        self.parts.stalled_disks.follow_snapshot(snapshot);
         self.handle_cluster(snapshot);
-        self.handle_own_status(snapshot);
+        self.parts.completeness.handle_own_status(snapshot);
         self.cluster_kinds().handle_snapshot(snapshot);
         let numbering = self.cluster_kinds().numbering();
-        if let Some(disk) = &self.shared.disk {
-            disk.store_snapshot(snapshot, numbering.as_ref(), &self.shared.me, self.cluster_kinds());
+        if let Some(disk) = self.parts.storage.disk() {
+            disk.store_snapshot(snapshot, numbering.as_ref(), &self.parts.local.me, self.cluster_kinds());
         }
-        let now = self.now();
-        self.update_floors();
-        let leaving = self.departures().leaving(snapshot);
+        let now = self.parts.local.now();
+        self.parts.floors.update_floors();
+        let leaving = self.parts.local.departures().leaving(snapshot);
         let mut unneeded = Vec::new();
-        let index = snapshot.member_index(self.shared.me.as_str()).map(|at| at as u32);
+        let index = snapshot.member_index(self.parts.local.me.as_str()).map(|at| at as u32);
         for (partition, assignment) in snapshot.partitions() {
             if !snapshot.has_log(partition, numbering.as_ref()) {
                 continue;
             }
             let wanted = index.is_some_and(|me| assignment.copies.contains(&me));
-            if !wanted && !assignment.is_in_sync(&self.shared.me) {
+            if !wanted && !assignment.is_in_sync(&self.parts.local.me) {
                 unneeded.push(partition);
             }
-            let Some(replica) = self.replica(partition) else { continue };
+            let Some(replica) = self.parts.replicas.get(partition) else { continue };
             let mut out = ReplicaActions::default();
             replica.handle_record(now, assignment.record(), &mut out);
-            let (wanted, gone) = self.shared.stalled_disks.wanted_and_unavailable(
-                &self.shared.replicas,
-                snapshot,
-                partition,
-                assignment,
-            );
+            let (wanted, gone) =
+                self.parts.stalled_disks.wanted_and_unavailable(snapshot, partition, assignment);
             replica.handle_assignment(now, wanted, gone, &mut out);
             replica.handle_leaving(now, &leaving, &mut out);
             replica.handle_replication(now, snapshot, &mut out);
-            self.perform(&replica, out);
+            self.parts.driver.perform(&replica, out);
         }
         let nodes = u32::try_from(snapshot.members.len()).unwrap_or(u32::MAX);
-        self.start_transfers(self.shared.transfers.handle_members(now, nodes));
-        self.drop_unneeded_transfers();
+        self.parts
+            .state_sender
+            .start_transfers(&self.parts.driver, self.parts.transfers.handle_members(now, nodes));
+        self.parts.state_sender.drop_unneeded_transfers();
         self.handle_modes(snapshot);
-        unneeded.retain(|partition| self.replica(*partition).is_some());
-        *self.shared.replicas.unneeded() = unneeded;
+        self.parts.uncounted.set_unneeded(unneeded);
     }
 
     /// This node left its cluster: deletes all replicas.
     pub fn handle_left(&self) {
         // The former cluster's nodes may still send messages. They are ignored from now on.
-        self.shared.replicas.handle_generation_left();
-        self.delete_all_replicas();
-        self.shared.in_sync_updates.handle_left();
+        self.parts.replicas.handle_generation_left();
+        self.parts.driver.handle_left();
         self.cluster_kinds().handle_left();
-        *self.shared.replicas.cluster() = None;
+        *self.parts.replicas.cluster() = None;
     }
 
     /// A snapshot names this node's cluster. Replicas of another cluster are set aside.
     fn handle_cluster(&self, snapshot: &Snapshot) {
-        let Some(disk) = &self.shared.disk else { return };
-        let mut known = self.shared.replicas.cluster();
+        let Some(disk) = self.parts.storage.disk() else { return };
+        let mut known = self.parts.replicas.cluster();
         if let Some(other) = known.filter(|known| *known != snapshot.cluster) {
             tracing::warn!(
                 former = %other, cluster = %snapshot.cluster,
                 "replicas on this node belong to another cluster, setting them aside"
             );
-            if !self.set_foreign_replicas_aside(disk) {
+            if !self.parts.storage.set_foreign_replicas_aside(disk) {
                 return;
             }
-            self.delete_all_replicas();
+            self.parts.driver.delete_all_replicas();
         }
         if known.replace(snapshot.cluster) != Some(snapshot.cluster) {
             disk.store_cluster(snapshot.cluster);
@@ -301,31 +382,25 @@ impl Replication {
 
     /// A snapshot sets the modes of the groups. From then on replicas that were read from disk answer requests.
     fn handle_modes(&self, snapshot: &Snapshot) {
-        self.shared.replicas.set_modes(snapshot);
-        for replica in self.replicas() {
+        self.parts.replicas.set_modes(snapshot);
+        for replica in self.parts.replicas.all() {
             let Some(group) = snapshot.group(replica.partition.group) else { continue };
             let Some(epoch) = snapshot.epoch_of(replica.partition) else { continue };
-            self.drive(&replica, |out| replica.set_mode(snapshot.generation, epoch, group.spec.mode, out));
+            self.parts
+                .driver
+                .drive(&replica, |out| replica.set_mode(snapshot.generation, epoch, group.spec.mode, out));
         }
-        self.shared.replicas.confirm();
-    }
-
-    fn delete_all_replicas(&self) {
-        for replica in self.replicas() {
-            let fence = replica.primary_status().borrow().fence;
-            if let Some(fence) = fence {
-                replica.step_down(&fence, &mut ReplicaActions::default());
-            }
-            self.delete_replica(replica.partition);
-        }
+        self.parts.replicas.confirm();
     }
 
     /// Nodes stop or leave on purpose, or have returned.
     pub fn handle_departures(&self, departures: Departures, snapshot: Option<&Snapshot>) {
         let leaving = snapshot.map(|snapshot| departures.leaving(snapshot)).unwrap_or_default();
-        *self.shared.departures.write() = departures;
-        for replica in self.replicas() {
-            self.drive(&replica, |out| replica.handle_leaving(self.now(), &leaving, out));
+        self.parts.local.set_departures(departures);
+        for replica in self.parts.replicas.all() {
+            self.parts
+                .driver
+                .drive(&replica, |out| replica.handle_leaving(self.parts.local.now(), &leaving, out));
         }
     }
 
@@ -337,165 +412,101 @@ impl Replication {
         message: MessageId,
         body: Bytes,
     ) -> (Reply, LogPosition, Option<Duration>) {
-        let Some(replica) = self.replica(partition) else {
+        let Some(replica) = self.parts.replicas.get(partition) else {
             let why = format!("this node has no replica of {partition}");
             return (Err(CallError::NoPartition(why)), LogPosition::ZERO, None);
         };
-        let read_at = self.now();
+        let read_at = self.parts.local.now();
         let (reply, position, freshness) =
-            replica.query(read_at, message, body, self.shared.lease_guard.restore_pause());
-        if !self.write_journal([&replica]) {
+            replica.query(read_at, message, body, self.parts.local.lease_guard.restore_pause());
+        if !self.parts.storage.write_journal([&replica]) {
             return (Err(CallError::NotReady), position, None);
         }
         // The value is taken first and its age computed afterwards. So a process that froze in between notices that the
         // value is old or that the lease has expired.
         let age = match freshness {
-            Freshness::Primary => self.shared.lease_guard.age_of(read_at),
+            Freshness::Primary => self.parts.local.lease_guard.age_of(read_at),
             Freshness::Unknown => None,
-            Freshness::ConfirmedAt(at) => Some(self.now().since(at)),
+            Freshness::ConfirmedAt(at) => Some(self.parts.local.now().since(at)),
         };
         (reply, position, age)
     }
 
-    /// The table of this node's replica, if reading it may wait for the disk.
-    pub(crate) fn table_with_files(&self, partition: PartitionId) -> Option<crate::table::Table> {
-        self.shared.disk.as_ref()?;
-        Some(self.replica(partition)?.table()).filter(|table| table.read().has_files())
-    }
-
-    /// All replicas on this node, and the state of its disk.
-    pub fn status(&self) -> Status {
-        let status = |replica: Arc<LocalReplica>| ReplicaStatus {
-            partition: replica.partition,
-            phase: replica.primary_status().borrow().phase,
-        };
-        let failed = self.shared.disk.as_ref().and_then(|disk| disk.failed());
-        Status {
-            replicas: self.replicas().into_iter().map(status).collect(),
-            replicas_rebuilt: self
-                .shared
-                .disk
-                .as_ref()
-                .map_or(0, |disk| disk.rebuilt.load(Ordering::Relaxed)),
-            disk_failed: failed.map(ToString::to_string),
-        }
-    }
-
-    /// Figures of the replicas here, by mode, in the order of [`MODES`].
-    pub fn stats(&self) -> [ReplicationStats; MODES.len()] {
-        let mut stats = [ReplicationStats::default(); MODES.len()];
-        for replica in self.replicas() {
-            replica.add_to_stats(&mut stats);
-        }
-        self.shared.phase_stats.add_to(&mut stats);
-        stats
-    }
-
-    /// Maximum number of a partition's entries that may wait for W replicas. Further writes are refused as overloaded.
-    /// In `async` a crash of this node loses at most this many entries of each partition that it leads.
-    pub fn lag_max(&self) -> u64 {
-        self.shared.replicas.config().pending_entries_max
-    }
-
-    /// Contents of each replica on this node, by partition.
-    pub fn replica_contents(&self) -> Vec<HeldReplica> {
-        self.replicas().iter().map(|replica| replica.contents()).collect()
-    }
-
-    /// Cluster and generation of the replicas that were read from disk. `None`: there are none, or no primary has ever
-    /// contacted them.
-    pub fn lineage(&self) -> Option<Lineage> {
-        let cluster = (*self.shared.replicas.cluster())?;
-        let generation = self.replicas().iter().map(|replica| replica.generation()).max()?;
-        Some(Lineage { cluster, generation })
-    }
-
-    /// Returns the state of each replica of the users' partitions on this node, for each kind that merges, with all
-    /// committed entries applied. Empty states are left out. Callers use this once the node no longer replies in the
-    /// former cluster, and before they delete its replicas.
-    /// [`Router::transfer_states`](crate::partitions::Router::transfer_states) then has the states merged into the next
-    /// cluster.
-    ///
-    /// A replica that can't serialise its state is left out, with a warning in the log. So are replicas that aren't
-    /// finished after 30 s. All states are in memory at the same time, each once.
-    pub async fn export_states(&self) -> Vec<(PartitionId, Kind, Bytes)> {
-        let mut states = Vec::new();
-        if !self.shared.replicas.kinds().of(GroupId::Users).any_can_merge() {
-            return states;
-        }
-        let deadline = Instant::now() + EXPORT_WITHIN;
-        for replica in self.replicas() {
-            let partition = replica.partition;
-            if partition.group != GroupId::Users {
-                continue;
-            }
-            let exported = Arc::clone(&replica);
-            let exporting = task::spawn_blocking(move || exported.export_states());
-            let exported_states = match tokio::time::timeout_at(deadline, exporting).await {
-                Ok(Ok(Ok(exported_states))) => exported_states,
-                Ok(Ok(Err(why))) => {
-                    tracing::warn!(
-                        %partition, error = %why,
-                        "replica is broken, its state is not transferred to the joined cluster"
-                    );
-                    continue;
-                }
-                Ok(Err(why)) => {
-                    tracing::warn!(
-                        %partition, error = %why,
-                        "reading a replica failed, its state is not transferred to the joined cluster"
-                    );
-                    continue;
-                }
-                Err(_) => {
-                    tracing::warn!(
-                        %partition,
-                        "reading a replica took too long, its state is not transferred to the joined cluster"
-                    );
-                    continue;
-                }
-            };
-            for (kind, state) in exported_states {
-                match state {
-                    Ok(state) => states.push((partition, kind, state)),
-                    Err(why) => {
-                        tracing::warn!(
-                            %partition, %kind, error = %why,
-                            "state cannot be exported, it is not transferred to the joined cluster"
-                        );
-                    }
-                }
-            }
-        }
-        states
-    }
-
     async fn run_timers(&self) {
-        let mut ticks = upkeep::Ticks::every(self.shared.replicas.config().retry_every);
-        let mut expired = self.now();
+        let mut ticks = upkeep::Ticks::every(self.parts.replicas.config().retry_every);
+        let mut expired = self.parts.local.now();
         loop {
             ticks.tick().await;
-            let now = self.now();
+            let now = self.parts.local.now();
             let expires = now.since(expired) >= EXPIRE_EVERY;
-            let disk_lags = self.shared.disk.as_deref().is_some_and(Disk::check_lag);
-            self.apply_stalled_disks();
-            for replica in self.replicas() {
+            let disk_lags = self.parts.storage.check_lag();
+            self.parts.stalled_disks.apply_stalled_disks();
+            for replica in self.parts.replicas.all() {
                 let mut out = ReplicaActions::default();
-                self.run_replica_timers(now, &replica, disk_lags, &mut out);
+                self.parts.driver.run_replica_timers(now, &replica, disk_lags, &mut out);
                 if expires {
                     // The mark of a restore is a session.
-                    if !self.shared.lease_guard.restore_pause().blocks_calls() {
+                    if !self.parts.local.lease_guard.restore_pause().blocks_calls() {
                         replica.expire_sessions(now, &mut out);
                     }
-                    self.repeat_release(&replica);
+                    self.parts.driver.repeat_release(&replica);
                 }
-                self.perform(&replica, out);
+                self.parts.driver.perform(&replica, out);
             }
             if expires {
-                self.shared.kept_copies.expire(&self.shared.replicas, now);
-                self.drop_unneeded_transfers();
+                self.parts.kept_copies.expire(&self.parts.replicas, now);
+                self.parts.state_sender.drop_unneeded_transfers();
                 expired = now;
             }
         }
+    }
+
+    /// Records a measurement.
+    pub(crate) fn handle_usage(&self, usage: Usage) {
+        let on_disk = usage.budgets.iter().find(|budget| budget.resource == Resource::Disk);
+        if let (Some(disk), Some(budget)) = (self.parts.storage.disk(), on_disk) {
+            disk.set_capacity(budget.limit);
+        }
+        self.parts.capacity.handle_usage(usage);
+    }
+
+    pub(crate) fn replicas(&self) -> &ReplicaTable {
+        &self.parts.replicas
+    }
+
+    pub(crate) fn capacity(&self) -> &CapacityGuard {
+        &self.parts.capacity
+    }
+
+    pub(crate) fn storage(&self) -> &ReplicaStorage {
+        &self.parts.storage
+    }
+
+    pub(crate) fn disk_writer(&self) -> &DiskWriter {
+        &self.parts.disk_writer
+    }
+
+    pub(crate) fn repairs(&self) -> &Repairs {
+        &self.parts.repairs
+    }
+
+    pub(crate) fn completeness(&self) -> &Completeness {
+        &self.parts.completeness
+    }
+
+    pub(crate) fn stalled_disks(&self) -> &StalledDisks {
+        &self.parts.stalled_disks
+    }
+
+    pub(crate) fn floors(&self) -> &Floors {
+        &self.parts.floors
+    }
+
+    pub(crate) fn leadership(&self) -> &Leadership {
+        &self.parts.leadership
+    }
+
+    pub(crate) fn uncounted(&self) -> &UncountedReplicas {
+        &self.parts.uncounted
     }
 }

@@ -46,7 +46,7 @@ impl Actor for EntityWorker {
         _: ActorRef<Self::Msg>,
         info: WorkerInfo,
     ) -> Result<Self::State, ActorProcessingErr> {
-        let log = self.replication.open_worker_log(info.fence, self.kind_index).await?;
+        let log = self.replication.leadership().open_worker_log(info.fence, self.kind_index).await?;
         let store: Box<dyn Any> = log.state_machine()?;
         let store = store.downcast::<EntityStore>().map_err(|_| "this KIND is reserved for entities")?;
         Ok(EntityWorkerState { records: Some(Records::new(*store, log.kind())), log, host: None })

@@ -187,7 +187,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         transport.clone(),
         replicas,
     );
-    if let Some(stored) = replication.stored_snapshot() {
+    if let Some(stored) = replication.storage().stored_snapshot() {
         identity.switch_stage.handle_snapshot(&stored);
     }
     let entities = crate::entities::worker_kind(crate::entities::EntityKinds::default());
@@ -428,7 +428,7 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
     let failing = Arc::clone(lifecycle);
     let replication = runtime.replication.clone();
     lifecycle.spawn_until_stopping(async move {
-        let why = replication.disk_failed().await;
+        let why = replication.storage().disk_failed().await;
         failing.spawn_fail(format!("its replicas cannot be stored: {why}"));
     });
     // The subscription is made here, because Raft's tasks may run before this one.

@@ -48,7 +48,7 @@ pub(super) async fn measure(parts: Arc<NodeParts>, mut meter: Meter) {
         let replication = parts.runtime.replication.clone();
         let begun = Instant::now();
         let measuring = task::spawn_blocking(move || {
-            let stored = replication.stored();
+            let stored = replication.storage().stored();
             (Usage { budgets: meter.measure(&stored), stored }, meter)
         });
         let usage;
@@ -97,7 +97,7 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
             apply(&parts, &snapshot, &reports, now >= full_since + HANDOVER_WITHIN);
             applied = Some(Applied { snapshot, reports, at: now, full_since });
         }
-        parts.runtime.replication.write_gate().refill();
+        parts.runtime.replication.capacity().write_gate().refill();
     }
 }
 
@@ -108,13 +108,13 @@ fn full_nodes(reports: &[(NodeName, Report)]) -> impl Iterator<Item = &NodeName>
 fn apply(parts: &NodeParts, snapshot: &Snapshot, reports: &[(NodeName, Report)], is_handover_overdue: bool) {
     let replication = &parts.runtime.replication;
     let tables = &collect_tables(parts, snapshot);
-    let stalled = &replication.stalled_nodes();
-    let records = &replication.led_records();
+    let stalled = &replication.stalled_disks().nodes();
+    let records = &replication.replicas().led_records();
     let shortages = Shortages { snapshot, records, reports, tables, stalled, is_handover_overdue };
     let Remedies { limits, left_out, avoided, reasons } =
-        shortages.remedies(|partition| replication.table_len(partition));
-    replication.write_gate().set_limits(limits);
-    replication.handle_left_out(left_out);
+        shortages.remedies(|partition| replication.replicas().table_len(partition));
+    replication.capacity().write_gate().set_limits(limits);
+    replication.stalled_disks().set_left_out(left_out);
     parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::FullNodes(avoided));
     parts.view.health.report_shortages(reasons);
 }
@@ -125,7 +125,7 @@ fn publish_tables(parts: &NodeParts, usage: &Usage, published: &mut TableLens) {
     let largest = if is_full { usage.stored.largest(TABLES_MAX) } else { Vec::new() };
     let replication = &parts.runtime.replication;
     let tables: TableLens =
-        largest.into_iter().map(|(it, _)| (it.index, replication.table_len(it))).collect();
+        largest.into_iter().map(|(it, _)| (it.index, replication.replicas().table_len(it))).collect();
     if tables == *published {
         return;
     }

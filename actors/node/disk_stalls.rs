@@ -38,7 +38,7 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
     loop {
         upkeep::sleep(CHECK_EVERY).await;
         let votes = parts.raft.store();
-        let mut writers = parts.runtime.replication.disk_writes();
+        let mut writers = parts.runtime.replication.storage().disk_writes();
         writers.push(votes.writes());
         let stall = watch.handle_check(&writers);
         if std::mem::replace(&mut own, stall) != stall {
@@ -72,7 +72,7 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
         // A restarted coordinator has no list, so it is repeated.
         parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::StalledDisks(nodes.clone()));
         if nodes != avoided {
-            parts.runtime.replication.handle_stalled_disks(&nodes);
+            parts.runtime.replication.stalled_disks().set_nodes(&nodes);
             avoided = nodes;
         }
     }

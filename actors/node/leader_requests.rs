@@ -156,7 +156,8 @@ impl LocalAnswers {
         let snapshot = self.snapshots.newest();
         match request {
             ClusterRequest::Report { partition } => {
-                let report = snapshot.and_then(|snapshot| self.replication.report(&snapshot, partition));
+                let report =
+                    snapshot.and_then(|snapshot| self.replication.replicas().report(&snapshot, partition));
                 Ok(ClusterReply::Report(report))
             }
             ClusterRequest::ReleaseLost { partition, epoch } => {
@@ -164,7 +165,7 @@ impl LocalAnswers {
                     Some(snapshot) => self
                         .find_survivors(partition)
                         .await
-                        .and_then(|_| self.replication.accept_loss(&snapshot, partition, epoch)),
+                        .and_then(|_| self.replication.leadership().accept_loss(&snapshot, partition, epoch)),
                     None => Err(LossNotAccepted::NotSealing),
                 }))
             }
@@ -173,7 +174,7 @@ impl LocalAnswers {
             }
             ClusterRequest::ListReplicas => Ok(ClusterReply::Replicas {
                 has_lease: self.lease_guard.is_open(),
-                replicas: self.replication.replica_contents(),
+                replicas: self.replication.replicas().replica_contents(),
             }),
             other => Err(other),
         }

@@ -125,7 +125,7 @@ impl PartitionReports {
         let snapshot = self.view.snapshots.newest();
         let reports = match &snapshot {
             Some(snapshot) => {
-                let own = self.replication.health_reports(snapshot);
+                let own = self.replication.replicas().health_reports(snapshot);
                 self.publish_health_report(snapshot, &own);
                 self.collect_health_reports(snapshot, own)
             }
@@ -212,7 +212,7 @@ impl PartitionReports {
                 self.view.lost_partitions.set(LostPartitions::new());
                 continue;
             };
-            let mut current = self.replication.lost_partitions(&snapshot);
+            let mut current = self.replication.replicas().lost_partitions(&snapshot);
             current.truncate(REPORTED_MAX);
             if current != own {
                 self.report_lost(&snapshot, &own, &current);
@@ -244,7 +244,8 @@ impl PartitionReports {
         now: &[(PartitionId, Epoch)],
     ) {
         for (partition, epoch) in now.iter().filter(|one| !before.contains(one)) {
-            let replicas = self.replication.report(snapshot, *partition).map(|report| report.copies);
+            let replicas =
+                self.replication.replicas().report(snapshot, *partition).map(|report| report.copies);
             tracing::error!(
                 %partition, %epoch, replicas = ?replicas,
                 "partition is lost and not served, too few replicas are left: start a node that has its data, or \
@@ -270,7 +271,7 @@ impl PartitionReports {
         let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
         loop {
             ticks.tick().await;
-            let current = self.replication.unfit_to_lead();
+            let current = self.replication.repairs().unfit_to_lead();
             if current != own {
                 self.report_unreadable(&own, &current);
                 own = current;
@@ -307,7 +308,7 @@ impl PartitionReports {
     fn report_unreadable(&self, before: &BTreeMap<PartitionId, String>, now: &BTreeMap<PartitionId, String>) {
         let mut new: Vec<_> = now.iter().filter(|(partition, _)| !before.contains_key(partition)).collect();
         // Damage has a message of its own.
-        let unreadable = self.replication.unreadable();
+        let unreadable = self.replication.replicas().unreadable();
         new.retain(|(partition, _)| unreadable.contains_key(partition));
         if let Some((partition, why)) = new.first() {
             tracing::error!(

@@ -42,7 +42,7 @@ pub(super) async fn record(
     within: Duration,
 ) -> Vec<InSyncUpdate> {
     let mut renewing: BTreeSet<PartitionId> = updates.iter().map(|update| update.partition).collect();
-    renewing.retain(|partition| parts.runtime.replication.is_renewing(*partition));
+    renewing.retain(|partition| parts.runtime.replication.replicas().is_renewing(*partition));
     let key = power_cuts::key(&parts.id.node);
     // The store's own `get` hides reserved keys.
     let entry = parts.configuration.store.view().configuration().get(key.as_str()).cloned();

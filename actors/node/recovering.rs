@@ -121,7 +121,7 @@ pub(super) fn lineage(parts: &NodeParts) -> Option<Lineage> {
         let founding = applied.founding.as_ref()?;
         Some(Lineage { cluster: founding.id, generation: founding.generation })
     };
-    from_snapshot.or_else(founded).or_else(|| parts.runtime.replication.lineage())
+    from_snapshot.or_else(founded).or_else(|| parts.runtime.replication.replicas().lineage())
 }
 
 /// Returns advice for the operator, after this node has had no lease for so long that the majority may be lost
@@ -167,7 +167,7 @@ async fn survey_remains(
         .into_iter()
         .flatten()
         .max_by_key(|snapshot| (snapshot.generation, snapshot.order()));
-    let Some(snapshot) = newest.or_else(|| parts.runtime.replication.stored_snapshot()) else {
+    let Some(snapshot) = newest.or_else(|| parts.runtime.replication.storage().stored_snapshot()) else {
         return Err(NotRecovered::Unable("it has no snapshot; recover from another node".into()));
     };
     let mut others = Vec::new();
@@ -191,7 +191,7 @@ async fn survey_remains(
             _ => tracing::warn!(%node, "node did not report its replicas, recovering as if it had none"),
         }
     }
-    let held = parts.runtime.replication.replica_contents();
+    let held = parts.runtime.replication.replicas().replica_contents();
     let is_synchronous = |partition: tumen_core::ids::PartitionId| {
         snapshot.group(partition.group).is_some_and(|group| group.spec.mode != Mode::Async)
     };
@@ -200,7 +200,7 @@ async fn survey_remains(
     for member in &snapshot.members {
         let node = member.name();
         if *node == parts.id.node || reachable.contains(node) && member.info.release() >= Release::V0_1_4 {
-            damaged.insert(node.clone(), parts.runtime.replication.damaged_on(node).await);
+            damaged.insert(node.clone(), parts.runtime.replication.repairs().damaged_on(node).await);
         }
     }
     let better = recovery::best_survivor(&parts.id.node, &held, &others, &damaged);
@@ -305,7 +305,7 @@ async fn set_outdated_aside(parts: &NodeParts, survey: &Survey) {
     let outdated = survey.remains.iter().filter(is_outdated).map(|one| one.partition).collect();
     let why = "the cluster was recovered from these replicas, although other nodes had newer ones";
     // No data depends on the copy, so a full disk must not keep the cluster down.
-    if let Err(error) = parts.runtime.replication.set_partitions_aside(outdated, why).await {
+    if let Err(error) = parts.runtime.replication.storage().set_partitions_aside(outdated, why).await {
         tracing::warn!(%error, "outdated replicas not set aside, `tumen set-aside restore` may take their keys for changed");
     }
 }
@@ -429,7 +429,7 @@ fn member_addresses(snapshot: Option<&Snapshot>, me: &NodeName) -> Vec<String> {
 /// Copies this node's data into `aside`, for an operator.
 async fn set_aside(parts: &NodeParts, aside: &Path) -> Result<(), String> {
     private_files::create_dir_all(aside).map_err(|error| error.to_string())?;
-    parts.runtime.replication.copy_to(aside).await.map_err(|error| error.to_string())?;
+    parts.runtime.replication.disk_writer().copy_to(aside).await.map_err(|error| error.to_string())?;
     parts.raft.copy_votes(aside).await.map_err(|error| error.to_string())?;
     sync_names(aside).map_err(|error| error.to_string())
 }

@@ -163,6 +163,7 @@ pub(super) async fn follow_configuration(
         let view = Arc::clone(&*configuration.view());
         // The floor comes first, because a primary acts on a departure immediately.
         replication
+            .floors()
             .handle_floor(view.cluster().map_or_else(Floor::unknown, |_| Floor::of(view.configuration())));
         health.report_power_cut(power_cuts::affected(view.configuration()).into_iter().collect());
         let departures = Departures::of(view.configuration());

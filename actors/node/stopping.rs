@@ -232,7 +232,7 @@ async fn close(parts: &NodeParts, deadline: Instant) {
     tracing::debug!("stopping, closing the sessions with other nodes");
     parts.transport.stop().await;
     // No further request can arrive, so the replicas' data is final and matches all answers.
-    parts.runtime.replication.close().await;
+    parts.runtime.replication.disk_writer().close().await;
     parts.lifecycle.close_tasks(deadline).await;
     tracing::info!(node = %parts.id, "node stopped");
 }

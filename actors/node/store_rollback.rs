@@ -150,7 +150,8 @@ impl RollbackDetector {
 
     fn announce_marks(&self, last: &mut MarksAnnouncement) {
         let store = self.raft.store().mark();
-        let marks: Vec<StoreMark> = store.into_iter().chain(self.replication.store_mark()).collect();
+        let marks: Vec<StoreMark> =
+            store.into_iter().chain(self.replication.storage().store_mark()).collect();
         if marks.is_empty() || last.marks == marks {
             return;
         }
@@ -205,11 +206,11 @@ impl RollbackDetector {
                 .is_some_and(|found| peer.store_marks().any(|mark| is_rolled_back(found, store.boot(), mark)))
         };
         let old_votes = is_old(&raft_store);
-        let old_copies = peer.store_marks().any(|mark| self.replication.is_rolled_back(mark));
+        let old_copies = peer.store_marks().any(|mark| self.replication.storage().is_rolled_back(mark));
         if !(old_votes || old_copies) || self.rolled_back.swap(true, Ordering::AcqRel) {
             return;
         }
-        self.replication.distrust();
+        self.replication.storage().distrust();
         self.lifecycle.close_workers();
         let detector = Arc::clone(self);
         let peer = peer.info.id.clone();
@@ -232,7 +233,7 @@ impl RollbackDetector {
                 return self.lifecycle.fail(format!("outdated votes cannot be set aside: {error}")).await;
             }
         };
-        if let Err(error) = self.replication.distrust_after_restart().await {
+        if let Err(error) = self.replication.storage().distrust_after_restart().await {
             return self.lifecycle.fail(format!("outdated replicas cannot be marked: {error}")).await;
         }
         let aside =

@@ -48,8 +48,13 @@ impl LocalAnswers {
         partition: PartitionId,
     ) -> Result<SealProgress, LossNotAccepted> {
         let snapshot = self.snapshots.newest().ok_or(LossNotAccepted::NotSealing)?;
-        if self.replication.report(&snapshot, partition).is_none_or(|report| report.state != State::Lost) {
-            return self.replication.check_loss(&snapshot, partition);
+        if self
+            .replication
+            .replicas()
+            .report(&snapshot, partition)
+            .is_none_or(|report| report.state != State::Lost)
+        {
+            return self.replication.replicas().check_loss(&snapshot, partition);
         }
         let mut requests = Vec::new();
         for member in &snapshot.members {
@@ -57,10 +62,12 @@ impl LocalAnswers {
                 requests.push(self.as_holder(snapshot.cluster, member, partition));
             }
         }
-        self.replication.handle_holders(partition, join_all(requests).await.into_iter().flatten().collect());
+        self.replication
+            .leadership()
+            .handle_holders(partition, join_all(requests).await.into_iter().flatten().collect());
         let deadline = Instant::now() + SEAL_WITHIN;
         loop {
-            match self.replication.check_loss(&snapshot, partition) {
+            match self.replication.replicas().check_loss(&snapshot, partition) {
                 Err(LossNotAccepted::NotAnswered(_)) if Instant::now() < deadline => {
                     tokio::time::sleep(CHECK_EVERY).await;
                 }

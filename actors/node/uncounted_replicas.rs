@@ -23,7 +23,7 @@ const REQUESTS_MAX: usize = 32;
 pub(super) async fn delete_replaced(parts: Arc<NodeParts>) {
     loop {
         upkeep::sleep(CHECK_EVERY).await;
-        let unneeded = stream::iter(parts.runtime.replication.unneeded_replicas());
+        let unneeded = stream::iter(parts.runtime.replication.uncounted().unneeded_replicas());
         unneeded.for_each_concurrent(REQUESTS_MAX, |partition| delete_if_replaced(&parts, partition)).await;
     }
 }
@@ -34,7 +34,7 @@ async fn delete_if_replaced(parts: &NodeParts, partition: PartitionId) {
     let request = ClusterRequest::Report { partition };
     let reply = parts.leader_requests.send_to_node(&primary.node, request, REPORT_WITHIN).await;
     if let Some(Ok(ClusterReply::Report(Some(report)))) = reply {
-        parts.runtime.replication.delete_if_replaced(partition, &report);
+        parts.runtime.replication.uncounted().delete_if_replaced(partition, &report);
     }
 }
 
@@ -42,7 +42,7 @@ async fn delete_if_replaced(parts: &NodeParts, partition: PartitionId) {
 pub(super) async fn set_given_up_aside(replication: Replication) {
     loop {
         upkeep::sleep(CHECK_EVERY).await;
-        if let Err(error) = replication.set_given_up_aside().await {
+        if let Err(error) = replication.uncounted().set_given_up_aside().await {
             tracing::error!(
                 %error,
                 "replica with given-up writes cannot be set aside, so it is kept and not used; check this node's disk"

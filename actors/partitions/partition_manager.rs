@@ -256,7 +256,7 @@ impl PartitionManager {
         let name = snapshot.name_of(partition);
         let fence = Fence { generation: snapshot.generation, epoch, partition };
         let worker_info = WorkerInfo { fence, partition_name: name.into(), node: self.me.node.clone() };
-        self.replication.become_primary(&snapshot, fence);
+        self.replication.leadership().become_primary(&snapshot, fence);
         let kinds = self.kinds.of(partition.group);
         let mut mailboxes = Vec::with_capacity(kinds.len());
         let mut workers = BTreeMap::new();
@@ -414,7 +414,7 @@ impl PartitionManager {
             });
         }
         self.progress.send_if_modified(|progress| progress.forget_failures(partition));
-        self.replication.stop_opening(partition, epoch);
+        self.replication.leadership().stop_opening(partition, epoch);
         let myself = myself.clone();
         let replication = self.replication.clone();
         let worker_table = self.worker_table.clone();
@@ -430,7 +430,7 @@ impl PartitionManager {
                 all_ended = stop_hooks::stop_actors(&slot).await;
             }
             // Before another node may continue, all accepted changes must be committed and answered.
-            replication.release(partition, epoch).await;
+            replication.leadership().release(partition, epoch).await;
             drop(handover);
             counters.handle_handover_ended();
             drop(myself.cast(PartitionManagerMsg::WorkersStopped { partition, epoch }));
@@ -511,7 +511,7 @@ impl PartitionManager {
         state: &mut PartitionManagerState,
         snapshot: &Snapshot,
     ) {
-        let held_kinds = self.replication.held_kinds(snapshot);
+        let held_kinds = self.replication.replicas().held_kinds(snapshot);
         let former = std::mem::replace(&mut state.held_kinds, held_kinds);
         let have_changed = former != state.held_kinds;
         if snapshot.names(&self.me) {
@@ -530,7 +530,7 @@ impl PartitionManager {
                 outdated.push(*partition);
             } else if !running.has_log && self.replication.has_log(snapshot, *partition) {
                 running.has_log = true;
-                self.replication.become_primary(snapshot, slot.fence());
+                self.replication.leadership().become_primary(snapshot, slot.fence());
             }
         }
         for partition in outdated {

@@ -114,7 +114,7 @@ impl ReplicaReads {
         message: MessageId,
         body: Bytes,
     ) -> Result<ReplicaReply, CallError> {
-        let Some(table) = self.replication.table_with_files(partition) else {
+        let Some(table) = self.replication.storage().table_with_files(partition) else {
             return self.read_now(partition, message, body);
         };
         let this = self.clone();
@@ -195,7 +195,7 @@ impl ReplicaReads {
                 }
             });
         };
-        if self.replication.table_with_files(partition).is_none() {
+        if self.replication.storage().table_with_files(partition).is_none() {
             return answer(self.read_now(partition, message, body));
         }
         let Ok(permit) = Arc::clone(&self.waiting_reads).try_acquire_owned() else {

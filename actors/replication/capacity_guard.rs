@@ -18,7 +18,7 @@ const BUFFER_LEN_MIN: u64 = 256 << 10;
 const BUFFER_LEN_MAX: u64 = 16 << 20;
 
 /// The room on this node's disk and in its memory.
-pub(super) struct CapacityGuard {
+pub(crate) struct CapacityGuard {
     budget: MemoryBudget,
     usage: ArcSwap<Usage>,
     /// Signals a measurement that shows too little room.
@@ -39,7 +39,7 @@ impl CapacityGuard {
         self.usage.load_full()
     }
 
-    pub(super) const fn write_gate(&self) -> &WriteGate {
+    pub(crate) const fn write_gate(&self) -> &WriteGate {
         &self.write_gate
     }
 

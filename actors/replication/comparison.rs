@@ -16,12 +16,16 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_check::{CopyReport, Found, PartitionReport, Report, pick_position};
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
 
+use super::capacity_guard::CapacityGuard;
 use super::damage::on_thread;
-use super::replica::{LocalReplica, ReplicaActions};
-use super::shared::Replication;
-use super::store::Disk;
+use super::driver::Driver;
+use super::local_node::LocalNode;
+use super::peers::Peers;
+use super::perform::{Perform, drive_blocking};
+use super::replica::LocalReplica;
+use super::replica_table::ReplicaTable;
+use super::store::storage::ReplicaStorage;
 use crate::table::Table;
-use crate::task;
 
 /// Maximum wait for the replicas of a partition whose nodes are reachable.
 const UP_TO_DATE_WITHIN: Duration = Duration::from_secs(30);
@@ -44,15 +48,49 @@ const TRIES_MAX: u32 = 3;
 /// Number of comparisons that may run or wait. Further ones are refused.
 const COMPARISONS_MAX: u32 = 4;
 
-impl Replication {
+/// Comparisons of replicas that run or wait.
+pub(super) struct Comparisons {
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    capacity: Arc<CapacityGuard>,
+    peers: Arc<Peers>,
+    storage: Arc<ReplicaStorage>,
+    driver: Arc<Driver>,
+    /// Held while replicas are compared, because a state can be held at only one position.
+    lock: tokio::sync::Mutex<()>,
+    /// Number of comparisons that run or wait.
+    count: AtomicU32,
+}
+
+impl Comparisons {
+    pub(super) fn new(
+        local: &Arc<LocalNode>,
+        replicas: &Arc<ReplicaTable>,
+        capacity: &Arc<CapacityGuard>,
+        peers: &Arc<Peers>,
+        storage: &Arc<ReplicaStorage>,
+        driver: &Arc<Driver>,
+    ) -> Self {
+        Self {
+            local: Arc::clone(local),
+            replicas: Arc::clone(replicas),
+            capacity: Arc::clone(capacity),
+            peers: Arc::clone(peers),
+            storage: Arc::clone(storage),
+            driver: Arc::clone(driver),
+            lock: tokio::sync::Mutex::default(),
+            count: AtomicU32::default(),
+        }
+    }
+
     /// Compares the replicas of the users' partitions that this node leads, or of one partition, after bringing them up
     /// to date. It waits for other comparisons on this node, because only one runs at a time. `None`: too many wait
     /// already.
-    pub async fn full_sync(&self, only: Option<PartitionId>) -> Option<Report> {
-        let permit = self.shared.comparisons.admit()?;
-        let _one_at_a_time = self.shared.comparisons.lock.lock().await;
+    pub(crate) async fn full_sync(&self, only: Option<PartitionId>) -> Option<Report> {
+        let permit = self.take_permit()?;
+        let _one_at_a_time = self.lock.lock().await;
         let mut report = Report::default();
-        for replica in self.replicas() {
+        for replica in self.replicas.all() {
             let users = replica.partition.group == GroupId::Users;
             if only.map_or(users, |only| only == replica.partition)
                 && replica.replication_progress().is_some()
@@ -66,19 +104,20 @@ impl Replication {
 
     /// Runs [`Self::full_sync`] on all these nodes, each for the partitions that it leads. Also returns the nodes that
     /// did not answer.
-    pub async fn full_sync_on(
+    pub(crate) async fn full_sync_on(
         &self,
         nodes: &[NodeName],
         only: Option<PartitionId>,
     ) -> (Report, Vec<NodeName>) {
         // Other nodes store about as much as this one.
-        let within = REPORT_WITHIN + Duration::from_secs(self.usage().stored.total() / HASHED_PER_SECOND);
+        let within =
+            REPORT_WITHIN + Duration::from_secs(self.capacity.usage().stored.total() / HASHED_PER_SECOND);
         let reports = nodes.iter().map(|node| async move {
-            if *node == self.shared.me {
+            if *node == self.local.me {
                 return (node, self.full_sync(only).await);
             }
             let request = only.map_or(ReplicaRequest::FullSync, ReplicaRequest::SyncPartition);
-            match self.shared.peers.ask(node, request, within).await {
+            match self.peers.ask(node, request, within).await {
                 Ok(ReplicaRequestReply::Report(report)) => (node, Some(report)),
                 Ok(_) | Err(_) => (node, None),
             }
@@ -110,18 +149,19 @@ impl Replication {
     /// Waits until every replica has the log up to its present end. Returns the replicas that were late, with their
     /// last sequence.
     async fn bring_up_to_date(&self, partition: PartitionId) -> Option<Vec<(NodeName, u64)>> {
-        let start = self.replica(partition)?.replication_progress()?;
-        let deadline = self.now() + UP_TO_DATE_WITHIN;
+        let start = self.replicas.get(partition)?.replication_progress()?;
+        let deadline = self.local.now() + UP_TO_DATE_WITHIN;
         loop {
             let progress = self
-                .replica(partition)?
+                .replicas
+                .get(partition)?
                 .replication_progress()
                 .filter(|progress| progress.fence == start.fence)?;
             let late: Vec<_> =
                 progress.acknowledged.into_iter().filter(|(_, acked)| *acked < start.log_end).collect();
             // An unreachable node isn't waited for.
-            let is_catching_up = late.iter().any(|(node, _)| self.shared.peers.is_connected(node));
-            if !is_catching_up || self.now() >= deadline {
+            let is_catching_up = late.iter().any(|(node, _)| self.peers.is_connected(node));
+            if !is_catching_up || self.local.now() >= deadline {
                 return Some(late);
             }
             tokio::time::sleep(UP_TO_DATE_POLL_EVERY).await;
@@ -134,13 +174,13 @@ impl Replication {
         partition: PartitionId,
         late: &[(NodeName, u64)],
     ) -> Option<(PartitionReport, bool)> {
-        let replica = self.replica(partition)?;
+        let replica = self.replicas.get(partition)?;
         let progress = replica.replication_progress()?;
         let is_late = |node: &NodeName| late.iter().find(|(late, _)| late == node).map(|(_, acked)| *acked);
         let nodes: Vec<NodeName> = progress.acknowledged.into_iter().map(|(node, _)| node).collect();
         let up_to_date = nodes.iter().filter(|node| is_late(node).is_none());
         let holds = up_to_date.map(|node| async move {
-            match self.shared.peers.ask(node, ReplicaRequest::PauseApply(partition), REQUEST_WITHIN).await {
+            match self.peers.ask(node, ReplicaRequest::PauseApply(partition), REQUEST_WITHIN).await {
                 Ok(ReplicaRequestReply::AppliedThrough(position)) => position,
                 Ok(_) | Err(_) => None,
             }
@@ -150,18 +190,18 @@ impl Replication {
         // A partition without any usable replica must appear in the report too.
         let at = pick_position(positions.into_iter().flatten().chain(own)).unwrap_or(LogPosition::ZERO);
         // This sends them the commit index immediately.
-        let now = self.now();
-        let disk_lags = self.shared.disk.as_deref().is_some_and(Disk::check_lag);
-        self.drive(&replica, |out| self.run_replica_timers(now, &replica, disk_lags, out));
+        let now = self.local.now();
+        let disk_lags = self.storage.check_lag();
+        self.driver.drive(&replica, |out| self.driver.run_replica_timers(now, &replica, disk_lags, out));
         let within = time_to_hash(&replica);
         let hash_requests = nodes.iter().map(|node| async move {
-            if !self.shared.peers.is_connected(node) {
+            if !self.peers.is_connected(node) {
                 return None;
             }
             if let Some(acked) = is_late(node) {
                 return Some(Found::Behind(LogPosition::new(at.epoch, acked)));
             }
-            match self.shared.peers.ask(node, ReplicaRequest::Hash { partition, at }, within).await {
+            match self.peers.ask(node, ReplicaRequest::Hash { partition, at }, within).await {
                 Ok(ReplicaRequestReply::StateHash(found)) => Some(found),
                 Ok(_) | Err(_) => None,
             }
@@ -175,36 +215,27 @@ impl Replication {
         };
         let reports = nodes.into_iter().zip(others);
         let reports = reports.map(|(node, found)| CopyReport::of(node, at, hash, found)).collect();
-        let primary = self.shared.me.clone();
+        let primary = self.local.me.clone();
         Some((PartitionReport { partition, primary, position: at, hash, copies: reports }, passed))
     }
 
     /// Holds a replica's state for a moment and returns its position.
     pub(super) fn hold_local_state(&self, partition: PartitionId) -> Option<LogPosition> {
-        let replica = self.replica(partition)?;
-        let mut out = ReplicaActions::default();
-        let position = replica.hold_state(self.now(), HOLD_FOR, &mut out);
-        self.perform(&replica, out);
-        position
+        let replica = self.replicas.get(partition)?;
+        self.driver.drive(&replica, |out| replica.hold_state(self.local.now(), HOLD_FOR, out))
     }
 
     /// Hash of a replica's state at a position for which it was held.
     pub(super) async fn hash_local_state(&self, partition: PartitionId, at: LogPosition) -> Found {
-        let Some(replica) = self.replica(partition) else { return Found::Missing };
-        let deadline = self.now() + HASH_WITHIN;
+        let Some(replica) = self.replicas.get(partition) else { return Found::Missing };
+        let deadline = self.local.now() + HASH_WITHIN;
         loop {
-            let now = self.now();
-            let hashed = Arc::clone(&replica);
-            // Hashing a large state takes long.
-            let hashing = task::spawn_blocking(move || {
-                let mut out = ReplicaActions::default();
-                let found = hashed.hash_at(now, at, &mut out);
-                (found, out)
-            });
-            let Ok((found, out)) = hashing.await else { return Found::Missing };
-            self.perform(&replica, out);
+            let now = self.local.now();
+            let hashing =
+                drive_blocking(&self.driver, &replica, move |replica, out| replica.hash_at(now, at, out));
+            let Ok(found) = hashing.await else { return Found::Missing };
             match found {
-                Found::Behind(_) if self.now() < deadline => tokio::time::sleep(POLL_EVERY).await,
+                Found::Behind(_) if self.local.now() < deadline => tokio::time::sleep(POLL_EVERY).await,
                 Found::Hash(_) | Found::Missing => {
                     // A hash reads neither indexes nor filters, and ends at the first damage.
                     let table = replica.table();
@@ -216,6 +247,14 @@ impl Replication {
             }
         }
     }
+
+    /// `None`: too many wait already.
+    fn take_permit(&self) -> Option<ComparisonPermit<'_>> {
+        let before = self.count.fetch_add(1, Ordering::SeqCst);
+        // A refusal drops the permit, which takes the count back.
+        let permit = ComparisonPermit(&self.count);
+        (before < COMPARISONS_MAX).then_some(permit)
+    }
 }
 
 /// Maximum wait for the hash of a replica of the same size.
@@ -223,30 +262,11 @@ fn time_to_hash(replica: &LocalReplica) -> Duration {
     REQUEST_WITHIN + Duration::from_secs(replica.state_len() / HASHED_PER_SECOND)
 }
 
-/// Comparisons of replicas that run or wait.
-#[derive(Default)]
-pub(super) struct Comparisons {
-    /// Held while replicas are compared.
-    lock: tokio::sync::Mutex<()>,
-    /// Number of comparisons that run or wait.
-    count: AtomicU32,
-}
-
-impl Comparisons {
-    /// `None`: too many wait already.
-    fn admit(&self) -> Option<ComparisonPermit<'_>> {
-        let before = self.count.fetch_add(1, Ordering::SeqCst);
-        // A refusal drops the permit, which takes the count back.
-        let permit = ComparisonPermit(self);
-        (before < COMPARISONS_MAX).then_some(permit)
-    }
-}
-
 /// A comparison that runs or waits.
-struct ComparisonPermit<'a>(&'a Comparisons);
+struct ComparisonPermit<'a>(&'a AtomicU32);
 
 impl Drop for ComparisonPermit<'_> {
     fn drop(&mut self) {
-        self.0.count.fetch_sub(1, Ordering::SeqCst);
+        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }

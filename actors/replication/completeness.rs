@@ -6,43 +6,62 @@
 //!
 //! If a node is drained or lost, all others receive replicas at the same time. They must stay ready meanwhile.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{NodeName, PartitionId};
 
-use super::shared::Replication;
+use super::local_node::LocalNode;
+use super::replica_table::ReplicaTable;
 
-impl Replication {
+/// Knows whether this node has caught up.
+pub(crate) struct Completeness {
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    /// True once all replicas on this node were complete, until the cluster continues without the node.
+    has_caught_up: AtomicBool,
+}
+
+impl Completeness {
+    pub(super) fn new(local: &Arc<LocalNode>, replicas: &Arc<ReplicaTable>) -> Self {
+        Self {
+            local: Arc::clone(local),
+            replicas: Arc::clone(replicas),
+            has_caught_up: AtomicBool::default(),
+        }
+    }
+
     /// Number of partitions whose replicas are all complete, as far as this node knows, and number of partitions with a
     /// replica here. Replicas on lost or leaving nodes are not expected to count. Nor are those on nodes that are away,
     /// because a primary that never reached them can't see whether they count.
-    pub fn count_complete(&self, snapshot: &Snapshot) -> (usize, usize) {
+    pub(crate) fn count_complete(&self, snapshot: &Snapshot) -> (usize, usize) {
         self.count_complete_on(snapshot, |_| true)
     }
 
     /// Number of complete replicas on this node and of all that it should have, while it catches up after a start or an
     /// absence. `None`: it has caught up.
-    pub fn check_caught_up(&self, snapshot: &Snapshot) -> Option<(usize, usize)> {
-        if self.shared.has_caught_up.load(Ordering::Acquire) {
+    pub(crate) fn check_caught_up(&self, snapshot: &Snapshot) -> Option<(usize, usize)> {
+        if self.has_caught_up.load(Ordering::Acquire) {
             return None;
         }
-        let (complete, all) = self.count_complete_on(snapshot, |node| *node == self.shared.me);
+        let (complete, all) = self.count_complete_on(snapshot, |node| *node == self.local.me);
         if complete == all && self.may_serve_in(snapshot) {
-            self.shared.has_caught_up.store(true, Ordering::Release);
+            self.has_caught_up.store(true, Ordering::Release);
         }
         (complete < all).then_some((complete, all))
     }
 
     /// Partitions in which the leader may take this node's replica for complete although it isn't, sorted.
-    pub fn lagging(&self, snapshot: &Snapshot) -> Vec<PartitionId> {
-        let now = self.now();
-        let me = &self.shared.me;
+    pub(crate) fn lagging(&self, snapshot: &Snapshot) -> Vec<PartitionId> {
+        let now = self.local.now();
+        let me = &self.local.me;
         let counted = snapshot.partitions().filter(|(_, assignment)| assignment.is_in_sync(me));
-        let missing =
-            counted.map(|(partition, _)| partition).filter(|partition| self.replica(*partition).is_none());
+        let missing = counted
+            .map(|(partition, _)| partition)
+            .filter(|partition| self.replicas.get(*partition).is_none());
         let mut lagging: Vec<PartitionId> = missing.collect();
-        for replica in self.replicas() {
+        for replica in self.replicas.all() {
             let is_counted = snapshot.assignment(replica.partition).is_some_and(|it| it.is_in_sync(me));
             if replica.lags(now, is_counted) {
                 lagging.push(replica.partition);
@@ -54,14 +73,14 @@ impl Replication {
 
     /// If a snapshot continues without this boot, its replicas may miss writes from now on.
     pub(super) fn handle_own_status(&self, snapshot: &Snapshot) {
-        if !self.may_serve_in(snapshot) && self.shared.has_caught_up.swap(false, Ordering::AcqRel) {
-            self.replicas().iter().for_each(|replica| replica.handle_left_behind());
+        if !self.may_serve_in(snapshot) && self.has_caught_up.swap(false, Ordering::AcqRel) {
+            self.replicas.all().iter().for_each(|replica| replica.handle_left_behind());
         }
     }
 
     fn may_serve_in(&self, snapshot: &Snapshot) -> bool {
-        let member = snapshot.member(self.shared.me.as_str());
-        member.is_some_and(|member| member.id() == self.shared.transport.local() && member.status.may_serve())
+        let member = snapshot.member(self.local.me.as_str());
+        member.is_some_and(|member| member.id() == &self.local.boot && member.status.may_serve())
     }
 
     /// As [`Self::count_complete`], for the replicas on the selected nodes.
@@ -70,10 +89,10 @@ impl Replication {
         snapshot: &Snapshot,
         is_selected: impl Fn(&NodeName) -> bool,
     ) -> (usize, usize) {
-        let index = snapshot.member_index(self.shared.me.as_str()).map(|at| at as u32);
-        let Some(index) = index.filter(|_| self.has_replicated_kinds()) else { return (0, 0) };
-        let now = self.now();
-        let leaving = self.departures().leaving(snapshot);
+        let index = snapshot.member_index(self.local.me.as_str()).map(|at| at as u32);
+        let Some(index) = index.filter(|_| !self.replicas.kinds().is_empty()) else { return (0, 0) };
+        let now = self.local.now();
+        let leaving = self.local.departures().leaving(snapshot);
         let mut complete = 0;
         let mut all = 0;
         for (partition, assignment) in snapshot.partitions() {
@@ -86,8 +105,9 @@ impl Replication {
             let nodes: Vec<NodeName> =
                 nodes.filter(|node| is_selected(node) && !leaving.contains(node)).cloned().collect();
             all += 1;
-            complete +=
-                usize::from(self.replica(partition).is_some_and(|replica| replica.are_complete(now, &nodes)));
+            complete += usize::from(
+                self.replicas.get(partition).is_some_and(|replica| replica.are_complete(now, &nodes)),
+            );
         }
         (complete, all)
     }

@@ -23,11 +23,16 @@ use tumen_core::table::KeyRange;
 use tumen_core::time::Moment;
 
 use self::fetching::{Fetched, Laggards};
-use self::reports::{ClusterDamage, DamageReport};
+use self::reports::{ClusterDamage, DamageReport, DamageReports};
 use self::scrub::Scrub;
+use super::capacity_guard::CapacityGuard;
+use super::local_node::LocalNode;
+use super::peers::Peers;
 use super::replica::LocalReplica;
-use super::shared::Replication;
+use super::replica_table::ReplicaTable;
 use super::store::Disk;
+use super::store::states::StateWriter;
+use super::store::storage::ReplicaStorage;
 use crate::table::{Outlook, Rewrite, Table, TableError};
 use crate::{task, upkeep};
 
@@ -44,15 +49,6 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 const POLLS_MAX: usize = 3000;
 /// Number of ranges in one report.
 const RANGES_NAMED_MAX: usize = 8;
-
-/// The repairs of one node.
-#[derive(Default)]
-pub(super) struct Repairs {
-    /// Locked during an attempt, because a table must not be mended while it is written again.
-    attempts: tokio::sync::Mutex<BTreeMap<PartitionId, Attempts>>,
-    finished: AtomicU64,
-    scrub: Scrub,
-}
 
 /// The attempts to repair one replica.
 struct Attempts {
@@ -83,10 +79,47 @@ impl Attempts {
     }
 }
 
-impl Replication {
+/// The repairs of one node.
+pub(crate) struct Repairs {
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    capacity: Arc<CapacityGuard>,
+    peers: Arc<Peers>,
+    storage: Arc<ReplicaStorage>,
+    state_writer: Arc<StateWriter>,
+    /// Locked during an attempt, because a table must not be mended while it is written again.
+    attempts: tokio::sync::Mutex<BTreeMap<PartitionId, Attempts>>,
+    finished: AtomicU64,
+    scrub: Scrub,
+    damage: DamageReports,
+}
+
+impl Repairs {
+    pub(super) fn new(
+        local: &Arc<LocalNode>,
+        replicas: &Arc<ReplicaTable>,
+        capacity: &Arc<CapacityGuard>,
+        peers: &Arc<Peers>,
+        storage: &Arc<ReplicaStorage>,
+        state_writer: &Arc<StateWriter>,
+    ) -> Self {
+        Self {
+            local: Arc::clone(local),
+            replicas: Arc::clone(replicas),
+            capacity: Arc::clone(capacity),
+            peers: Arc::clone(peers),
+            storage: Arc::clone(storage),
+            state_writer: Arc::clone(state_writer),
+            attempts: tokio::sync::Mutex::default(),
+            finished: AtomicU64::default(),
+            scrub: Scrub::default(),
+            damage: DamageReports::default(),
+        }
+    }
+
     /// Repairs and scrubs for as long as the node runs.
     pub(super) async fn run_repairs(&self) {
-        let Some(disk) = &self.shared.disk else { return };
+        let Some(disk) = self.storage.disk() else { return };
         let repairing = async {
             // A table may have the traces of damage from before the start.
             let mut is_unfinished = true;
@@ -97,21 +130,21 @@ impl Replication {
                 }
             }
         };
-        let scrubbing = self.shared.repairs.scrub.run(self.shared.clock, disk, &self.shared.replicas);
+        let scrubbing = self.scrub.run(self.local.clock, disk, &self.replicas);
         futures_util::future::join(Box::pin(repairing), scrubbing).await;
     }
 
     /// Replaces what this node knows from the reports of all nodes.
     pub(crate) fn handle_cluster_damage(&self, damage: ClusterDamage) {
-        self.shared.damage.set_in_cluster(damage);
+        self.damage.set_in_cluster(damage);
     }
 
     /// The replicas here that are not repaired yet.
     pub(crate) fn damage_reports(&self) -> BTreeMap<PartitionId, DamageReport> {
-        let mut reports = self.shared.damage.local();
-        if self.shared.disk.as_ref().is_some_and(|disk| disk.files.has_damage()) {
+        let mut reports = self.damage.local();
+        if self.storage.disk().is_some_and(|disk| disk.files.has_damage()) {
             // These wait for their first attempt.
-            for replica in self.replicas() {
+            for replica in self.replicas.all() {
                 if let Some(error) = replica.table().fault() {
                     reports.entry(replica.partition).or_insert_with(|| DamageReport::of(&error));
                 }
@@ -123,50 +156,48 @@ impl Replication {
     /// The replicas that should not be primary if another one can, each with the reason.
     pub(crate) fn unfit_to_lead(&self) -> BTreeMap<PartitionId, String> {
         let damaged = self.damage_reports().into_keys().filter_map(|partition| {
-            let table = self.replica(partition)?.table();
+            let table = self.replicas.get(partition)?.table();
             let error = table.fault().filter(|error| error.is_damage() || table.has_lasting_fault())?;
             Some((partition, error.to_string()))
         });
-        damaged.chain(self.unreadable()).collect()
+        damaged.chain(self.replicas.unreadable()).collect()
     }
 
     /// `None`: the node has no disk.
-    pub fn repair_stats(&self) -> Option<RepairStats> {
-        self.shared.disk.as_ref()?;
-        let scrub = self.shared.repairs.scrub.progress();
+    pub(crate) fn repair_stats(&self) -> Option<RepairStats> {
+        self.storage.disk()?;
+        let scrub = self.scrub.progress();
         Some(RepairStats {
             damaged: self.damage_reports().len() as u64,
-            repaired: self.shared.repairs.finished.load(Ordering::Relaxed),
+            repaired: self.finished.load(Ordering::Relaxed),
             scrubs: scrub.passes,
-            scrub_age: scrub.checked_since.map_or(Duration::ZERO, |since| self.now().since(since)),
+            scrub_age: scrub.checked_since.map_or(Duration::ZERO, |since| self.local.now().since(since)),
         })
     }
 
     /// Makes the attempts that are due. Returns whether any replica needed a repair.
     async fn repair_all(&self, disk: &Disk) -> bool {
-        let repairs = &self.shared.repairs;
-        let mut damaged = self.replicas();
+        let mut damaged = self.replicas.all();
         damaged.retain(|replica| replica.table().needs_repair());
         let is_whole =
             |partition: &PartitionId| damaged.binary_search_by_key(partition, |it| it.partition).is_err();
-        for (partition, _) in repairs.attempts.lock().await.extract_if(.., |partition, _| is_whole(partition))
-        {
+        for (partition, _) in self.attempts.lock().await.extract_if(.., |partition, _| is_whole(partition)) {
             tracing::info!(%partition, "replica has no damaged file any more");
-            self.shared.damage.withdraw(partition);
-            self.replica(partition).inspect(|replica| replica.table().restart_scans());
+            self.damage.withdraw(partition);
+            self.replicas.get(partition).inspect(|replica| replica.table().restart_scans());
         }
         for replica in &damaged {
-            let mut all = repairs.attempts.lock().await;
-            let begun = self.now();
+            let mut all = self.attempts.lock().await;
+            let begun = self.local.now();
             let attempts = all.entry(replica.partition).or_insert_with(|| Attempts::new(begun));
             if begun < attempts.next_at && !replica.table().has_suspected_files() {
                 continue;
             }
             if let Err(error) = self.repair(disk, replica, attempts).await {
-                self.shared.damage.report(replica.partition, DamageReport::of(&error));
+                self.damage.report(replica.partition, DamageReport::of(&error));
             }
-            attempts.next_at =
-                self.now() + (9 * self.now().since(begun)).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
+            attempts.next_at = self.local.now()
+                + (9 * self.local.now().since(begun)).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
         }
         !damaged.is_empty()
     }
@@ -180,13 +211,13 @@ impl Replication {
         let partition = replica.partition;
         let table = replica.table();
         if let Some(error) = table.fault().filter(|_| attempts.next_at == attempts.first_at) {
-            self.shared.damage.report(partition, DamageReport::of(&error));
+            self.damage.report(partition, DamageReport::of(&error));
         }
         on_thread(&table, Table::check_faults).await?;
         if !table.needs_repair() {
             return Ok(());
         }
-        let age = self.now().since(attempts.first_at);
+        let age = self.local.now().since(attempts.first_at);
         if let Some(error) = table.fault().filter(|error| !error.is_damage() && age < ERRORS_LAST_AFTER) {
             return Err(error);
         }
@@ -198,8 +229,10 @@ impl Replication {
             table.set_outlook(Outlook::Lasting);
             if attempts.may_follow_loss {
                 // Its older files may have rows that the files of that replica lack.
-                let kept =
-                    self.set_aside(replica, "another replica may have given up its damaged rows").await;
+                let kept = self
+                    .storage
+                    .set_aside(replica, "another replica may have given up its damaged rows")
+                    .await;
                 kept.map_err(|error| TableError::Postponed(error.to_string()))?;
                 attempts.may_follow_loss = false;
             }
@@ -218,23 +251,23 @@ impl Replication {
         let is_primary = replica.primary_status().borrow().phase.is_some();
         let is_final = report.stage == Stage::Lost || is_primary && age >= WAITING_MAX;
         table.set_outlook(if is_final { Outlook::Unrepairable } else { Outlook::Lasting });
-        self.shared.damage.report(partition, report);
+        self.damage.report(partition, report);
         Ok(())
     }
 
     /// Replaces the files of a table without gaps.
     async fn rewrite(&self, disk: &Disk, replica: &Arc<LocalReplica>) -> Result<(), TableError> {
         let table = replica.table();
-        if table.committed().stream_len(None) > self.shared.capacity.room_for_files() {
+        if table.committed().stream_len(None) > self.capacity.room_for_files() {
             return Err(TableError::Postponed("the disk has no room to write the table again".into()));
         }
-        let buffer_len = self.shared.capacity.arriving_buffer_len();
+        let buffer_len = self.capacity.arriving_buffer_len();
         let mut rewrite = disk.files.write(move || Rewrite::begin(&table, buffer_len)).await?;
         for _ in 0..POLLS_MAX {
             let Some(unfinished) = disk.files.write(move || rewrite.finish()).await? else {
                 self.save(disk, replica).await?;
-                self.shared.repairs.finished.fetch_add(1, Ordering::Relaxed);
-                self.shared.damage.withdraw(replica.partition);
+                self.finished.fetch_add(1, Ordering::Relaxed);
+                self.damage.withdraw(replica.partition);
                 tracing::info!(partition = %replica.partition, "replica is repaired");
                 return Ok(());
             };
@@ -246,7 +279,7 @@ impl Replication {
 
     /// Writes a checkpoint if a repair has filled the write buffer, so that memory stays bounded.
     async fn save_if_large(&self, disk: &Disk, replica: &Arc<LocalReplica>) -> Result<(), TableError> {
-        if replica.table().sizes().buffered < self.shared.capacity.arriving_buffer_len() as u64 {
+        if replica.table().sizes().buffered < self.capacity.arriving_buffer_len() as u64 {
             return Ok(());
         }
         self.save(disk, replica).await
@@ -258,12 +291,17 @@ impl Replication {
         for _ in 0..POLLS_MAX {
             if replica.request_state_write() {
                 let before = table.read().checkpoints();
-                self.write_state(disk, replica).await;
+                self.state_writer.write_state(disk, replica).await;
                 return if table.read().checkpoints() > before { Ok(()) } else { Err(no_checkpoint()) };
             }
             tokio::time::sleep(POLL_EVERY).await;
         }
         Err(no_checkpoint())
+    }
+
+    /// Returns whether a counted replica is damaged. Its repair may need the rows of any other replica.
+    pub(super) fn has_damaged_member(&self, partition: PartitionId) -> bool {
+        self.damage.has_damaged_member(partition)
     }
 }
 

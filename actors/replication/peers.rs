@@ -92,4 +92,8 @@ impl Peers {
         self.transport.call(to, Service::Replication, ROUND_TRIP_WITHIN, |_| {}).await.ok()?;
         Some(sent_at.elapsed())
     }
+
+    pub(super) const fn transport(&self) -> &Transport {
+        &self.transport
+    }
 }

@@ -6,7 +6,11 @@ use tokio::sync::Semaphore;
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
 
-use super::shared::Replication;
+use super::comparison::Comparisons;
+use super::damage::Repairs;
+use super::local_node::LocalNode;
+use super::transfer::listing::TransferList;
+use super::transfer::receiving::StateReceiver;
 use crate::codec;
 use crate::transport::{DATA_LEN_MAX, IncomingRequest, Serve, ServeError};
 
@@ -14,14 +18,78 @@ use crate::transport::{DATA_LEN_MAX, IncomingRequest, Serve, ServeError};
 const REQUESTS_MAX: usize = 64;
 
 /// Answers other nodes' questions about replicas.
+#[derive(Clone)]
 pub(super) struct ReplicaRequestHandler {
-    replication: Replication,
+    local: Arc<LocalNode>,
+    repairs: Arc<Repairs>,
+    comparisons: Arc<Comparisons>,
+    transfer_list: Arc<TransferList>,
+    state_receiver: Arc<StateReceiver>,
     permits: Arc<Semaphore>,
 }
 
 impl ReplicaRequestHandler {
-    pub(super) fn new(replication: Replication) -> Self {
-        Self { replication, permits: Arc::new(Semaphore::new(REQUESTS_MAX)) }
+    pub(super) fn new(
+        local: &Arc<LocalNode>,
+        repairs: &Arc<Repairs>,
+        comparisons: &Arc<Comparisons>,
+        transfer_list: &Arc<TransferList>,
+        state_receiver: &Arc<StateReceiver>,
+    ) -> Self {
+        Self {
+            local: Arc::clone(local),
+            repairs: Arc::clone(repairs),
+            comparisons: Arc::clone(comparisons),
+            transfer_list: Arc::clone(transfer_list),
+            state_receiver: Arc::clone(state_receiver),
+            permits: Arc::new(Semaphore::new(REQUESTS_MAX)),
+        }
+    }
+
+    async fn handle_replica_request(&self, from: NodeName, request: ReplicaRequest) -> ReplicaRequestReply {
+        match request {
+            ReplicaRequest::Admit(header) => {
+                ReplicaRequestReply::Admission(self.state_receiver.admit(from, header))
+            }
+            ReplicaRequest::ListTransfers => {
+                ReplicaRequestReply::Transfers(self.transfer_list.local_transfers())
+            }
+            ReplicaRequest::ListOutgoing => {
+                ReplicaRequestReply::Outgoing(self.transfer_list.local_outgoing())
+            }
+            ReplicaRequest::HeldRows(partition) => {
+                ReplicaRequestReply::Held(self.state_receiver.held_rows(partition).await)
+            }
+            ReplicaRequest::DeleteDamaged(_) => ReplicaRequestReply::Deleted(false),
+            ReplicaRequest::ReadRows { partition, generation, range } => {
+                ReplicaRequestReply::Rows(self.repairs.read_rows(partition, generation, range).await)
+            }
+            ReplicaRequest::LostRows { partition, gives_up } => {
+                ReplicaRequestReply::LostRows(self.repairs.handle_lost_rows(partition, gives_up).await)
+            }
+            ReplicaRequest::SetAside(partition) => ReplicaRequestReply::SetAside(
+                self.repairs.handle_set_aside(partition).await.map_err(|error| error.to_string()),
+            ),
+            ReplicaRequest::ListDamaged => {
+                ReplicaRequestReply::Damaged(self.repairs.damage_reports().into_keys().collect())
+            }
+            ReplicaRequest::PauseApply(partition) => {
+                ReplicaRequestReply::AppliedThrough(self.comparisons.hold_local_state(partition))
+            }
+            ReplicaRequest::Hash { partition, at } => {
+                ReplicaRequestReply::StateHash(self.comparisons.hash_local_state(partition, at).await)
+            }
+            ReplicaRequest::FullSync => self
+                .comparisons
+                .full_sync(None)
+                .await
+                .map_or(ReplicaRequestReply::Busy, ReplicaRequestReply::Report),
+            ReplicaRequest::SyncPartition(partition) => self
+                .comparisons
+                .full_sync(Some(partition))
+                .await
+                .map_or(ReplicaRequestReply::Busy, ReplicaRequestReply::Report),
+        }
     }
 }
 
@@ -41,8 +109,8 @@ impl Serve for ReplicaRequestHandler {
                 incoming.reply.fail(ServeError::Overloaded);
                 continue;
             };
-            let this = self.replication.clone();
-            self.replication.spawn(async move {
+            let this = self.clone();
+            self.local.spawn(async move {
                 let reply = this.handle_replica_request(from, request).await;
                 drop(permit);
                 match codec::try_pack(&reply, DATA_LEN_MAX - codec::HEADER_LEN) {
@@ -53,45 +121,6 @@ impl Serve for ReplicaRequestHandler {
                     }
                 }
             });
-        }
-    }
-}
-
-impl Replication {
-    async fn handle_replica_request(&self, from: NodeName, request: ReplicaRequest) -> ReplicaRequestReply {
-        match request {
-            ReplicaRequest::Admit(header) => ReplicaRequestReply::Admission(self.admit(from, header)),
-            ReplicaRequest::ListTransfers => ReplicaRequestReply::Transfers(self.local_transfers()),
-            ReplicaRequest::ListOutgoing => ReplicaRequestReply::Outgoing(self.local_outgoing()),
-            ReplicaRequest::HeldRows(partition) => ReplicaRequestReply::Held(
-                self.shared.kept_copies.held_rows(&self.shared.replicas, partition).await,
-            ),
-            ReplicaRequest::DeleteDamaged(_) => ReplicaRequestReply::Deleted(false),
-            ReplicaRequest::ReadRows { partition, generation, range } => {
-                ReplicaRequestReply::Rows(self.read_rows(partition, generation, range).await)
-            }
-            ReplicaRequest::LostRows { partition, gives_up } => {
-                ReplicaRequestReply::LostRows(self.handle_lost_rows(partition, gives_up).await)
-            }
-            ReplicaRequest::SetAside(partition) => ReplicaRequestReply::SetAside(
-                self.handle_set_aside(partition).await.map_err(|error| error.to_string()),
-            ),
-            ReplicaRequest::ListDamaged => {
-                ReplicaRequestReply::Damaged(self.damage_reports().into_keys().collect())
-            }
-            ReplicaRequest::PauseApply(partition) => {
-                ReplicaRequestReply::AppliedThrough(self.hold_local_state(partition))
-            }
-            ReplicaRequest::Hash { partition, at } => {
-                ReplicaRequestReply::StateHash(self.hash_local_state(partition, at).await)
-            }
-            ReplicaRequest::FullSync => {
-                self.full_sync(None).await.map_or(ReplicaRequestReply::Busy, ReplicaRequestReply::Report)
-            }
-            ReplicaRequest::SyncPartition(partition) => self
-                .full_sync(Some(partition))
-                .await
-                .map_or(ReplicaRequestReply::Busy, ReplicaRequestReply::Report),
         }
     }
 }

@@ -1,18 +1,20 @@
 //! The replicas on this node by partition, and what applies to all of them: their cluster, its generation, and the modes
 //! of its groups.
 
+pub(super) mod reports;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
-use tumen_core::ids::{ClusterId, Generation, GroupId, NodeName, PartitionId};
+use tumen_core::ids::{ClusterId, Generation, GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replica_set::ReplicaId;
 use tumen_core::partitions::replication::{AckPolicy, Config};
 
-use super::leadership::kinds::ReplicatedKindsByGroup;
+use super::leadership::kinds::{ReplicatedKind, ReplicatedKindsByGroup};
 use super::replica::{self, LocalReplica};
 use crate::clock::{self, Clock};
 
@@ -22,7 +24,7 @@ const ANY_GENERATION: u64 = u64::MAX;
 const NO_GENERATION: u64 = u64::MAX - 1;
 
 /// The replicas on this node.
-pub(super) struct ReplicaTable {
+pub(crate) struct ReplicaTable {
     me: NodeName,
     clock: Clock,
     config: Config,
@@ -37,8 +39,6 @@ pub(super) struct ReplicaTable {
     generation: AtomicU64,
     /// True once a snapshot has confirmed the cluster. Until then, replicas that were read from disk answer nothing.
     is_confirmed: AtomicBool,
-    /// Replicas that the newest known snapshot neither wants nor counts. They are deleted once others have replaced them.
-    unneeded: Mutex<Vec<PartitionId>>,
 }
 
 impl ReplicaTable {
@@ -63,7 +63,6 @@ impl ReplicaTable {
             cluster: Mutex::new(cluster),
             generation: AtomicU64::new(ANY_GENERATION),
             is_confirmed: AtomicBool::new(cluster.is_none()),
-            unneeded: Mutex::default(),
         }
     }
 
@@ -120,11 +119,6 @@ impl ReplicaTable {
         }
     }
 
-    /// Replicas that the newest known snapshot neither wants nor counts.
-    pub(super) fn unneeded(&self) -> MutexGuard<'_, Vec<PartitionId>> {
-        self.unneeded.lock()
-    }
-
     /// Says whether a replica acknowledges entries before or after its disk has them. While the mode is unknown, it
     /// acknowledges after, which is always safe.
     fn acks_of(&self, group: GroupId) -> AckPolicy {
@@ -171,5 +165,23 @@ impl ReplicaTable {
     pub(super) fn is_of_this_side(&self, fence: &Fence) -> bool {
         let known = self.generation.load(Ordering::SeqCst);
         known == ANY_GENERATION || known == fence.generation.0
+    }
+
+    /// Returns whether a partition has a log under this snapshot. That doesn't depend on the kinds of this program.
+    pub(crate) fn has_log(&self, snapshot: &Snapshot, partition: PartitionId) -> bool {
+        snapshot.has_log(partition, self.kinds.cluster_kinds().numbering().as_ref())
+    }
+
+    /// The replicated kinds that must not run in the users' partitions under this snapshot, each with the reason.
+    pub(crate) fn held_kinds(&self, snapshot: &Snapshot) -> BTreeMap<Kind, &'static str> {
+        let kinds = self.kinds.of(GroupId::Users);
+        let numbering = kinds.numbering();
+        let obstacle = |kind: &ReplicatedKind| match &numbering {
+            Some(numbering) => snapshot.kind_obstacle(numbering, &kind.name, kind.mode),
+            None => {
+                Some("its node cannot tell the kinds in the cluster's data apart, see `GET /ready` there")
+            }
+        };
+        kinds.iter().filter_map(|kind| Some((kind.name.clone(), obstacle(kind)?))).collect()
     }
 }

@@ -6,19 +6,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tumen_core::cluster::capacity::LeftOut;
+use tumen_core::cluster::member::Status;
 use tumen_core::cluster::snapshot::{Assignment, Snapshot};
 use tumen_core::ids::{NodeName, PartitionId};
-use tumen_core::partitions::replication::Record;
 
-use super::leadership::wanted_and_gone;
+use super::driver::Driver;
+use super::local_node::LocalNode;
+use super::perform::Perform;
 use super::replica_table::ReplicaTable;
-use super::shared::Replication;
-
-/// The stalled disks, and the snapshot to which a change of them applies.
-pub(super) struct StalledDisks {
-    me: NodeName,
-    state: Mutex<Stalled>,
-}
 
 #[derive(Default)]
 struct Stalled {
@@ -29,22 +24,38 @@ struct Stalled {
     has_changed: bool,
 }
 
+/// The stalled disks, and the snapshot to which a change of them applies.
+pub(crate) struct StalledDisks {
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    driver: Arc<Driver>,
+    state: Mutex<Stalled>,
+}
+
 impl StalledDisks {
-    pub(super) fn new(me: NodeName) -> Self {
-        Self { me, state: Mutex::default() }
+    pub(super) fn new(local: &Arc<LocalNode>, replicas: &Arc<ReplicaTable>, driver: &Arc<Driver>) -> Self {
+        Self {
+            local: Arc::clone(local),
+            replicas: Arc::clone(replicas),
+            driver: Arc::clone(driver),
+            state: Mutex::default(),
+        }
     }
 
-    fn nodes(&self) -> Vec<NodeName> {
+    /// The other nodes whose disk is stalled.
+    pub(crate) fn nodes(&self) -> Vec<NodeName> {
         self.state.lock().nodes.clone()
     }
 
-    fn set_nodes(&self, nodes: &BTreeSet<NodeName>) {
+    /// Replaces these nodes. It takes effect with the next timer, and never waits for the disk.
+    pub(crate) fn set_nodes(&self, nodes: &BTreeSet<NodeName>) {
         let mut stalled = self.state.lock();
-        stalled.nodes = nodes.iter().filter(|node| **node != self.me).cloned().collect();
+        stalled.nodes = nodes.iter().filter(|node| **node != self.local.me).cloned().collect();
         stalled.has_changed = true;
     }
 
-    fn set_left_out(&self, left_out: BTreeMap<PartitionId, Vec<LeftOut>>) {
+    /// Replaces the replicas on full nodes that should not count. It takes effect with the next timer.
+    pub(crate) fn set_left_out(&self, left_out: BTreeMap<PartitionId, Vec<LeftOut>>) {
         let mut stalled = self.state.lock();
         stalled.has_changed |= stalled.left_out != left_out;
         stalled.left_out = left_out;
@@ -58,7 +69,7 @@ impl StalledDisks {
     /// The nodes that should have a replica of a partition, and those that are gone, stalled or full.
     pub(super) fn wanted_and_unavailable(
         &self,
-        replicas: &ReplicaTable,
+
         snapshot: &Snapshot,
         partition: PartitionId,
         assignment: &Assignment,
@@ -69,8 +80,8 @@ impl StalledDisks {
         let left_out = stalled.left_out.get(&partition).cloned().unwrap_or_default();
         // The control threads take this lock, and a replica may wait for the disk.
         drop(stalled);
-        for left_out in left_out.iter().filter(|it| it.node != self.me) {
-            let own = replicas.get(partition).and_then(|replica| replica.record_as_primary());
+        for left_out in left_out.iter().filter(|it| it.node != self.local.me) {
+            let own = self.replicas.get(partition).and_then(|replica| replica.record_as_primary());
             let record = own.filter(|it| it.epoch == assignment.epoch).unwrap_or_else(|| assignment.record());
             left_out.apply(&record, &mut wanted, &mut gone);
         }
@@ -88,42 +99,27 @@ impl StalledDisks {
         let mut stalled = self.state.lock();
         stalled.has_changed |= !stalled.snapshot.as_ref().is_some_and(|newest| Arc::ptr_eq(newest, snapshot));
     }
-}
-
-impl Replication {
-    /// Replaces the list of nodes whose disk is stalled. It takes effect with the next timer, and never waits for the disk.
-    pub fn handle_stalled_disks(&self, nodes: &BTreeSet<NodeName>) {
-        self.shared.stalled_disks.set_nodes(nodes);
-    }
-
-    /// The other nodes whose disk is stalled.
-    pub(crate) fn stalled_nodes(&self) -> Vec<NodeName> {
-        self.shared.stalled_disks.nodes()
-    }
-
-    /// The counted replicas of the partitions that this node leads.
-    pub(crate) fn led_records(&self) -> BTreeMap<PartitionId, Record> {
-        self.replicas().iter().filter_map(|it| Some((it.partition, it.record_as_primary()?))).collect()
-    }
-
-    /// Replaces the list of replicas on full nodes that should not count. It takes effect with the next timer.
-    pub(crate) fn handle_left_out(&self, left_out: BTreeMap<PartitionId, Vec<LeftOut>>) {
-        self.shared.stalled_disks.set_left_out(left_out);
-    }
 
     /// Passes a changed list to the primaries.
     pub(super) fn apply_stalled_disks(&self) {
-        let Some(snapshot) = self.shared.stalled_disks.take_change() else { return };
-        for replica in self.replicas() {
+        let Some(snapshot) = self.take_change() else { return };
+        for replica in self.replicas.all() {
             let Some(assignment) = snapshot.assignment(replica.partition) else { continue };
-            let (wanted, gone) = self.shared.stalled_disks.wanted_and_unavailable(
-                &self.shared.replicas,
-                &snapshot,
-                replica.partition,
-                assignment,
-            );
-            self.drive(&replica, |out| replica.handle_assignment(self.now(), wanted, gone, out));
+            let (wanted, gone) = self.wanted_and_unavailable(&snapshot, replica.partition, assignment);
+            self.driver.drive(&replica, |out| replica.handle_assignment(self.local.now(), wanted, gone, out));
         }
-        self.shared.stalled_disks.handle_applied(&snapshot);
+        self.handle_applied(&snapshot);
     }
+}
+
+/// Nodes that should have a replica by this snapshot, and nodes that are gone, so that writes continue without them.
+/// The second list has all lost nodes, also those whose replica doesn't count. Otherwise the primary would add a
+/// dropped replica again, because the last message from it says that it is complete.
+fn wanted_and_gone(snapshot: &Snapshot, assignment: &Assignment) -> (Vec<NodeName>, Vec<NodeName>) {
+    let wanted = assignment.copies.iter().map(|at| snapshot.members[*at as usize].name().clone()).collect();
+    let lost = snapshot.members.iter().filter(|member| member.status == Status::Lost);
+    let lost = lost.map(|member| member.name().clone());
+    let former_members = assignment.members.iter().map(|replica| replica.node.clone());
+    let former_members = former_members.filter(|node| snapshot.member(node.as_str()).is_none());
+    (wanted, lost.chain(former_members).collect())
 }

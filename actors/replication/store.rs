@@ -10,7 +10,8 @@
 //! [`records`] has the format, [`journal`] the files, and [`trimming`] frees them. [`states`] writes state
 //! snapshots, and [`tables`] decides about checkpoints and merges. Before the switch of formats, [`legacy`] takes the place
 //! of the fsync. [`loading`] reads both formats when the node starts.
-//! After damage it uses [`setting_aside`], [`rebuilding`] and [`remnants`].
+//! [`writer`] runs the writes, and [`storage`] answers the rest of the node.
+//! After damage loading uses [`setting_aside`], [`rebuilding`] and [`remnants`].
 
 mod lag;
 mod legacy;
@@ -21,26 +22,26 @@ mod remnants;
 mod scrubbing;
 mod setting_aside;
 mod snapshot;
-mod states;
+pub(super) mod states;
+pub(super) mod storage;
 mod tables;
 #[cfg(test)]
 mod tests;
 mod trimming;
+pub(super) mod writer;
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tumen_core::cluster::kinds::Numbering;
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::cluster::store_rollback::is_rolled_back;
 use tumen_core::ids::{ClusterId, NodeName, PartitionId};
-use tumen_core::storage::{StoreMark, Writes};
+use tumen_core::storage::StoreMark;
 use tumen_storage::journal;
 pub(super) use tumen_storage::journal::records;
 
@@ -50,16 +51,13 @@ use self::states::NamedFiles;
 pub(super) use self::tables::{SMALL_MERGE_LEN, TableUpkeep};
 use self::trimming::{Limits, Trimming};
 use super::replica::LocalReplica;
-use super::shared::Replication;
 use crate::calls::ClusterKinds;
-use crate::store::{Batch, DataDir, Store, StoreError};
+use crate::store::{Batch, Store, StoreError};
 use crate::table::TableFiles;
 
 type Journal = journal::Journal<LocalReplica>;
 type SyncedWrites = journal::segments::SyncedWrites<LocalReplica>;
 
-/// Maximum number of batches that are on their way into `copies.redb`. While one is being written, the next one fills.
-const BATCHES_MAX: usize = 2;
 /// Maximum delay of changes for which no answer waits, so that they share a batch.
 const LINGER: Duration = Duration::from_millis(50);
 
@@ -89,9 +87,7 @@ pub(crate) struct Disk {
     urgent_wake: Notify,
     state_queue: Mutex<VecDeque<Arc<LocalReplica>>>,
     state_wake: Notify,
-    batches: Arc<Semaphore>,
-    /// Held by the task that takes changes, until the store has received them.
-    write_lock: tokio::sync::Mutex<()>,
+
     /// Number of the last written state.
     last_state_number: AtomicU64,
     /// Number of replicas that were found damaged since the node started.
@@ -167,8 +163,7 @@ impl Disk {
             urgent_wake: Notify::new(),
             state_queue: Mutex::default(),
             state_wake: Notify::new(),
-            batches: Arc::new(Semaphore::new(BATCHES_MAX)),
-            write_lock: tokio::sync::Mutex::default(),
+
             last_state_number: AtomicU64::new(newest),
             rebuilt: rebuilt.into(),
             failed: OnceLock::new(),
@@ -300,219 +295,9 @@ impl Disk {
         self.wants_segments.fetch_or(has_tables, Ordering::SeqCst);
         self.wake.notify_one();
     }
-
-    /// Returns whether the disk lags so far that acknowledgements have to wait for it.
-    pub(super) fn check_lag(&self) -> bool {
-        self.lag.check()
-    }
 }
 
 /// Adds the records that the segments have on disk to the writes of the store.
 fn with_records(mark: StoreMark, journal: &Journal) -> StoreMark {
     StoreMark { writes: mark.writes + journal.synced(), ..mark }
-}
-
-impl Replication {
-    /// Writes the changes of these replicas to the journal, so that they survive a killed process. Callers do this
-    /// before anything that depends on them leaves the node. `false`: the disk accepts no further writes, and nothing may
-    /// leave.
-    pub(super) fn write_journal<'a>(
-        &self,
-        replicas: impl IntoIterator<Item = &'a Arc<LocalReplica>>,
-    ) -> bool {
-        let Some(disk) = &self.shared.disk else { return true };
-        if disk.is_distrusted.load(Ordering::Acquire) {
-            return false;
-        }
-        let result = disk.journal.write_changes(replicas).map_err(|error| disk.journal.error(&error));
-        if let Err(error) = &result {
-            self.handle_disk_failed(disk, error);
-        }
-        result.is_ok()
-    }
-
-    /// The store of the replicas, if there is a disk.
-    pub fn store(&self) -> Option<&Store> {
-        self.shared.disk.as_ref().map(|disk| &disk.store)
-    }
-
-    /// The data directory, if the replicas are on a real disk.
-    pub fn data_dir(&self) -> Option<&Path> {
-        self.store()?.path()?.parent()
-    }
-
-    /// Progress of each writer to the disk. It never waits for the disk.
-    pub fn disk_writes(&self) -> Vec<Writes> {
-        self.shared.disk.iter().flat_map(|disk| [disk.store.writes(), disk.journal.writes()]).collect()
-    }
-
-    /// Age of the oldest change of a replica that the disk lacks.
-    pub fn unsynced_age(&self) -> Duration {
-        self.shared.disk.as_ref().map_or(Duration::ZERO, |disk| disk.lag.age())
-    }
-
-    /// The newest snapshot that was stored for the cluster of these replicas.
-    pub fn stored_snapshot(&self) -> Option<Arc<Snapshot>> {
-        let cluster = (*self.shared.replicas.cluster())?;
-        snapshot::read(&self.shared.disk.as_ref()?.store, cluster)
-    }
-
-    /// Progress mark of the store. Everything up to it is on disk.
-    pub fn store_mark(&self) -> Option<StoreMark> {
-        let disk = self.shared.disk.as_ref()?;
-        Some(with_records(disk.store.mark()?, &disk.journal))
-    }
-
-    /// Returns whether a mark that another node remembers proves that the store has lost writes.
-    pub fn is_rolled_back(&self, remembered: StoreMark) -> bool {
-        let Some(disk) = &self.shared.disk else { return false };
-        disk.mark_at_open.is_some_and(|found| is_rolled_back(found, disk.store.boot(), remembered))
-    }
-
-    /// The node's stores are older than other nodes remember. From now on nothing that depends on a replica leaves this
-    /// node.
-    pub fn distrust(&self) {
-        if let Some(disk) = &self.shared.disk {
-            disk.is_distrusted.store(true, Ordering::Release);
-        }
-    }
-
-    /// Makes the next run give new store ids to all replicas that it reads from this disk.
-    ///
-    /// # Errors
-    /// As [`Store::write`].
-    pub async fn distrust_after_restart(&self) -> Result<(), StoreError> {
-        match self.store() {
-            Some(store) => store.write(records::put_distrusted(Batch::new())).await,
-            None => Ok(()),
-        }
-    }
-
-    /// Writes the changes of all replicas for as long as the node runs. Changes for which no answer waits linger, also
-    /// under load, because each batch costs an fsync.
-    pub(super) async fn run_disk_writer(&self, disk: Arc<Disk>) {
-        let stopping = self.shared.stopping.clone();
-        let _writing = disk.write_lock.lock().await;
-        while stopping.run_until_cancelled(disk.wait_for_changes()).await.is_some() {
-            let result = if disk.has_segments() || disk.wants_segments.load(Ordering::SeqCst) {
-                self.save_to_segments(&disk).await
-            } else {
-                self.begin_copy(&disk).await
-            };
-            if let Err(error) = result {
-                return self.handle_disk_failed(&disk, &error);
-            }
-        }
-    }
-
-    /// Saves the queued changes, and migrates to segments if that has not happened yet.
-    async fn save_to_segments(&self, disk: &Disk) -> Result<(), StoreError> {
-        // Copies into the store that are on their way must arrive before the segments begin.
-        let _permits = disk.batches.acquire_many(BATCHES_MAX as u32).await;
-        self.handle_written(disk.save().await?);
-        if !disk.has_segments() && disk.begin_segments().await? {
-            disk.trim(|| self.replicas()).await?;
-            tracing::info!(
-                "replica logs moved to the journal's segments, versions before 0.1.2 refuse this data"
-            );
-        }
-        Ok(())
-    }
-
-    fn handle_written(&self, writes: SyncedWrites) {
-        let now = self.now();
-        for (replica, ticket) in writes {
-            self.drive(&replica, |out| replica.handle_written(now, ticket, out));
-        }
-    }
-
-    /// Waits until the disk accepts no further writes, and returns the reason. Later requests receive an error that says
-    /// whether the outcome is unknown or nothing changed. Earlier promises hold: the next run or other nodes have these
-    /// changes.
-    pub async fn disk_failed(&self) -> StoreError {
-        let Some(disk) = &self.shared.disk else { return std::future::pending().await };
-        loop {
-            // Listening begins before the check, so that a failure in between is not missed.
-            let failure = disk.failure_signal.notified();
-            if let Some(error) = disk.failed.get() {
-                return error.clone();
-            }
-            failure.await;
-        }
-    }
-
-    /// Records that the disk accepts no further writes.
-    pub(super) fn handle_disk_failed(&self, disk: &Disk, error: &StoreError) {
-        if self.shared.stopping.is_cancelled() || disk.failed.set(error.clone()).is_err() {
-            return;
-        }
-        disk.files.close();
-        tracing::error!(%error, "replica store failed, it accepts no further writes");
-        for replica in self.replicas() {
-            replica.end_writes();
-        }
-        disk.failure_signal.notify_waiters();
-    }
-
-    /// Writes all queued changes and copies the store's files into `dir`. No other write runs meanwhile.
-    ///
-    /// # Errors
-    /// The error of the disk. Nothing changed here.
-    pub async fn copy_to(&self, dir: &Path) -> Result<(), StoreError> {
-        let Some(disk) = self.shared.disk.clone() else { return Ok(()) };
-        // A writer holds a permit from the moment at which it takes changes. With all permits taken, no write is in
-        // progress.
-        let permits = disk.batches.acquire_many(BATCHES_MAX as u32).await;
-        for replica in self.replicas() {
-            disk.queue_write(&replica, false);
-        }
-        self.handle_written(disk.save().await?);
-        let trimming = disk.trimming.lock().await;
-        if trimming.is_some() {
-            let to = DataDir::Real(dir.to_owned());
-            disk.journal.run(move |journal| journal.copy_segments(&to)).await?;
-        }
-        // The store comes last, so that it has each state that the copied records name.
-        let store = disk.store.clone();
-        let to = dir.to_owned();
-        tokio::task::spawn_blocking(move || store.copy_to(&to)).await.unwrap_or(Err(StoreError::Closed))?;
-        let tables = disk.named_files.all();
-        let to = dir.to_owned();
-        // Table files never change, and `tables` keeps them, so writes may continue.
-        drop((permits, trimming));
-        let copying =
-            tokio::task::spawn_blocking(move || tables.iter().try_for_each(|stored| stored.copy_to(&to)));
-        copying.await.map_err(|_| StoreError::Closed)?.map_err(|error| StoreError::Failed {
-            path: dir.to_owned(),
-            reason: format!("the files of the tables cannot be copied there: {error}"),
-        })
-    }
-
-    /// Writes all changes that aren't on disk yet, and closes the store in good order. There must be no further
-    /// requests.
-    pub async fn close(&self) {
-        let Some(disk) = &self.shared.disk else { return };
-        // Changes that `run_disk_writer` has already taken must reach the store first.
-        let _written = disk.write_lock.lock().await;
-        for replica in self.replicas() {
-            disk.queue_write(&replica, false);
-        }
-        let closing = async {
-            while !disk.save().await?.is_empty() {}
-            disk.trim(|| self.replicas()).await?;
-            disk.store.close().await
-        };
-        let closed = closing.await;
-        disk.files.close();
-        match closed {
-            Ok(()) => journal::legacy::remove_except(&disk.journal.dir, None),
-            // The next run sees a crash, and that is correct.
-            Err(error) => {
-                tracing::warn!(
-                    %error,
-                    "replica store was not closed cleanly, the next start recovers as after a crash"
-                );
-            }
-        }
-    }
 }

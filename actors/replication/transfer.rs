@@ -10,37 +10,38 @@
 //!                 ◀──────────── the replica's answer ──┘
 //! ```
 //!
-//! [`Transfers`](schedule::Transfers) decides when a state may be sent. A new primary that fetches the newest log doesn't
+//! [`Transfers`] decides when a state may be sent. A new primary that fetches the newest log doesn't
 //! queue, because its partition isn't served until it has the log. All states and missing entries leave in bursts that
-//! [`Peers`](super::peers::Peers) fits to the link. [`sending`] and [`receiving`] carry a state, and [`kept`] lets a copy resume.
+//! [`Peers`] fits to the link. [`sending`] and [`receiving`] carry a state, and [`kept`] lets a copy resume.
 
 pub(crate) mod compress;
+pub(super) mod frame_receiver;
 pub(super) mod frames;
 pub(super) mod kept;
-mod listing;
-
+pub(super) mod listing;
 pub(super) mod peer_queue;
-mod receiving;
+pub(super) mod receiving;
 pub(super) mod schedule;
 mod sending;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::broadcast;
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replication::wire::StateSnapshotHeader;
 use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{Admission, ReplicaRequest, ReplicaRequestReply};
 
-use self::compress::CompressionStats;
-use self::frames::{ReplyFrame, ReplySlot};
-use self::schedule::TransferEvent;
+use self::kept::KeptCopies;
+use self::schedule::Transfers;
 use super::leadership::state::StateError;
+use super::local_node::LocalNode;
+use super::peers::Peers;
+use super::perform::Perform;
 use super::replica::{LocalReplica, ReplicaActions};
-use super::shared::Replication;
-use crate::transport::{DATA_LEN_MAX, IncomingRequest, LaneError, Serve};
+use super::replica_table::ReplicaTable;
+use crate::transport::LaneError;
 
 /// Header of a transfer: its destination, the number of bytes that follow, and, if they are compressed, the
 /// uncompressed length.
@@ -50,72 +51,6 @@ type TransferHeader = (StateSnapshotHeader, u64, Option<u64>);
 const ADMIT_WITHIN: Duration = Duration::from_secs(2);
 /// Pause before the next try if the receiver has no room.
 const RETRY_WAIT: Duration = Duration::from_millis(50);
-
-impl Serve for Replication {
-    fn serve(&self, batch: &mut Vec<IncomingRequest>) {
-        for mut incoming in batch.drain(..) {
-            let len = incoming.body.len();
-            let requests = match frames::take_requests(std::mem::take(&mut incoming.body)) {
-                Ok(requests) if len <= DATA_LEN_MAX => requests,
-                Ok(_) => continue,
-                Err(error) => {
-                    tracing::warn!(from = %incoming.from(), %error, "malformed replication request dropped");
-                    continue;
-                }
-            };
-            if !self.shared.replicas.is_confirmed() {
-                // The primary repeats its request.
-                continue;
-            }
-            let now = self.now();
-            let from = incoming.from().clone();
-            let mut replies = Vec::with_capacity(requests.len());
-            let mut awaited = Vec::new();
-            let mut changed = Vec::with_capacity(requests.len());
-            for request in requests {
-                if !self.shared.replicas.is_of_this_side(request.fence()) {
-                    // The primary repeats its request, and both may be on the same side by then.
-                    continue;
-                }
-                if self.shared.capacity.lacks_room_for(&request) {
-                    // The primary repeats its request.
-                    continue;
-                }
-                let replica = self.shared.replicas.get_or_create(request.fence().partition);
-                if self.must_ignore(&replica, &request) {
-                    continue;
-                }
-                let mut out = ReplicaActions::default();
-                let answer = replica.handle_request(now, &from, request, &mut out);
-                self.perform(&replica, out);
-                match answer.after {
-                    None => replies.push(Some(answer.reply)),
-                    Some(after) => {
-                        awaited.push((replies.len(), Arc::clone(&replica), after, answer.reply));
-                        replies.push(None);
-                    }
-                }
-                changed.push(replica);
-            }
-            // One journal write for all requests of this frame.
-            if !self.write_journal(&changed) {
-                continue;
-            }
-            if awaited.is_empty() {
-                frames::send_replies(incoming.reply, &replies.into_iter().flatten().collect::<Vec<_>>());
-                continue;
-            }
-            let frame = ReplyFrame::new(replies, incoming.reply);
-            for (at, replica, after, reply) in awaited {
-                if let Some((slot, reply)) =
-                    replica.hold_reply(after, ReplySlot::Frame(Arc::clone(&frame), at), reply)
-                {
-                    slot.fill(reply);
-                }
-            }
-        }
-    }
-}
 
 /// Reason why a state did not arrive.
 #[derive(Debug, thiserror::Error)]
@@ -154,59 +89,56 @@ impl Purpose {
     }
 }
 
-impl Replication {
-    /// Subscribes to events about state snapshots that this node sends or receives.
-    pub fn transfer_events(&self) -> broadcast::Receiver<TransferEvent> {
-        self.shared.transfers.subscribe()
-    }
+/// Sends state snapshots when [`Transfers`] allows it.
+pub(super) struct StateSender {
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    peers: Arc<Peers>,
+    transfers: Arc<Transfers>,
+    kept_copies: Arc<KeptCopies>,
+}
 
-    /// Sizes of the state snapshots that this node sent, before and after compression.
-    pub fn compression_stats(&self) -> CompressionStats {
-        self.shared.transfers.compression.read()
-    }
-
-    /// Decides whether another node may send a state now.
-    pub(super) fn admit(&self, from: NodeName, header: StateSnapshotHeader) -> Admission {
-        if !self.shared.replicas.is_confirmed() || !self.shared.replicas.is_of_this_side(&header.fence) {
-            // This node doesn't know its cluster yet, or belongs to another one.
-            return Admission::Busy;
+impl StateSender {
+    pub(super) fn new(
+        local: &Arc<LocalNode>,
+        replicas: &Arc<ReplicaTable>,
+        peers: &Arc<Peers>,
+        transfers: &Arc<Transfers>,
+        kept_copies: &Arc<KeptCopies>,
+    ) -> Self {
+        Self {
+            local: Arc::clone(local),
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            transfers: Arc::clone(transfers),
+            kept_copies: Arc::clone(kept_copies),
         }
-        let replica = self.shared.replicas.get_or_create(header.fence.partition);
-        if !replica.would_accept_snapshot(&header) {
-            return Admission::Obsolete;
-        }
-        // Several copies at once could share the reserve so that none of them fits.
-        if self.shared.capacity.is_full()
-            && (replica.is_empty() || self.shared.transfers.is_expecting_any(self.now()))
-        {
-            return Admission::Busy;
-        }
-        replica.handle_left_behind();
-        self.shared.transfers.admit(self.now(), from, &header)
     }
 
     /// Queues a state snapshot and handles the receiver's answer.
     pub(super) fn send_state_snapshot(
-        &self,
+        self: &Arc<Self>,
+        driver: &impl Perform,
         replica: &Arc<LocalReplica>,
         to: NodeName,
         header: StateSnapshotHeader,
     ) {
         if replica.primary_status().borrow().fence == Some(header.fence) {
-            let startable = self.shared.transfers.handle_requested(self.now(), to, header);
-            return self.start_transfers(startable);
+            let startable = self.transfers.handle_requested(self.local.now(), to, header);
+            return self.start_transfers(driver, startable);
         }
         // Another primary requests it and can't open its partition before it has it.
-        let handover = Handover { partition: replica.partition, from: self.shared.me.clone(), to };
-        if !self.shared.transfers.handle_fetched(self.now(), &handover) {
+        let handover = Handover { partition: replica.partition, from: self.local.me.clone(), to };
+        if !self.transfers.handle_fetched(self.local.now(), &handover) {
             return;
         }
-        let this = self.clone();
+        let this = Arc::clone(self);
+        let driver = driver.clone();
         let replica = Arc::clone(replica);
-        self.spawn(async move {
-            let _permit = this.shared.transfers.urgent_permits.acquire().await;
-            let sent = this.send_state(&replica, &handover, header, Purpose::Takeover).await;
-            this.shared.transfers.handle_fetch_ended(&handover);
+        self.local.spawn(async move {
+            let _permit = this.transfers.urgent_permits.acquire().await;
+            let sent = this.send_state(&driver, &replica, &handover, header, Purpose::Takeover).await;
+            this.transfers.handle_fetch_ended(&handover);
             if let Err(why) = sent {
                 tracing::debug!(
                     partition = %handover.partition, to = %handover.to, error = %why,
@@ -217,19 +149,25 @@ impl Replication {
     }
 
     /// Starts the transfers that may begin now.
-    pub(super) fn start_transfers(&self, startable: Vec<Handover>) {
+    pub(super) fn start_transfers(self: &Arc<Self>, driver: &impl Perform, startable: Vec<Handover>) {
         for handover in startable {
-            let Some(header) = self.shared.transfers.header(&handover) else { continue };
-            let transfer =
-                OutgoingTransfer { replication: self.clone(), handover, header, holds_place: true };
-            self.spawn(transfer.run());
+            let Some(header) = self.transfers.header(&handover) else { continue };
+            let transfer = OutgoingTransfer {
+                sender: Arc::clone(self),
+                driver: driver.clone(),
+                handover,
+                header,
+                holds_place: true,
+            };
+            self.local.spawn(transfer.run());
         }
     }
 
     /// Removes waiting transfers that are no longer needed.
     pub(super) fn drop_unneeded_transfers(&self) {
-        self.shared.transfers.retain(self.now(), |handover, header| {
-            self.replica(handover.partition)
+        self.transfers.retain(self.local.now(), |handover, header| {
+            self.replicas
+                .get(handover.partition)
                 .is_some_and(|replica| replica.must_send_snapshot(&header.fence, &handover.to))
         });
     }
@@ -240,7 +178,7 @@ impl Replication {
         to: &NodeName,
         header: StateSnapshotHeader,
     ) -> Result<Admission, TransferError> {
-        match self.shared.peers.ask(to, ReplicaRequest::Admit(header), ADMIT_WITHIN).await? {
+        match self.peers.ask(to, ReplicaRequest::Admit(header), ADMIT_WITHIN).await? {
             ReplicaRequestReply::Admission(admission) => Ok(admission),
             _ => Err(TransferError::InvalidReply),
         }
@@ -249,18 +187,19 @@ impl Replication {
 
 /// One transfer that may run. If it is dropped before its end, it has failed. That includes a panic in the worker's own
 /// code while it serialises its state.
-struct OutgoingTransfer {
-    replication: Replication,
+struct OutgoingTransfer<P: Perform> {
+    sender: Arc<StateSender>,
+    driver: P,
     handover: Handover,
     header: StateSnapshotHeader,
     /// True while it occupies one of the places for running transfers.
     holds_place: bool,
 }
 
-impl OutgoingTransfer {
+impl<P: Perform> OutgoingTransfer<P> {
     async fn run(mut self) {
-        let this = self.replication.clone();
-        let Some(replica) = this.replica(self.handover.partition) else { return };
+        let this = Arc::clone(&self.sender);
+        let Some(replica) = this.replicas.get(self.handover.partition) else { return };
         if !replica.must_send_snapshot(&self.header.fence, &self.handover.to) {
             return;
         }
@@ -268,7 +207,7 @@ impl OutgoingTransfer {
         let to = self.handover.to.clone();
         let sent = match this.request_admission(&to, self.header).await {
             Ok(Admission::Admitted) => {
-                this.send_state(&replica, &self.handover, self.header, Purpose::CatchUp).await
+                this.send_state(&self.driver, &replica, &self.handover, self.header, Purpose::CatchUp).await
             }
             Ok(Admission::Busy) => return self.retry_later().await,
             Ok(Admission::Obsolete) => Err(TransferError::NotNeeded),
@@ -279,7 +218,7 @@ impl OutgoingTransfer {
                 tracing::debug!(%partition, %to, "state snapshot sent");
                 // The place must be free before the answer may request the next transfer.
                 self.free_place(false);
-                this.drive(&replica, |out| replica.handle_reply(this.now(), reply, out));
+                self.driver.drive(&replica, |out| replica.handle_reply(this.local.now(), reply, out));
             }
             Ok(None) => tracing::debug!(%partition, %to, "state snapshot sent, the receiver did not reply"),
             Err(why @ TransferError::OlderReceiver) => {
@@ -300,34 +239,34 @@ impl OutgoingTransfer {
     async fn retry_later(mut self) {
         self.free_place(true);
         tokio::time::sleep(RETRY_WAIT).await;
-        let this = &self.replication;
-        this.start_transfers(this.shared.transfers.handle_retry_due(this.now(), &self.handover));
+        let this = &self.sender;
+        this.start_transfers(&self.driver, this.transfers.handle_retry_due(this.local.now(), &self.handover));
     }
 
     fn free_place(&mut self, is_retried: bool) {
         self.holds_place = false;
-        let this = &self.replication;
+        let this = &self.sender;
         let startable =
-            this.shared.transfers.handle_send_ended(this.now(), &self.handover, &self.header, is_retried);
-        this.start_transfers(startable);
+            this.transfers.handle_send_ended(this.local.now(), &self.handover, &self.header, is_retried);
+        this.start_transfers(&self.driver, startable);
     }
 }
 
-impl Drop for OutgoingTransfer {
+impl<P: Perform> Drop for OutgoingTransfer<P> {
     fn drop(&mut self) {
         // A node that stops starts no further transfers, and it may have no runtime.
-        let is_stopping = self.replication.shared.stopping.is_cancelled();
+        let is_stopping = self.sender.local.stopping.is_cancelled();
         if !self.holds_place || is_stopping || tokio::runtime::Handle::try_current().is_err() {
             return;
         }
         self.free_place(false);
         // The primary decides again what the replica needs.
-        if let Some(replica) = self.replication.replica(self.handover.partition) {
+        if let Some(replica) = self.sender.replicas.get(self.handover.partition) {
             let mut out = ReplicaActions::default();
             let fence = &self.header.fence;
             let to = &self.handover.to;
-            replica.handle_state_snapshot_failed(self.replication.now(), fence, to, &mut out);
-            self.replication.perform(&replica, out);
+            replica.handle_state_snapshot_failed(self.sender.local.now(), fence, to, &mut out);
+            self.driver.perform(&replica, out);
         }
     }
 }

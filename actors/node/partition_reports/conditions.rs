@@ -8,16 +8,16 @@ use tumen_core::ids::PartitionId;
 
 use super::{PartitionReports, REPORTED_MAX, decode_report, topic};
 use crate::codec;
-use crate::replication::Replication;
+use crate::replication::ReplicaTable;
 use crate::upkeep;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 const CONDITIONS: [Condition; 2] = [
-    Condition { topic: "keys", find: Replication::partitions_with_full_keys, reason: Reason::KeysFull },
+    Condition { topic: "keys", find: ReplicaTable::partitions_with_full_keys, reason: Reason::KeysFull },
     Condition {
         topic: "unknown-data",
-        find: Replication::partitions_with_replays,
+        find: ReplicaTable::partitions_with_replays,
         reason: Reason::UnknownData,
     },
 ];
@@ -25,7 +25,7 @@ const CONDITIONS: [Condition; 2] = [
 struct Condition {
     topic: &'static str,
     /// Returns this node's partitions in which it holds.
-    find: fn(&Replication) -> Vec<PartitionId>,
+    find: fn(&ReplicaTable) -> Vec<PartitionId>,
     reason: fn(Troubled) -> Reason,
 }
 
@@ -37,7 +37,7 @@ impl PartitionReports {
         loop {
             upkeep::sleep(CHECK_EVERY).await;
             for (condition, published) in CONDITIONS.iter().zip(&mut published) {
-                let mut own = (condition.find)(&self.replication);
+                let mut own = (condition.find)(self.replication.replicas());
                 own.truncate(REPORTED_MAX);
                 if own != *published && self.publish_condition(condition, &own) {
                     *published = own;

@@ -54,7 +54,7 @@ impl PartitionReports {
                     .push((partition, report));
             }
         }
-        self.replication.handle_cluster_damage(damage);
+        self.replication.repairs().handle_cluster_damage(damage);
         let reason = |((node, stage), reports): ((NodeName, Stage), Reports)| {
             let leads =
                 |partition| snapshot.primary_of(partition).is_some_and(|(primary, _)| primary.node == node);
@@ -71,7 +71,8 @@ impl PartitionReports {
     }
 
     fn own_damage(&self) -> Reports {
-        let mut reports: Reports = self.replication.damage_reports().into_iter().take(REPORTED_MAX).collect();
+        let mut reports: Reports =
+            self.replication.repairs().damage_reports().into_iter().take(REPORTED_MAX).collect();
         let mut counts = BTreeMap::<Stage, usize>::new();
         for (_, report) in &mut reports {
             let count = counts.entry(report.stage).or_default();

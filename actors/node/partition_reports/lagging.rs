@@ -32,8 +32,8 @@ impl PartitionReports {
             upkeep::sleep(if is_complete { CHECK_EVERY } else { CHECK_LAGGING_EVERY }).await;
             let Some(snapshot) = self.view.snapshots.newest() else { continue };
             // The node must notice that it has caught up even if nobody asks for its readiness.
-            self.replication.check_caught_up(&snapshot);
-            let lagging = self.replication.lagging(&snapshot);
+            self.replication.completeness().check_caught_up(&snapshot);
+            let lagging = self.replication.completeness().lagging(&snapshot);
             let is_due = published.as_ref().is_none_or(|(before, at)| {
                 let has_new = lagging.iter().any(|partition| before.binary_search(partition).is_err());
                 lagging != *before && (has_new || lagging.is_empty() || at.elapsed() >= PROGRESS_EVERY)

@@ -12,9 +12,8 @@ use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequest
 use tumen_core::table::KeyRange;
 use tumen_core::time::Moment;
 
-use super::{POLL_EVERY, on_thread};
+use super::{POLL_EVERY, Repairs, on_thread};
 use crate::replication::replica::LocalReplica;
-use crate::replication::shared::Replication;
 use crate::replication::store::Disk;
 use crate::table::{Gaps, Table, TableError};
 use crate::task;
@@ -65,27 +64,26 @@ impl Laggards {
     }
 }
 
-impl Replication {
+impl Repairs {
     pub(super) async fn fetch_gaps(
         &self,
         disk: &Disk,
         replica: &Arc<LocalReplica>,
         laggards: &mut Laggards,
     ) -> Result<Fetched, TableError> {
-        let snapshot =
-            self.shared.newest_snapshot.load_full().filter(|_| self.shared.replicas.is_confirmed());
+        let snapshot = self.local.newest_snapshot().filter(|_| self.replicas.is_confirmed());
         let snapshot = snapshot
             .ok_or_else(|| TableError::Postponed("this node does not know its cluster yet".into()))?;
         let mut gaps = on_thread(&replica.table(), Table::gaps).await?;
         let asked = gaps.missing.clone();
         let mut obstacles = Vec::new();
-        if !self.shared.lease_guard.is_open() {
+        if !self.local.lease_guard.is_open() {
             // Its snapshot may lack nodes.
-            obstacles.push(format!("{} has no lease", self.shared.me));
+            obstacles.push(format!("{} has no lease", self.local.me));
         }
-        for member in self.shared.peers.possible_holders(&snapshot, replica.partition) {
+        for member in self.peers.possible_holders(&snapshot, replica.partition) {
             let node = member.name();
-            if gaps.missing.is_empty() || *node == self.shared.me {
+            if gaps.missing.is_empty() || *node == self.local.me {
                 continue;
             }
             let outcome = match member.info.release() >= Release::V0_1_3 {
@@ -94,7 +92,7 @@ impl Replication {
             };
             match outcome {
                 Outcome::Open(why) => obstacles.push(format!("{node} {why}")),
-                Outcome::Outdated(position) if laggards.may_catch_up(self.now(), node, position) => {
+                Outcome::Outdated(position) if laggards.may_catch_up(self.local.now(), node, position) => {
                     obstacles.push(format!("{node} is catching up"));
                 }
                 Outcome::Outdated(_) | Outcome::Exhausted => {}
@@ -117,7 +115,7 @@ impl Replication {
         ranges: &[KeyRange],
     ) -> Result<Outcome, TableError> {
         let silent = Outcome::Open("does not answer");
-        if !self.shared.peers.is_connected(node) {
+        if !self.peers.is_connected(node) {
             return Ok(silent);
         }
         let mut outcome = Outcome::Exhausted;
@@ -128,8 +126,7 @@ impl Replication {
                     generation,
                     range: left.clone(),
                 };
-                let Ok(ReplicaRequestReply::Rows(reply)) =
-                    self.shared.peers.ask(node, request, PAGE_WITHIN).await
+                let Ok(ReplicaRequestReply::Rows(reply)) = self.peers.ask(node, request, PAGE_WITHIN).await
                 else {
                     return Ok(silent);
                 };
@@ -160,10 +157,10 @@ impl Replication {
 
     /// The table with its position, once that is at least `position`.
     async fn table_at(&self, replica: &LocalReplica, position: LogPosition) -> Option<(Table, LogPosition)> {
-        let deadline = self.now() + REACHED_WITHIN;
+        let deadline = self.local.now() + REACHED_WITHIN;
         loop {
             let reached = Some(replica.table_with_position()).filter(|(_, applied)| *applied >= position);
-            if reached.is_some() || self.now() >= deadline {
+            if reached.is_some() || self.local.now() >= deadline {
                 return reached;
             }
             tokio::time::sleep(POLL_EVERY).await;
@@ -177,12 +174,11 @@ impl Replication {
         generation: Generation,
         range: KeyRange,
     ) -> RowsReply {
-        let is_same_side =
-            self.shared.newest_snapshot.load_full().is_some_and(|it| it.generation == generation);
-        if !is_same_side || !self.shared.replicas.is_confirmed() {
+        let is_same_side = self.local.newest_snapshot().is_some_and(|it| it.generation == generation);
+        if !is_same_side || !self.replicas.is_confirmed() {
             return RowsReply::Unusable;
         }
-        let Some(replica) = self.replica(partition) else { return RowsReply::NoReplica };
+        let Some(replica) = self.replicas.get(partition) else { return RowsReply::NoReplica };
         let reading = task::spawn_blocking(move || {
             let (position, rows) = replica.rows_for_changes()?;
             if position == LogPosition::ZERO {

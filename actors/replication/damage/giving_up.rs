@@ -20,9 +20,8 @@ use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequest
 use tumen_core::table::KeyRange;
 
 use super::fetching::{Fetched, Laggards};
-use super::{Attempts, on_thread};
+use super::{Attempts, Repairs, on_thread};
 use crate::replication::replica::LocalReplica;
-use crate::replication::shared::Replication;
 use crate::replication::store::Disk;
 use crate::store::StoreError;
 use crate::table::{Table, TableError};
@@ -43,12 +42,15 @@ struct Decider {
 #[error("{0} does not answer")]
 struct Silent(NodeName);
 
-impl Replication {
+impl Repairs {
     /// The ranges of a partition that no replica can read, for people. It gives up nothing.
     ///
     /// # Errors
     /// Rows are damaged, but may still be readable somewhere.
-    pub async fn lost_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotGivenUp> {
+    pub(crate) async fn lost_rows(
+        self: &Arc<Self>,
+        partition: PartitionId,
+    ) -> Result<Vec<String>, RowsNotGivenUp> {
         Ok(self.find_decider(partition).await?.map(|decider| decider.ranges).unwrap_or_default())
     }
 
@@ -56,7 +58,10 @@ impl Replication {
     ///
     /// # Errors
     /// See [`RowsNotGivenUp`].
-    pub async fn give_up_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotGivenUp> {
+    pub(crate) async fn give_up_rows(
+        self: &Arc<Self>,
+        partition: PartitionId,
+    ) -> Result<Vec<String>, RowsNotGivenUp> {
         let Some(Decider { node, .. }) = self.find_decider(partition).await? else { return Ok(Vec::new()) };
         let answer = self
             .ask_for_lost_rows(&node, partition, true)
@@ -66,17 +71,20 @@ impl Replication {
     }
 
     /// The partitions in which any node reports rows that no replica can read, sorted.
-    pub fn partitions_with_lost_rows(&self) -> Vec<PartitionId> {
-        self.shared.damage.lost()
+    pub(crate) fn partitions_with_lost_rows(&self) -> Vec<PartitionId> {
+        self.damage.lost()
     }
 
     /// `None`: no rows are lost.
-    async fn find_decider(&self, partition: PartitionId) -> Result<Option<Decider>, RowsNotGivenUp> {
-        let Some(snapshot) = self.shared.newest_snapshot.load_full() else { return Ok(None) };
-        let mut members = self.shared.peers.possible_holders(&snapshot, partition);
+    async fn find_decider(
+        self: &Arc<Self>,
+        partition: PartitionId,
+    ) -> Result<Option<Decider>, RowsNotGivenUp> {
+        let Some(snapshot) = self.local.newest_snapshot() else { return Ok(None) };
+        let mut members = self.peers.possible_holders(&snapshot, partition);
         members.retain(|it| {
             it.info.release() >= Release::V0_1_3
-                && (*it.name() == self.shared.me || self.shared.peers.is_connected(it.name()))
+                && (*it.name() == self.local.me || self.peers.is_connected(it.name()))
         });
         let asking: Vec<_> =
             members.iter().map(|it| self.ask_for_lost_rows(it.name(), partition, false)).collect();
@@ -94,25 +102,20 @@ impl Replication {
     }
 
     async fn ask_for_lost_rows(
-        &self,
+        self: &Arc<Self>,
         node: &NodeName,
         partition: PartitionId,
         gives_up: bool,
     ) -> Result<Option<LostRows>, Silent> {
         let silent = || Silent(node.clone());
-        if *node == self.shared.me {
+        if *node == self.local.me {
             // A caller that leaves must not cancel a checkpoint.
-            let this = self.clone();
+            let this = Arc::clone(self);
             let handling = async move { this.handle_lost_rows(partition, gives_up).await };
-            let running = task::spawn(self.shared.stopping.clone().run_until_cancelled_owned(handling));
+            let running = task::spawn(self.local.stopping.clone().run_until_cancelled_owned(handling));
             return running.await.ok().flatten().ok_or_else(silent);
         }
-        match self
-            .shared
-            .peers
-            .ask(node, ReplicaRequest::LostRows { partition, gives_up }, ANSWER_WITHIN)
-            .await
-        {
+        match self.peers.ask(node, ReplicaRequest::LostRows { partition, gives_up }, ANSWER_WITHIN).await {
             Ok(ReplicaRequestReply::LostRows(lost)) => Ok(lost),
             Ok(_) | Err(_) => Err(silent()),
         }
@@ -124,8 +127,8 @@ impl Replication {
         partition: PartitionId,
         gives_up: bool,
     ) -> Option<LostRows> {
-        let disk = self.shared.disk.as_ref()?;
-        let replica = self.replica(partition).filter(|replica| replica.table().damage().is_some())?;
+        let disk = self.storage.disk()?;
+        let replica = self.replicas.get(partition).filter(|replica| replica.table().damage().is_some())?;
         let ranges = Box::pin(self.settle(disk, &replica, gives_up)).await;
         let (_, position) = replica.table_with_position();
         Some(LostRows { position, ranges })
@@ -137,12 +140,12 @@ impl Replication {
         replica: &Arc<LocalReplica>,
         gives_up: bool,
     ) -> Result<Vec<String>, RowsNotGivenUp> {
-        let me = &self.shared.me;
+        let me = &self.local.me;
         let refused = |error: TableError| RowsNotGivenUp::Refused(format!("on {me}, {error}; retry later"));
-        let turn = tokio::time::timeout(TURN_WITHIN, self.shared.repairs.attempts.lock()).await;
+        let turn = tokio::time::timeout(TURN_WITHIN, self.attempts.lock()).await;
         let mut all =
             turn.map_err(|_| RowsNotGivenUp::Refused(format!("{me} is busy with a repair; retry later")))?;
-        let attempts = all.entry(replica.partition).or_insert_with(|| Attempts::new(self.now()));
+        let attempts = all.entry(replica.partition).or_insert_with(|| Attempts::new(self.local.now()));
         let table = replica.table();
         // Damage that nobody has noticed must not be given up without being fetched and named.
         on_thread(&table, Table::check_files).await.map_err(refused)?;
@@ -151,7 +154,7 @@ impl Replication {
         if gaps.missing.is_empty() {
             return Ok(Vec::new());
         }
-        let snapshot = self.shared.newest_snapshot.load_full();
+        let snapshot = self.local.newest_snapshot();
         let snapshot = snapshot.ok_or_else(|| RowsNotGivenUp::Refused(format!("{me} has no snapshot")))?;
         attempts.may_follow_loss = snapshot.oldest_release() < Release::V0_1_4;
         obstacles.extend(gaps.has_read_errors.then(|| format!("{me} gets errors from its disk")));
@@ -166,7 +169,7 @@ impl Replication {
         if gives_up {
             self.set_others_aside(&snapshot, replica.partition, &attempts.laggards).await?;
             // The files have older versions of the rows, and damaged bytes that somebody may still decipher.
-            let kept = disk.set_aside_with_gaps(self.shared.clock, replica, gaps.missing.clone()).await;
+            let kept = disk.set_aside_with_gaps(self.local.clock, replica, gaps.missing.clone()).await;
             let set_aside = kept
                 .map_err(|error| RowsNotGivenUp::Refused(format!("{me} cannot set them aside: {error}")))?;
             tracing::warn!(partition = %replica.partition, ?ranges, ?set_aside, "loss of damaged rows accepted");
@@ -184,8 +187,8 @@ impl Replication {
         partition: PartitionId,
         laggards: &Laggards,
     ) -> Result<(), RowsNotGivenUp> {
-        let mut others = self.shared.peers.possible_holders(snapshot, partition);
-        others.retain(|member| *member.name() != self.shared.me);
+        let mut others = self.peers.possible_holders(snapshot, partition);
+        others.retain(|member| *member.name() != self.local.me);
         // A node of 0.1.3 sets only a damaged replica aside, and does that by itself.
         if let Some(older) =
             others.iter().find(|it| it.info.release() < Release::V0_1_4 && laggards.contains(it.name()))
@@ -199,14 +202,13 @@ impl Replication {
         others.retain(|member| member.info.release() >= Release::V0_1_4);
         for member in others {
             let node = member.name();
-            let why =
-                match self.shared.peers.ask(node, ReplicaRequest::SetAside(partition), ANSWER_WITHIN).await {
-                    Ok(ReplicaRequestReply::SetAside(Ok(()))) => continue,
-                    Ok(ReplicaRequestReply::SetAside(Err(why))) => {
-                        format!("on {node}, {why}; make room there")
-                    }
-                    Ok(_) | Err(_) => format!("{node} does not answer; retry later"),
-                };
+            let why = match self.peers.ask(node, ReplicaRequest::SetAside(partition), ANSWER_WITHIN).await {
+                Ok(ReplicaRequestReply::SetAside(Ok(()))) => continue,
+                Ok(ReplicaRequestReply::SetAside(Err(why))) => {
+                    format!("on {node}, {why}; make room there")
+                }
+                Ok(_) | Err(_) => format!("{node} does not answer; retry later"),
+            };
             return Err(RowsNotGivenUp::Refused(why));
         }
         Ok(())
@@ -214,9 +216,10 @@ impl Replication {
 
     /// Answers [`ReplicaRequest::SetAside`].
     pub(in super::super) async fn handle_set_aside(&self, partition: PartitionId) -> Result<(), StoreError> {
-        let replica = self.replica(partition).filter(|replica| replica.contents().last > LogPosition::ZERO);
+        let replica =
+            self.replicas.get(partition).filter(|replica| replica.contents().last > LogPosition::ZERO);
         let Some(replica) = replica else { return Ok(()) };
-        self.set_aside(&replica, "it may have rows that another replica gave up").await.map(drop)
+        self.storage.set_aside(&replica, "it may have rows that another replica gave up").await.map(drop)
     }
 
     async fn give_up(

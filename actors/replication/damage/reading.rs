@@ -8,18 +8,18 @@ use tumen_core::partitions::damage::{RowsPage, RowsReply};
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
 use tumen_core::table::KeyRange;
 
-use crate::replication::shared::Replication;
+use super::Repairs;
 
 /// Maximum wait for an answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-impl Replication {
+impl Repairs {
     /// The partitions in whose table files a node has found a fault. Empty if it doesn't answer.
     pub(crate) async fn damaged_on(&self, node: &NodeName) -> BTreeSet<PartitionId> {
-        if *node == self.shared.me {
+        if *node == self.local.me {
             return self.damage_reports().into_keys().collect();
         }
-        match self.shared.peers.ask(node, ReplicaRequest::ListDamaged, ANSWER_WITHIN).await {
+        match self.peers.ask(node, ReplicaRequest::ListDamaged, ANSWER_WITHIN).await {
             Ok(ReplicaRequestReply::Damaged(partitions)) => partitions.into_iter().collect(),
             Ok(_) | Err(_) => BTreeSet::new(),
         }
@@ -27,15 +27,15 @@ impl Replication {
 
     /// The first committed rows of a range at the partition's primary, even while a restore pauses the application.
     /// `None`: it does not serve now.
-    pub async fn rows_of_primary(&self, partition: PartitionId, range: KeyRange) -> Option<RowsPage> {
-        let snapshot = self.shared.newest_snapshot.load_full()?;
+    pub(crate) async fn rows_of_primary(&self, partition: PartitionId, range: KeyRange) -> Option<RowsPage> {
+        let snapshot = self.local.newest_snapshot()?;
         let generation = snapshot.generation;
         let (primary, epoch) = snapshot.primary_of(partition)?;
-        let reply = if primary.node == self.shared.me {
+        let reply = if primary.node == self.local.me {
             ReplicaRequestReply::Rows(self.read_rows(partition, generation, range).await)
         } else {
             let request = ReplicaRequest::ReadRows { partition, generation, range };
-            self.shared.peers.ask(&primary.node, request, ANSWER_WITHIN).await.ok()?
+            self.peers.ask(&primary.node, request, ANSWER_WITHIN).await.ok()?
         };
         match reply {
             // Before its opening entry, a new primary may lack committed rows.

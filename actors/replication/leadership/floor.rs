@@ -1,30 +1,32 @@
 //! Passes the [floor of the write quorum](tumen_core::cluster::floor) to the primaries on this node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tumen_core::cluster::floor::Floor;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::GroupId;
 
+use crate::replication::local_node::LocalNode;
 use crate::replication::replica::LocalReplica;
 use crate::replication::replica_table::ReplicaTable;
-use crate::replication::shared::Replication;
 
 /// The operator's orders, and the floors that follow from them under the newest snapshot.
-pub(in crate::replication) struct Floors {
+struct FloorState {
     orders: Floor,
     by_group: BTreeMap<GroupId, u32>,
 }
 
-impl Default for Floors {
+impl Default for FloorState {
     fn default() -> Self {
         Self { orders: Floor::unknown(), by_group: BTreeMap::new() }
     }
 }
 
-impl Floors {
+impl FloorState {
     /// Passes the floor of its group to a replica.
-    pub(super) fn apply_to(&self, replica: &LocalReplica) {
+    fn apply_to(&self, replica: &LocalReplica) {
         if let Some(floor) = self.by_group.get(&replica.partition.group) {
             replica.set_floor(*floor);
         }
@@ -41,18 +43,35 @@ impl Floors {
     }
 }
 
-impl Replication {
+/// Keeps the floors of all replicas up to date.
+pub(crate) struct Floors {
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    /// Its lock comes before those of the replicas.
+    state: Mutex<FloorState>,
+}
+
+impl Floors {
+    pub(in crate::replication) fn new(local: &Arc<LocalNode>, replicas: &Arc<ReplicaTable>) -> Self {
+        Self { local: Arc::clone(local), replicas: Arc::clone(replicas), state: Mutex::default() }
+    }
+
     /// The configuration has these orders. Primaries act on them with their next timer.
     pub(crate) fn handle_floor(&self, orders: Floor) {
-        self.shared.floors.lock().orders = orders;
+        self.state.lock().orders = orders;
         self.update_floors();
     }
 
     pub(in crate::replication) fn update_floors(&self) {
         // Snapshots and orders arrive on two tasks. The snapshot is read under the lock, so the newest result wins.
-        let mut floors = self.shared.floors.lock();
-        if let Some(snapshot) = self.shared.newest_snapshot.load_full() {
-            floors.update(&snapshot, &self.shared.replicas);
+        let mut floors = self.state.lock();
+        if let Some(snapshot) = self.local.newest_snapshot() {
+            floors.update(&snapshot, &self.replicas);
         }
+    }
+
+    /// Passes the floor of its group to a replica that becomes primary.
+    pub(super) fn apply_to(&self, replica: &LocalReplica) {
+        self.state.lock().apply_to(replica);
     }
 }

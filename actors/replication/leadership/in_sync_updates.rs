@@ -68,7 +68,7 @@ impl InSyncUpdateQueue {
     }
 
     /// Waits for steps and takes all of them.
-    pub(super) async fn next_batch(&self) -> Vec<InSyncUpdate> {
+    pub(crate) async fn next_batch(&self) -> Vec<InSyncUpdate> {
         self.wake.notified().await;
         let is_urgent = async {
             // The notification may be an old one, for steps that were already taken.

@@ -20,13 +20,18 @@ use tumen_core::time::Moment;
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::state_machine::{ChangeBuffer, DurableLog, StateMachine};
 use crate::codec;
+use crate::replication::capacity_guard::CapacityGuard;
+use crate::replication::driver::Driver;
+use crate::replication::local_node::LocalNode;
+use crate::replication::perform::Perform;
 use crate::replication::replica::{Handled, LocalReplica, PrimaryState, ReplicaActions};
-use crate::replication::shared::Replication;
+use crate::replication::replica_table::ReplicaTable;
+use crate::replication::store::storage::ReplicaStorage;
 
 /// Access of a worker to its partition's log, under one fence.
 #[derive(Clone)]
 pub struct WorkerLog {
-    replication: Replication,
+    services: Arc<LogServices>,
     replica: Arc<LocalReplica>,
     fence: Fence,
     /// Index of the worker's kind in this program.
@@ -36,6 +41,33 @@ pub struct WorkerLog {
     current_request: Arc<Mutex<CurrentRequest>>,
     /// True if the worker has written more than a node with little room allows.
     must_wait: Arc<AtomicBool>,
+}
+
+/// The parts that all [`WorkerLog`]s use. They share one pointer, so that a log is cheap to clone.
+pub(in crate::replication) struct LogServices {
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    capacity: Arc<CapacityGuard>,
+    storage: Arc<ReplicaStorage>,
+    driver: Arc<Driver>,
+}
+
+impl LogServices {
+    pub(in crate::replication) fn new(
+        local: &Arc<LocalNode>,
+        replicas: &Arc<ReplicaTable>,
+        capacity: &Arc<CapacityGuard>,
+        storage: &Arc<ReplicaStorage>,
+        driver: &Arc<Driver>,
+    ) -> Self {
+        Self {
+            local: Arc::clone(local),
+            replicas: Arc::clone(replicas),
+            capacity: Arc::clone(capacity),
+            storage: Arc::clone(storage),
+            driver: Arc::clone(driver),
+        }
+    }
 }
 
 /// The request that is being handled.
@@ -56,14 +88,14 @@ pub struct RunningRequest<'a> {
 
 impl WorkerLog {
     pub(super) fn new(
-        replication: Replication,
+        services: Arc<LogServices>,
         replica: Arc<LocalReplica>,
         fence: Fence,
         kind: KindIndex,
         id: KindId,
     ) -> Self {
         Self {
-            replication,
+            services,
             replica,
             fence,
             kind,
@@ -85,7 +117,7 @@ impl WorkerLog {
 
     /// This node's knowledge of the cluster's kinds.
     pub(crate) fn cluster_kinds(&self) -> &crate::calls::ClusterKinds {
-        self.replication.cluster_kinds()
+        self.services.replicas.kinds().cluster_kinds()
     }
 
     /// Journal for the worker's changes.
@@ -116,19 +148,19 @@ impl WorkerLog {
 
     /// Returns whether every member reads the count that follows a batch of letters.
     pub(crate) fn counts_letters(&self) -> bool {
-        self.replication.shared.replicas.kinds().common_encoding().counts_letters()
+        self.services.replicas.kinds().common_encoding().counts_letters()
     }
 
     /// Sends what was logged, and waits until nodes with little room allow further writes.
     pub(crate) async fn wait_for_credit(&self) {
         self.must_wait.store(false, Ordering::Relaxed);
         self.flush();
-        self.replication.write_gate().wait_for_credit().await;
+        self.services.capacity.write_gate().wait_for_credit().await;
     }
 
     #[inline]
     fn charge(&self, changes: &Changes) {
-        if self.replication.write_gate().charge(self.fence.partition, changes.bytes_len()) {
+        if self.services.capacity.write_gate().charge(self.fence.partition, changes.bytes_len()) {
             self.must_wait.store(true, Ordering::Relaxed);
         }
     }
@@ -162,8 +194,9 @@ impl WorkerLog {
             .ok()?
             .committed_end(self.kind)?;
         // The replica is unlocked by now, because writing the journal locks it.
-        (self.replication.write_journal([&self.replica]) && self.replication.may_reply(&self.replica))
-            .then_some(end)
+        (self.services.storage.write_journal([&self.replica])
+            && self.services.local.may_reply(self.replica.partition))
+        .then_some(end)
     }
 
     /// Returns the end of the log, and a channel that receives when a write quorum has it, in every mode. `None`: the end is
@@ -184,7 +217,7 @@ impl WorkerLog {
         let result = self.replica.with_primary(&mut out, |primary, effects, out| {
             act(PrimaryState::serving(primary, &self.fence), effects, out)
         });
-        self.replication.perform(&self.replica, out);
+        self.services.driver.perform(&self.replica, out);
         result
     }
 
@@ -197,13 +230,13 @@ impl WorkerLog {
     /// Callers do this after a batch of requests, so that their entries travel together.
     pub fn flush(&self) {
         let mut out = ReplicaActions::default();
-        let now = self.replication.now();
+        let now = self.services.local.now();
         self.replica.with_primary(&mut out, |primary, effects, out| {
             if let Some(primary) = primary {
                 primary.flush(now, &self.fence, effects, out);
             }
         });
-        self.replication.perform(&self.replica, out);
+        self.services.driver.perform(&self.replica, out);
     }
 
     /// Logs changes that were made outside any request.
@@ -215,7 +248,7 @@ impl WorkerLog {
     }
 
     fn append(&self, entry: Entry) -> Result<LogPosition, CallError> {
-        let now = self.replication.now();
+        let now = self.services.local.now();
         self.with_serving(|primary, effects, _| primary?.append_entry(now, &self.fence, entry, effects))
     }
 
@@ -226,7 +259,7 @@ impl WorkerLog {
         id: Option<ConfigVersion>,
         sequence: u64,
     ) -> Result<bool, CallError> {
-        let now = self.replication.now();
+        let now = self.services.local.now();
         self.with_serving(|primary, effects, _| {
             primary?.confirm_restore(now, &self.fence, id, sequence, effects)
         })
@@ -238,7 +271,7 @@ impl WorkerLog {
             let why = "the session request is malformed";
             return delivery.reply(Err(CallError::Rejected(why.into())));
         };
-        let now = self.replication.now();
+        let now = self.services.local.now();
         let mut out = ReplicaActions::default();
         match request {
             SessionControl::Open { nonce } => {
@@ -272,7 +305,7 @@ impl WorkerLog {
                 delivery.reply(Ok(Bytes::new()));
             }
         }
-        self.replication.perform(&self.replica, out);
+        self.services.driver.perform(&self.replica, out);
     }
 }
 
@@ -364,7 +397,7 @@ impl RunningRequest<'_> {
     /// Nothing was logged, and the delivery was answered. If there were changes, the worker's state is ahead of the
     /// log, so the worker must restart.
     pub fn finish(self, delivery: Delivery, changes: Changes, reply: Reply) -> Result<(), CallError> {
-        let now = self.log.replication.now();
+        let now = self.log.services.local.now();
         self.finish_at(now, delivery, changes, reply)
     }
 
@@ -434,20 +467,20 @@ impl DurableLog for WorkerLog {
             });
             let unknown = CallError::Fenced { changed: true };
             committed.await.map_err(|_| unknown.clone())?;
-            if self.replication.shared.lease_guard.is_open() { Ok(()) } else { Err(unknown) }
+            if self.services.local.lease_guard.is_open() { Ok(()) } else { Err(unknown) }
         })
     }
 
     fn encoding(&self) -> Encoding {
-        self.replication.encoding()
+        self.services.replicas.kinds().common_encoding().get()
     }
 
     fn check_room(&self) -> Result<(), CallError> {
-        self.replication.write_gate().check_room(self.fence.partition)
+        self.services.capacity.write_gate().check_room(self.fence.partition)
     }
 
     fn has_tables(&self) -> bool {
-        self.replication.shared.replicas.kinds().common_encoding().has_tables()
+        self.services.replicas.kinds().common_encoding().has_tables()
     }
 }
 

@@ -1,11 +1,8 @@
 //! Before the switch of formats: copies the changes of all replicas into `copies.redb`, where 0.1.1 finds them.
 
-use std::sync::Arc;
-
 use super::journal::legacy::JournalRotation;
 use super::lag::Unsynced;
 use super::{Disk, SyncedWrites, records};
-use crate::replication::shared::Replication;
 use crate::store::{Batch, StoreError};
 
 /// A batch on its way into the store.
@@ -51,30 +48,6 @@ impl Disk {
             self.journal.remove_before(rotation);
         }
         copy.writes
-    }
-}
-
-impl Replication {
-    /// Submits the queued changes to the store, and returns before the disk has them.
-    pub(super) async fn begin_copy(&self, disk: &Arc<Disk>) -> Result<(), StoreError> {
-        let permit = Arc::clone(&disk.batches).acquire_owned().await;
-        let (batch, copy) = disk.take_batch()?;
-        if batch.is_empty() {
-            return Ok(());
-        }
-        let written = disk.store.submit(batch).await;
-        let this = self.clone();
-        let disk = Arc::clone(disk);
-        self.spawn(async move {
-            let result = written.done().await;
-            // The permit covers the write itself, because `submit` only queues it.
-            drop(permit);
-            match result {
-                Ok(()) => this.handle_written(disk.finish_copy(copy)),
-                Err(error) => this.handle_disk_failed(&disk, &error),
-            }
-        });
-        Ok(())
     }
 }
 

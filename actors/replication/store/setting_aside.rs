@@ -4,21 +4,17 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tumen_core::ids::PartitionId;
-use tumen_core::partitions::fence::Fence;
 use tumen_core::table::KeyRange;
 
-use super::Disk;
 use super::journal::{end_mark, legacy, segments};
 use super::records::{self, RecordBuffer, StateRecord};
-use super::snapshot;
 use super::states::STATE_CHUNK_LEN;
+use super::{Disk, snapshot};
 use crate::clock::Clock;
-use crate::replication::replica::{LocalReplica, ReplicaActions};
-use crate::replication::shared::Replication;
+use crate::replication::replica::LocalReplica;
 use crate::store::{Batch, DataDir, NewReplicasFile, REPLICAS_FILE_NAME, StoreError, set_aside};
 use crate::{codec, private_files, task};
 
@@ -28,8 +24,6 @@ const TABLES_DIR: &str = "tables";
 const STARTING_FILE: &str = "starting";
 /// The file with [`GivenUpRows`].
 const GIVEN_UP_FILE: &str = "given-up";
-/// Pause after a replica could not be set aside.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// The ranges that a replica gave up after it was set aside.
 #[derive(Serialize, Deserialize)]
@@ -112,79 +106,6 @@ fn has_gained_files(path: &Path, numbers: &[u64], copy: &Path) -> io::Result<boo
     Ok(numbers.iter().any(is_put_back) || !set_aside::paths_in(&path.join(TABLES_DIR))?.iter().all(is_kept))
 }
 
-impl Replication {
-    /// Writes a durable copy of a replica, and returns its directory. The replica does not change. `None`: the node has no
-    /// real disk.
-    pub(in super::super) async fn set_aside(
-        &self,
-        replica: &Arc<LocalReplica>,
-        why: &str,
-    ) -> Result<Option<PathBuf>, StoreError> {
-        let Some(disk) = &self.shared.disk else { return Ok(None) };
-        disk.set_aside_together(
-            self.shared.clock,
-            vec![Arc::clone(replica)],
-            format!("{}: {why}", replica.partition),
-            None,
-        )
-        .await
-    }
-
-    /// As [`Self::set_aside`], for the replicas of these partitions.
-    pub(crate) async fn set_partitions_aside(
-        &self,
-        partitions: Vec<PartitionId>,
-        why: &str,
-    ) -> Result<Option<PathBuf>, StoreError> {
-        let replicas = partitions.into_iter().filter_map(|partition| self.replica(partition)).collect();
-        let Some(disk) = &self.shared.disk else { return Ok(None) };
-        disk.set_aside_together(self.shared.clock, replicas, why.to_owned(), None).await
-    }
-
-    /// Sets the replicas of another cluster aside. `false`: that failed, so the node ends and deletes nothing.
-    pub(in super::super) fn set_foreign_replicas_aside(&self, disk: &Disk) -> bool {
-        // This blocks, because no snapshot may be applied before. The node serves nothing yet.
-        let kept = disk.set_aside_blocking(
-            self.shared.clock,
-            &self.replicas(),
-            "the replicas belong to another cluster",
-            None,
-        );
-        if let Err(error) = &kept {
-            self.distrust();
-            self.handle_disk_failed(disk, error);
-        }
-        kept.is_ok()
-    }
-
-    /// Sets a primary's replica aside. Then it deletes the replica, and releases the epoch.
-    pub(in super::super) fn set_aside_and_renew(
-        &self,
-        replica: &Arc<LocalReplica>,
-        fence: Fence,
-        why: &'static str,
-    ) {
-        if !self.shared.disk.as_deref().is_some_and(Disk::is_real) {
-            return self.renew_replica(replica, Some(fence));
-        }
-        replica.step_down(&fence, &mut ReplicaActions::default());
-        let this = self.clone();
-        let replica = Arc::clone(replica);
-        self.spawn(async move {
-            match this.set_aside(&replica, why).await {
-                Ok(_) if replica.sealed_fence() == fence => return this.renew_replica(&replica, Some(fence)),
-                // A later primary has taken the replica over, and may count on it.
-                Ok(_) => {}
-                Err(error) => {
-                    tracing::error!(partition = %fence.partition, %error, "replica stays until it can be set aside");
-                    tokio::time::sleep(RETRY_AFTER).await;
-                }
-            }
-            this.release_epoch(fence.partition, fence.epoch);
-        });
-    }
-}
-
 impl Disk {
     /// Sets a replica aside, with a note of the ranges that the replica is about to give up.
     pub(in super::super) async fn set_aside_with_gaps(
@@ -204,7 +125,7 @@ impl Disk {
         .await
     }
 
-    async fn set_aside_together(
+    pub(super) async fn set_aside_together(
         self: &Arc<Self>,
         clock: Clock,
         replicas: Vec<Arc<LocalReplica>>,
@@ -222,7 +143,7 @@ impl Disk {
             .unwrap_or(Err(StoreError::Closed))
     }
 
-    fn set_aside_blocking(
+    pub(super) fn set_aside_blocking(
         &self,
         clock: Clock,
         replicas: &[Arc<LocalReplica>],
@@ -242,7 +163,7 @@ impl Disk {
         Ok(Some(aside))
     }
 
-    fn is_real(&self) -> bool {
+    pub(in crate::replication) fn is_real(&self) -> bool {
         matches!(self.journal.dir, DataDir::Real(_))
     }
 

@@ -17,11 +17,15 @@ use tumen_core::ids::PartitionId;
 
 use super::Disk;
 use super::records::{self, StateRecord};
+use super::storage::ReplicaStorage;
 use crate::codec::STATE_LEN_MAX;
+use crate::replication::capacity_guard::CapacityGuard;
+use crate::replication::driver::Driver;
 use crate::replication::leadership::state::StateError;
+use crate::replication::local_node::LocalNode;
+use crate::replication::perform::{Perform, serialise_state};
 use crate::replication::replica::{LocalReplica, ReplicaActions};
 use crate::replication::replica_table::ReplicaTable;
-use crate::replication::shared::Replication;
 use crate::replication::state_parts::StateParts;
 use crate::store::{Batch, StoreError};
 use crate::table::{Stored, TableError};
@@ -134,7 +138,32 @@ impl Disk {
     }
 }
 
-impl Replication {
+/// Takes the checkpoints of replicas, and cuts their logs afterwards.
+pub(in crate::replication) struct StateWriter {
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    capacity: Arc<CapacityGuard>,
+    storage: Arc<ReplicaStorage>,
+    driver: Arc<Driver>,
+}
+
+impl StateWriter {
+    pub(in crate::replication) fn new(
+        local: &Arc<LocalNode>,
+        replicas: &Arc<ReplicaTable>,
+        capacity: &Arc<CapacityGuard>,
+        storage: &Arc<ReplicaStorage>,
+        driver: &Arc<Driver>,
+    ) -> Self {
+        Self {
+            local: Arc::clone(local),
+            replicas: Arc::clone(replicas),
+            capacity: Arc::clone(capacity),
+            storage: Arc::clone(storage),
+            driver: Arc::clone(driver),
+        }
+    }
+
     /// Writes the queued states. Only one large state is in memory at a time.
     pub(in super::super) async fn run_state_writer(&self, disk: Arc<Disk>) {
         let mut running = FuturesUnordered::new();
@@ -165,11 +194,11 @@ impl Replication {
         let partition = replica.partition;
         let files = Arc::clone(&disk.files);
         let first_lens = disk
-            .may_use_files(&self.shared.replicas)
-            .then(|| self.shared.capacity.lens_for_first_files(self.shared.replicas.len()));
+            .may_use_files(&self.replicas)
+            .then(|| self.capacity.lens_for_first_files(self.replicas.len()));
         replica.begin_state_write();
         files.wait_for_disk().await;
-        let checkpoint = self.serialise_state(replica, move |replica, out| {
+        let checkpoint = serialise_state(&self.driver, replica, move |replica, out| {
             replica.checkpoint(&files, first_lens.as_ref(), out)
         });
         let (position, parts, stored) = match checkpoint.await {
@@ -179,10 +208,10 @@ impl Replication {
             }
             Ok(state) => state,
             Err(StateError::Files(TableError::Failed(why))) => {
-                return self.handle_disk_failed(disk, &disk.failure_of(why));
+                return self.storage.handle_disk_failed(disk, &disk.failure_of(why));
             }
             Err(StateError::Files(error)) => {
-                if !self.shared.stopping.is_cancelled() {
+                if !self.local.stopping.is_cancelled() {
                     tracing::warn!(%partition, %error, "checkpoint not written, retrying");
                     tokio::time::sleep(RETRY_AFTER).await;
                 }
@@ -198,22 +227,22 @@ impl Replication {
             Ok(state) => {
                 tracing::debug!(%partition, %position, len = state.len, "state snapshot written to disk");
                 let mut out = ReplicaActions::default();
-                if !replica.handle_state_written(self.now(), position, state, &mut out) {
+                if !replica.handle_state_written(self.local.now(), position, state, &mut out) {
                     disk.discard_state(partition, state);
                 }
-                self.perform(replica, out);
+                self.driver.perform(replica, out);
                 self.handle_checkpoint(disk, replica, has_files);
             }
-            Err(error) => self.handle_disk_failed(disk, &error),
+            Err(error) => self.storage.handle_disk_failed(disk, &error),
         }
     }
 
     /// A replica's state was written. Its log keeps its share of the entries before it, unless a copy of the state is shorter.
     fn handle_checkpoint(&self, disk: &Disk, replica: &Arc<LocalReplica>, has_files: bool) {
-        if has_files || disk.may_use_files(&self.shared.replicas) {
-            let share = self.shared.capacity.budget().kept_logs() / self.shared.replicas.len().max(1) as u64;
-            self.drive(replica, |out| {
-                replica.drop_saved_entries(self.now(), share.min(replica.state_len()) as usize, out);
+        if has_files || disk.may_use_files(&self.replicas) {
+            let share = self.capacity.budget().kept_logs() / self.replicas.len().max(1) as u64;
+            self.driver.drive(replica, |out| {
+                replica.drop_saved_entries(self.local.now(), share.min(replica.state_len()) as usize, out);
             });
             disk.checkpoint_wake.notify_one();
             disk.merge_wake.notify_waiters();

@@ -9,13 +9,12 @@ use tumen_core::ids::PartitionId;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::transfers::Handover;
-use tumen_core::partitions::transfers::messages::{HeldRows, InterruptedCopy};
+use tumen_core::partitions::transfers::messages::InterruptedCopy;
 use tumen_core::time::Moment;
 
 use crate::replication::replica_table::ReplicaTable;
 use crate::replication::state_parts::StateParts;
 use crate::table::{Arriving, Hold, Rows};
-use crate::task;
 
 /// Time for which an interrupted copy is kept. Its files stay on both disks meanwhile.
 const KEPT_FOR: Duration = Duration::from_secs(120);
@@ -93,24 +92,6 @@ impl KeptCopies {
         }
     }
 
-    /// Tells a sender which rows this node has.
-    pub(in super::super) async fn held_rows(
-        &self,
-        replicas: &ReplicaTable,
-        partition: PartitionId,
-    ) -> HeldRows {
-        let replica = replicas.get(partition);
-        let applied = task::spawn_blocking(move || Some(replica?.rows_for_changes()?.0)).await.ok().flatten();
-        let kept = self.0.lock();
-        let copy = kept.arriving.get(&partition).map(|kept| &kept.copy);
-        HeldRows {
-            applied,
-            interrupted: copy.and_then(|it| {
-                Some(InterruptedCopy { id: it.id, last_key: it.arriving.last_key()?.to_vec() })
-            }),
-        }
-    }
-
     pub(in super::super) fn expire(&self, replicas: &ReplicaTable, now: Moment) {
         let mut kept = self.0.lock();
         kept.leaving.retain(|_, it| now < it.until);
@@ -120,5 +101,12 @@ impl KeptCopies {
             now < *until
                 || replicas.get(*partition).is_some_and(|replica| replica.must_send_snapshot(fence, to))
         });
+    }
+
+    /// The copy that a sender may continue.
+    pub(super) fn interrupted(&self, partition: PartitionId) -> Option<InterruptedCopy> {
+        let kept = self.0.lock();
+        let copy = &kept.arriving.get(&partition)?.copy;
+        Some(InterruptedCopy { id: copy.id, last_key: copy.arriving.last_key()?.to_vec() })
     }
 }

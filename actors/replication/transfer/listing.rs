@@ -1,5 +1,6 @@
 //! Lists the state snapshots and missing entries that are on their way, for operators.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::cluster::release::Release;
@@ -9,23 +10,47 @@ use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, Shown};
 use tumen_core::partitions::transfers::progress::{CatchUp, Outgoing};
 
-use super::schedule::millis;
-use crate::replication::shared::Replication;
+use super::schedule::{Transfers, millis};
+use crate::replication::local_node::LocalNode;
+use crate::replication::peers::Peers;
+use crate::replication::replica_table::ReplicaTable;
 
 /// Maximum wait for another node's list of transfers.
 const TRANSFERS_WITHIN: Duration = Duration::from_secs(2);
 
-impl Replication {
+/// Collects the transfers of this node and of others.
+pub(in crate::replication) struct TransferList {
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    peers: Arc<Peers>,
+    transfers: Arc<Transfers>,
+}
+
+impl TransferList {
+    pub(in crate::replication) fn new(
+        local: &Arc<LocalNode>,
+        replicas: &Arc<ReplicaTable>,
+        peers: &Arc<Peers>,
+        transfers: &Arc<Transfers>,
+    ) -> Self {
+        Self {
+            local: Arc::clone(local),
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            transfers: Arc::clone(transfers),
+        }
+    }
+
     /// State snapshots that this node sends or receives, and missing entries that it sends to connected nodes.
-    pub fn local_transfers(&self) -> Vec<Shown> {
-        let now = self.now();
-        let mut transfers = self.shared.transfers.list(now);
-        for replica in self.replicas() {
+    pub(crate) fn local_transfers(&self) -> Vec<Shown> {
+        let now = self.local.now();
+        let mut transfers = self.transfers.list(now);
+        for replica in self.replicas.all() {
             for missing in
-                replica.backlogs().into_iter().filter(|missing| self.shared.peers.is_connected(&missing.node))
+                replica.backlogs().into_iter().filter(|missing| self.peers.is_connected(&missing.node))
             {
                 let partition = replica.partition;
-                let from = self.shared.me.clone();
+                let from = self.local.me.clone();
                 transfers.push(Shown {
                     handover: Handover { partition, from, to: missing.node },
                     waits: false,
@@ -39,12 +64,12 @@ impl Replication {
     }
 
     /// Transfers between these nodes, each listed once, and the nodes that did not answer.
-    pub async fn transfers_of(&self, nodes: &[NodeName]) -> (Vec<Shown>, Vec<NodeName>) {
+    pub(crate) async fn transfers_of(&self, nodes: &[NodeName]) -> (Vec<Shown>, Vec<NodeName>) {
         let requests = nodes.iter().map(|node| async move {
-            if *node == self.shared.me {
+            if *node == self.local.me {
                 return (node, Some(self.local_transfers()));
             }
-            match self.shared.peers.ask(node, ReplicaRequest::ListTransfers, TRANSFERS_WITHIN).await {
+            match self.peers.ask(node, ReplicaRequest::ListTransfers, TRANSFERS_WITHIN).await {
                 Ok(ReplicaRequestReply::Transfers(transfers)) => (node, Some(transfers)),
                 Ok(_) | Err(_) => (node, None),
             }
@@ -69,13 +94,13 @@ impl Replication {
     }
 
     /// Progress of the members that receive replicas. Senders that don't answer or have an older version are left out.
-    pub async fn catch_ups(&self, snapshot: &Snapshot) -> Vec<CatchUp> {
+    pub(crate) async fn catch_ups(&self, snapshot: &Snapshot) -> Vec<CatchUp> {
         let senders = snapshot.members.iter().filter(|member| member.info.release() >= Release::V0_1_2);
         let requests = senders.map(|member| async move {
-            if *member.name() == self.shared.me {
+            if *member.name() == self.local.me {
                 return self.local_outgoing();
             }
-            match self.shared.peers.ask(member.name(), ReplicaRequest::ListOutgoing, TRANSFERS_WITHIN).await {
+            match self.peers.ask(member.name(), ReplicaRequest::ListOutgoing, TRANSFERS_WITHIN).await {
                 Ok(ReplicaRequestReply::Outgoing(parts)) => parts,
                 Ok(_) | Err(_) => Vec::new(),
             }
@@ -86,7 +111,7 @@ impl Replication {
     /// Progress of the copies that this node sends, by receiver.
     pub(in crate::replication) fn local_outgoing(&self) -> Vec<(NodeName, Outgoing)> {
         let mut transfers = self.local_transfers();
-        transfers.retain(|transfer| transfer.handover.from == self.shared.me);
-        self.shared.transfers.meters().outgoing(self.now(), &transfers)
+        transfers.retain(|transfer| transfer.handover.from == self.local.me);
+        self.transfers.meters().outgoing(self.local.now(), &transfers)
     }
 }

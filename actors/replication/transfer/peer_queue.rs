@@ -22,8 +22,13 @@ use tumen_core::partitions::transfers::window::BurstWindow;
 use tumen_core::time::Moment;
 
 use super::frames;
-use crate::replication::replica::{LocalReplica, NextBatch, ReplicaActions};
-use crate::replication::shared::Replication;
+use super::schedule::Transfers;
+use crate::replication::local_node::LocalNode;
+use crate::replication::peers::Peers;
+use crate::replication::perform::Perform;
+use crate::replication::replica::{LocalReplica, NextBatch};
+use crate::replication::replica_table::ReplicaTable;
+use crate::replication::store::storage::ReplicaStorage;
 use crate::transport::{LaneError, Service};
 
 /// Approximate limits in bytes: entries of one partition in a frame, and all entries of a frame.
@@ -46,18 +51,80 @@ const ANNOUNCED_FOR: Duration = Duration::from_secs(1);
 const BURST_EXPIRES_AFTER: Duration = Duration::from_secs(1);
 
 /// The queue of each node to which this one has sent anything.
-#[derive(Default)]
-pub(in crate::replication) struct PeerQueues(Mutex<foldhash::HashMap<NodeName, Arc<PeerQueue>>>);
+pub(in crate::replication) struct PeerQueues {
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    peers: Arc<Peers>,
+    transfers: Arc<Transfers>,
+    storage: Arc<ReplicaStorage>,
+    queues: Mutex<foldhash::HashMap<NodeName, Arc<PeerQueue>>>,
+}
 
 impl PeerQueues {
-    /// Returns a node's queue. `start` gets a new one under the lock, so each has exactly one task.
-    fn get_or_start(&self, node: NodeName, start: impl FnOnce(Arc<PeerQueue>)) -> Arc<PeerQueue> {
-        let new = |node: &NodeName| {
+    pub(in crate::replication) fn new(
+        local: &Arc<LocalNode>,
+        replicas: &Arc<ReplicaTable>,
+        peers: &Arc<Peers>,
+        transfers: &Arc<Transfers>,
+        storage: &Arc<ReplicaStorage>,
+    ) -> Self {
+        Self {
+            local: Arc::clone(local),
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            transfers: Arc::clone(transfers),
+            storage: Arc::clone(storage),
+            queues: Mutex::default(),
+        }
+    }
+
+    /// Returns a node's queue.
+    pub(in crate::replication) fn get_or_start(
+        &self,
+        driver: &impl Perform,
+        node: NodeName,
+    ) -> Arc<PeerQueue> {
+        let start = |node: &NodeName| {
             let queue = Arc::new(PeerQueue::new(node.clone()));
-            start(Arc::clone(&queue));
+            let sender = Arc::new(FrameSender {
+                queue: Arc::clone(&queue),
+                driver: driver.clone(),
+                local: Arc::clone(&self.local),
+                replicas: Arc::clone(&self.replicas),
+                storage: Arc::clone(&self.storage),
+                peers: Arc::clone(&self.peers),
+                transfers: Arc::clone(&self.transfers),
+            });
+            self.local.spawn(async move { sender.run().await });
             queue
         };
-        Arc::clone(self.0.lock().entry(node).or_insert_with_key(new))
+        // It starts under the lock, so each queue has exactly one task.
+        Arc::clone(self.queues.lock().entry(node).or_insert_with_key(start))
+    }
+
+    /// Returns whether what a partition's primary awaits from a node can still arrive.
+    pub(in crate::replication) fn can_arrive(
+        &self,
+        driver: &impl Perform,
+        now: Moment,
+        node: &NodeName,
+        partition: PartitionId,
+        awaited: Awaited,
+    ) -> bool {
+        let queue = self.get_or_start(driver, node.clone());
+        match awaited {
+            Awaited::Ack { sent_by } => {
+                queue.with(|state| state.unanswered.iter().any(|frame| frame.sent_at <= sent_by))
+            }
+            Awaited::Log => {
+                let is_awaited = queue.with(|state| {
+                    state.fetching.contains(&partition)
+                        || state.announced_at.is_some_and(|at| now.since(at) < ANNOUNCED_FOR)
+                });
+                // The partition's state may wait behind those of others.
+                is_awaited || self.transfers.is_receiving_from(node)
+            }
+        }
     }
 }
 
@@ -182,33 +249,37 @@ impl PeerQueue {
     }
 }
 
-impl Replication {
-    pub(in crate::replication) fn peer_queue(&self, node: NodeName) -> Arc<PeerQueue> {
-        self.shared.peer_queues.get_or_start(node, |queue| {
-            let this = self.clone();
-            self.spawn(async move { this.run_peer_queue(&queue).await });
-        })
-    }
+/// The task that empties one queue into frames, and passes the answers to the replicas.
+struct FrameSender<P> {
+    queue: Arc<PeerQueue>,
+    driver: P,
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    storage: Arc<ReplicaStorage>,
+    peers: Arc<Peers>,
+    transfers: Arc<Transfers>,
+}
 
+impl<P: Perform> FrameSender<P> {
     /// Sends the messages that wait for one node.
-    async fn run_peer_queue(&self, queue: &Arc<PeerQueue>) {
+    async fn run(self: &Arc<Self>) {
         loop {
-            queue.wake.notified().await;
+            self.queue.wake.notified().await;
             // Tasks that are about to append further entries run first, so that these travel in the same frame.
             tokio::task::yield_now().await;
             loop {
-                let Ok(permit) = Arc::clone(&queue.frames).acquire_owned().await else { return };
+                let Ok(permit) = Arc::clone(&self.queue.frames).acquire_owned().await else { return };
                 let (requests, ready) =
-                    queue.with(|state| (std::mem::take(&mut state.requests), state.ready.take()));
+                    self.queue.with(|state| (std::mem::take(&mut state.requests), state.ready.take()));
                 if requests.is_empty() && ready.is_empty() {
                     break;
                 }
                 let mut permit = Some(permit);
-                let requests = self.send_promise_requests(queue, requests, &mut permit);
+                let requests = self.send_promise_requests(requests, &mut permit);
                 if permit.is_none() {
-                    permit = Arc::clone(&queue.frames).acquire_owned().await.ok();
+                    permit = Arc::clone(&self.queue.frames).acquire_owned().await.ok();
                 }
-                self.send_entries(queue, requests, ready, permit);
+                self.send_entries(requests, ready, permit);
             }
         }
     }
@@ -216,36 +287,34 @@ impl Replication {
     /// Sends the seals and fetches, and returns the other requests. The node answers these two only after its disk has
     /// written, in every mode. So they get frames of their own, and no other answer waits for them.
     fn send_promise_requests(
-        &self,
-        queue: &Arc<PeerQueue>,
+        self: &Arc<Self>,
         mut requests: Vec<Request<Bytes>>,
         permit: &mut Option<OwnedSemaphorePermit>,
     ) -> Vec<Request<Bytes>> {
         let seals: Vec<_> =
             requests.extract_if(.., |request| matches!(request, Request::Seal { .. })).collect();
         if !seals.is_empty() {
-            self.send_frame(queue, &seals, SentFrame { sent_at: self.now(), len: 0 }, permit.take());
+            self.send_frame(&seals, SentFrame { sent_at: self.local.now(), len: 0 }, permit.take());
         }
         // A partition has one fetch at a time, which bounds these frames.
         let fetches: Vec<_> =
             requests.extract_if(.., |request| matches!(request, Request::Fetch { .. })).collect();
         for fetches in fetches.chunks(FETCHES_MAX) {
-            let len = fetches.len() * self.shared.replicas.config().fetch_bytes_max;
-            self.send_frame(queue, fetches, SentFrame { sent_at: self.now(), len }, None);
+            let len = fetches.len() * self.replicas.config().fetch_bytes_max;
+            self.send_frame(fetches, SentFrame { sent_at: self.local.now(), len }, None);
         }
         requests
     }
 
     /// Sends one frame with these requests and with the next entries of these replicas.
     fn send_entries(
-        &self,
-        queue: &Arc<PeerQueue>,
+        self: &Arc<Self>,
         mut requests: Vec<Request<Bytes>>,
         ready: Vec<Arc<LocalReplica>>,
         permit: Option<OwnedSemaphorePermit>,
     ) {
-        let now = self.now();
-        let burst = queue.with(|state| *state.burst(now));
+        let now = self.local.now();
+        let burst = self.queue.with(|state| *state.burst(now));
         let mut len = 0;
         let mut catch_up_len = 0;
         let mut sent = Vec::with_capacity(ready.len());
@@ -253,11 +322,11 @@ impl Replication {
         requests.reserve(ready.len());
         for replica in ready {
             if len >= FRAME_LEN_MAX {
-                queue.queue_entries(&replica);
+                self.queue.queue_entries(&replica);
                 continue;
             }
             let catch_up_room = burst.len_left.saturating_sub(catch_up_len);
-            match replica.take_batch(now, &queue.node, BATCH_ENTRIES_MAX, BATCH_LEN_MAX, catch_up_room) {
+            match replica.take_batch(now, &self.queue.node, BATCH_ENTRIES_MAX, BATCH_LEN_MAX, catch_up_room) {
                 NextBatch::Empty => {}
                 NextBatch::Parked => parked.push(replica),
                 NextBatch::Entries { request, is_backlog, has_more } => {
@@ -268,24 +337,24 @@ impl Replication {
                     }
                     requests.push(request);
                     if has_more {
-                        queue.queue_entries(&replica);
+                        self.queue.queue_entries(&replica);
                     }
                     sent.push(replica);
                 }
             }
         }
         // Entries reach the journal before they leave, so no peer has one that this node forgets when it is killed.
-        if !requests.is_empty() && self.write_journal(&sent) {
-            self.send_frame(queue, &requests, SentFrame { sent_at: now, len }, permit);
+        if !requests.is_empty() && self.storage.write_journal(&sent) {
+            self.send_frame(&requests, SentFrame { sent_at: now, len }, permit);
         }
         if catch_up_len > 0 || !parked.is_empty() {
-            self.charge_burst(now, queue, catch_up_len, parked);
+            self.charge_burst(now, catch_up_len, parked);
         }
     }
 
     /// Deducts sent bytes from the burst and parks replicas. If the burst is spent, measures the link for the next one.
-    fn charge_burst(&self, now: Moment, queue: &Arc<PeerQueue>, len: usize, parked: Vec<Arc<LocalReplica>>) {
-        let spent = queue.with(|state| {
+    fn charge_burst(self: &Arc<Self>, now: Moment, len: usize, parked: Vec<Arc<LocalReplica>>) {
+        let spent = self.queue.with(|state| {
             let burst = state.burst(now);
             burst.len_left = burst.len_left.saturating_sub(len);
             let Burst { window, len_left, .. } = *burst;
@@ -295,25 +364,23 @@ impl Replication {
             (len > 0 && len_left == 0).then_some(window)
         });
         if len > 0 {
-            self.shared.transfers.meters().handle_sent(now, &queue.node, len as u64);
+            self.transfers.meters().handle_sent(now, &self.queue.node, len as u64);
         }
         let Some(mut window) = spent else { return };
-        let this = self.clone();
-        let queue = Arc::clone(queue);
-        self.spawn(async move {
-            this.shared.peers.finish_burst(&queue.node, &mut window).await;
-            queue.begin_burst(this.now(), window);
+        let this = Arc::clone(self);
+        self.local.spawn(async move {
+            this.peers.finish_burst(&this.queue.node, &mut window).await;
+            this.queue.begin_burst(this.local.now(), window);
         });
     }
 
     fn send_frame(
-        &self,
-        queue: &Arc<PeerQueue>,
+        self: &Arc<Self>,
         requests: &[Request<Bytes>],
         frame: SentFrame,
         permit: Option<OwnedSemaphorePermit>,
     ) {
-        let unanswered_len = queue.with(|state| {
+        let unanswered_len = self.queue.with(|state| {
             state.unanswered.push(frame);
             state.unanswered.iter().map(|frame| frame.len).sum::<usize>()
         });
@@ -323,65 +390,43 @@ impl Replication {
         let encode = |buffer: &mut BytesMut| {
             requests.iter().for_each(|request| frames::put_request(buffer, request));
         };
-        let this = self.clone();
-        let answered = Arc::clone(queue);
-        self.shared.transport.request(&queue.node, Service::Replication, within, encode, move |answer| {
-            drop(permit);
-            // An answer may lead to the next fetch.
-            if !fetched.is_empty() {
-                answered.with(|state| state.fetching.retain(|partition| !fetched.contains(partition)));
-            }
-            this.handle_replies(&answered, answer);
-            answered.with(|state| {
-                if let Some(at) = state.unanswered.iter().position(|other| *other == frame) {
-                    state.unanswered.swap_remove(at);
+        let this = Arc::clone(self);
+        self.peers.transport().request(
+            &self.queue.node,
+            Service::Replication,
+            within,
+            encode,
+            move |answer| {
+                drop(permit);
+                // An answer may lead to the next fetch.
+                if !fetched.is_empty() {
+                    this.queue.with(|state| state.fetching.retain(|partition| !fetched.contains(partition)));
                 }
-            });
-        });
+                this.handle_replies(answer);
+                this.queue.with(|state| {
+                    if let Some(at) = state.unanswered.iter().position(|other| *other == frame) {
+                        state.unanswered.swap_remove(at);
+                    }
+                });
+            },
+        );
     }
 
     /// Handles the answer to a frame. Without an answer, the state machine repeats its messages.
-    fn handle_replies(&self, queue: &PeerQueue, answer: Result<Bytes, LaneError>) {
+    fn handle_replies(&self, answer: Result<Bytes, LaneError>) {
         let Ok(bytes) = answer else { return };
-        let by = &queue.node;
+        let by = &self.queue.node;
         let replies = match frames::take_replies(by, bytes) {
             Ok(replies) => replies,
             Err(error) => return tracing::warn!(from = %by, %error, "malformed replication reply dropped"),
         };
-        let now = self.now();
+        let now = self.local.now();
         for reply in replies {
             if matches!(reply, Reply::StateSnapshot { .. }) {
-                queue.with(|state| state.announced_at = Some(now));
+                self.queue.with(|state| state.announced_at = Some(now));
             }
-            let Some(replica) = self.replica(reply.fence().partition) else { continue };
-            self.drive(&replica, |out| replica.handle_reply(now, reply, out));
+            let Some(replica) = self.replicas.get(reply.fence().partition) else { continue };
+            self.driver.drive(&replica, |out| replica.handle_reply(now, reply, out));
         }
-    }
-
-    /// Runs a replica's timers.
-    pub(in crate::replication) fn run_replica_timers(
-        &self,
-        now: Moment,
-        replica: &LocalReplica,
-        disk_lags: bool,
-        out: &mut ReplicaActions,
-    ) {
-        let can_arrive = |node: &NodeName, awaited| {
-            let queue = self.peer_queue(node.clone());
-            match awaited {
-                Awaited::Ack { sent_by } => {
-                    queue.with(|state| state.unanswered.iter().any(|frame| frame.sent_at <= sent_by))
-                }
-                Awaited::Log => {
-                    let is_awaited = queue.with(|state| {
-                        state.fetching.contains(&replica.partition)
-                            || state.announced_at.is_some_and(|at| now.since(at) < ANNOUNCED_FOR)
-                    });
-                    // The partition's state may wait behind those of others.
-                    is_awaited || self.shared.transfers.is_receiving_from(node)
-                }
-            }
-        };
-        replica.handle_timer(now, disk_lags, can_arrive, out);
     }
 }

@@ -6,21 +6,26 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::sync::oneshot;
 use tokio::task::JoinError;
 use tokio::time::Instant;
+use tumen_core::ids::{NodeName, PartitionId};
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapshotHeader};
 use tumen_core::partitions::transfers::Handover;
-use tumen_core::partitions::transfers::messages::RowsHeader;
+use tumen_core::partitions::transfers::messages::{Admission, HeldRows, RowsHeader};
 
 use super::frames::ReplySlot;
-use super::kept::PartialCopy;
+use super::kept::{KeptCopies, PartialCopy};
 use super::schedule::{TransferEvent, Transfers};
 use super::sending::{BLOCK_HEADER_LEN, ROWS, STATE};
 use super::{TransferHeader, compress};
 use crate::clock::Clock;
 use crate::codec::{self, FRAME_LEN_MAX, STATE_LEN_MAX};
+use crate::replication::capacity_guard::CapacityGuard;
+use crate::replication::driver::Driver;
 use crate::replication::leadership::state::StateError;
-use crate::replication::replica::ReplicaActions;
-use crate::replication::shared::Replication;
+use crate::replication::local_node::LocalNode;
+use crate::replication::perform::drive_blocking;
+use crate::replication::replica_table::ReplicaTable;
 use crate::replication::state_parts::StateImage;
+use crate::replication::store::storage::ReplicaStorage;
 use crate::store::StoreError;
 use crate::table::{Arriving, Destination, Rows, TableError};
 use crate::task;
@@ -119,7 +124,39 @@ impl Source<'_> {
     }
 }
 
-impl Replication {
+/// Admits, receives and installs the state snapshots of other nodes.
+#[derive(Clone)]
+pub(in crate::replication) struct StateReceiver {
+    local: Arc<LocalNode>,
+    replicas: Arc<ReplicaTable>,
+    capacity: Arc<CapacityGuard>,
+    transfers: Arc<Transfers>,
+    kept_copies: Arc<KeptCopies>,
+    storage: Arc<ReplicaStorage>,
+    driver: Arc<Driver>,
+}
+
+impl StateReceiver {
+    pub(in crate::replication) fn new(
+        local: &Arc<LocalNode>,
+        replicas: &Arc<ReplicaTable>,
+        capacity: &Arc<CapacityGuard>,
+        transfers: &Arc<Transfers>,
+        kept_copies: &Arc<KeptCopies>,
+        storage: &Arc<ReplicaStorage>,
+        driver: &Arc<Driver>,
+    ) -> Self {
+        Self {
+            local: Arc::clone(local),
+            replicas: Arc::clone(replicas),
+            capacity: Arc::clone(capacity),
+            transfers: Arc::clone(transfers),
+            kept_copies: Arc::clone(kept_copies),
+            storage: Arc::clone(storage),
+            driver: Arc::clone(driver),
+        }
+    }
+
     /// Receives a state snapshot and answers the sender.
     async fn receive_state_snapshot(&self, mut stream: BulkStream) -> Result<(), ReceiveError> {
         // Only its header tells a stream of rows from a state in one piece.
@@ -131,13 +168,13 @@ impl Replication {
         if rows_header.is_none() && len > STATE_LEN_MAX as u64 {
             return Err(ReceiveError::TooLong(len));
         }
-        if !self.shared.replicas.is_of_this_side(&header.fence) {
+        if !self.replicas.is_of_this_side(&header.fence) {
             return Err(ReceiveError::OtherSide);
         }
         let partition = header.fence.partition;
         let from = stream.from().node.clone();
-        let handover = Handover { partition, from, to: self.shared.me.clone() };
-        let mut incoming = IncomingTransfer::begin(&self.shared.transfers, self.shared.clock, handover, len);
+        let handover = Handover { partition, from, to: self.local.me.clone() };
+        let mut incoming = IncomingTransfer::begin(&self.transfers, self.local.clock, handover, len);
         let mut source = Source { stream: &mut stream, chunk: Bytes::new() };
         let image = match rows_header {
             Some(rows_header) => self.receive_rows(&rows_header, &mut source, &mut incoming).await?,
@@ -165,12 +202,11 @@ impl Replication {
         let partition = header.snapshot.fence.partition;
         let mut arriving = self.begin_arriving(header).await?;
         loop {
-            let block = source.take_block(incoming).await.and_then(|block| {
-                match self.shared.capacity.has_room_for_copy() {
+            let block =
+                source.take_block(incoming).await.and_then(|block| match self.capacity.has_room_for_copy() {
                     true => Ok(block),
                     false => Err(ReceiveError::NoRoom),
-                }
-            });
+                });
             match block {
                 Ok((ROWS, block)) => {
                     arriving = self.write_rows(move || arriving.add(&block).map(|()| arriving)).await?;
@@ -183,8 +219,8 @@ impl Replication {
                     });
                 }
                 Err(why) => {
-                    self.shared.kept_copies.keep_arriving(
-                        self.now(),
+                    self.kept_copies.keep_arriving(
+                        self.local.now(),
                         partition,
                         PartialCopy { id: header.copy, arriving },
                     );
@@ -196,23 +232,23 @@ impl Replication {
 
     async fn begin_arriving(&self, header: &RowsHeader) -> Result<Arriving, ReceiveError> {
         let partition = header.snapshot.fence.partition;
-        let kept = self.shared.kept_copies.take_arriving(partition);
+        let kept = self.kept_copies.take_arriving(partition);
         if let Some(after) = &header.after {
             let kept = kept.filter(|it| it.id == header.copy && it.arriving.last_key() == Some(after));
             return kept.map(|it| it.arriving).ok_or(ReceiveError::Expired);
         }
-        if self.shared.disk.as_ref().is_some_and(|disk| !disk.has_segments()) {
+        if self.storage.disk().is_some_and(|disk| !disk.has_segments()) {
             return Err(ReceiveError::NotSwitched);
         }
         let mut rows = Rows::default();
         if let Some(since) = header.since {
-            let replica = self.replica(partition);
+            let replica = self.replicas.get(partition);
             let own = task::spawn_blocking(move || replica?.rows_for_changes()).await.ok().flatten();
             (_, rows) = own.filter(|(applied, _)| *applied == since).ok_or(ReceiveError::MovedOn)?;
         }
-        let buffer_len = self.shared.capacity.arriving_buffer_len();
+        let buffer_len = self.capacity.arriving_buffer_len();
         let files =
-            self.shared.disk.as_ref().map(|disk| Destination { files: Arc::clone(&disk.files), buffer_len });
+            self.storage.disk().map(|disk| Destination { files: Arc::clone(&disk.files), buffer_len });
         Ok(Arriving::new(rows, header.snapshot.position, files))
     }
 
@@ -221,12 +257,12 @@ impl Replication {
         &self,
         step: impl FnOnce() -> Result<T, TableError> + Send + 'static,
     ) -> Result<T, ReceiveError> {
-        let written = match &self.shared.disk {
+        let written = match self.storage.disk() {
             Some(disk) => disk.files.write(step).await,
             None => task::spawn_blocking(step).await?,
         };
-        if let (Some(disk), Err(TableError::Failed(why))) = (&self.shared.disk, &written) {
-            self.handle_disk_failed(disk, &disk.failure_of(why.clone()));
+        if let (Some(disk), Err(TableError::Failed(why))) = (self.storage.disk(), &written) {
+            self.storage.handle_disk_failed(disk, &disk.failure_of(why.clone()));
         }
         Ok(written?)
     }
@@ -238,10 +274,10 @@ impl Replication {
         image: StateImage,
     ) -> Result<Option<CopyReply<Bytes>>, ReceiveError> {
         let partition = header.fence.partition;
-        if !self.shared.replicas.is_confirmed() {
+        if !self.replicas.is_confirmed() {
             return Err(ReceiveError::UnknownCluster);
         }
-        let record = match &self.shared.disk {
+        let record = match self.storage.disk() {
             Some(disk) => {
                 let stored = image.rows.as_ref().and_then(Rows::stored).cloned();
                 let written = disk.write_state(partition, image.bytes.clone().into(), stored).await;
@@ -249,18 +285,13 @@ impl Replication {
             }
             None => None,
         };
-        let replica = self.shared.replicas.get_or_create(partition);
-        let now = self.now();
-        let moved_replica = Arc::clone(&replica);
-        // Decoding a large state takes long.
-        let installing = task::spawn_blocking(move || {
-            let mut out = ReplicaActions::default();
-            let answer = moved_replica.handle_state_snapshot(now, header, image, record, &mut out);
-            (answer, out)
+        let replica = self.replicas.get_or_create(partition);
+        let now = self.local.now();
+        let installing = drive_blocking(&self.driver, &replica, move |replica, out| {
+            replica.handle_state_snapshot(now, header, image, record, out)
         });
-        let (answer, out) = installing.await?;
-        self.perform(&replica, out);
-        if let (Some(disk), Some(record), Err(_)) = (&self.shared.disk, record, &answer) {
+        let answer = installing.await?;
+        if let (Some(disk), Some(record), Err(_)) = (self.storage.disk(), record, &answer) {
             disk.discard_state(partition, record);
         }
         let Some(answer) = answer? else { return Ok(None) };
@@ -270,6 +301,33 @@ impl Replication {
             Some((_, reply)) => Ok(Some(reply)),
             None => written.await.map(Some).map_err(|_| ReceiveError::DiskFailed),
         }
+    }
+
+    /// Decides whether another node may send a state now.
+    pub(in crate::replication) fn admit(&self, from: NodeName, header: StateSnapshotHeader) -> Admission {
+        if !self.replicas.is_confirmed() || !self.replicas.is_of_this_side(&header.fence) {
+            // This node doesn't know its cluster yet, or belongs to another one.
+            return Admission::Busy;
+        }
+        let replica = self.replicas.get_or_create(header.fence.partition);
+        if !replica.would_accept_snapshot(&header) {
+            return Admission::Obsolete;
+        }
+        // Several copies at once could share the reserve so that none of them fits.
+        if self.capacity.is_full()
+            && (replica.is_empty() || self.transfers.is_expecting_any(self.local.now()))
+        {
+            return Admission::Busy;
+        }
+        replica.handle_left_behind();
+        self.transfers.admit(self.local.now(), from, &header)
+    }
+
+    /// Tells a sender which rows this node has.
+    pub(in crate::replication) async fn held_rows(&self, partition: PartitionId) -> HeldRows {
+        let replica = self.replicas.get(partition);
+        let applied = task::spawn_blocking(move || Some(replica?.rows_for_changes()?.0)).await.ok().flatten();
+        HeldRows { applied, interrupted: self.kept_copies.interrupted(partition) }
     }
 }
 
@@ -312,10 +370,10 @@ impl Drop for IncomingTransfer<'_> {
     }
 }
 
-impl ServeBulk for Replication {
+impl ServeBulk for StateReceiver {
     fn serve_bulk(&self, stream: BulkStream) {
         let this = self.clone();
-        self.spawn(async move {
+        self.local.spawn(async move {
             let from = stream.from().clone();
             if let Err(why) = this.receive_state_snapshot(stream).await {
                 tracing::warn!(%from, error = why.to_string(), "received state snapshot rejected");

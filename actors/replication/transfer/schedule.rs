@@ -24,7 +24,7 @@ use tumen_core::partitions::transfers::{
 };
 use tumen_core::time::Moment;
 
-use super::compress::{CompressionCounters, Layout};
+use super::compress::{CompressionCounters, CompressionStats, Layout};
 use crate::clock::Clock;
 use crate::transport::CHUNK_LEN_MAX;
 
@@ -148,7 +148,11 @@ impl Transfers {
         if self.all_read_frames.load(Ordering::Relaxed) { Layout::Frame } else { Layout::Block }
     }
 
-    pub(super) fn subscribe(&self) -> broadcast::Receiver<TransferEvent> {
+    pub(crate) fn compression_stats(&self) -> CompressionStats {
+        self.compression.read()
+    }
+
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<TransferEvent> {
         self.events.subscribe()
     }
 

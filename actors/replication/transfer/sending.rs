@@ -16,12 +16,14 @@ use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, RowsHeader};
 use tumen_core::partitions::transfers::window::BurstWindow;
 
-use super::kept::Leaving;
-use super::schedule::TransferEvent;
-use super::{ADMIT_WITHIN, Purpose, TransferError, TransferHeader, compress};
+use super::kept::{KeptCopies, Leaving};
+use super::schedule::{TransferEvent, Transfers};
+use super::{ADMIT_WITHIN, Purpose, StateSender, TransferError, TransferHeader, compress};
 use crate::replication::leadership::state::StateError;
+use crate::replication::local_node::LocalNode;
+use crate::replication::peers::Peers;
+use crate::replication::perform::{Perform, serialise_state};
 use crate::replication::replica::{CopiedRows, LocalReplica, StateCopy};
-use crate::replication::shared::Replication;
 use crate::replication::state_parts::StateParts;
 use crate::table::{Blocks, TableError};
 use crate::transport::{BulkSink, CHUNK_LEN_MAX, Service};
@@ -36,7 +38,10 @@ type Sent = Result<Option<CopyReply<Bytes>>, TransferError>;
 
 /// One running transfer.
 struct Sender<'a> {
-    replication: &'a Replication,
+    local: &'a LocalNode,
+    peers: &'a Peers,
+    transfers: &'a Transfers,
+    kept_copies: &'a KeptCopies,
     replica: &'a Arc<LocalReplica>,
     handover: &'a Handover,
     header: StateSnapshotHeader,
@@ -52,10 +57,11 @@ struct Sender<'a> {
     len: u64,
 }
 
-impl Replication {
+impl StateSender {
     /// Serialises a state and sends it.
     pub(super) async fn send_state(
         &self,
+        driver: &impl Perform,
         replica: &Arc<LocalReplica>,
         handover: &Handover,
         header: StateSnapshotHeader,
@@ -65,7 +71,10 @@ impl Replication {
         let window = BurstWindow::default();
         let burst_left = window.burst_len();
         let mut sender = Sender {
-            replication: self,
+            local: &self.local,
+            peers: &self.peers,
+            transfers: &self.transfers,
+            kept_copies: &self.kept_copies,
             replica,
             handover,
             header,
@@ -77,9 +86,9 @@ impl Replication {
             done: 0,
             len: 0,
         };
-        let sent = sender.send_state().await;
+        let sent = sender.send_state(driver).await;
         if let Some(started_at) = sender.started_at {
-            self.shared.transfers.publish(TransferEvent::Finished {
+            self.transfers.publish(TransferEvent::Finished {
                 handover: handover.clone(),
                 bytes: sender.sent,
                 took: started_at.elapsed(),
@@ -91,18 +100,17 @@ impl Replication {
 }
 
 impl Sender<'_> {
-    async fn send_state(&mut self) -> Sent {
-        let this = self.replication;
+    async fn send_state(&mut self, driver: &impl Perform) -> Sent {
         let fence = self.header.fence;
         let to = &self.handover.to;
-        let snapshot = this.shared.newest_snapshot.load_full().filter(|snapshot| snapshot.has_tables());
+        let snapshot = self.local.newest_snapshot().filter(|snapshot| snapshot.has_tables());
         let receiver = snapshot.as_ref().and_then(|snapshot| snapshot.member(to.as_str()));
         let has_streams = receiver.is_some_and(|member| member.info.release() >= Release::V0_1_2);
-        let kept = this.shared.kept_copies.take_leaving(self.handover).filter(|kept| kept.fence == fence);
+        let kept = self.kept_copies.take_leaving(self.handover).filter(|kept| kept.fence == fence);
         // The log may be cut as soon as the state is serialised.
         self.replica.keep_log_for(&fence, to, None, 0);
         let copy =
-            this.serialise_state(self.replica, move |replica, out| replica.copy_state(has_streams, out));
+            serialise_state(driver, self.replica, move |replica, out| replica.copy_state(has_streams, out));
         let StateCopy { position, parts, rows, is_table_complete } = copy.await?;
         // Without files, a table is in memory anyway, and the log may take as much.
         let in_memory = rows.as_ref().filter(|it| it.rows.stored().is_none());
@@ -114,16 +122,15 @@ impl Sender<'_> {
         if !has_streams {
             return Err(TransferError::OlderReceiver);
         }
-        let held =
-            match this.shared.peers.ask(to, ReplicaRequest::HeldRows(fence.partition), ADMIT_WITHIN).await {
-                Ok(ReplicaRequestReply::Held(held)) => held,
-                other => {
-                    kept.into_iter().for_each(|it| {
-                        this.shared.kept_copies.handle_sent(this.now(), self.handover, it, false);
-                    });
-                    return Err(other.map_or_else(TransferError::from, |_| TransferError::InvalidReply));
-                }
-            };
+        let held = match self.peers.ask(to, ReplicaRequest::HeldRows(fence.partition), ADMIT_WITHIN).await {
+            Ok(ReplicaRequestReply::Held(held)) => held,
+            other => {
+                kept.into_iter().for_each(|it| {
+                    self.kept_copies.handle_sent(self.local.now(), self.handover, it, false);
+                });
+                return Err(other.map_or_else(TransferError::from, |_| TransferError::InvalidReply));
+            }
+        };
         let (leaving, after) = match kept.zip(held.interrupted).filter(|(kept, copy)| kept.id == copy.id) {
             Some((kept, copy)) => (kept, Some(copy.last_key)),
             None => {
@@ -146,13 +153,13 @@ impl Sender<'_> {
         };
         let sent = self.send_stream(&leaving, after).await;
         if !matches!(sent, Err(TransferError::Unwritable(_))) {
-            this.shared.kept_copies.handle_sent(this.now(), self.handover, leaving, sent.is_ok());
+            self.kept_copies.handle_sent(self.local.now(), self.handover, leaving, sent.is_ok());
         }
         sent
     }
 
     async fn send_whole(&mut self, state: StateParts) -> Sent {
-        let transfers = &self.replication.shared.transfers;
+        let transfers = self.transfers;
         self.begin(state.len() as u64);
         let (parts, uncompressed_len) =
             compress::pack_parts(state, transfers.layout(), &transfers.compression).await;
@@ -175,7 +182,7 @@ impl Sender<'_> {
         let header = RowsHeader { snapshot, copy: *id, since: *since, after, version: rows.version(), len };
         self.begin(len);
         let mut sink = self.open(codec::encode(&header), len).await?;
-        let transfers = &self.replication.shared.transfers;
+        let transfers = self.transfers;
         while let Some((len, block, rest)) = read_block(blocks).await.map_err(StateError::from)? {
             blocks = rest;
             transfers.compression.record_bytes(len, block.len());
@@ -192,19 +199,15 @@ impl Sender<'_> {
 
     fn begin(&mut self, len: u64) {
         self.started_at = Some(Instant::now());
-        self.replication
-            .shared
-            .transfers
-            .publish(TransferEvent::Started { handover: self.handover.clone(), bytes: len });
+        self.transfers.publish(TransferEvent::Started { handover: self.handover.clone(), bytes: len });
     }
 
     async fn open(&mut self, header: Bytes, len: u64) -> Result<BulkSink, TransferError> {
-        let shared = &self.replication.shared;
         let to = &self.handover.to;
-        let sink = shared.transport.open_bulk(to, Service::Handover, header).await?;
+        let sink = self.peers.transport().open_bulk(to, Service::Handover, header).await?;
         self.len = len;
-        shared.transfers.handle_send_progress(self.handover, 0, len);
-        shared.transfers.meters().handle_state(self.replication.now(), to, len);
+        self.transfers.handle_send_progress(self.handover, 0, len);
+        self.transfers.meters().handle_state(self.local.now(), to, len);
         Ok(sink)
     }
 
@@ -215,17 +218,16 @@ impl Sender<'_> {
         mut progress: usize,
         mut bytes: Bytes,
     ) -> Result<(), TransferError> {
-        let this = self.replication;
         let to = &self.handover.to;
         while !bytes.is_empty() {
             if self.burst_left == 0 {
-                this.shared.peers.finish_burst(to, &mut self.window).await;
+                self.peers.finish_burst(to, &mut self.window).await;
                 self.burst_left = self.window.burst_len();
             }
             let mut chunk_len = bytes.len().min(CHUNK_LEN_MAX).min(self.burst_left);
             if self.purpose == Purpose::CatchUp {
-                chunk_len = chunk_len
-                    .min(this.shared.transfers.wait_for_bandwidth(this.shared.clock, chunk_len).await);
+                chunk_len =
+                    chunk_len.min(self.transfers.wait_for_bandwidth(self.local.clock, chunk_len).await);
             }
             self.purpose.check_needed(self.replica, &self.header.fence, to)?;
             let share = progress * chunk_len / bytes.len();
@@ -235,8 +237,8 @@ impl Sender<'_> {
             let counted = (share as u64).min(self.len - self.done);
             self.sent += chunk_len as u64;
             self.done += counted;
-            this.shared.transfers.handle_send_progress(self.handover, self.done, self.len);
-            this.shared.transfers.meters().handle_sent(this.now(), to, counted);
+            self.transfers.handle_send_progress(self.handover, self.done, self.len);
+            self.transfers.meters().handle_sent(self.local.now(), to, counted);
         }
         Ok(())
     }

@@ -1,0 +1,169 @@
+//! What other crates may ask of replication. The parts that answer are private to this one.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::broadcast;
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::encoding::Encoding;
+use tumen_core::ids::{Kind, NodeName, PartitionId};
+use tumen_core::partitions::damage::{RowsNotGivenUp, RowsPage};
+use tumen_core::partitions::replica_check::Report;
+use tumen_core::partitions::transfers::messages::Shown;
+use tumen_core::partitions::transfers::progress::CatchUp;
+use tumen_core::storage::MemoryBudget;
+use tumen_core::table::KeyRange;
+
+use super::phases::{MODES, ReplicationStats};
+use super::replica::LocalReplica;
+use super::transfer::compress::CompressionStats;
+use super::transfer::schedule::TransferEvent;
+use super::{ReplicaStatus, Replication, Status};
+use crate::calls::ClusterKinds;
+use crate::capacity::Usage;
+
+impl Replication {
+    /// Compares the replicas of the users' partitions that this node leads, or of one partition, after bringing them up
+    /// to date.
+    pub async fn full_sync(&self, only: Option<PartitionId>) -> Option<Report> {
+        self.parts.comparisons.full_sync(only).await
+    }
+
+    /// Runs [`Self::full_sync`] on all these nodes, each for the partitions that it leads.
+    pub async fn full_sync_on(
+        &self,
+        nodes: &[NodeName],
+        only: Option<PartitionId>,
+    ) -> (Report, Vec<NodeName>) {
+        self.parts.comparisons.full_sync_on(nodes, only).await
+    }
+
+    /// Number of partitions whose replicas are all complete, as far as this node knows, and number of partitions with a
+    /// replica here.
+    pub fn count_complete(&self, snapshot: &Snapshot) -> (usize, usize) {
+        self.parts.completeness.count_complete(snapshot)
+    }
+
+    /// Figures about damage. `None`: the node has no disk.
+    pub fn repair_stats(&self) -> Option<RepairStats> {
+        self.parts.repairs.repair_stats()
+    }
+
+    /// The ranges of a partition that no replica can read, for people.
+    pub async fn lost_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotGivenUp> {
+        self.parts.repairs.lost_rows(partition).await
+    }
+
+    /// Gives up the unreadable rows in the ranges of [`Self::lost_rows`], and returns these ranges.
+    pub async fn give_up_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotGivenUp> {
+        self.parts.repairs.give_up_rows(partition).await
+    }
+
+    /// The partitions in which any node reports rows that no replica can read, sorted.
+    pub fn partitions_with_lost_rows(&self) -> Vec<PartitionId> {
+        self.parts.repairs.partitions_with_lost_rows()
+    }
+
+    /// The first committed rows of a range at the partition's primary, even while a restore pauses the application.
+    pub async fn rows_of_primary(&self, partition: PartitionId, range: KeyRange) -> Option<RowsPage> {
+        self.parts.repairs.rows_of_primary(partition, range).await
+    }
+
+    /// The node's last measurement.
+    pub fn usage(&self) -> Arc<Usage> {
+        self.parts.capacity.usage()
+    }
+
+    /// The node's memory for caches, write buffers, logs and active entities.
+    pub fn memory_budget(&self) -> MemoryBudget {
+        self.parts.capacity.budget()
+    }
+
+    /// The data directory, if the replicas are on a real disk.
+    pub fn data_dir(&self) -> Option<&Path> {
+        self.parts.storage.data_dir()
+    }
+
+    /// Age of the oldest change of a replica that the disk lacks.
+    pub fn unsynced_age(&self) -> Duration {
+        self.parts.storage.unsynced_age()
+    }
+
+    /// State snapshots that this node sends or receives, and missing entries that it sends to connected nodes.
+    pub fn local_transfers(&self) -> Vec<Shown> {
+        self.parts.transfer_list.local_transfers()
+    }
+
+    /// Transfers between these nodes, each listed once, and the nodes that did not answer.
+    pub async fn transfers_of(&self, nodes: &[NodeName]) -> (Vec<Shown>, Vec<NodeName>) {
+        self.parts.transfer_list.transfers_of(nodes).await
+    }
+
+    /// Progress of the members that receive replicas.
+    pub async fn catch_ups(&self, snapshot: &Snapshot) -> Vec<CatchUp> {
+        self.parts.transfer_list.catch_ups(snapshot).await
+    }
+
+    /// Returns whether a partition has a log under this snapshot.
+    pub fn has_log(&self, snapshot: &Snapshot, partition: PartitionId) -> bool {
+        self.parts.replicas.has_log(snapshot, partition)
+    }
+
+    /// Returns the state of each replica of the users' partitions on this node, for each kind that merges, with all
+    /// committed entries applied.
+    pub async fn export_states(&self) -> Vec<(PartitionId, Kind, Bytes)> {
+        self.parts.replicas.export_states().await
+    }
+
+    /// Subscribes to events about state snapshots that this node sends or receives.
+    pub fn transfer_events(&self) -> broadcast::Receiver<TransferEvent> {
+        self.parts.transfers.subscribe()
+    }
+
+    /// Sizes of the state snapshots that this node sent, before and after compression.
+    pub fn compression_stats(&self) -> CompressionStats {
+        self.parts.transfers.compression_stats()
+    }
+
+    /// All replicas on this node, and the state of its disk.
+    pub fn status(&self) -> Status {
+        let status = |replica: Arc<LocalReplica>| ReplicaStatus {
+            partition: replica.partition,
+            phase: replica.primary_status().borrow().phase,
+        };
+        let failed = self.parts.storage.disk().and_then(|disk| disk.failed());
+        Status {
+            replicas: self.parts.replicas.all().into_iter().map(status).collect(),
+            replicas_rebuilt: self
+                .parts
+                .storage
+                .disk()
+                .map_or(0, |disk| disk.rebuilt.load(Ordering::Relaxed)),
+            disk_failed: failed.map(ToString::to_string),
+        }
+    }
+
+    /// Figures of the replicas here, by mode, in the order of [`MODES`].
+    pub fn stats(&self) -> [ReplicationStats; MODES.len()] {
+        self.parts.driver.stats()
+    }
+
+    /// Maximum number of a partition's entries that may wait for W replicas. Further writes are refused as overloaded.
+    /// In `async` a crash of this node loses at most this many entries of each partition that it leads.
+    pub fn lag_max(&self) -> u64 {
+        self.parts.replicas.config().pending_entries_max
+    }
+
+    /// Encoding for states, changes and messages that every member of the newest snapshot can read.
+    pub fn encoding(&self) -> Encoding {
+        self.parts.replicas.kinds().common_encoding().get()
+    }
+
+    /// The kinds of this node's program, peers and cluster.
+    pub fn cluster_kinds(&self) -> &ClusterKinds {
+        self.parts.replicas.kinds().cluster_kinds()
+    }
+}

@@ -1,0 +1,180 @@
+//! What the replicas on this node say about themselves, for health, recovery and operators.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tumen_core::cluster::health::Told;
+use tumen_core::cluster::member::Member;
+use tumen_core::cluster::recovery::{HeldReplica, Lineage};
+use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::ids::{Epoch, GroupId, Kind, NodeName, PartitionId};
+use tumen_core::partitions::replica_set::Record;
+use tumen_core::partitions::replication::{LossNotAccepted, Phase, Report, SealProgress, State};
+
+use self::alive_nodes;
+use super::ReplicaTable;
+use crate::replication::replica::LocalReplica;
+use crate::task;
+
+/// Maximum time for serialising the states of all replicas together.
+const EXPORT_WITHIN: Duration = Duration::from_secs(30);
+
+impl ReplicaTable {
+    /// Lost partitions among those that this node should serve by this snapshot, each with its epoch, sorted.
+    pub(crate) fn lost_partitions(&self, snapshot: &Snapshot) -> Vec<(PartitionId, Epoch)> {
+        let is_sealing =
+            |replica: &Arc<LocalReplica>| replica.primary_status().borrow().phase == Some(Phase::Sealing);
+        let lost_epoch = |replica: Arc<LocalReplica>| {
+            let report = replica.report(alive_nodes(snapshot))?;
+            (report.state == State::Lost).then_some((replica.partition, report.record.epoch))
+        };
+        self.all().into_iter().filter(is_sealing).filter_map(lost_epoch).collect()
+    }
+
+    /// Replicas on this node that this program can't read, with kind, field and reason.
+    pub(crate) fn unreadable(&self) -> BTreeMap<PartitionId, String> {
+        let problem = self.kinds().cluster_kinds().problem().map(|why| why.to_string());
+        let unreadable = |replica: Arc<LocalReplica>| {
+            let problem = problem.clone().filter(|_| replica.partition.group == GroupId::Users);
+            Some((replica.partition, problem.or_else(|| replica.unreadable())?))
+        };
+        self.all().into_iter().filter_map(unreadable).collect()
+    }
+
+    /// Partitions that this node leads and that have no room for another idempotency key, sorted.
+    pub(crate) fn partitions_with_full_keys(&self) -> Vec<PartitionId> {
+        self.all()
+            .into_iter()
+            .filter(|replica| replica.are_keys_full())
+            .map(|replica| replica.partition)
+            .collect()
+    }
+
+    /// The partitions in which a worker keeps a replay for another version, and so refuses changes sooner or later.
+    pub(crate) fn partitions_with_replays(&self) -> Vec<PartitionId> {
+        self.all().iter().filter(|replica| replica.has_replay()).map(|replica| replica.partition).collect()
+    }
+
+    /// Health reports of this node's primaries about their partitions, by this snapshot.
+    pub(crate) fn health_reports(&self, snapshot: &Snapshot) -> BTreeMap<PartitionId, Told> {
+        let unreadable = self.unreadable();
+        let report = |replica: Arc<LocalReplica>| {
+            let told = Told::of(&replica.report(alive_nodes(snapshot))?);
+            let is_unserved = told.state != State::Lost && unreadable.contains_key(&replica.partition);
+            Some((replica.partition, if is_unserved { told.unserved() } else { told }))
+        };
+        self.all().into_iter().filter_map(report).collect()
+    }
+
+    /// Report about a partition, if this node is its primary.
+    pub(crate) fn report(&self, snapshot: &Snapshot, partition: PartitionId) -> Option<Report> {
+        self.get(partition)?.report(alive_nodes(snapshot))
+    }
+
+    /// Returns whether this node is about to open a partition from what the disks kept in a power cut.
+    pub(crate) fn is_renewing(&self, partition: PartitionId) -> bool {
+        self.get(partition).is_some_and(|replica| replica.is_renewing())
+    }
+
+    /// Returns what accepting the loss would, and changes nothing.
+    pub(crate) fn check_loss(
+        &self,
+        snapshot: &Snapshot,
+        partition: PartitionId,
+    ) -> Result<SealProgress, LossNotAccepted> {
+        self.get(partition).ok_or(LossNotAccepted::NotSealing)?.check_loss(alive_nodes(snapshot))
+    }
+
+    /// The counted replicas of the partitions that this node leads.
+    pub(crate) fn led_records(&self) -> BTreeMap<PartitionId, Record> {
+        self.all().iter().filter_map(|it| Some((it.partition, it.record_as_primary()?))).collect()
+    }
+
+    /// Size of the rows of this node's replica, in bytes.
+    pub(crate) fn table_len(&self, partition: PartitionId) -> u64 {
+        self.get(partition).map_or(0, |replica| replica.table().lens().iter().map(|(_, len)| len).sum())
+    }
+
+    /// Contents of each replica on this node, by partition.
+    pub(crate) fn replica_contents(&self) -> Vec<HeldReplica> {
+        self.all().iter().map(|replica| replica.contents()).collect()
+    }
+
+    /// Cluster and generation of the replicas that were read from disk. `None`: there are none, or no primary has ever
+    /// contacted them.
+    pub(crate) fn lineage(&self) -> Option<Lineage> {
+        let cluster = (*self.cluster())?;
+        let generation = self.all().iter().map(|replica| replica.generation()).max()?;
+        Some(Lineage { cluster, generation })
+    }
+
+    /// Returns the state of each replica of the users' partitions on this node, for each kind that merges, with all
+    /// committed entries applied. Empty states are left out. Callers use this once the node no longer replies in the
+    /// former cluster, and before they delete its replicas.
+    /// [`Router::transfer_states`](crate::partitions::Router::transfer_states) then has the states merged into the next
+    /// cluster.
+    ///
+    /// A replica that can't serialise its state is left out, with a warning in the log. So are replicas that aren't
+    /// finished after 30 s. All states are in memory at the same time, each once.
+    pub(crate) async fn export_states(&self) -> Vec<(PartitionId, Kind, Bytes)> {
+        let mut states = Vec::new();
+        if !self.kinds().of(GroupId::Users).any_can_merge() {
+            return states;
+        }
+        let deadline = Instant::now() + EXPORT_WITHIN;
+        for replica in self.all() {
+            let partition = replica.partition;
+            if partition.group != GroupId::Users {
+                continue;
+            }
+            let exported = Arc::clone(&replica);
+            let exporting = task::spawn_blocking(move || exported.export_states());
+            let exported_states = match tokio::time::timeout_at(deadline, exporting).await {
+                Ok(Ok(Ok(exported_states))) => exported_states,
+                Ok(Ok(Err(why))) => {
+                    tracing::warn!(
+                        %partition, error = %why,
+                        "replica is broken, its state is not transferred to the joined cluster"
+                    );
+                    continue;
+                }
+                Ok(Err(why)) => {
+                    tracing::warn!(
+                        %partition, error = %why,
+                        "reading a replica failed, its state is not transferred to the joined cluster"
+                    );
+                    continue;
+                }
+                Err(_) => {
+                    tracing::warn!(
+                        %partition,
+                        "reading a replica took too long, its state is not transferred to the joined cluster"
+                    );
+                    continue;
+                }
+            };
+            for (kind, state) in exported_states {
+                match state {
+                    Ok(state) => states.push((partition, kind, state)),
+                    Err(why) => {
+                        tracing::warn!(
+                            %partition, %kind, error = %why,
+                            "state cannot be exported, it is not transferred to the joined cluster"
+                        );
+                    }
+                }
+            }
+        }
+        states
+    }
+}
+
+/// Returns the nodes that may answer, by the committed snapshot: those that still have a lease.
+pub(in crate::replication) fn alive_nodes(snapshot: &Snapshot) -> impl Fn(&NodeName) -> bool {
+    move |node: &NodeName| {
+        snapshot.member(node.as_str()).is_some_and(|member: &Member| member.status.may_serve())
+    }
+}
