@@ -21,18 +21,18 @@ use super::phases::{MODES, ReplicationStats};
 use super::replica::LocalReplica;
 use super::transfer::compress::CompressionStats;
 use super::transfer::schedule::TransferEvent;
-use super::{ReplicaStatus, Replication, Status};
+use super::{RepairStats, ReplicaStatus, Replication, Status};
 use crate::calls::ClusterKinds;
 use crate::capacity::Usage;
 
 impl Replication {
     /// Compares the replicas of the users' partitions that this node leads, or of one partition, after bringing them up
-    /// to date.
+    /// to date. `None`: too many comparisons wait already.
     pub async fn full_sync(&self, only: Option<PartitionId>) -> Option<Report> {
         self.parts.comparisons.full_sync(only).await
     }
 
-    /// Runs [`Self::full_sync`] on all these nodes, each for the partitions that it leads.
+    /// Runs [`Self::full_sync`] on all these nodes, each for the partitions that it leads. Also returns the silent nodes.
     pub async fn full_sync_on(
         &self,
         nodes: &[NodeName],
@@ -68,11 +68,12 @@ impl Replication {
     }
 
     /// The first committed rows of a range at the partition's primary, even while a restore pauses the application.
+    /// `None`: it does not serve now.
     pub async fn rows_of_primary(&self, partition: PartitionId, range: KeyRange) -> Option<RowsPage> {
         self.parts.repairs.rows_of_primary(partition, range).await
     }
 
-    /// The node's last measurement.
+    /// The node's last measurement. It is at most a second old, unless the disk is stalled.
     pub fn usage(&self) -> Arc<Usage> {
         self.parts.capacity.usage()
     }

@@ -15,7 +15,6 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::replication::{CopyState, Report, State};
 
-use self::is_given_up;
 use crate::replication::damage::Repairs;
 use crate::replication::driver::Driver;
 use crate::replication::local_node::LocalNode;

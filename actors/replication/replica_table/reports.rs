@@ -14,7 +14,6 @@ use tumen_core::ids::{Epoch, GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::replica_set::Record;
 use tumen_core::partitions::replication::{LossNotAccepted, Phase, Report, SealProgress, State};
 
-use self::alive_nodes;
 use super::ReplicaTable;
 use crate::replication::replica::LocalReplica;
 use crate::task;

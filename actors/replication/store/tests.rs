@@ -19,7 +19,7 @@ use crate::calls::{ClusterKinds, Kinds, KindsByGroup};
 use crate::clock::{self, Clock};
 use crate::replication::leadership::kinds::ReplicatedKindsByGroup;
 use crate::replication::replica::{ReplicaActions, acks_of};
-use crate::store::{SimulatedDisk, Space};
+use crate::store::{DataDir, SimulatedDisk, Space};
 
 const PARTITIONS: u32 = 4;
 const LIMITS: Limits = Limits { segment_len: 3000, spare_len: 5000, rewrite_len: 1 << 20 };
