@@ -35,6 +35,7 @@ mod environment;
 mod events;
 mod founding;
 mod leader_requests;
+mod lease_setting;
 mod legacy;
 mod letter_reports;
 mod lifecycle;

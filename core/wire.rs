@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::hash::Hasher;
+use std::time::Duration;
 
 use twox_hash::XxHash3_64;
 
@@ -19,6 +20,8 @@ pub enum LeaseFrame {
     Request(lease::Request),
     /// The reply of the leader, or of a node that is not the leader.
     Reply(lease::Reply),
+    /// The sender needs a lease of this length. Sent to the leader, if all members have version 0.1.6 or later.
+    Need(Duration),
 }
 
 /// A frame on the coordinator's channel.

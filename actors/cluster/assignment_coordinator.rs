@@ -60,6 +60,10 @@ pub trait CoordinatorEnvironment: Send + Sync + 'static {
     fn control_state(&self) -> Arc<ControlState>;
     /// Returns what this node knows about the kinds of its program, its peers and its cluster.
     fn known_kinds(&self) -> Arc<KnownKinds>;
+    /// Returns the lease with which this node greets.
+    fn known_lease(&self) -> Option<lease::Setting>;
+    /// Returns the last contact with an earlier leader of the voters that elected this node in `term`, once.
+    fn take_last_contact(&self, term: Term) -> Option<Moment>;
     /// Sends a request to one node, this one or another. `None`: it did not answer.
     fn send_request(
         &self,
@@ -164,6 +168,13 @@ pub enum AssignmentCoordinatorMsg {
     },
     /// A node requests its lease.
     LeaseRequest(lease::Request),
+    /// A node reports the lease that it needs.
+    LeaseNeed {
+        /// The node.
+        from: NodeBoot,
+        /// The length.
+        need: Duration,
+    },
     /// A request to the leader, with the channel for its answer.
     Request(ClusterRequest, ReplySender),
     /// A timer has fired.
@@ -202,6 +213,7 @@ impl fmt::Debug for AssignmentCoordinatorMsg {
             Self::Configured { .. } => "Configured",
             Self::LostReleased { .. } => "LostReleased",
             Self::LeaseRequest(_) => "LeaseRequest",
+            Self::LeaseNeed { .. } => "LeaseNeed",
             Self::Request(..) => "Request",
             Self::Tick => "Tick",
             Self::RequestExpired(_) => "RequestExpired",
@@ -247,6 +259,8 @@ enum WaitCondition {
     Set,
     /// The switch of formats has an outcome. [`answer_upgrade_requests`] replies to this request.
     Upgraded,
+    /// A change of the lease has an outcome. [`answer_lease_changes`] replies to this request.
+    LeaseSet,
 }
 
 /// State of the coordinator.
@@ -449,6 +463,9 @@ impl AssignmentCoordinator {
                 tracing::info!(%setting, "changing a cluster setting");
                 (state.coordinator.handle_setting_request(now, setting), WaitCondition::Set)
             }
+            ClusterRequest::SetLease(length) => {
+                (state.coordinator.handle_set_lease(now, length), WaitCondition::LeaseSet)
+            }
             ClusterRequest::Upgrade => {
                 (state.coordinator.handle_upgrade_request(now), WaitCondition::Upgraded)
             }
@@ -508,7 +525,7 @@ impl AssignmentCoordinator {
                 WaitCondition::Created { .. } => true,
                 WaitCondition::Rebalanced => settled,
                 WaitCondition::InSyncUpdated(_) => !state.coordinator.is_updating_in_sync(),
-                WaitCondition::LossAccepted(_) | WaitCondition::Upgraded => false,
+                WaitCondition::LossAccepted(_) | WaitCondition::Upgraded | WaitCondition::LeaseSet => false,
                 WaitCondition::Set => !state.coordinator.is_changing_setting(),
                 WaitCondition::Departed(node) => state.coordinator.has_departed(node),
             };
@@ -544,6 +561,13 @@ fn completed_reply(condition: &WaitCondition, before: Option<&Snapshot>, now: &S
             ClusterReply::Records(partitions.iter().filter_map(record).collect())
         }
         WaitCondition::Set => setting_reply(before, now),
+        WaitCondition::LeaseSet => {
+            let choice = |snapshot| lease::Setting::recorded_in(snapshot).map(|it| (it.origin, it.target));
+            ClusterReply::SettingApplied {
+                version: now.version,
+                changed: before.and_then(choice) != choice(now),
+            }
+        }
         WaitCondition::Upgraded => ClusterReply::SettingApplied {
             version: now.version,
             changed: before.is_none_or(|before| !before.has_tables()),
@@ -584,6 +608,18 @@ fn answer_upgrade_requests(state: &mut AssignmentCoordinatorState) {
             let reply = completed_reply(&waiting.condition, waiting.before.as_deref(), snapshot);
             drop(waiting.reply_to.send(outcome.clone().map(|()| reply)));
         }
+    }
+}
+
+/// Answers the requests for another lease, once the change has an outcome.
+fn answer_lease_changes(state: &mut AssignmentCoordinatorState) {
+    let Some(outcome) = state.coordinator.take_lease_outcome() else { return };
+    let Some(snapshot) = &state.coordinator.control().snapshot else { return };
+    for waiting in
+        state.waiting.extract_if(.., |waiting| matches!(waiting.condition, WaitCondition::LeaseSet))
+    {
+        let reply = completed_reply(&waiting.condition, waiting.before.as_deref(), snapshot);
+        drop(waiting.reply_to.send(outcome.clone().map(|()| reply)));
     }
 }
 
@@ -648,6 +684,11 @@ impl Actor for AssignmentCoordinator {
                 state.is_leader = leader.as_ref() == Some(&self.me.node);
                 if !state.is_leader {
                     refuse_waiting(state, &AskError::NotLeader { leader: leader.clone() });
+                } else if let Some(contact) = self.environment.take_last_contact(term) {
+                    state.coordinator.handle_last_contact(now, term, contact);
+                }
+                if let Some(known) = self.environment.known_lease() {
+                    state.coordinator.set_known_lease(known);
                 }
                 state.coordinator.handle_leadership(now, leader, term, first_entry_applied)
             }
@@ -704,6 +745,10 @@ impl Actor for AssignmentCoordinator {
             AssignmentCoordinatorMsg::LeaseRequest(request) => {
                 coordinator.handle_lease_request(now, &request)
             }
+            AssignmentCoordinatorMsg::LeaseNeed { from, need } => {
+                coordinator.handle_lease_need(&from, need);
+                Vec::new()
+            }
             AssignmentCoordinatorMsg::Request(request, reply_to) => {
                 self.handle_request(&myself, state, request, reply_to)
             }
@@ -736,6 +781,7 @@ impl Actor for AssignmentCoordinator {
         answer_loss_requests(state);
         answer_refused_settings(state);
         answer_upgrade_requests(state);
+        answer_lease_changes(state);
         self.answer_waiting(state);
         Ok(())
     }

@@ -33,7 +33,7 @@
 //! store id) wins. A proof on only one voter gains nothing, because the others reject it until the lease has expired.
 //!
 //! `heartbeat` and both timeouts can be changed safely, as long as [`Settings::check`] accepts them and a node's lease stays
-//! longer than twice `election_timeout_max`. The safety of consensus never depends on them. Failover without a proof in 100
+//! at least twice `election_timeout_max`. The safety of consensus never depends on them. Failover without a proof in 100
 //! ms would need an `election_timeout_max` of 80 ms, heartbeats of 10 ms, and a machine on which no thread and no fsync is
 //! ever 60 ms late. Otherwise healthy leaders would be replaced.
 
@@ -146,6 +146,7 @@ impl Actor for Consensus {
         state.stop().await;
         state.handle.attach(myself);
         if !RaftLog::is_pristine(&state.handle.shared.store)? {
+            state.handle.shared.connections.record_contact(false);
             state.start().await?;
         }
         Ok(state)
@@ -204,7 +205,6 @@ impl ConsensusState {
         shared.raft.store(Some(Arc::clone(&raft)));
         let tasks = vec![
             Task::spawn(background_tasks::publish_metrics(Arc::clone(&shared), Arc::clone(&raft))),
-            Task::spawn(background_tasks::send_heartbeats(Arc::clone(&shared), Arc::clone(&raft))),
             Task::spawn(background_tasks::confirm_leadership(Arc::clone(&shared), Arc::clone(&raft))),
             Task::spawn(background_tasks::watch_log_behind(Arc::clone(&shared))),
             Task::spawn(voter_changes::complete_interrupted_changes(Arc::clone(&shared), Arc::clone(&raft))),

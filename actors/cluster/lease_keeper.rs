@@ -11,7 +11,10 @@ use parking_lot::Mutex;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::task::AbortHandle;
 use tumen_core::Moment;
-use tumen_core::cluster::lease::{Config, Effect, Holder, Refusal, Release, Reply, Request};
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::lease::{
+    Config, Decision, Effect, Holder, Need, Refusal, Release, Reply, Request, Tuner,
+};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{NodeBoot, NodeName, Version};
 use tumen_core::wire::LeaseFrame;
@@ -23,8 +26,8 @@ use crate::task;
 use crate::transport::{Channel, Transport};
 use crate::upkeep;
 
-/// Receives the requests that this node sends to itself while it leads.
-pub type LocalRequestHandler = Arc<dyn Fn(Request) + Send + Sync>;
+/// Receives the frames that this node sends to itself while it leads.
+pub type LocalRequestHandler = Arc<dyn Fn(LeaseFrame) + Send + Sync>;
 
 /// This node's lease, shared by the components that need it. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -112,6 +115,11 @@ pub struct LeaseKeeperState {
     timer: Option<AbortHandle>,
     /// Index of the next node to ask, while no leader is known.
     next_node: usize,
+    need: Need,
+    /// True if all members can read a report of that need.
+    reports_need: bool,
+    /// Time at which the last request was sent.
+    requested_at: Moment,
 }
 
 impl LeaseKeeper {
@@ -141,10 +149,19 @@ impl LeaseKeeper {
                 Effect::SendRequest { to, request } => self.send_request(state, to, request),
                 Effect::PublishLeaseEnd { lease_end: until } => self.lease_guard.set_lease_end(until),
                 Effect::Pause => {
+                    let now = self.clock.now();
+                    let was_stalled = now.since(state.requested_at) > self.lease.config().length / 2;
+                    state.need.handle_pause(
+                        self.lease.with(|holder| holder.lease_end()).max(state.requested_at),
+                        was_stalled,
+                    );
                     let reason = self.lease.refusal().map(tracing::field::display);
                     tracing::warn!(node = %self.me, reason, "lease expired, worker replies are held back");
                 }
-                Effect::Resume => tracing::info!(node = %self.me, "lease granted, serving"),
+                Effect::Resume => {
+                    state.need.handle_resume(self.clock.now(), self.lease.config().length);
+                    tracing::info!(node = %self.me, "lease granted, serving");
+                }
             }
         }
         let at = self.lease.with(|holder| holder.wake_at());
@@ -176,14 +193,24 @@ impl LeaseKeeper {
             let at = state.next_node % (sessions.len() + 1);
             sessions.get(at).map(|session| session.peer.node.clone())
         });
+        let now = self.clock.now();
+        state.requested_at = now;
+        state.need.handle_request(now, request.number);
+        let need = state.need.length(now);
+        if state.reports_need && Tuner::is_relevant(need) {
+            self.send(to.as_ref(), LeaseFrame::Need(need));
+        }
+        self.send(to.as_ref(), LeaseFrame::Request(request));
+    }
+
+    fn send(&self, to: Option<&NodeName>, frame: LeaseFrame) {
         match to {
-            Some(to) if to != self.me => {
-                let frame = codec::pack(&LeaseFrame::Request(request));
-                if let Err(error) = self.transport.cast(&to, Channel::Lease, &frame) {
+            Some(to) if *to != self.me => {
+                if let Err(error) = self.transport.cast(to, Channel::Lease, &codec::pack(&frame)) {
                     tracing::trace!(%to, %error, "lease request not sent");
                 }
             }
-            _ => (self.to_self)(request),
+            _ => (self.to_self)(frame),
         }
     }
 }
@@ -223,8 +250,16 @@ impl Actor for LeaseKeeper {
         if matches!(message, LeaseKeeperMsg::LeftCluster) {
             self.lease_guard.handle_left();
         }
-        if let LeaseKeeperMsg::Reply(Reply { decision: answer, .. }) = &message {
-            use tumen_core::cluster::lease::Decision;
+        if let LeaseKeeperMsg::SnapshotApplied(snapshot) = &message {
+            state.reports_need = snapshot.all_have(Feature::LeaseSetting);
+        }
+        if let LeaseKeeperMsg::Reply(Reply { decision: answer, number, .. }) = &message {
+            let granted_in = match answer {
+                Decision::Granted { term, .. } => Some(*term),
+                Decision::Refused(_) => None,
+            };
+            state.need.handle_reply(now, *number, granted_in);
+
             let newest = match answer {
                 Decision::Granted { newest, .. } => Some(newest.version),
                 Decision::Refused(Refusal::Expired { after: Some(snapshot) }) => Some(snapshot.version),

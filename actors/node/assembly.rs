@@ -9,6 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::format::Format;
 use tumen_core::cluster::founding::FoundingDecision;
+use tumen_core::cluster::lease::own_lease_service;
 use tumen_core::cluster::loopback::Loopback;
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::NodeInfo;
@@ -129,6 +130,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         snapshots.clone(),
         lease_guard.clone(),
         stored_cluster,
+        settings.coordinator.lease.length,
     ));
     let greeter = Greeter {
         groups: settings.groups.clone(),
@@ -189,6 +191,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     );
     if let Some(stored) = replication.storage().stored_snapshot() {
         identity.switch_stage.handle_snapshot(&stored);
+        identity.lease.handle_snapshot(&stored);
     }
     let entities = crate::entities::worker_kind(crate::entities::EntityKinds::default());
     let built_in = Kinds::new(vec![entities]).expect("one built-in kind");
@@ -375,7 +378,10 @@ fn node_flags(settings: &Settings, kinds: &Kinds) -> Vec<String> {
         ),
     ];
     let shown = flags.into_iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag.service());
-    shown.chain(settings.listens_on.map(Loopback::service)).collect()
+    shown
+        .chain(settings.listens_on.map(Loopback::service))
+        .chain(settings.own_lease.map(own_lease_service))
+        .collect()
 }
 
 /// Returns the services that the node announces: kinds of workers, entities and children, features and marks, sorted.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tumen_core::UnixMillis;
@@ -15,6 +16,7 @@ use tumen_core::cluster::snapshot::{GroupSpec, Mode};
 use tumen_core::ids::{ClusterId, ClusterName, Generation, GroupId, Kind, NodeBoot, Version};
 use tumen_core::wire::PROTOCOL;
 
+use super::lease_setting::KnownLease;
 use super::legacy::KnownStage;
 use crate::calls::ClusterKinds;
 use crate::cluster::LeaseGuard;
@@ -44,6 +46,7 @@ impl Greeter {
             lease: self.lease,
             consistency: self.identity.consistency,
         };
+        self.identity.lease.add_to(&mut greeting);
         if self.identity.switch_stage.refuses_older_nodes() {
             greeting = greeting.refusing_older_nodes();
         }
@@ -72,6 +75,7 @@ pub(super) struct ClusterIdentity {
     lease_guard: LeaseGuard,
     pub(super) client_writes: ClientWrites,
     pub(super) switch_stage: KnownStage,
+    pub(super) lease: KnownLease,
     /// The cluster whose data this node found on its disk. The greeting includes it from the start. Otherwise a founder
     /// without data would consider this node free, and found another cluster.
     stored_cluster: Mutex<Option<ClusterSummary>>,
@@ -93,6 +97,7 @@ impl ClusterIdentity {
         snapshots: Snapshots,
         lease_guard: LeaseGuard,
         stored_cluster: Option<ClusterSummary>,
+        lease: Duration,
     ) -> Self {
         Self {
             info,
@@ -105,6 +110,7 @@ impl ClusterIdentity {
             },
             lease_guard,
             switch_stage: KnownStage::default(),
+            lease: KnownLease::new(lease),
             stored_cluster: Mutex::new(stored_cluster),
             founded_cluster: Mutex::default(),
             stranded: AtomicBool::new(false),

@@ -4,13 +4,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tumen_core::Moment;
 use tumen_core::cluster::control::{Command, ControlState};
 use tumen_core::cluster::health::PausedFailback;
 use tumen_core::cluster::kinds::KnownKinds;
-use tumen_core::cluster::lease::{Release, Reply};
+use tumen_core::cluster::lease::{Release, Reply, Setting};
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest, RequestResult};
 use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::ids::NodeName;
+use tumen_core::ids::{NodeName, Term};
 
 use super::cluster_view::SnapshotConsumer;
 use super::parts::NodeParts;
@@ -59,6 +60,14 @@ impl CoordinatorEnvironment for NodeEnvironment {
 
     fn known_kinds(&self) -> Arc<KnownKinds> {
         self.kinds.known()
+    }
+
+    fn known_lease(&self) -> Option<Setting> {
+        Some(self.parts.upgrade()?.identity.lease.setting())
+    }
+
+    fn take_last_contact(&self, term: Term) -> Option<Moment> {
+        self.parts.upgrade()?.raft.consensus().take_last_contact(term)
     }
 
     fn send_request(

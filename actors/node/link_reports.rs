@@ -12,7 +12,6 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_core::cluster::health::{CutLink, PausedFailback, Reason};
-use tumen_core::cluster::lease;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
 use tumen_core::ids::NodeBoot;
@@ -27,16 +26,14 @@ pub(super) struct LinkReports {
     failbacks: Reports<PausedFailback>,
     /// Round trips in milliseconds.
     slow_voters: Reports<u64>,
-    round_trip_max: Duration,
 }
 
 impl LinkReports {
-    pub(super) fn new(lease: lease::Config) -> Self {
+    pub(super) fn new() -> Self {
         Self {
             cut_links: Reports::new("cut-links"),
             failbacks: Reports::new("failbacks"),
             slow_voters: Reports::new("slow-voters"),
-            round_trip_max: lease.round_trip_max(),
         }
     }
 
@@ -55,11 +52,12 @@ impl LinkReports {
 
     fn slow_voters(&mut self, parts: &NodeParts, snapshot: &Snapshot) -> Option<Reason> {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let own = parts.raft.consensus().majority_round_trip().filter(|time| *time > self.round_trip_max);
+        let round_trip_max = parts.runtime.lease.config().round_trip_max();
+        let own = parts.raft.consensus().majority_round_trip().filter(|time| *time > round_trip_max);
         // Rounded, so that the report rarely changes.
         let own = own.map(|time| millis(time).next_multiple_of(50)).into_iter().collect();
         let round_trip_ms = self.slow_voters.exchange(&parts.hub, snapshot, own).into_iter().max()?;
-        Some(Reason::VotersSlow { round_trip_ms, limit_ms: millis(self.round_trip_max) })
+        Some(Reason::VotersSlow { round_trip_ms, limit_ms: millis(round_trip_max) })
     }
 
     fn cut_links(&mut self, parts: &NodeParts, snapshot: &Snapshot) -> Option<Reason> {

@@ -32,7 +32,7 @@ const AT_REST_AFTER: Duration = Duration::from_secs(30);
 /// Checks this node's contact until it stops. A stopping node ends its own lease and sessions, which is no outage.
 pub(super) async fn follow_connectivity(parts: Arc<NodeParts>) {
     let mut lease_watch = LeaseWatch::default();
-    let mut link_reports = LinkReports::new(parts.runtime.lease.config());
+    let mut link_reports = LinkReports::new();
     let mut reported_at = Moment::ZERO;
     let mut ticks = upkeep::Ticks::every(CHECK_CONNECTIVITY_EVERY);
     while !parts.lifecycle.is_stopping() {

@@ -220,6 +220,10 @@ struct RaftTransport {
 }
 
 impl consensus::RaftPort for RaftTransport {
+    fn has_lease_setting(&self, node: &NodeName) -> bool {
+        self.identity.lease.is_followed_by(node)
+    }
+
     fn send(&self, to: &NodeName, body: Bytes) -> Result<(), consensus::PortError> {
         let body = if self.identity.each_side_serves() {
             let side = self.identity.cluster_id().map_or(0, |ours| ours.0);

@@ -9,7 +9,9 @@ use tumen_core::wire::{CoordinatorFrame, LeaseFrame};
 
 use super::events::Event;
 use super::parts::NodeParts;
-use super::{callers, cluster_config, founding, legacy, raft_events, recovering, side_changes};
+use super::{
+    callers, cluster_config, founding, lease_setting, legacy, raft_events, recovering, side_changes,
+};
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::lease_keeper::{self, LeaseKeeperMsg};
 use crate::codec;
@@ -51,6 +53,11 @@ pub(super) fn register_handlers(parts: &Arc<NodeParts>) {
                 }
                 Some(LeaseFrame::Reply(reply)) => {
                     ports.lease_keeper.cast(LeaseKeeperMsg::Reply(reply));
+                }
+                Some(LeaseFrame::Need(need)) => {
+                    ports
+                        .coordinator
+                        .cast(AssignmentCoordinatorMsg::LeaseNeed { from: session.peer.clone(), need });
                 }
                 Some(LeaseFrame::Request(_)) | None => {}
             }
@@ -125,6 +132,7 @@ fn handle_session(parts: &Arc<NodeParts>, event: transport::Event) {
             tracing::info!(%node, address = %peer.info.address, "node connected");
             // This must precede every message of the peer.
             parts.rollback_detector.handle_greeting(&peer);
+            lease_setting::handle_peer_up(parts, &peer);
             parts.runtime.replication.cluster_kinds().handle_peer_up(&peer);
             parts.admission.handle_accepted();
             parts.view.record_session(&node, true);
@@ -147,6 +155,7 @@ fn handle_session(parts: &Arc<NodeParts>, event: transport::Event) {
             parts.view.record_session(&peer, false);
             parts.identity.record_peer_cluster(&peer, None);
             parts.sides.remove_peer(&peer);
+            parts.identity.lease.handle_peer_down(&peer.node);
             parts.runtime.replication.cluster_kinds().handle_peer_down(&peer);
             parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::PeerDown(peer.clone()));
             probe_leader_crash(parts, peer.clone());

@@ -73,6 +73,8 @@ pub struct Settings {
     pub bootstrap_expect: usize,
     /// Settings of the leader's decision logic.
     pub coordinator: coordinator::Config,
+    /// The lease that a user has set for this node. `None`: it takes the cluster's, and a new cluster chooses one itself.
+    pub own_lease: Option<Duration>,
     /// Settings of gossip: discovery and suspicion.
     pub membership: membership::Config,
     /// Settings of Raft.

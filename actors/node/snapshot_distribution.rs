@@ -16,7 +16,7 @@ use tumen_core::ids::Version;
 use super::events::Event;
 use super::parts::NodeParts;
 use super::raft_events::{SnapshotFrame, assignments_topic};
-use super::{leader_requests, legacy, lost_members, recovering, side_changes};
+use super::{leader_requests, lease_setting, legacy, lost_members, recovering, side_changes};
 use crate::cluster::config_store::ConfigStore;
 use crate::cluster::health_monitor::Health;
 use crate::cluster::pubsub::TopicEvent;
@@ -117,6 +117,7 @@ pub(super) async fn follow_snapshots(parts: Arc<NodeParts>, mut snapshots: Recei
             continue;
         }
         legacy::handle_snapshot(&parts, previous.as_deref(), &snapshot);
+        lease_setting::handle_snapshot(&parts, previous.as_deref(), &snapshot);
         if snapshot.servers().count() > 1 {
             parts.identity.record_other_members();
         }

@@ -8,6 +8,7 @@ use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr};
 use tokio::runtime::Handle;
 use tumen_core::cluster::coordinator::{self, Coordinator};
 use tumen_core::cluster::membership;
+use tumen_core::wire::LeaseFrame;
 
 use super::environment::NodeEnvironment;
 use super::events::Event;
@@ -100,8 +101,13 @@ pub(super) async fn start(
 
 async fn start_lease_keeper(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Place) -> StartResult {
     let coordinator = parts.runtime.ports.coordinator.clone();
-    let to_self = Arc::new(move |request| {
-        coordinator.cast(AssignmentCoordinatorMsg::LeaseRequest(request));
+    let me = parts.id.clone();
+    let to_self = Arc::new(move |frame| {
+        coordinator.cast(match frame {
+            LeaseFrame::Request(request) => AssignmentCoordinatorMsg::LeaseRequest(request),
+            LeaseFrame::Need(need) => AssignmentCoordinatorMsg::LeaseNeed { from: me.clone(), need },
+            LeaseFrame::Reply(_) => return,
+        });
     });
     let weak_parts = Arc::downgrade(&parts);
     let on_newer_snapshot = Arc::new(move |version| {

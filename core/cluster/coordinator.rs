@@ -21,7 +21,7 @@
 //! | Which nodes are members? | `KnownNodes`, `Probes`, `Window` and `DepartureTracker`, combined in `members` |
 //! | Where do replicas go, and which one leads? | `Strategies`, `Primaries`, `RebalanceFollowUp` |
 //! | May a partition move yet? | `Grantor`, `PendingDraft`, `LateReleases` |
-//! | What else changes with a snapshot? | `PendingLosses`, `SettingChange`, `FormatSwitch`, `KindRecords` |
+//! | What else changes with a snapshot? | `PendingLosses`, `SettingChange`, `LeaseChange`, `FormatSwitch`, `KindRecords` |
 //! | What is being committed? | `Proposals` |
 
 mod ask_error;
@@ -37,6 +37,7 @@ mod known_nodes;
 mod lagging;
 mod late_releases;
 mod leadership;
+mod lease_change;
 mod legacy;
 mod losses;
 mod members;
@@ -66,6 +67,7 @@ use self::known_nodes::{KnownNodes, Window};
 pub use self::lagging::LaggingReplicas;
 use self::late_releases::LateReleases;
 use self::leadership::Leadership;
+use self::lease_change::LeaseChange;
 use self::legacy::FormatSwitch;
 pub use self::losses::LossOutcome;
 use self::losses::PendingLosses;
@@ -162,6 +164,7 @@ pub struct Coordinator {
     /// Losses of partitions that an operator accepts.
     losses: PendingLosses,
     setting_change: SettingChange,
+    lease_change: LeaseChange,
     format_switch: FormatSwitch,
     kinds: KindRecords,
     creation_requested: bool,
@@ -181,6 +184,7 @@ impl Coordinator {
         let mut known_nodes = KnownNodes::default();
         known_nodes.handle_connected(&me);
         let grantor = Grantor::new(config.lease);
+        let lease_change = LeaseChange::new(config.lease);
         Self {
             me,
             config,
@@ -200,6 +204,7 @@ impl Coordinator {
             proposals: Proposals::new(),
             losses: PendingLosses::default(),
             setting_change: SettingChange::default(),
+            lease_change,
             format_switch: FormatSwitch::default(),
             kinds: KindRecords::default(),
             creation_requested: false,
@@ -225,6 +230,15 @@ impl Coordinator {
     /// Sets the stage with which a side that this node founds begins.
     pub const fn set_former_stage(&mut self, stage: SwitchStage) {
         self.format_switch.set_former_stage(stage);
+    }
+
+    /// Sets the lease with which this node greets. It counts where no snapshot records one: after an older leader, and on a
+    /// new side.
+    pub fn set_known_lease(&mut self, known: lease::Setting) {
+        self.lease_change.set_former(known);
+        if let Some(snapshot) = &self.control.snapshot {
+            self.grantor.adopt(known.under(snapshot));
+        }
     }
 
     /// A session with a boot of a node opened.
@@ -298,6 +312,7 @@ impl Coordinator {
             let members = self.control.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.members);
             self.known_nodes.record_statuses(now.moment, members);
             self.grantor.handle_elected(now.moment, term);
+            self.lease_change.handle_elected(now.moment);
             // Deaths that were proven earlier count in the new term too.
             for member in members.iter().filter(|member| self.known_nodes.is_dead(member.id())) {
                 self.grantor.handle_crash_proof(member.id().clone());
@@ -310,6 +325,13 @@ impl Coordinator {
         self.decide(now)
     }
 
+    /// This node has won `term`, and none of its electors had contact with an earlier leader after `contact`. Call this
+    /// before [`Self::handle_leadership`].
+    pub fn handle_last_contact(&mut self, now: Now, term: Term, contact: Moment) {
+        self.grantor.handle_elected(now.moment, term);
+        self.grantor.handle_last_contact(term, contact);
+    }
+
     /// Forgets the work that this node began as leader of an earlier term.
     fn abandon_term(&mut self) {
         self.pending_draft = None;
@@ -317,12 +339,13 @@ impl Coordinator {
         self.departures.start_term();
         self.losses.clear();
         self.setting_change.clear();
+        self.lease_change.forget_request();
         self.format_switch.forget_request();
     }
 
     /// A majority of the voters confirmed this leader at some time after `stamp`.
     pub fn handle_quorum_ack(&mut self, now: Now, term: Term, stamp: Moment) -> Vec<Effect> {
-        self.leadership.handle_quorum_ack(now.moment, term, stamp, self.config.lease.length);
+        self.leadership.handle_quorum_ack(now.moment, term, stamp, self.grantor.setting().bound);
         self.grantor.handle_quorum_ack(term, stamp);
         self.decide(now)
     }
@@ -353,6 +376,7 @@ impl Coordinator {
             self.known_nodes.record_statuses(now.moment, &snapshot.members);
             self.known_nodes.forget_non_members(&snapshot.members);
             self.grantor.handle_applied(&snapshot);
+            self.lease_change.handle_snapshot(now.moment, &snapshot, self.grantor.setting());
             self.setting_change.handle_snapshot(&snapshot);
             self.format_switch.handle_snapshot(now.moment, &snapshot);
         }
@@ -397,6 +421,7 @@ impl Coordinator {
         self.rebalance_requested = false;
         self.losses.clear();
         self.setting_change.clear();
+        self.lease_change.forget_request();
         self.format_switch.forget_request();
         self.proposals.pause_until(now.moment + PLANNING_PAUSE);
         self.proposals.record_error(error.to_string());
@@ -414,6 +439,11 @@ impl Coordinator {
         let mut effects = vec![Effect::SendLeaseReply(answered.reply)];
         effects.extend(self.decide(now));
         effects
+    }
+
+    /// A node needs a lease of this length. Its next request follows, so nothing is decided here.
+    pub fn handle_lease_need(&mut self, from: &NodeBoot, need: Duration) {
+        self.lease_change.handle_need(self.control.snapshot.as_deref(), from, need);
     }
 
     /// Returns whether this node leads, and `boot` is a leaving member that has handed everything over. Such a member gets

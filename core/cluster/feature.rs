@@ -48,11 +48,13 @@ pub enum Feature {
     Supervision,
     /// The node knows trees of children, durable schedules and effects, and reports its supervision tree.
     Trees,
+    /// The node takes the lease from snapshots, and reports its last contact with a leader when it votes.
+    LeaseSetting,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -71,6 +73,7 @@ impl Feature {
         Self::Repairs,
         Self::Supervision,
         Self::Trees,
+        Self::LeaseSetting,
     ];
 
     /// The feature's name on the wire. It never changes.
@@ -94,6 +97,7 @@ impl Feature {
             Self::Repairs => "repairs",
             Self::Supervision => "supervision",
             Self::Trees => "trees",
+            Self::LeaseSetting => "lease-setting",
         }
     }
 
@@ -151,7 +155,8 @@ mod tests {
                 15 => Release::V0_1_2,
                 16 => Release::V0_1_3,
                 17 => Release::V0_1_4,
-                _ => Release::V0_1_5,
+                18 => Release::V0_1_5,
+                _ => Release::V0_1_6,
             };
             assert_eq!(NodeInfo { services: services[..count].to_vec(), ..node(&[]) }.release(), expected);
         }

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::lease;
+use crate::cluster::mark::Mark;
 use crate::cluster::member::NodeInfo;
 use crate::cluster::release::Release;
 use crate::cluster::sides::SplitPolicy;
@@ -29,7 +30,7 @@ pub struct Greeting {
     /// The kinds of replicated worker that the sender hosts, each with its acknowledgement mode. `None` selects the
     /// cluster's mode.
     pub modes: Vec<(Kind, Option<Mode>)>,
-    /// The sender's lease settings. A new leader waits until every lease that a former leader may have granted is over.
+    /// The sender's lease settings. The length is the one that a node before 0.1.6 must have.
     pub lease: lease::Config,
     /// The sender's priority, consistency or availability, while nodes cannot reach each other.
     pub consistency: SplitPolicy,
@@ -197,6 +198,13 @@ impl Greeting {
         }
     }
 
+    /// Returns whether one of the two, as a leader, would wait for its own lease instead of a committed one.
+    fn needs_same_lease(&self, theirs: &Self) -> bool {
+        let either_shows = |mark| self.info.shows(mark) || theirs.info.shows(mark);
+        self.info.release().min(theirs.info.release()) < Release::V0_1_6
+            || (either_shows(Mark::LeaseUnrecorded) && !either_shows(Mark::LeaseRecorded))
+    }
+
     fn mismatches(&self, theirs: &Self) -> Vec<SettingMismatch> {
         let mut found = Vec::new();
         let mut compare = |setting: &str, ours: String, theirs: String| {
@@ -207,7 +215,17 @@ impl Greeting {
             }
         };
         compare("consistency", self.consistency.to_string(), theirs.consistency.to_string());
-        compare("lease length", format!("{:?}", self.lease.length), format!("{:?}", theirs.lease.length));
+        if self.needs_same_lease(theirs) {
+            let mut length = format!("{:?}", theirs.lease.length);
+            if self.lease.length != theirs.lease.length && self.info.shows(Mark::LeaseRecorded) {
+                length = format!(
+                    "{length} (start {} with tumen 0.1.6 or later or with --lease {:?}, or run `tumen cluster set lease {length}`)",
+                    theirs.info.name(),
+                    self.lease.length
+                );
+            }
+            compare("lease length", format!("{:?}", self.lease.length), length);
+        }
         compare("lease drift", self.lease.drift_ppm.to_string(), theirs.lease.drift_ppm.to_string());
         // In a founded cluster the committed settings take precedence, and a node that was started with others joins all the
         // same.

@@ -16,17 +16,25 @@
 //! could still answer. The idea is Gray and Cheriton's ("Leases", 1989). Two rules close the remaining gaps: a grant names a
 //! snapshot, and a release stands until a snapshot answers it.
 
+mod contacts;
 mod grantor;
 mod holder;
+mod need;
+mod setting;
 #[cfg(test)]
 mod tests;
+mod tuner;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use contacts::Contacts;
 pub use grantor::{Grantor, ProposalError, ProposalId, RequestOutcome};
 pub use holder::{Effect, Holder};
+pub use need::Need;
+pub use setting::{AUTOMATIC_MAX, AUTOMATIC_MIN, FORMER_DEFAULT, Origin, Setting, own_lease_service};
+pub use tuner::Tuner;
 
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{Epoch, Generation, NodeBoot, NodeName, PartitionId, Term, Version};
@@ -143,18 +151,17 @@ pub enum Refusal {
     Leaving,
 }
 
-/// Lease settings. They are the same on all nodes of a cluster, because a new leader waits until the leases of earlier ones
-/// are over.
+/// Lease settings of a node. The [`Setting`] that a snapshot records replaces their length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Config {
     /// Duration of a lease from the quorum's acknowledgement. Default 1.5 s.
     ///
-    /// It must exceed twice `election_timeout_max`, or an ordinary election pauses the whole cluster. The partitions of a
+    /// It must be at least twice `election_timeout_max`, or an ordinary election pauses the whole cluster. The partitions of a
     /// frozen node wait this long for another primary.
     pub length: Duration,
     /// Maximum relative drift of two nodes' clocks, in millionths. Default 100,000 (a tenth).
     ///
-    /// A tenth is more than a time service slews a clock by (chrony: at most 83,333). It costs 150 ms, and only if a lease
+    /// A tenth is more than a time service slews a clock by (chrony: at most 83,333). It costs a tenth of a lease, and only if a lease
     /// has to run out.
     pub drift_ppm: u32,
     /// Longest time that a follower waits before it stands for election. Default 300 ms.
@@ -170,11 +177,7 @@ pub const LENGTH_SECONDS_MAX: u64 = 3600;
 
 impl Default for Config {
     fn default() -> Self {
-        Self {
-            length: Duration::from_millis(1500),
-            drift_ppm: 100_000,
-            election_timeout_max: Duration::from_millis(300),
-        }
+        Self { length: FORMER_DEFAULT, drift_ppm: 100_000, election_timeout_max: Duration::from_millis(300) }
     }
 }
 
@@ -183,7 +186,7 @@ impl Default for Config {
 pub enum ConfigError {
     /// Leases would run out during an ordinary election.
     #[error(
-        "lease length is {length:?} and must be more than twice election_timeout_max ({election_timeout_max:?}): raise the lease above {:?}, or lower election_timeout_max", *election_timeout_max * 2
+        "lease length is {length:?} and must be at least twice election_timeout_max ({election_timeout_max:?}): raise the lease to {:?}, or lower election_timeout_max", *election_timeout_max * 2
     )]
     Short {
         /// The lease's length.
@@ -218,7 +221,7 @@ impl Config {
         if length.as_secs() >= LENGTH_SECONDS_MAX {
             return Err(ConfigError::Long { length });
         }
-        if length <= election_timeout_max.saturating_mul(2) {
+        if length < election_timeout_max.saturating_mul(2) {
             return Err(ConfigError::Short { length, election_timeout_max });
         }
         if drift_ppm > DRIFT_PPM_MAX {

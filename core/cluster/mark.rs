@@ -21,6 +21,10 @@ pub enum Mark {
     StrongKind,
     /// The node only calls: it has no data, no vote and no children.
     Caller,
+    /// When the node greeted, its newest snapshot recorded the cluster's lease.
+    LeaseRecorded,
+    /// When the node greeted, its newest snapshot was of an older version, and recorded no lease.
+    LeaseUnrecorded,
 }
 
 impl Mark {
@@ -33,6 +37,8 @@ impl Mark {
             Self::FoundsOldFormat => "founds-old-format",
             Self::StrongKind => "strong-kind",
             Self::Caller => "caller",
+            Self::LeaseRecorded => "lease-recorded",
+            Self::LeaseUnrecorded => "lease-unrecorded",
         }
     }
 

@@ -20,6 +20,7 @@ use crate::cluster::accepted_losses::{AcceptedLosses, LOSSES_MAX};
 use crate::cluster::configuration::{Configuration, Inherited};
 use crate::cluster::control::{ControlState, Founding};
 use crate::cluster::greeting::ClusterSummary;
+use crate::cluster::lease;
 use crate::cluster::mark::Mark;
 use crate::cluster::member::{Member, NodeInfo, Status};
 use crate::cluster::sides;
@@ -238,6 +239,9 @@ impl ControlState {
         };
         let mut members = vec![Member { info: survivor.clone(), status: Status::Up }];
         former_snapshot.switch_stage().record_in(&mut members);
+        if let Some(lease) = lease::Setting::recorded_in(former_snapshot) {
+            lease.record_in(&mut members);
+        }
         // Without disks no replica can be set aside.
         if !former_snapshot.members.iter().all(|member| member.info.shows(Mark::InMemory)) {
             losses_after_recovery(former_snapshot, held).record_in(&mut members);

@@ -24,10 +24,13 @@ pub enum Release {
     V0_1_4,
     /// Adds [`Feature::Trees`].
     V0_1_5,
+    /// Adds [`Feature::LeaseSetting`].
+    V0_1_6,
 }
 
 /// The feature that each release gained last, newest first.
-const LAST_FEATURES: [(Release, Feature); 5] = [
+const LAST_FEATURES: [(Release, Feature); 6] = [
+    (Release::V0_1_6, Feature::LeaseSetting),
     (Release::V0_1_5, Feature::Trees),
     (Release::V0_1_4, Feature::Supervision),
     (Release::V0_1_3, Feature::Repairs),

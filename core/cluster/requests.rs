@@ -1,6 +1,7 @@
 //! Requests that any node sends to the leader or to a partition's primary, and their answers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -78,6 +79,9 @@ pub enum ClusterRequest {
         /// The partition.
         partition: PartitionId,
     },
+    /// Change the lease. `None` lets the cluster choose. Answered by [`ClusterReply::SettingApplied`]. Send it only if the
+    /// leader has [`Feature::LeaseSetting`](crate::cluster::feature::Feature::LeaseSetting).
+    SetLease(Option<Duration>),
 }
 
 /// Reply to a [`ClusterRequest`].

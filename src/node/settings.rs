@@ -144,6 +144,7 @@ pub(super) fn settings(
         resolver,
         bootstrap_expect: config.bootstrap_expect.map_or(1, |expect| expect as usize),
         coordinator: coordinator::Config { loopback: platform::loopback(), ..config.coordinator() },
+        own_lease: config.is_given("lease").then_some(config.lease),
         membership: config.membership(),
         consensus: consensus::Settings {
             election_timeout_min: config.election_timeout_min,

@@ -55,24 +55,8 @@ pub(super) async fn publish_metrics(shared: Arc<Shared>, raft: Arc<Raft>) {
     }
 }
 
-/// Sends heartbeats to the voters while this node leads, also while earlier ones are unanswered.
-///
-/// openraft's own heartbeats are too rare for that: their interval is also its deadline for a reply.
-pub(super) async fn send_heartbeats(shared: Arc<Shared>, raft: Arc<Raft>) {
-    let mut leadership = shared.published.leadership.subscribe();
-    let interval = shared.settings.heartbeat * 3 / 2;
-    while leadership.wait_for(|leadership| leadership.is_leader).await.is_ok() {
-        // The wait comes first, because the first entry of a new leader counts as a heartbeat.
-        upkeep::sleep(interval).await;
-        if shared.successor().is_none() {
-            // The first poll queues the request, and openraft sends the heartbeats even if nobody waits for their replies.
-            // `trigger().heartbeat()` would log each one at the level info, and skip voters with an open request.
-            drop(raft.get_read_log_id().now_or_never());
-        }
-    }
-}
-
-/// Verifies regularly that a majority still follows this node.
+/// Verifies regularly that a majority still follows this node. These requests are also the heartbeats: openraft's own are too
+/// rare, because their interval is its deadline for a reply.
 ///
 /// openraft itself reports how long ago a majority answered, but by a clock that stops while the process or the machine is
 /// frozen. So this task reads a clock that does not stop, before each request.
@@ -89,7 +73,7 @@ pub(super) async fn confirm_leadership(shared: Arc<Shared>, raft: Arc<Raft>) {
         }
         while confirming.try_join_next().is_some() {}
         confirming.spawn(confirm_once(Arc::clone(&shared), Arc::clone(&raft)).boxed());
-        let next_at = upkeep::now() + shared.settings.ack_every;
+        let next_at = upkeep::now() + shared.settings.ack_every.min(shared.settings.heartbeat * 3 / 2);
         match upkeep::timeout_at(next_at, confirming.join_next()).await {
             Some(Some(Ok(true))) => drop(upkeep::timeout_at(next_at, shared.ack_wanted.notified()).await),
             Some(_) => upkeep::sleep(shared.settings.heartbeat / 2).await,
@@ -103,6 +87,8 @@ pub(super) async fn confirm_leadership(shared: Arc<Shared>, raft: Arc<Raft>) {
 async fn confirm_once(shared: Arc<Shared>, raft: Arc<Raft>) -> bool {
     let before = leading_vote(&raft);
     let at = shared.clock.now();
+    // A leader counts itself among the majority.
+    shared.connections.record_contact(true);
     // A leader that is cut off never gets an answer.
     let shortest = shared.settings.election_timeout_max;
     let patience =

@@ -11,7 +11,7 @@ use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::control::{Command, Founding, Outcome};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::voters::Voters;
-use tumen_core::ids::{ClusterId, Life, NodeName};
+use tumen_core::ids::{ClusterId, Life, NodeName, Term};
 use tumen_core::time::Moment;
 
 use super::rpc::{MESSAGE_LEN_MAX, RaftPort, Reply, Request, RequestError};
@@ -64,6 +64,11 @@ impl Handle {
     /// Handles a message from another node's port. Never waits. Invalid messages are dropped.
     pub fn deliver(&self, from: &NodeName, body: &[u8]) {
         serve::deliver(&self.shared, from, body);
+    }
+
+    /// Returns the last contact with an earlier leader of the voters that elected this node in `term`, once.
+    pub fn take_last_contact(&self, term: Term) -> Option<Moment> {
+        self.shared.connections.contacts.lock().take_last_contact(term)
     }
 
     /// Subscribes to the leadership.

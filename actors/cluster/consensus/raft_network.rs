@@ -12,11 +12,14 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
+use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tumen_core::ids::Life;
+use tumen_core::cluster::lease::Contacts;
+use tumen_core::ids::{Life, Term};
 
 use super::rpc::{Refusal, Reply, Request, RequestError, RpcChannel};
 use super::types::{TypeConfig, VoterNode};
+use crate::clock::Clock;
 
 /// First delay before an unreachable voter is tried again. It doubles up to eight times this value. After a short
 /// interruption, a connection must work again well within an election timeout.
@@ -28,6 +31,20 @@ pub(super) struct VoterConnections {
     pub(super) exchange: Arc<RpcChannel>,
     /// Notified if a voter that was asked for its vote has entries that this one lacks.
     pub(super) log_behind: Arc<Notify>,
+    pub(super) contacts: Arc<Mutex<Contacts>>,
+    pub(super) clock: Clock,
+}
+
+impl VoterConnections {
+    /// Records a contact with a leader, before this voter confirms it.
+    pub(super) fn record_contact(&self, has_lease_setting: bool) {
+        let now = self.clock.now();
+        if has_lease_setting {
+            self.contacts.lock().handle_contact(now);
+        } else {
+            self.contacts.lock().handle_unknown_leader(now);
+        }
+    }
 }
 
 /// Connection to one voter.
@@ -98,15 +115,21 @@ impl RaftNetwork<TypeConfig> for VoterConnection {
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, Failure<openraft::error::Infallible>> {
         let last = rpc.last_log_id;
-        match self.send_request(Request::Vote(rpc), &option).await? {
-            Reply::Vote(response) => {
-                if response.last_log_id > last {
-                    self.connections.log_behind.notify_one();
-                }
-                Ok(response)
-            }
-            _ => unexpected_reply(),
+        let term = Term(rpc.vote.leader_id.term);
+        let VoterConnections { contacts, clock, log_behind, .. } = &self.connections;
+        contacts.lock().handle_candidacy(clock.now(), term);
+        let (response, silence) = match self.send_request(Request::Vote(rpc), &option).await? {
+            Reply::Vote(response) => (response, None),
+            Reply::VoteAfterSilence { response, silence } => (response, Some(silence)),
+            _ => return unexpected_reply(),
+        };
+        if response.vote_granted {
+            contacts.lock().handle_vote(clock.now(), term, silence);
         }
+        if response.last_log_id > last {
+            log_behind.notify_one();
+        }
+        Ok(response)
     }
 
     async fn install_snapshot(

@@ -45,6 +45,12 @@ pub trait RaftPort: Send + Sync + 'static {
     /// # Errors
     /// The message certainly does not arrive.
     fn send(&self, to: &NodeName, body: Bytes) -> Result<(), PortError>;
+
+    /// Returns true if a node is known to have version 0.1.6 or later. It then grants the committed lease, and reads votes
+    /// that report the last contact with a leader.
+    fn has_lease_setting(&self, _node: &NodeName) -> bool {
+        false
+    }
 }
 
 /// Why a message was not sent.
@@ -107,6 +113,11 @@ pub(super) enum Reply {
     Done,
     StoreId(Life),
     Refused(Refusal),
+    /// A [`Reply::Vote`] with the time since the voter's last contact with a leader. Nodes before 0.1.6 can't read it.
+    VoteAfterSilence {
+        response: VoteResponse<u64>,
+        silence: Duration,
+    },
 }
 
 /// Why a voter refused a request. Nothing changed there.
@@ -146,7 +157,7 @@ pub(super) enum RequestError {
 
 /// The pending requests, and the port that sends them.
 pub(super) struct RpcChannel {
-    port: Arc<dyn RaftPort>,
+    pub(super) port: Arc<dyn RaftPort>,
     open_requests: Mutex<BTreeMap<u64, OpenRequest>>,
     next_id: AtomicU64,
     round_trips: Mutex<RoundTrips>,

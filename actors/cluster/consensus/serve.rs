@@ -22,6 +22,10 @@ pub(super) fn deliver(shared: &Arc<Shared>, from: &NodeName, body: &[u8]) {
             let Ok(permit) = Arc::clone(&shared.serving_permits).try_acquire_owned() else {
                 return shared.connections.exchange.reply(from, id, Reply::Refused(Refusal::Busy));
             };
+            if matches!(request, Request::Append(_)) {
+                // Before openraft has the request, so that no later vote reports an earlier contact.
+                shared.connections.record_contact(shared.connections.exchange.port.has_lease_setting(from));
+            }
             let shared = Arc::clone(shared);
             let from = from.clone();
             task::spawn(async move {
@@ -62,7 +66,14 @@ async fn serve(
             }
             Ok(Reply::Append(response))
         }
-        Request::Vote(rpc) => raft.vote(rpc).await.map(Reply::Vote).map_err(|error| failed(&error)),
+        Request::Vote(rpc) => {
+            let response = raft.vote(rpc).await.map_err(|error| failed(&error))?;
+            let silence = shared.connections.contacts.lock().silence(shared.clock.now());
+            Ok(match silence.filter(|_| shared.connections.exchange.port.has_lease_setting(from)) {
+                Some(silence) => Reply::VoteAfterSilence { response, silence },
+                None => Reply::Vote(response),
+            })
+        }
         Request::Snapshot(rpc) => {
             let end = rpc.offset.saturating_add(rpc.data.len() as u64);
             if end > FRAME_LEN_MAX as u64 {

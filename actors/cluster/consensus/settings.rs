@@ -14,12 +14,12 @@ pub struct Settings {
     pub election_timeout_min: Duration,
     /// After a leader's last message the voters reject every other candidate for this long. If a leader falls silent,
     /// another one leads within this time and a fifth. Default 300 ms. At least six heartbeats, so that some may be late.
-    /// Less than half of a node's lease, which is checked with the settings of leases. It is also the deadline for a
+    /// At most half of a node's lease, which is checked with the settings of leases. It is also the deadline for a
     /// voter's reply, which grows up to tenfold if replies are slower.
     pub election_timeout_max: Duration,
     /// A leader sends a heartbeat every one and a half of these. Default 50 ms.
     pub heartbeat: Duration,
-    /// Interval at which a leader verifies that a majority still follows it. Default 250 ms: a sixth of a lease.
+    /// Longest interval at which a leader verifies that a majority still follows it. Each heartbeat does so too. Default 250 ms.
     pub ack_every: Duration,
     /// Number of entries after which a snapshot of the state replaces the log. Default 128. A quarter as many entries
     /// remain, for voters that lag a little.
@@ -116,7 +116,7 @@ impl Settings {
             election_timeout_max: max,
             // openraft uses the next two values as the deadlines for votes and for entries. After a missed deadline it
             // sends the entries again, and that adds to the load of a busy voter. So both values are as long as openraft
-            // accepts, and `send_heartbeats` keeps the configured interval.
+            // accepts, and `confirm_leadership` keeps the configured interval.
             election_timeout_min: max - 1,
             heartbeat_interval: max - 2,
             install_snapshot_timeout: CHUNK_TIMEOUT_MS,

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use ractor::ActorRef;
 use tokio::sync::{Notify, Semaphore, broadcast, oneshot};
 use tumen_core::cluster::election::Electorate;
+use tumen_core::cluster::lease::Contacts;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Life, NodeName, Term};
 use tumen_core::time::Moment;
@@ -137,6 +138,8 @@ impl Shared {
             connections: VoterConnections {
                 exchange: Arc::new(RpcChannel::new(port)),
                 log_behind: Arc::default(),
+                contacts: Arc::new(Mutex::new(Contacts::new(clock.now()))),
+                clock,
             },
             proposals: Arc::default(),
             raft: ArcSwapOption::empty(),

@@ -12,6 +12,7 @@ use super::{Coordinator, Effect, Now, PLANNING_PAUSE};
 use crate::cluster::accepted_losses::AcceptedLosses;
 use crate::cluster::control::{Command, Founding};
 use crate::cluster::draft::Draft;
+use crate::cluster::lease::Setting;
 use crate::cluster::member::Member;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{NodeBoot, Term, Version};
@@ -42,7 +43,7 @@ impl Coordinator {
                 None => effects.extend(self.create_partitions(now, term)),
                 // A leader without its majority cannot commit. It must not mark members as lost, because it may be the one
                 // that is cut off.
-                Some(_) if !self.leadership.has_quorum(now.moment, self.config.lease.length) => {}
+                Some(_) if !self.leadership.has_quorum(now.moment, self.patience()) => {}
                 Some(snapshot) => {
                     effects.extend(self.losses.propose(
                         now,
@@ -61,6 +62,12 @@ impl Coordinator {
         effects.extend(self.proposals.propose_in_sync_updates());
         effects.extend(self.next_wake(now.moment).map(Effect::WakeAt));
         effects
+    }
+
+    /// Time for which a confirmation or a request counts as recent. It exceeds a short automatic lease, so that a leader whose
+    /// round trips don't fit that lease can commit a longer one.
+    fn patience(&self) -> Duration {
+        self.grantor.setting().of_older_nodes()
     }
 
     /// Plans again if an attempt is due.
@@ -96,6 +103,7 @@ impl Coordinator {
     ) -> Result<Snapshot, AskError> {
         self.format_switch.record_first(founding, &mut members);
         self.kinds.record_first(&mut members);
+        self.lease_change.record_first(founding, &mut members);
         let mut snapshot = Snapshot {
             cluster: founding.id,
             name: founding.name.clone(),
@@ -149,10 +157,14 @@ impl Coordinator {
         }
         let stage = self.format_switch.next_stage(now.moment, snapshot, &snapshot.members, &self.known_nodes);
         let switches = stage != snapshot.switch_stage();
+        let lease =
+            self.lease_change.next(now.moment, &self.grantor, snapshot, &snapshot.members, &self.known_nodes);
+        let changes_lease = lease != self.grantor.setting() || Setting::recorded_in(snapshot).is_none();
         // A primary that released a partition for an abandoned draft serves it again under a new epoch.
         if released_partitions(snapshot, &self.grantor, &self.losses).is_empty()
             && !self.kinds.are_missing_in(snapshot)
             && !switches
+            && !changes_lease
         {
             return Vec::new();
         }
@@ -169,7 +181,8 @@ impl Coordinator {
             return true;
         }
         let last_request = self.known_nodes.get_boot(member.id()).and_then(|seen| seen.last_lease_request);
-        let silent = self.leadership.proves_silence(now, last_request, self.config.lease.length);
+        let silent =
+            self.leadership.proves_silence(now, member.name(), last_request, self.grantor.setting().bound);
         (silent || self.departures.is_stopping(member)) && self.grantor.is_lease_over(now, member.id())
     }
 
@@ -182,15 +195,16 @@ impl Coordinator {
             self.follow_up.end_once_settled(snapshot);
         }
         self.setting_change.advance(snapshot, &self.known_nodes);
-        let joining = joining_nodes(
+        let mut joining = joining_nodes(
             now.moment,
             snapshot,
             &self.me.id,
             &self.known_nodes,
             &self.departures,
             &self.kinds,
-            self.config.lease.length,
+            self.patience(),
         );
+        joining.retain(|info| self.lease_change.admits(now.moment, info));
         let ids: Vec<NodeBoot> = joining.iter().map(|info| info.id.clone()).collect();
         let closes_at = self.window.observe(now.moment, ids, &self.config.window);
         if now.moment < self.planning_paused_until {
@@ -345,6 +359,9 @@ impl Coordinator {
         }
         let stage = self.format_switch.next_stage(now.moment, snapshot, &next.members, &self.known_nodes);
         stage.record_in(&mut next.members);
+        let lease =
+            self.lease_change.next(now.moment, &self.grantor, snapshot, &next.members, &self.known_nodes);
+        lease.record_in(&mut next.members);
         AcceptedLosses::recorded_in(snapshot).record_in(&mut next.members);
         let Some(outline) = self.proposals.begin(now.moment, &mut self.grantor, snapshot, next.sealed())
         else {

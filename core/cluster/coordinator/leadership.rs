@@ -25,12 +25,16 @@ pub(super) struct Leadership {
     leading: Option<LeaderTerm>,
     /// The leader while this node doesn't lead, if it is known.
     other_leader: Option<NodeName>,
+    /// The last other node that was known to lead.
+    predecessor: Option<NodeName>,
 }
 
 impl Leadership {
     /// Another node leads, or none.
     pub(super) fn follow(&mut self, leader: Option<NodeName>) {
-        self.leading = None;
+        if self.leading.take().is_some() || leader.is_some() {
+            self.predecessor.clone_from(&leader);
+        }
         self.other_leader = leader;
     }
 
@@ -84,9 +88,18 @@ impl Leadership {
     }
 
     /// Returns whether a member has sent this leader no request for a whole lease, although it could have.
-    pub(super) fn proves_silence(&self, now: Moment, last_request: Option<Moment>, lease: Duration) -> bool {
+    pub(super) fn proves_silence(
+        &self,
+        now: Moment,
+        node: &NodeName,
+        last_request: Option<Moment>,
+        lease: Duration,
+    ) -> bool {
         let Some(leading) = self.leading else { return false };
-        let last_request = last_request.unwrap_or(leading.since);
+        // The predecessor's silence has caused the election. Other members first have to learn who leads.
+        let before_election =
+            if self.predecessor.as_ref() == Some(node) { lease * 2 / 3 } else { Duration::ZERO };
+        let last_request = last_request.unwrap_or(leading.since - before_election);
         let silent_since = leading.reconnected_at.map_or(last_request, |at| at.max(last_request));
         // A leader that is cut off receives no requests either. So a majority must have confirmed it during the silence.
         let confirmed =

@@ -1,5 +1,7 @@
 //! Requests of operators and primaries to the leader, and their outcomes.
 
+use std::time::Duration;
+
 use super::ask_error::AskError;
 use super::known_nodes::Departure;
 use super::losses::LossOutcome;
@@ -125,6 +127,24 @@ impl Coordinator {
         }
         self.planning_paused_until = now.moment;
         Ok(self.decide(now))
+    }
+
+    /// Changes the lease on request. `None` lets the cluster choose. [`Self::take_lease_outcome`] has the result.
+    ///
+    /// # Errors
+    /// The request was rejected. Nothing changed.
+    pub fn handle_set_lease(&mut self, now: Now, length: Option<Duration>) -> Result<Vec<Effect>, AskError> {
+        self.leadership.check_is_leader()?;
+        let snapshot = self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
+        self.lease_change.request(length, snapshot, &self.known_nodes)?;
+        Ok(self.decide(now))
+    }
+
+    /// Returns the result of a requested change of the lease, once.
+    pub fn take_lease_outcome(&mut self) -> Option<Result<(), AskError>> {
+        let is_current = self.leadership.ready_term().is_some() && !self.proposals.awaits_snapshot();
+        self.lease_change
+            .take_outcome(self.control.snapshot.as_ref().filter(|_| is_current)?, &self.known_nodes)
     }
 
     /// Returns whether a setting is being changed, or members have not yet applied the snapshot that changed it.

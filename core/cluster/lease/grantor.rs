@@ -3,13 +3,13 @@
 //! ```text
 //!   elected ──▶ settling ──first entry of the own term applied──▶ granting
 //!      │                                                             │
-//!      └── everybody is leased until election + L + drift ──▶ run out, proven gone, returned ──▶ is_lease_over
+//!      └── everybody is leased until contact + L + drift ──▶ run out, proven gone, returned ──▶ is_lease_over
 //!                                                                         a release of it ──▶ allows_new_epoch
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Config, Decision, Refusal, Release, Reply, Request, SnapshotId};
+use super::{Config, Decision, Origin, Refusal, Release, Reply, Request, Setting, SnapshotId};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
 use crate::time::Moment;
@@ -59,6 +59,8 @@ pub struct ProposalId {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Grantor {
     config: Config,
+    /// The lease under the newest snapshot.
+    setting: Setting,
     /// The leader, while this node does not lead.
     leader: Option<NodeName>,
     leader_state: Option<LeaderState>,
@@ -70,6 +72,11 @@ struct LeaderState {
     term: Term,
     /// Until then, any node may hold a lease from an earlier leader.
     inherited_until: Moment,
+    elected_at: Moment,
+    /// The electors' last contact with an earlier leader, if all of them have reported it.
+    last_contact: Option<Moment>,
+    /// Until then, grants of this term may run that are longer than the present length.
+    longer_until: Moment,
     /// The current snapshot when the first entry of this term was applied.
     first_snapshot: Option<SnapshotId>,
     /// The latest stamp that a majority has acknowledged in this term.
@@ -93,7 +100,12 @@ struct LeaderState {
 impl Grantor {
     /// Creates the grantor of a voter that does not lead.
     pub const fn new(config: Config) -> Self {
-        Self { config, leader: None, leader_state: None }
+        Self {
+            config,
+            setting: Setting::new(Origin::Inherited, config.length),
+            leader: None,
+            leader_state: None,
+        }
     }
 
     /// This node has won the election of `term`. Call this after the election, never before.
@@ -106,7 +118,10 @@ impl Grantor {
             term,
             // Each earlier leader's last quorum answered before this election, and its grants end at most a lease after
             // that.
-            inherited_until: now + self.config.with_drift(self.config.length),
+            inherited_until: now + self.config.with_drift(self.setting.of_older_nodes()),
+            elected_at: now,
+            last_contact: None,
+            longer_until: Moment::ZERO,
             first_snapshot: None,
             quorum_ack: None,
             lease_ends: BTreeMap::new(),
@@ -118,6 +133,14 @@ impl Grantor {
         });
     }
 
+    /// No voter that elected this node had contact with an earlier leader after `contact`. Call this before
+    /// [`Self::handle_first_entry_applied`], with the result of [`Contacts`](super::Contacts).
+    pub fn handle_last_contact(&mut self, term: Term, contact: Moment) {
+        if let Some(state) = self.leader_state_in(term) {
+            state.last_contact = Some(contact);
+        }
+    }
+
     /// This node does not lead. `leader` does, if it is known.
     pub fn handle_not_leading(&mut self, leader: Option<NodeName>) {
         self.leader_state = None;
@@ -125,10 +148,16 @@ impl Grantor {
     }
 
     /// The first entry of this node's own `term` was applied, and `newest` is the current snapshot. Every snapshot of an
-    /// earlier leader is included in it, or will never be committed.
+    /// earlier leader is included in it, or will never be committed. Pass it to [`Self::handle_applied`] first.
     pub fn handle_first_entry_applied(&mut self, term: Term, newest: SnapshotId) {
-        if let Some(state) = self.leader_state_in(term) {
-            state.first_snapshot.get_or_insert(newest);
+        let Self { config, setting, .. } = *self;
+        if let Some(state) = self.leader_state_in(term).filter(|state| state.first_snapshot.is_none()) {
+            state.first_snapshot = Some(newest);
+            // Only now is the bound known: a predecessor may have committed a longer one just before the election.
+            state.inherited_until = match state.last_contact {
+                Some(contact) => contact + config.with_drift(setting.bound),
+                None => state.elected_at + config.with_drift(setting.of_older_nodes()),
+            };
         }
     }
 
@@ -247,6 +276,7 @@ impl Grantor {
 
     /// `newest` was applied. Releases that it answers, and boots that are not among its members, are forgotten.
     pub fn handle_applied(&mut self, newest: &Snapshot) {
+        self.adopt(self.setting.under(newest));
         let Some(state) = &mut self.leader_state else { return };
         let member = |boot: &NodeBoot| newest.member(boot.node.as_str()).is_some_and(|m| m.id() == boot);
         state
@@ -256,6 +286,31 @@ impl Grantor {
         state.returned.retain(member);
         state.crashed.retain(member);
         state.expired.retain(|(boot, _), _| member(boot));
+    }
+
+    /// Grants by this setting from now on.
+    pub(crate) fn adopt(&mut self, setting: Setting) {
+        if let Some(state) = self.leader_state.as_mut().filter(|_| setting.length < self.setting.length) {
+            state.longer_until = state.lease_ends.values().copied().fold(state.longer_until, Moment::max);
+        }
+        self.setting = setting;
+    }
+
+    /// The lease under the newest snapshot.
+    pub const fn setting(&self) -> Setting {
+        self.setting
+    }
+
+    /// Returns the second step of a change of the lease, if the next snapshot may record it.
+    pub fn next_step(&self, now: Moment) -> Option<Setting> {
+        let state = self.ready_leader_state().filter(|_| self.setting.is_changing())?;
+        let Setting { origin, length, bound, target, .. } = self.setting;
+        if length > target {
+            // An older member has interrupted the change.
+            return Some(self.setting.begin(origin, target));
+        }
+        (bound == target || now >= state.longer_until.max(state.inherited_until))
+            .then(|| self.setting.completed())
     }
 
     /// Returns whether `former`, the primary of `partition` under `epoch`, allows a new epoch: it released the partition, or
@@ -334,7 +389,7 @@ impl Grantor {
         state.check_expiry(request)?;
         let length = state
             .quorum_ack
-            .map(|ack| (ack + self.config.length).since(now))
+            .map(|ack| (ack + self.setting.length).since(now))
             .filter(|length| !length.is_zero())
             .ok_or(Refusal::NoQuorum)?;
         let end = state.lease_ends.entry(from.clone()).or_default();

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Config, Decision, Refusal, Release, Reply, Request, SnapshotId};
+use super::{Config, Decision, Origin, Refusal, Release, Reply, Request, Setting, SnapshotId};
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
 use crate::time::Moment;
@@ -43,7 +43,9 @@ pub enum Effect {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Holder {
     me: NodeBoot,
+    /// Its length follows `setting`.
     config: Config,
+    setting: Setting,
     /// The leader that the node last learned of.
     leader: Option<NodeName>,
     /// Send times of the requests that may still be granted.
@@ -71,6 +73,7 @@ impl Holder {
         Self {
             me,
             config,
+            setting: Setting::new(Origin::Inherited, config.length),
             leader: None,
             sent_requests: BTreeMap::new(),
             last_number: 0,
@@ -146,8 +149,11 @@ impl Holder {
             if !self.returned {
                 self.lease_end = effective.into_values().fold(self.lease_end, Moment::max);
             }
-            if !self.holds(now) {
-                // The leader will not refuse again because this snapshot is not applied.
+            let former = self.setting;
+            self.setting = former.under(snapshot);
+            self.config.length = self.setting.length;
+            if !self.holds(now) || self.setting != former {
+                // The leader will not refuse again because this snapshot is not applied. A change of the lease may wait for it.
                 self.next_request_at = self.next_request_at.min(now);
             }
         }
@@ -184,8 +190,8 @@ impl Holder {
     /// snapshots. The request numbers continue, so that a late grant of the former leader has no effect.
     pub fn handle_cluster_left(&mut self, now: Moment) -> Vec<Effect> {
         let former_end = self.lease_end;
-        let Self { last_number, paused, .. } = *self;
-        *self = Self { last_number, paused, ..Self::new(self.me.clone(), self.config) };
+        let Self { last_number, paused, setting, .. } = *self;
+        *self = Self { last_number, paused, setting, ..Self::new(self.me.clone(), self.config) };
         let mut effects = self.publish_changes(now, former_end);
         effects.push(self.send_request(now));
         effects
@@ -217,7 +223,7 @@ impl Holder {
         if self.paused { self.next_request_at } else { self.next_request_at.min(self.lease_end) }
     }
 
-    /// The settings of leases.
+    /// The settings of leases, with the length in force.
     pub const fn config(&self) -> Config {
         self.config
     }

@@ -1,0 +1,67 @@
+//! When the voters last had contact with a leader. A new leader counts its wait for earlier leases from then.
+//!
+//! Every grant ends at most a lease after a majority confirmed its leader. One voter of that majority also votes for the
+//! successor, and confirms no earlier leader after that. So the latest contact among the votes follows every such confirmation.
+
+use std::time::Duration;
+
+use super::{Config, FORMER_DEFAULT};
+use crate::ids::Term;
+use crate::time::Moment;
+
+/// One voter's last contact with any leader, and those of its electors.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Contacts {
+    last: Moment,
+    /// Until then, leases may run that are longer than the snapshot records.
+    unknown_until: Moment,
+    /// The newest term in which this voter stood.
+    candidacy: Term,
+    /// The latest contact among the votes in that term. `None`: one is unknown, or the result was taken.
+    of_electors: Option<Moment>,
+}
+
+impl Contacts {
+    /// Creates the record of a voter that starts. An earlier boot may have had contact until now.
+    pub const fn new(now: Moment) -> Self {
+        Self { last: now, unknown_until: Moment::ZERO, candidacy: Term::ZERO, of_electors: None }
+    }
+
+    /// This voter is about to confirm a leader, which may be itself. Call this before the confirmation can count.
+    pub fn handle_contact(&mut self, now: Moment) {
+        self.last = self.last.max(now);
+    }
+
+    /// The same for a leader that may be older than 0.1.6. It grants its own default in place of a shorter automatic lease.
+    pub fn handle_unknown_leader(&mut self, now: Moment) {
+        self.handle_contact(now);
+        self.unknown_until = self.last + Config::default().with_drift(FORMER_DEFAULT);
+    }
+
+    /// Time since the last contact, to be read after a vote and sent with it. `None`: the winner must wait in full.
+    pub fn silence(&self, now: Moment) -> Option<Duration> {
+        (now >= self.unknown_until).then(|| now.since(self.last))
+    }
+
+    /// This voter has voted for itself, and is about to request votes.
+    pub fn handle_candidacy(&mut self, now: Moment, term: Term) {
+        if term > self.candidacy {
+            self.candidacy = term;
+            self.of_electors = self.silence(now).map(|_| self.last);
+        }
+    }
+
+    /// A vote for this voter has arrived. Call this for each, before it counts.
+    pub fn handle_vote(&mut self, now: Moment, term: Term, silence: Option<Duration>) {
+        if term == self.candidacy {
+            self.of_electors =
+                self.of_electors.zip(silence).map(|(latest, silence)| latest.max(now - silence));
+        }
+    }
+
+    /// Returns the electors' last contact after a victory. It does so once, because a second grantor of the same term must
+    /// also wait for the grants of the first.
+    pub fn take_last_contact(&mut self, term: Term) -> Option<Moment> {
+        self.of_electors.take_if(|_| term == self.candidacy)
+    }
+}

@@ -1,0 +1,106 @@
+//! Finds the lease that a node needs, from the round trips of its requests and from its lapses. Safety never depends on it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::FORMER_DEFAULT;
+use crate::ids::Term;
+use crate::time::Moment;
+
+/// A lease must outlast two round trips and the intervals between them. The rest is a reserve.
+const ROUND_TRIPS_PER_LEASE: u32 = 4;
+/// Number of round trips in a row that must be slow. A freeze or a lost packet delays only one.
+const SLOW_IN_A_ROW: usize = 4;
+/// The same for a node that has no lease.
+const SLOW_IN_A_ROW_PAUSED: usize = 2;
+/// Number of lapses within [`LAPSES_WITHIN`] that show an overloaded machine.
+const LAPSES_MAX: usize = 3;
+const LAPSES_WITHIN: Duration = Duration::from_secs(60);
+/// Lapses that end closer to each other count as one.
+const LAPSES_APART: Duration = Duration::from_secs(1);
+/// A longer lapse is a failure, which a longer lease should not hide.
+const LAPSE_MAX: Duration = Duration::from_millis(1500);
+/// Time for which lapses count. It is long, because the longer lease hides whether their cause remains.
+const OVERLOADED_FOR: Duration = Duration::from_secs(600);
+
+/// What one node has observed of its lease.
+#[derive(Debug, Default)]
+pub struct Need {
+    /// The request that is being timed. One at a time, so that one delay spoils one measurement.
+    timed: Option<TimedRequest>,
+    /// The last round trips, newest first.
+    round_trips: VecDeque<Duration>,
+    /// The term of the newest grant.
+    term: Term,
+    lapse: Option<Lapse>,
+    /// Ends of the recent lapses.
+    lapses: Vec<Moment>,
+    for_overload: Duration,
+    overloaded_until: Moment,
+}
+
+#[derive(Debug)]
+struct TimedRequest {
+    number: u64,
+    sent: Moment,
+}
+
+#[derive(Debug)]
+struct Lapse {
+    since: Moment,
+    term: Term,
+    was_stalled: bool,
+}
+
+impl Need {
+    /// A request was sent.
+    pub fn handle_request(&mut self, now: Moment, number: u64) {
+        self.timed.get_or_insert(TimedRequest { number, sent: now });
+    }
+
+    /// A request was answered. `granted_in` is the term of a grant.
+    pub fn handle_reply(&mut self, now: Moment, number: u64, granted_in: Option<Term>) {
+        self.term = granted_in.unwrap_or(self.term);
+        if let Some(timed) =
+            self.timed.take_if(|timed| timed.number <= number).filter(|timed| timed.number == number)
+        {
+            self.round_trips.push_front(now.since(timed.sent));
+            self.round_trips.truncate(SLOW_IN_A_ROW);
+        }
+    }
+
+    /// The lease ended at `since`. `was_stalled` is true if this node itself did not run in time to renew it.
+    pub const fn handle_pause(&mut self, since: Moment, was_stalled: bool) {
+        self.lapse = Some(Lapse { since, term: self.term, was_stalled });
+    }
+
+    /// The node has a lease again. The cluster's leases have this `length`.
+    pub fn handle_resume(&mut self, now: Moment, length: Duration) {
+        let Some(lapse) = self.lapse.take() else { return };
+        let has_other_cause =
+            (lapse.term != self.term && !lapse.was_stalled) || self.for_round_trips(SLOW_IN_A_ROW) > length;
+        let is_repeat = self.lapses.last().is_some_and(|last| now.since(*last) < LAPSES_APART);
+        if has_other_cause || is_repeat || now.since(lapse.since) > LAPSE_MAX {
+            return;
+        }
+        self.lapses.retain(|at| now.since(*at) < LAPSES_WITHIN);
+        self.lapses.push(now);
+        if self.lapses.len() >= LAPSES_MAX {
+            self.lapses.clear();
+            self.for_overload = if length < FORMER_DEFAULT { FORMER_DEFAULT } else { FORMER_DEFAULT * 2 };
+            self.overloaded_until = now + OVERLOADED_FOR;
+        }
+    }
+
+    /// The shortest lease that fits the observations.
+    pub fn length(&self, now: Moment) -> Duration {
+        let length =
+            self.for_round_trips(if self.lapse.is_some() { SLOW_IN_A_ROW_PAUSED } else { SLOW_IN_A_ROW });
+        if now < self.overloaded_until { length.max(self.for_overload) } else { length }
+    }
+
+    fn for_round_trips(&self, count: usize) -> Duration {
+        let fastest = self.round_trips.iter().take(count).min().filter(|_| self.round_trips.len() >= count);
+        fastest.map_or(Duration::ZERO, |fastest| *fastest * ROUND_TRIPS_PER_LEASE)
+    }
+}
