@@ -204,9 +204,9 @@ impl Node {
     /// # Errors
     /// [`Error::NotFound`]: the name is not registered. [`Error::Name`] with [`NameFailure::QueueFull`]: the queue of the
     /// name has reached its limit. [`Error::Name`] with [`NameFailure::Overtaken`]: the message could not be delivered, but
-    /// later ones could. In these cases nothing changed. [`Error::Call`] contains a [`CallError`](crate::CallError), which says whether
-    /// anything may have changed. A call that may have been carried out is repeated only if a second execution does no harm
-    /// ([`Message::IDEMPOTENT`]). Such a repetition may arrive after later messages.
+    /// later ones could. In these cases nothing changed. [`Error::Call`] contains a [`CallError`](crate::CallError), which
+    /// says whether anything may have changed. A call that may have been carried out is repeated only if a second execution
+    /// does no harm ([`Message::IDEMPOTENT`]). Such a repetition may arrive after later messages.
     pub async fn call_name<M: Message>(&self, name: impl AsRef<[u8]>, message: M) -> Result<M::Reply> {
         let name = Name::new(name)?;
         self.name_client().call(&name, message, self.call_options()).await
@@ -222,8 +222,8 @@ impl Node {
     ///
     /// # Errors
     /// The message was not sent. [`Error::NotFound`]: the name is not registered. [`Error::Call`] with
-    /// [`CallError::Overloaded`](crate::CallError::Overloaded), or [`Error::Name`] with [`NameFailure::QueueFull`]: there is no room;
-    /// [`Node::cast_name_within`] waits for it.
+    /// [`CallError::Overloaded`](crate::CallError::Overloaded), or [`Error::Name`] with [`NameFailure::QueueFull`]: there
+    /// is no room; [`Node::cast_name_within`] waits for it.
     pub fn cast_name<M: Message>(&self, name: impl AsRef<[u8]>, message: M) -> Result<()> {
         self.name_client().cast(&Name::new(name)?, message)
     }
