@@ -146,7 +146,6 @@ impl Actor for Consensus {
         state.stop().await;
         state.handle.attach(myself);
         if !RaftLog::is_pristine(&state.handle.shared.store)? {
-            state.handle.shared.connections.record_contact(false);
             state.start().await?;
         }
         Ok(state)
@@ -191,6 +190,8 @@ impl ConsensusState {
             return Ok(());
         }
         let shared = Arc::clone(&self.handle.shared);
+        // An earlier boot, or a voter that this one replaces, may have confirmed an older leader until now.
+        shared.connections.record_contact(false);
         let log = RaftLog::new(shared.store.clone(), Arc::clone(&shared.proposals));
         let mut log = tokio::time::timeout(CLAIM_MAX, log).await?;
         log.resign_leadership().await?;

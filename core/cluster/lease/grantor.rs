@@ -293,6 +293,12 @@ impl Grantor {
         if let Some(state) = self.leader_state.as_mut().filter(|_| setting.length < self.setting.length) {
             state.longer_until = state.lease_ends.values().copied().fold(state.longer_until, Moment::max);
         }
+        if let Some(state) = &mut self.leader_state {
+            // A predecessor may apply a longer lease before it learns that it was replaced, and grant it from its last quorum.
+            let contact = state.last_contact.unwrap_or(state.elected_at);
+            state.inherited_until =
+                state.inherited_until.max(contact + self.config.with_drift(setting.bound));
+        }
         self.setting = setting;
     }
 
