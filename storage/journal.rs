@@ -93,8 +93,15 @@ impl<R: Journaled> Journal<R> {
     fn new(dir: DataDir, run: Boot, writer: JournalWriter<R>) -> Self {
         let machine_boot = dir.machine_boot().unwrap_or_default();
         let writer = Mutex::new(writer);
-        let (sync_lock, synced, activity) = Default::default();
-        Self { dir, run, machine_boot, writer, sync_lock, synced, activity }
+        Self {
+            dir,
+            run,
+            machine_boot,
+            writer,
+            sync_lock: Mutex::default(),
+            synced: AtomicU64::new(0),
+            activity: Activity::default(),
+        }
     }
 
     /// Writes the changes of these replicas with one append. After `Ok` they survive a killed process. Replicas that

@@ -28,16 +28,15 @@ pub(crate) struct Meter {
 
 impl Meter {
     pub(crate) fn new(settings: Settings, data_dir: Option<PathBuf>, has_disk: bool) -> Self {
-        let (memory, levels) = Default::default();
         Self {
             settings,
             data_dir,
             has_disk,
             least_used: u64::MAX,
-            memory,
+            memory: MemoryWatch::default(),
             system_limit: None,
             measurements: 0,
-            levels,
+            levels: Default::default(),
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
-use tumen_core::entities::export::{Cursor, Export, ExportPage, encode_gap};
+use tumen_core::entities::export::{Cursor, Export, ExportPage, PartlyRead, encode_gap};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::store::{PAGE_LEN_MAX, encode_reply, malformed};
@@ -81,7 +81,7 @@ impl Exports {
         let Export { only, after, len_max } = codec::decode_body(body).map_err(|_| malformed())?;
         let mut page = ExportPage::default();
         let mut room = PAGE_LEN_MAX.min(len_max as usize);
-        if let Some((mark, read)) = after.within {
+        if let Some(PartlyRead { mark, read }) = after.within {
             // The map's lock ends with this statement, because reading a page may wait for the disk.
             let kept = self.lock().get(&mark).map(|kept| Arc::clone(&kept.pages));
             let parts = kept.as_ref().map(|it| it.lock().read(read, PAGE_LEN_MAX));
@@ -93,7 +93,7 @@ impl Exports {
                 ))
             })?;
             self.keep(mark, now + if has_more { KEPT_FOR } else { KEPT_AFTER_END }, pages);
-            let within = has_more.then_some((mark, read + parts.len() as u64));
+            let within = has_more.then_some(PartlyRead { mark, read: read + parts.len() as u64 });
             let next = (has_more || only.is_none()).then_some(Cursor { within, ..after });
             return encode_reply(&ExportPage { parts, next });
         }
@@ -116,7 +116,7 @@ impl Exports {
                 let (mark, parts) = parts_of(&items, &record);
                 let mut pages = Pages::new(parts);
                 let (parts, has_more) = pages.read(0, PAGE_LEN_MAX)?.unwrap_or_default();
-                within = has_more.then_some((mark, parts.len() as u64));
+                within = has_more.then_some(PartlyRead { mark, read: parts.len() as u64 });
                 page.parts.extend(parts);
                 if has_more {
                     self.keep(mark, now + KEPT_FOR, Arc::new(Mutex::new(pages)));

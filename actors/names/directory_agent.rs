@@ -67,11 +67,17 @@ pub struct DirectoryAgent {
     fence: Fence,
 }
 
+/// The state machine, and the committed contents of its directory.
+struct Active {
+    commands: StartCommands,
+    directory: Directory,
+}
+
 /// State of the agent.
 pub struct DirectoryAgentState {
     snapshot: Arc<Snapshot>,
-    /// Set once the agent has begun: the state machine, and the committed contents of the directory.
-    active: Option<(StartCommands, Directory)>,
+    /// Set once the agent has begun.
+    active: Option<Active>,
     queued_steps: StepQueue,
     alarm: Alarm,
     troubles: ChildTroubles,
@@ -115,12 +121,12 @@ impl DirectoryAgent {
         let directory = directory.indexed();
         let config = Config { batch_commands_max: BATCH_COMMANDS_MAX, ..Config::default() };
         let now = self.now();
-        let id = (self.fence.partition, self.fence.epoch);
+        let Fence { partition, epoch, .. } = self.fence;
         let placements = self.context.placements.clone();
-        let mut commands = StartCommands::new(now, id, config, placements, &directory);
+        let mut commands = StartCommands::new(now, partition, epoch, config, placements, &directory);
         let facts = member_facts(&state.snapshot);
         let effects = commands.handle_members(now, &directory, state.snapshot.version, facts);
-        state.active = Some((commands, directory));
+        state.active = Some(Active { commands, directory });
         self.perform(myself, state, effects);
     }
 
@@ -130,7 +136,7 @@ impl DirectoryAgent {
         state: &mut DirectoryAgentState,
         effects: Vec<Effect>,
     ) {
-        if let Some((commands, directory)) = &mut state.active {
+        if let Some(Active { commands, directory }) = &mut state.active {
             state.troubles.update(commands, directory);
         }
         let mut changes = Vec::new();
@@ -153,7 +159,7 @@ impl DirectoryAgent {
             self.log(myself, std::mem::replace(&mut changes, rest));
         }
         let Some(wait) = wake.map(|at| self.context.clock.until(at)) else { return };
-        if state.active.as_ref().is_some_and(|(commands, _)| commands.awaits_only_audits(self.now())) {
+        if state.active.as_ref().is_some_and(|active| active.commands.awaits_only_audits(self.now())) {
             state.alarm.set_for_upkeep(wait);
         } else {
             state.alarm.set(Some(Instant::now() + wait));
@@ -282,7 +288,7 @@ impl Actor for DirectoryAgent {
         if matches!(message, DirectoryAgentMsg::Wake) {
             state.alarm.handle_received();
         }
-        let Some((commands, directory)) = &mut state.active else {
+        let Some(Active { commands, directory }) = &mut state.active else {
             if matches!(message, DirectoryAgentMsg::Begin) {
                 self.begin(&myself, state);
             }

@@ -93,11 +93,9 @@ impl LogFollower {
                 Some(primary) => {
                     let known = self.table.position(directory);
                     // This node may have had a replica meanwhile. Then its table is newer than the parts.
-                    partial = partial.filter(|partial| partial.progress().0 > known);
-                    let (have, mark) = partial.as_ref().map_or((known, None), |partial| {
-                        let (have, mark) = partial.progress();
-                        (have, Some(mark.clone()))
-                    });
+                    partial = partial.filter(|partial| partial.progress().have > known);
+                    let have = partial.as_ref().map_or(known, |partial| partial.progress().have);
+                    let mark = partial.as_ref().map(|partial| partial.progress().mark.clone());
                     self.peers.send(&primary.node, &PeerRequest::Follow { directory, have, mark }).await
                 }
                 None => None,

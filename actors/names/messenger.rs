@@ -229,8 +229,8 @@ impl Messenger {
 
     /// Returns the way to the holder of a name. `None`: the name is not registered.
     fn route(&self, name: &Name) -> Option<MessageRoute> {
-        let SendTarget { queue, holder } = self.shared.table.send_target(name)?;
-        let direct = holder.and_then(|(number, holder)| Some((queue.enter(number, &holder)?, holder)));
+        let SendTarget { queue, number, holder } = self.shared.table.send_target(name)?;
+        let direct = holder.and_then(|holder| Some((queue.enter(number, &holder)?, holder)));
         Some(direct.map_or(MessageRoute::Queued(queue), |(in_flight, holder)| {
             MessageRoute::Direct(in_flight, holder)
         }))

@@ -7,7 +7,7 @@ use tumen_core::names::directory::DirectoryEvent;
 use tumen_core::names::{Claim, Directory, FencingToken, Meta, Name};
 use tumen_core::partitions::identity::LogPosition;
 
-use super::table::{Mark, Part, Step};
+use super::table::{Mark, Part, Progress, Step};
 
 /// One step of a directory, for a node without a replica.
 #[derive(Debug, Serialize, Deserialize)]
@@ -66,8 +66,8 @@ pub(super) enum AssemblyResult {
 
 impl PartialDirectory {
     /// Position and mark for the next request.
-    pub(super) const fn progress(&self) -> (LogPosition, &Mark) {
-        (self.position, &self.upto)
+    pub(super) const fn progress(&self) -> Progress<'_> {
+        Progress { have: self.position, mark: &self.upto }
     }
 
     /// Adds the next part. `None`: it doesn't continue the earlier ones, and the directory must be requested from the
@@ -212,12 +212,11 @@ mod tests {
         for round in 0..100 {
             write(&table, vec![(name(round), Some(claim(9_000, 16 << 10)))], vec![]);
         }
-        let (_, mark) = first.progress();
-        let mark = mark.clone();
+        let mark = first.progress().mark.clone();
         let Some(AssemblyResult::Incomplete(second)) = next(&table, Some(first)) else {
             panic!("it is long")
         };
-        assert_eq!(second.progress().1, &mark, "steps alone");
+        assert_eq!(second.progress().mark, &mark, "steps alone");
         for round in 0..600 {
             write(&table, vec![(name(round % 100), Some(claim(9_000, 1)))], vec![]);
         }

@@ -19,7 +19,7 @@ use tumen_core::partitions::identity::LogPosition;
 use super::failure::NameFailure;
 use super::local_actors::LocalActors;
 use super::partial_directory::{EncodedPart, EncodedStep};
-use super::table::{Mark, NameTable};
+use super::table::{Mark, NameTable, Progress};
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
 use crate::task;
@@ -178,7 +178,8 @@ impl PeerRequests {
         match request {
             PeerRequest::Follow { directory, have, mark: None } => self.next_steps(directory, have).await,
             PeerRequest::Follow { directory, have, mark: Some(mark) } => {
-                PeerReply::Part(Box::new(EncodedPart::of(self.table.part(directory, Some((have, &mark))))))
+                let part = self.table.part(directory, Some(Progress { have, mark: &mark }));
+                PeerReply::Part(Box::new(EncodedPart::of(part)))
             }
             PeerRequest::Reached { directory, at } => {
                 if self.reaches_position(directory, at).await {

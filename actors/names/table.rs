@@ -38,7 +38,7 @@ pub(super) use self::watchers::NameWatch;
 use self::watchers::Watchers;
 use super::queue::{CloseReason, NameQueue};
 use crate::watch;
-pub use part::{Mark, Part};
+pub use part::{Mark, Part, Progress};
 
 /// Number of events that are kept for a slow listener.
 const EVENTS_MAX: usize = 8192;
@@ -120,8 +120,10 @@ struct ShardState {
 
 /// A name's entry for senders of messages.
 pub(super) struct SendTarget {
-    /// Present holder with its claim number, if it can answer.
-    pub(super) holder: Option<(FencingToken, ActorAddress)>,
+    /// Number of the present claim.
+    pub(super) number: FencingToken,
+    /// Its holder, if that can answer.
+    pub(super) holder: Option<ActorAddress>,
     /// Queue of this node's messages to the name.
     pub(super) queue: Arc<NameQueue>,
 }
@@ -199,8 +201,8 @@ impl NameTable {
     pub(super) fn send_target(&self, name: &Name) -> Option<SendTarget> {
         self.read(directory_of(name), |shard| {
             let entry = shard.entries.get(name)?;
-            let holder = entry.reachable_holder().map(|holder| (entry.number, holder));
-            Some(SendTarget { holder, queue: Arc::clone(entry.queue()) })
+            let holder = entry.reachable_holder();
+            Some(SendTarget { number: entry.number, holder, queue: Arc::clone(entry.queue()) })
         })?
     }
 

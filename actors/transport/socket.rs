@@ -58,7 +58,8 @@ impl Socket {
     /// Takes a connection that another node has opened.
     pub(super) async fn accept(tcp: TcpStream, tls: Option<&Tls>) -> io::Result<Self> {
         let mut plain = Self::new(tcp)?;
-        let (Some(tls), mut first) = (tls, [0]) else { return Ok(plain) };
+        let Some(tls) = tls else { return Ok(plain) };
+        let mut first = [0];
         if plain.tcp.load_full().peek(&mut first).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

@@ -167,7 +167,8 @@ impl Shared {
                 }
                 Workload::Transfers => {
                     let from = rand::random_range(0..ACCOUNTS);
-                    let (from, to) = (bank::name(from), bank::name(from + rand::random_range(1..ACCOUNTS)));
+                    let to = bank::name(from + rand::random_range(1..ACCOUNTS));
+                    let from = bank::name(from);
                     let amount = rand::random_range(1..=AMOUNT_MAX);
                     self.request(turn, &from, |node| client.transfer(node, &from, &to, amount));
                 }

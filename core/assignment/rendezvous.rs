@@ -23,7 +23,7 @@ impl Strategy for Rendezvous {
         let hashes = live.hashes();
         let wanted = live.replicas_per_partition as usize;
         let equal = live.nodes.windows(2).all(|pair| pair[0].weight == pair[1].weight);
-        let mut best: Vec<(Draw, u32)> = Vec::with_capacity(wanted + 1);
+        let mut best: Vec<Ranked> = Vec::with_capacity(wanted + 1);
         let mut row = Vec::with_capacity(wanted);
         Ok(live.build_layout(problem.partitions, |partition, layout| {
             best.clear();
@@ -34,11 +34,11 @@ impl Strategy for Rendezvous {
                 // With equal weights the logarithm does not change the order of the draws, so it is omitted.
                 let weight = if equal { 0 } else { live.nodes[number as usize].weight };
                 let Some(new) = Draw::below(limit, draw, weight) else { continue };
-                insert_draw(&live, &mut best, (new, number));
-                limit = best.get(wanted - 1).map_or(NO_LIMIT, |(worst, _)| *worst);
+                insert_draw(&live, &mut best, Ranked { draw: new, node: number });
+                limit = best.get(wanted - 1).map_or(NO_LIMIT, |worst| worst.draw);
             }
             row.clear();
-            row.extend(best.iter().map(|(_, node)| *node));
+            row.extend(best.iter().map(|ranked| ranked.node));
             live.put_primary_first(&mut row);
             layout.push_row(&row);
         }))
@@ -50,6 +50,13 @@ impl Strategy for Rendezvous {
 struct Draw {
     cost: u64,
     draw: u64,
+}
+
+/// A node with its draw. The node's number breaks a tie.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Ranked {
+    draw: Draw,
+    node: u32,
 }
 
 const NO_LIMIT: Draw = Draw { cost: u64::MAX, draw: u64::MAX };
@@ -72,12 +79,12 @@ impl Draw {
 }
 
 /// Keeps the best draws in order, at most the wanted number, and at most the permitted number in one zone.
-fn insert_draw(live: &LiveNodes<'_>, best: &mut Vec<(Draw, u32)>, new: (Draw, u32)) {
+fn insert_draw(live: &LiveNodes<'_>, best: &mut Vec<Ranked>, new: Ranked) {
     let at = best.partition_point(|held| *held < new);
     best.insert(at, new);
     let zone = |node: u32| live.zones[node as usize];
-    if zone(new.1) != UNCAPPED_ZONE {
-        let same = |held: &(Draw, u32)| zone(held.1) == zone(new.1);
+    if zone(new.node) != UNCAPPED_ZONE {
+        let same = |held: &Ranked| zone(held.node) == zone(new.node);
         if best.iter().filter(|held| same(held)).count() > live.zone_cap as usize
             && let Some(worst) = best.iter().rposition(same)
         {

@@ -48,8 +48,17 @@ pub struct Export {
 pub struct Cursor {
     /// Id of the last entity that was read.
     pub id: String,
-    /// The mark of its copy and the number of items that were read, if some are left.
-    pub within: Option<(u64, u64)>,
+    /// Set if some of its items are left.
+    pub within: Option<PartlyRead>,
+}
+
+/// A place in the copy of a large entity.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct PartlyRead {
+    /// The mark of the copy.
+    pub mark: u64,
+    /// Number of parts that were read.
+    pub read: u64,
 }
 
 /// The reply to an [`Export`].

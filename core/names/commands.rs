@@ -175,7 +175,8 @@ impl StartCommands {
     /// those of this node.
     pub fn new(
         now: Moment,
-        (id, epoch): (PartitionId, Epoch),
+        id: PartitionId,
+        epoch: Epoch,
         config: Config,
         placements: PlacementRegistry,
         directory: &Directory,

@@ -9,7 +9,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 use tumen_core::ids::{NodeBoot, NodeName};
 
-use super::state::{Call, Inner, Stage, State};
+use super::state::{Call, Inner, Slot, Stage, State};
 use tumen_actors::transport::bulk_stream::{BulkSink, BulkStream, Chunk, ServeBulk};
 use tumen_actors::transport::{
     DATA_LEN_MAX, DownReason, Handlers, IncomingRequest, LaneError, ReplyHandler, ReplyTo, Responder,
@@ -24,12 +24,12 @@ pub(super) async fn drive(network: Weak<Inner>, wake: Arc<Notify>) {
         let next = {
             let mut state = network.lock();
             let now = Instant::now();
-            while let Some(entry) = state.schedule.first_entry().filter(|entry| entry.key().0 <= now) {
-                let ((at, _), action) = entry.remove_entry();
+            while let Some(entry) = state.schedule.first_entry().filter(|entry| entry.key().at <= now) {
+                let (Slot { at, .. }, action) = entry.remove_entry();
                 state.handle_due(at, action);
             }
             if state.calls.is_empty() {
-                Ok(state.schedule.first_key_value().map(|((at, _), _)| *at))
+                Ok(state.schedule.first_key_value().map(|(slot, _)| slot.at))
             } else {
                 Err(std::mem::take(&mut state.calls))
             }

@@ -7,7 +7,7 @@ use rand::Rng;
 use tokio::time::Instant;
 use tumen_core::ids::{NodeBoot, NodeName};
 
-use super::state::{Call, Destination, Lane, PendingRequest, ScheduledEvent, Stage, State};
+use super::state::{Call, Destination, Lane, PendingRequest, ScheduledEvent, Slot, Stage, State};
 use tumen_actors::transport::{
     Channel, DATA_LEN_MAX, DownReason, Event, LaneError, ReplyHandler, SendError, Service, Session,
     Subscriber,
@@ -157,10 +157,10 @@ impl State {
         let id = it.request_count;
         it.request_count += 1;
         it.request_bytes += body.len();
-        let expiry = (Instant::now() + within, self.scheduled_count);
+        let expiry = Slot { at: Instant::now() + within, number: self.scheduled_count };
         it.requests.insert(id, PendingRequest { done, len: body.len(), service, expiry });
         self.nodes[node].sent.add(body.len());
-        self.schedule_at(expiry.0, ScheduledEvent::Expire { link, end, id });
+        self.schedule_at(expiry.at, ScheduledEvent::Expire { link, end, id });
         let destination = Destination { link, to: 1 - end, lane: Lane::Data };
         self.transmit(destination, ScheduledEvent::Request { link, end: 1 - end, service, id, within, body });
         Ok(())
@@ -364,7 +364,7 @@ impl State {
     }
 
     pub(super) fn schedule_at(&mut self, at: Instant, action: ScheduledEvent) {
-        self.schedule.insert((at, self.scheduled_count), action);
+        self.schedule.insert(Slot { at, number: self.scheduled_count }, action);
         self.scheduled_count += 1;
     }
 }

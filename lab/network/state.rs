@@ -71,7 +71,7 @@ pub(super) struct State {
     pub(super) bytes_per_second: Option<u64>,
     pub(super) origin: Instant,
     /// Ordered by time, and then by the order of planning.
-    pub(super) schedule: BTreeMap<(Instant, u64), ScheduledEvent>,
+    pub(super) schedule: BTreeMap<Slot, ScheduledEvent>,
     pub(super) scheduled_count: u64,
     pub(super) nodes: Vec<Node>,
     pub(super) addresses: BTreeMap<String, usize>,
@@ -249,7 +249,7 @@ pub(super) struct PendingRequest {
     pub(super) len: usize,
     pub(super) service: Service,
     /// Place of its deadline in the schedule.
-    pub(super) expiry: (Instant, u64),
+    pub(super) expiry: Slot,
 }
 
 pub(super) struct End {
@@ -327,4 +327,12 @@ impl End {
 /// A session between two simulated nodes.
 pub(super) struct Link {
     pub(super) ends: [End; 2],
+}
+
+/// A place in the schedule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Slot {
+    pub(super) at: Instant,
+    /// Number of events that were planned before.
+    pub(super) number: u64,
 }

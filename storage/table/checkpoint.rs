@@ -123,9 +123,15 @@ impl<'a> Checkpoint<'a> {
     fn write(below: &'a Stored, cache_number: Option<u64>, frozen: &Frozen) -> Result<(Run, Totals)> {
         let totals =
             Totals { version: frozen.version, history: frozen.history.clone(), ..below.totals.clone() };
-        let (derived, sizes) = Default::default();
-        let mut checkpoint =
-            Self { below, cache_number, totals, garbage: 0, derived, sizes, last_runs: None };
+        let mut checkpoint = Self {
+            below,
+            cache_number,
+            totals,
+            garbage: 0,
+            derived: BTreeMap::new(),
+            sizes: BTreeMap::new(),
+            last_runs: None,
+        };
         if below.runs.iter().any(|run| !run.superseded.is_empty()) {
             checkpoint.totals.set_inexact();
         }

@@ -190,7 +190,8 @@ impl Table {
     pub fn stored_reminders(
         &self,
         order: ReminderOrder,
-        (time, id): (UnixMillis, &str),
+        time: UnixMillis,
+        id: &str,
     ) -> (u64, impl Iterator<Item = Result<(UnixMillis, EntityRecord)>> + use<>) {
         let stored = self.read().stored().cloned();
         let table = self.clone();

@@ -52,11 +52,16 @@ pub(super) struct Scan<K: Keyspace> {
     table: Table,
     space: K,
     /// The keys that are left. `None`: there are none.
-    bounds: Option<(Bound<Key>, Bound<Key>)>,
+    bounds: Option<OwnedBounds>,
     is_descending: bool,
     step: usize,
     ready: std::vec::IntoIter<K::Row>,
     in_files: Option<InFiles<K::Row>>,
+}
+
+struct OwnedBounds {
+    low: Bound<Key>,
+    high: Bound<Key>,
 }
 
 /// The rows that are left in the files.
@@ -72,14 +77,14 @@ struct InFiles<R> {
 
 impl<K: Keyspace> Scan<K> {
     pub(super) fn new(table: &Table, space: K, (low, high): Bounds<'_>, is_descending: bool) -> Self {
-        let bounds = Some((low.map(Key::from_slice), high.map(Key::from_slice)));
+        let bounds = Some(OwnedBounds { low: low.map(Key::from_slice), high: high.map(Key::from_slice) });
         let table = table.clone();
         let ready = Vec::new().into_iter();
         Self { table, space, bounds, is_descending, step: 1, ready, in_files: None }
     }
 
     fn run_step(&mut self) -> Result<()> {
-        let Some((low, high)) = self.bounds.take() else { return Ok(()) };
+        let Some(OwnedBounds { low, high }) = self.bounds.take() else { return Ok(()) };
         let bounds = (low.as_ref().map(|key| &**key), high.as_ref().map(|key| &**key));
         if is_empty(bounds) {
             return Ok(());
@@ -114,8 +119,11 @@ impl<K: Keyspace> Scan<K> {
         {
             let is_left = |row: &mut K::Row| cell::is_reached(row.key(), Excluded(&last), self.is_descending);
             while self.in_files.as_mut().and_then(|it| it.read.pop_front_if(|row| !is_left(row))).is_some() {}
-            self.bounds =
-                Some(if self.is_descending { (low, Excluded(last)) } else { (Excluded(last), high) });
+            self.bounds = Some(if self.is_descending {
+                OwnedBounds { low, high: Excluded(last) }
+            } else {
+                OwnedBounds { low: Excluded(last), high }
+            });
         }
         self.ready = rows.into_iter();
         // Steps begin small, because many scans want only the first row.

@@ -101,8 +101,14 @@ impl Totals {
 
 impl Stored {
     pub(super) fn empty(files: &Arc<TableFiles>) -> Self {
-        let (runs, totals, skipped) = Default::default();
-        Self { files: Arc::clone(files), runs, totals, checkpoints: 0, skipped, readable: None }
+        Self {
+            files: Arc::clone(files),
+            runs: Vec::new(),
+            totals: Totals::default(),
+            checkpoints: 0,
+            skipped: Arc::default(),
+            readable: None,
+        }
     }
 
     /// The bytes that precede a state snapshot in the store.
@@ -192,26 +198,28 @@ impl Stored {
         &self,
         runs: &[Arc<Run>],
         prefix: &[u8],
-        (low, high): (Bound<&[u8]>, Bound<&[u8]>),
+        (low, high): super::Bounds<'_>,
         is_descending: bool,
     ) -> Cells {
-        let whole = |bound: Bound<&[u8]>, otherwise: (Key, bool)| match bound {
-            Included(key) => (cell::key(prefix, key), true),
-            Excluded(key) => (cell::key(prefix, key), false),
+        let whole = |bound: Bound<&[u8]>, otherwise: Edge| match bound {
+            Included(key) => Edge { key: cell::key(prefix, key), is_included: true },
+            Excluded(key) => Edge { key: cell::key(prefix, key), is_included: false },
             Bound::Unbounded => otherwise,
         };
-        let low = whole(low, (prefix.into(), true));
-        let high = whole(high, (cell::end_of(prefix), false));
+        let low = whole(low, Edge { key: prefix.into(), is_included: true });
+        let high = whole(high, Edge { key: cell::end_of(prefix), is_included: false });
         let (start, end) = if is_descending { (high, low) } else { (low, high) };
-        let sources = runs.iter().map(|run| run.range(bound(&start), &end.0, is_descending));
+        let sources = runs.iter().map(|run| run.range(start.bound(), &end.key, is_descending));
         let cells: Cells = match &self.readable {
             None => Box::new(Merged::new(sources, is_descending)),
-            Some(readable) if !is_descending => run::skip_to(readable.cells(&start.0), bound(&start), false),
+            Some(readable) if !is_descending => {
+                run::skip_to(readable.cells(&start.key), start.bound(), false)
+            }
             Some(_) => Box::new(std::iter::once(Err(TableError::unreadable()))),
         };
         let skipped = Arc::clone(&self.skipped);
         let is_within = move |cell: &Result<Cell>| {
-            cell.iter().all(|cell| cell::is_reached(&cell.key, bound(&end), !is_descending))
+            cell.iter().all(|cell| cell::is_reached(&cell.key, end.bound(), !is_descending))
         };
         Box::new(cells.take_while(is_within).inspect(move |cell| {
             if cell.as_ref().is_ok_and(|cell| cell.value.is_none()) {
@@ -245,7 +253,14 @@ pub(super) fn newest_cell(runs: &[Arc<Run>], key: &[u8], has_older_runs: bool) -
     Ok(None)
 }
 
-/// A key, and whether it is included.
-fn bound((key, is_included): &(Key, bool)) -> Bound<&[u8]> {
-    if *is_included { Included(key) } else { Excluded(key) }
+/// One end of a range.
+struct Edge {
+    key: Key,
+    is_included: bool,
+}
+
+impl Edge {
+    fn bound(&self) -> Bound<&[u8]> {
+        if self.is_included { Included(&self.key) } else { Excluded(&self.key) }
+    }
 }

@@ -90,7 +90,7 @@ fn all<R>(rows: impl Iterator<Item = Result<R, TableError>>) -> Vec<R> {
 fn shown(table: &Table) -> Model {
     let mut model = Model { version: table.read().version(), ..Model::default() };
     let mut reminders: Vec<_> = table.read().reminders().cloned().collect();
-    let in_files = all(table.stored_reminders(ReminderOrder::Due, (UnixMillis(0), "")).1);
+    let in_files = all(table.stored_reminders(ReminderOrder::Due, UnixMillis(0), "").1);
     assert!(reminders.is_sorted() && in_files.is_sorted());
     if let Some((due, _)) = in_files.first() {
         assert!(table.read().stored_reminder_times().unwrap().0 <= *due);

@@ -57,7 +57,8 @@ impl Table {
     /// Runs a job on a reader thread if the table has files, and otherwise immediately.
     pub async fn run<T: Send + 'static>(&self, job: impl FnOnce(&Self) -> T + Send + 'static) -> T {
         let files = self.read().stored().filter(|_| !MAY_BLOCK.get()).map(|stored| Arc::clone(&stored.files));
-        let (Some(files), table) = (files, self.clone()) else { return job(self) };
+        let Some(files) = files else { return job(self) };
+        let table = self.clone();
         files.read(move || job(&table)).await
     }
 

@@ -187,7 +187,7 @@ impl Fetch {
     }
 
     fn read(&self, table: &Table) -> Result<Window, TableError> {
-        let (checkpoints, records) = table.stored_reminders(self.order, (self.after.time, &self.after.id));
+        let (checkpoints, records) = table.stored_reminders(self.order, self.after.time, &self.after.id);
         let mut window = Window { checkpoints, is_complete: true, ..Window::default() };
         let mut len = 0;
         for (nth, found) in records.enumerate() {

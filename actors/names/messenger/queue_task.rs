@@ -42,7 +42,7 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
             item.reply_timeout();
         }
         let now = Instant::now();
-        let holder = table.send_target(&name).and_then(|reach| reach.holder);
+        let holder = table.send_target(&name).and_then(|target| Some((target.number, target.holder?)));
         let next = match &holder {
             Some((number, holder)) => {
                 if instance != Some(*number) {

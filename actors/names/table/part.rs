@@ -35,6 +35,15 @@ pub enum Mark {
     Meta(Option<Name>),
 }
 
+/// How much of a directory a node has received.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress<'a> {
+    /// Position of the directory that its parts match.
+    pub have: LogPosition,
+    /// End of the last part.
+    pub mark: &'a Mark,
+}
+
 /// Names, metadata, and the end of the part.
 type NextEntries = (Vec<(Name, Claim)>, Vec<(Name, Meta)>, Option<Mark>);
 
@@ -64,7 +73,7 @@ impl NameTable {
     }
 
     /// Returns the next part of a directory after a known position and mark, or the first part.
-    pub fn part(&self, directory: PartitionId, known: Option<(LogPosition, &Mark)>) -> Part {
+    pub fn part(&self, directory: PartitionId, known: Option<Progress<'_>>) -> Part {
         let empty = ShardState::default();
         let Some(shard) = self.shard(directory) else { return empty.part(None) };
         shard.inner.read().part(known)
@@ -96,8 +105,8 @@ impl ShardState {
         Some((steps, true))
     }
 
-    fn part(&self, known: Option<(LogPosition, &Mark)>) -> Part {
-        let since = known.and_then(|(have, mark)| Some((self.steps_after(have)?, mark.clone())));
+    fn part(&self, known: Option<Progress<'_>>) -> Part {
+        let since = known.and_then(|Progress { have, mark }| Some((self.steps_after(have)?, mark.clone())));
         let (steps, mark) = match since {
             Some(((steps, true), mark)) => (steps, Some(mark)),
             Some(((steps, false), mark)) => {

@@ -19,7 +19,7 @@ use tumen_core::partitions::session::control::SessionControl;
 use super::Router;
 use super::attempt::PendingReply;
 use super::casts::Cast;
-use super::client_session::NumberedSlot;
+use super::client_session::{NumberedAttempt, NumberedSlot};
 use super::keyed_call::KeyDetails;
 use super::options::CallOptions;
 use super::retry::RetryPolicy;
@@ -187,7 +187,7 @@ impl Router {
                     {
                         break call.finish(outcome);
                     }
-                    *progress = self.continue_call(call, deadline, numbered.take(), (*version, outcome));
+                    *progress = self.continue_call(call, deadline, numbered.take(), *version, outcome);
                 }
             }
         };
@@ -204,10 +204,14 @@ impl Router {
         call: &'a Call<'a>,
         deadline: Deadline,
         numbered: Option<NumberedSlot<'a>>,
-        (version, outcome): EndedAttempt,
+        version: Version,
+        outcome: AttemptOutcome,
     ) -> CallProgress<'a> {
         CallProgress::Other(match numbered {
-            Some(numbered) => self.execute_exactly_once(call, deadline, Some((numbered, (version, outcome)))),
+            Some(numbered) => {
+                let first_try = NumberedAttempt { numbered, ended: (version, outcome) };
+                self.execute_exactly_once(call, deadline, Some(first_try))
+            }
             None => Box::pin(async move {
                 match call.finish(outcome) {
                     Ok(reply) => Ok(reply),

@@ -59,6 +59,12 @@ enum TrackedIdentity<'a> {
 /// A request that has its number.
 pub(super) type NumberedSlot<'a> = (RequestSlot<'a>, NumberedRequest);
 
+/// A try of such a request that has not ended its call.
+pub(super) struct NumberedAttempt<'a> {
+    pub(super) numbered: NumberedSlot<'a>,
+    pub(super) ended: EndedAttempt,
+}
+
 /// The function of [`SessionClient`] for one of the ways in which a session ends.
 type EndSession = fn(&mut SessionClient, Moment, SessionId) -> Vec<Effect>;
 
@@ -90,7 +96,7 @@ impl Router {
         &'a self,
         call: &'a Call<'a>,
         deadline: Deadline,
-        mut first_try: Option<(NumberedSlot<'a>, EndedAttempt)>,
+        mut first_try: Option<NumberedAttempt<'a>>,
     ) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
             if let Some(key) = call.options.idempotency_key {
@@ -105,7 +111,7 @@ impl Router {
             }
             loop {
                 let ((slot, numbered), ended) = match first_try.take() {
-                    Some((numbered, ended)) => (numbered, Some(ended)),
+                    Some(NumberedAttempt { numbered, ended }) => (numbered, Some(ended)),
                     None => {
                         (self.acquire_slot(self.partition_of(call, deadline).await?, deadline).await?, None)
                     }

@@ -81,8 +81,15 @@ impl Default for StateTransfers {
 struct OutgoingState {
     kind: Kind,
     state: Bytes,
-    /// The bytes to send, prepared for the first transfer, and the uncompressed length if they are compressed.
-    compressed: Option<(Bytes, Option<u64>)>,
+    /// The bytes to send, prepared for the first transfer.
+    packed: Option<Packed>,
+}
+
+#[derive(Clone)]
+struct Packed {
+    bytes: Bytes,
+    /// `None`: they are not compressed.
+    uncompressed_len: Option<u64>,
 }
 
 impl Router {
@@ -135,7 +142,7 @@ impl Router {
 
     /// Sends one state until it is merged or refused for good.
     async fn transfer_state(&self, partition: PartitionId, kind: Kind, state: Bytes) -> MergeResult {
-        let mut outgoing = OutgoingState { kind, state, compressed: None };
+        let mut outgoing = OutgoingState { kind, state, packed: None };
         let mut wait = RESEND_WAITS.first;
         loop {
             let (version, result) = self.try_transfer(partition, &mut outgoing).await;
@@ -196,12 +203,12 @@ impl Router {
 
     async fn send_state(&self, node: &NodeName, fence: Fence, outgoing: &mut OutgoingState) -> MergeResult {
         let timed_out = |_| CallError::Timeout { maybe_applied: true };
-        let (mut bytes, uncompressed_len) = match &outgoing.compressed {
-            Some(compressed) => compressed.clone(),
+        let Packed { mut bytes, uncompressed_len } = match &outgoing.packed {
+            Some(packed) => packed.clone(),
             None => {
-                let compressed =
+                let (bytes, uncompressed_len) =
                     compress::pack(outgoing.state.clone(), &self.shared.state_transfers.compression).await;
-                outgoing.compressed.insert(compressed).clone()
+                outgoing.packed.insert(Packed { bytes, uncompressed_len }).clone()
             }
         };
         let header: TransferHeader = (fence, outgoing.kind.clone(), bytes.len() as u64, uncompressed_len);

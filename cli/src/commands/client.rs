@@ -139,6 +139,13 @@ pub(super) struct StreamEvent {
 /// The events of a stream, until the connection ends.
 pub(super) type Events = Box<dyn Iterator<Item = Result<StreamEvent, CliError>>>;
 
+/// An additional header of a request.
+#[derive(Clone, Copy)]
+pub(super) struct Header<'a> {
+    pub(super) name: &'a str,
+    pub(super) value: &'a str,
+}
+
 /// Sends requests to one node.
 pub(super) struct Client {
     agent: Agent,
@@ -300,11 +307,11 @@ impl Client {
         &self,
         path: &str,
         json: &str,
-        header: Option<(&str, &str)>,
+        header: Option<Header<'_>>,
     ) -> Result<ParsedResponse<T>, CliError> {
         let mut request =
             self.with_token(self.agent.put(self.url(path)).header("content-type", "application/json"));
-        if let Some((name, value)) = header {
+        if let Some(Header { name, value }) = header {
             request = request.header(name, value);
         }
         let response = request.config().timeout_global(Some(self.timeout)).build().send(json);
@@ -315,11 +322,11 @@ impl Client {
     pub(super) fn delete_if<T: DeserializeOwned>(
         &self,
         path: &str,
-        header: Option<(&str, &str)>,
+        header: Option<Header<'_>>,
     ) -> Result<ParsedResponse<T>, CliError> {
         let mut request =
             self.with_token(self.agent.delete(self.url(path)).header("accept", "application/json"));
-        if let Some((name, value)) = header {
+        if let Some(Header { name, value }) = header {
             request = request.header(name, value);
         }
         let response = request.config().timeout_global(Some(self.timeout)).build().call();

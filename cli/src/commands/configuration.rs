@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 use tumen::http::shapes::{ConfigEntries, ConfigNews, ConfigWritten};
 
 use super::check::{self, CheckArgs};
-use super::client::{CliError, Client, CommonArgs, encoded};
+use super::client::{CliError, Client, CommonArgs, Header, encoded};
 use super::output::{print_line, show, table};
 use super::watch;
 
@@ -104,14 +104,14 @@ pub(super) fn run(client: &Client, json: bool, command: &ConfigCommand) -> Resul
             let value = if set.text { Json::from(set.value.as_str()).to_string() } else { set.value.clone() };
             let tag = entity_tag(set.if_version);
             let header = match &tag {
-                Some(tag) => Some(("if-match", tag.as_str())),
-                None => set.if_absent.then_some(("if-none-match", "*")),
+                Some(tag) => Some(Header { name: "if-match", value: tag }),
+                None => set.if_absent.then_some(Header { name: "if-none-match", value: "*" }),
             };
             show(&client.put_json(&key_path(&set.key), &value, header)?, json, set_text)?;
         }
         ConfigCommand::Delete { key, if_version, .. } => {
             let tag = entity_tag(*if_version);
-            let header = tag.as_ref().map(|tag| ("if-match", tag.as_str()));
+            let header = tag.as_ref().map(|tag| Header { name: "if-match", value: tag });
             show(&client.delete_if(&key_path(key), header)?, json, delete_text)?;
         }
         ConfigCommand::Check(args) => return check::run(args),

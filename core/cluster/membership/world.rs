@@ -64,7 +64,7 @@ struct Node {
 
 enum Event {
     Wake { node: usize, boot: u64 },
-    Packet { from: usize, to: usize, boots: (u64, u64), packet: Bytes },
+    Packet { from: usize, to: usize, to_boot: u64, packet: Bytes },
     Dial { from: usize, boot: u64, to: usize },
     Up { node: usize, boot: u64, peer: usize, peer_boot: u64 },
     Down { node: usize, peer: usize, peer_boot: u64 },
@@ -110,10 +110,10 @@ impl World {
 
     fn end_sessions_of(&mut self, at: usize) {
         let pairs: Vec<_> = self.sessions.iter().filter(|(a, b)| *a == at || *b == at).copied().collect();
-        pairs.into_iter().for_each(|pair| self.end_session(pair));
+        pairs.into_iter().for_each(|(a, b)| self.end_session(a, b));
     }
 
-    fn end_session(&mut self, (a, b): (usize, usize)) {
+    fn end_session(&mut self, a: usize, b: usize) {
         if self.sessions.remove(&(a, b)) {
             for (node, peer) in [(a, b), (b, a)] {
                 let peer_boot = self.boot(peer);
@@ -203,11 +203,11 @@ impl World {
                 }
                 self.handle_event(node, boot, Membership::handle_timer);
             }
-            Event::Packet { from, to, boots, packet } => {
+            Event::Packet { from, to, to_boot, packet } => {
                 if let Some(until) = self.frozen(to) {
-                    return self.push(until, Event::Packet { from, to, boots, packet });
+                    return self.push(until, Event::Packet { from, to, to_boot, packet });
                 }
-                self.handle_event(to, boots.1, |membership, now| {
+                self.handle_event(to, to_boot, |membership, now| {
                     // A packet can be rejected only because its session ended meanwhile.
                     membership.handle_packet(now, &name(from), &packet).unwrap_or_default()
                 });
@@ -232,7 +232,8 @@ impl World {
             }
             Event::CutNoticed { pair } => {
                 if self.cuts.contains(&pair) {
-                    self.end_session(pair);
+                    let (a, b) = pair;
+                    self.end_session(a, b);
                 }
             }
         }
@@ -289,8 +290,8 @@ impl World {
             return;
         }
         let at = self.arrival(from, to);
-        let boots = (self.boot(from), self.boot(to));
-        self.push(at, Event::Packet { from, to, boots, packet });
+        let to_boot = self.boot(to);
+        self.push(at, Event::Packet { from, to, to_boot, packet });
     }
 
     fn arrival(&mut self, from: usize, to: usize) -> Moment {

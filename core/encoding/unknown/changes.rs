@@ -55,15 +55,22 @@ pub struct KeptData {
 /// The structs and variants of a state.
 #[derive(Clone, Default)]
 struct Places {
-    /// By the sum of the hashes of the keys that lead to them, and by their signature. In the order of the state.
-    values: BTreeMap<(u64, u64), Vec<Arc<Value>>>,
+    /// Those of one place are in the order of the state.
+    values: BTreeMap<Place, Vec<Arc<Value>>>,
     /// Hashes of the `other` variants that stand for unknown ones.
     fallbacks: BTreeSet<u64>,
     lists: WholeLists,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    /// Sum of the hashes of the keys that lead to a value.
+    path: u64,
+    signature: u64,
+}
+
 /// A value of a change, with the place of the value that it replaces.
-type Replacement = ((u64, u64), Arc<Value>);
+type Replacement = (Place, Arc<Value>);
 
 impl KeptData {
     /// Begins with a stored state of this length. `unknown` is the state, if it has unknown data.
@@ -141,7 +148,7 @@ impl KeptData {
             None => true,
             Some(places) => {
                 let replaced = places.all_replaced_by(&tree, &self.touched, &changed_state)?;
-                replaced.iter().any(|(key, _)| self.touched.contains(&key.0) && places.holds_kept(*key))
+                replaced.iter().any(|(key, _)| self.touched.contains(&key.path) && places.holds_kept(*key))
             }
         };
         if is_outdated {
@@ -189,7 +196,7 @@ impl KeptData {
 impl Places {
     fn add(&mut self, value: &Arc<Value>, path: u64, is_in_list: bool) {
         if let Some(signature) = signature(value, is_in_list) {
-            self.values.entry((path, signature)).or_default().push(Arc::clone(value));
+            self.values.entry(Place { path, signature }).or_default().push(Arc::clone(value));
         }
         if value.form == Form::Seq && !is_in_list {
             self.add_list(value, path);
@@ -217,7 +224,8 @@ impl Places {
         for (path, is_in_list) in
             keys.paths_of(value).into_iter().flat_map(|path| [(path, false), (path, true)])
         {
-            let found = signature(value, is_in_list).and_then(|it| self.values.get_mut(&(path, it)));
+            let found = signature(value, is_in_list)
+                .and_then(|signature| self.values.get_mut(&Place { path, signature }));
             let Some(found) = found else { continue };
             let target = match &found[..] {
                 // Later changes come first, and a list grows at its end.
@@ -242,7 +250,7 @@ impl Places {
         let place = signature(value, false).and_then(|signature| {
             keys.paths_of(value)
                 .into_iter()
-                .map(|path| (path, signature))
+                .map(|path| Place { path, signature })
                 .find(|it| self.values.contains_key(it))
         });
         match place {
@@ -253,7 +261,7 @@ impl Places {
         }
     }
 
-    fn holds_kept(&self, key: (u64, u64)) -> bool {
+    fn holds_kept(&self, key: Place) -> bool {
         self.values[&key].iter().any(|value| value.holds_kept())
     }
 }

@@ -85,7 +85,7 @@ impl Comparison<'_> {
         let mut unknown = Vec::new();
         let meaning = |comparison: &mut Self, field: &Arc<Value>| {
             let twice = || Value::new(known.form.clone(), fields.iter().chain([field]).cloned().collect());
-            comparison.trial((known.shape(), field.name_hash()), stored, twice)
+            comparison.trial(known.shape(), field.name_hash(), stored, twice)
         };
         for field in fields {
             match unmatched.remove(field.field_name()) {
@@ -125,11 +125,18 @@ impl Comparison<'_> {
             Form::Text(_) => Value::new(Form::Text("\0".into()), Vec::new()),
             _ => Value::new(Form::Variant("\0".into()), stored.children.clone()),
         };
-        matches!(self.trial((name(known), name(stored)), stored, nameless), Meaning::Known(_))
+        matches!(self.trial(name(known), name(stored), stored, nameless), Meaning::Known(_))
     }
 
     /// Decodes the whole stored value with a replacement for `place`. An edit of an unknown name has no effect.
-    fn trial(&mut self, key: (u64, u64), place: &Value, replacement: impl Fn() -> Value) -> Meaning {
+    fn trial(
+        &mut self,
+        surroundings: u64,
+        stored_name: u64,
+        place: &Value,
+        replacement: impl Fn() -> Value,
+    ) -> Meaning {
+        let key = (surroundings, stored_name);
         if let Some(meaning) = self.trials.get(&key) {
             return *meaning;
         }

@@ -54,7 +54,7 @@ impl TestPrimary {
         let placements = PlacementRegistry::new(own.collect()).unwrap();
         let directory = Directory::default().indexed();
         let orders =
-            StartCommands::new(at(0), (DIRECTORY, Epoch(1)), Config::default(), placements, &directory);
+            StartCommands::new(at(0), DIRECTORY, Epoch(1), Config::default(), placements, &directory);
         Self { commands: orders, directory, snapshot_version: 0, faults: Vec::new(), events: Vec::new() }
     }
 
@@ -218,7 +218,8 @@ fn a_child_that_runs_stays_where_it_is_though_its_placement_cannot_be_relied_on(
     // Another node leads the directory, and does not have the placement.
     primary.commands = StartCommands::new(
         at(2),
-        (DIRECTORY, Epoch(2)),
+        DIRECTORY,
+        Epoch(2),
         Config::default(),
         PlacementRegistry::default(),
         &primary.directory,

@@ -450,7 +450,8 @@ impl<E: Payload> Primary<E> {
         }
         peer.missing = None;
         peer.keep_len_max = 0;
-        let (position, Some(id)) = (self.own.snapshot_position(), &peer.id) else { return };
+        let Some(id) = &peer.id else { return };
+        let position = self.own.snapshot_position();
         // The replica refuses a state snapshot that is not ahead of its committed entries.
         if position <= peer.commit_position {
             effects.push(Effect::SaveStateSnapshot);

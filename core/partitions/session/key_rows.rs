@@ -42,19 +42,20 @@ pub(super) struct KeyRow {
 }
 
 impl KeyRow {
-    /// Returns the row of a request. `reply` is `None` for a step, and otherwise has the position of the row's entry.
+    /// Returns the row of a request, for the entry at this position. `reply` is `None` for a step.
     pub(super) fn encode(
         time: u64,
         keyed: &Keyed,
         note: Option<&KeyNote>,
-        reply: Option<(LogPosition, &Reply)>,
+        at: LogPosition,
+        reply: Option<&Reply>,
     ) -> Row {
         let mut value = BytesMut::with_capacity(128);
         value.put_u64_le(time);
         value.put_u64_le(keyed.fingerprint.0);
         value.put_u8(note.is_some().into());
         note.iter().for_each(|note| note.encode_into(&mut value));
-        if let Some((at, reply)) = reply {
+        if let Some(reply) = reply {
             put_position(&mut value, at);
             put_reply(&mut value, reply);
         }

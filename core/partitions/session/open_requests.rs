@@ -204,7 +204,7 @@ impl OpenRequests {
         reply: Option<&Reply>,
     ) -> Option<Row> {
         let note = self.running_notes.get(&keyed.key).map(|(_, note)| note);
-        let row = || KeyRow::encode(time, keyed, note, reply.map(|reply| (position, reply)));
+        let row = || KeyRow::encode(time, keyed, note, position, reply);
         (!sessions.keys.contains_key(&keyed.key)).then(row)
     }
 

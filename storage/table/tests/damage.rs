@@ -156,7 +156,7 @@ fn damage_and_repair(random: &mut SmallRng) -> bool {
         let entities = intact.keys().filter(|key| key[0] == cell::ENTITY).count();
         assert_eq!(replica.table.entity_counts().unwrap().values().sum::<u64>(), entities as u64);
         assert_eq!(
-            all(replica.table.stored_reminders(ReminderOrder::Due, (UnixMillis(0), "")).1).len(),
+            all(replica.table.stored_reminders(ReminderOrder::Due, UnixMillis(0), "").1).len(),
             entities
         );
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Places, Replacement};
+use super::{Place, Places, Replacement};
 use crate::encoding::Error;
 use crate::encoding::read::parse;
 use crate::encoding::tree::{Form, Value, hash_text, mix};
@@ -35,7 +35,7 @@ impl Places {
     /// Adds a list that lies in no other one.
     pub(super) fn add_list(&mut self, list: &Arc<Value>, path: u64) {
         let signature = mix(2, list.name_hash());
-        self.values.entry((path, signature)).or_default().push(Arc::clone(list));
+        self.values.entry(Place { path, signature }).or_default().push(Arc::clone(list));
         self.lists.signatures.insert(signature);
         self.lists.with_unknown.extend(list.holds_kept().then_some(path));
     }
@@ -57,7 +57,8 @@ impl Places {
                 continue;
             }
             if let Some(target) = self.lists.targets.get(&position) {
-                let mut places = paths.iter().filter_map(|path| Some((*path, (*target)?)));
+                let mut places =
+                    paths.iter().filter_map(|&path| target.map(|signature| Place { path, signature }));
                 replaced.extend(places.find(|place| self.values.contains_key(place)).map(|it| (it, list)));
                 continue;
             }
@@ -75,8 +76,8 @@ impl Places {
             };
             // Appending to an empty list has the same result as replacing it, and so proves nothing.
             if self.values.get(&place).is_some_and(|former| former.iter().all(|it| !it.children.is_empty())) {
-                if !touched.contains(&place.0) {
-                    self.lists.targets.insert(position, Some(place.1));
+                if !touched.contains(&place.path) {
+                    self.lists.targets.insert(position, Some(place.signature));
                 }
                 replaced.push((place, list));
             }
@@ -84,8 +85,10 @@ impl Places {
         Ok(replaced)
     }
 
-    fn find_list(&self, list: &Value, paths: &[u64]) -> Option<(u64, u64)> {
-        let mut places = paths.iter().flat_map(|path| self.lists.signatures.iter().map(|it| (*path, *it)));
+    fn find_list(&self, list: &Value, paths: &[u64]) -> Option<Place> {
+        let mut places = paths
+            .iter()
+            .flat_map(|&path| self.lists.signatures.iter().map(move |&signature| Place { path, signature }));
         places.find(|place| {
             self.values.get(place).is_some_and(|found| found.iter().any(|it| it.unordered == list.unordered))
         })

@@ -42,7 +42,7 @@ fn wake(effects: &[Effect]) -> Option<Moment> {
 
 fn commands(directory: &Directory) -> StartCommands {
     let id = PartitionId { group: GroupId::Names, index: 0 };
-    StartCommands::new(at(0), (id, Epoch(1)), Config::default(), PlacementRegistry::default(), directory)
+    StartCommands::new(at(0), id, Epoch(1), Config::default(), PlacementRegistry::default(), directory)
 }
 
 /// A log may reject changes immediately, for example on a paused primary. It must not be called again without a pause.

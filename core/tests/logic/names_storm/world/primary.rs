@@ -33,7 +33,8 @@ impl World {
         let committed = self.working.clone().indexed();
         let commands = StartCommands::new(
             self.now,
-            (DIRECTORY, self.epoch),
+            DIRECTORY,
+            self.epoch,
             config(),
             PlacementRegistry::default(),
             &committed,
