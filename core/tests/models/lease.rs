@@ -6,6 +6,7 @@
 //! covers larger worlds. `LEASE_MODEL_WIDER=n` allows `n` more of every action, and storms that are `n` times as long.
 
 mod calm;
+mod change;
 mod mutant;
 mod small_snapshot;
 mod step;

@@ -13,3 +13,8 @@ mod outbox;
 mod replication;
 #[path = "../logic/storms.rs"]
 mod storms;
+
+/// Maximum depth of the exploration with the real state machine.
+fn depth() -> usize {
+    std::env::var("TUMEN_MODEL_DEPTH").map_or(10, |n| n.parse().expect("TUMEN_MODEL_DEPTH is a number"))
+}

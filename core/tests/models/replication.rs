@@ -310,7 +310,7 @@ fn two(budget: Budget) -> World {
 
 /// Explores the whole world up to the depth.
 fn holds(what: &str, world: World) {
-    let checked = explored(world, depth(), TIME_MAX);
+    let checked = explored(world, crate::depth(), TIME_MAX);
     let states = checked.unique_state_count();
     let steps = checked.state_count();
     let depth = checked.max_depth();
@@ -330,11 +330,6 @@ fn explored(world: World, depth: usize, within: Duration) -> impl Checker<World>
     checked
 }
 
-/// Maximum depth of the exploration with the real state machine.
-fn depth() -> usize {
-    std::env::var("TUMEN_MODEL_DEPTH").map_or(10, |n| n.parse().expect("TUMEN_MODEL_DEPTH is a number"))
-}
-
 /// Explores the world. The broken rule must violate one of `properties`, and the real state machine must violate none.
 fn catches(mutant: Mutant, properties: &[&str], world: World) {
     let broken = World { mutant, survivors: false, ..world.clone() };
@@ -346,7 +341,7 @@ fn catches(mutant: Mutant, properties: &[&str], world: World) {
         .spawn_bfs()
         .join();
     let found = broken.discoveries();
-    let checked = explored(world, depth(), TIME_MAX);
+    let checked = explored(world, crate::depth(), TIME_MAX);
     let states = checked.unique_state_count();
     let steps = checked.state_count();
     let depth = checked.max_depth();

@@ -7,7 +7,8 @@ use tumen_core::cluster::member::{Member, NodeInfo, Status};
 use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
 use tumen_core::partitioner::Partitioner;
 use tumen_core::{
-    ClusterId, ClusterName, Epoch, Generation, GroupId, NodeName, PartitionId, Term, UnixMillis, Version,
+    ClusterId, ClusterName, Epoch, Generation, GroupId, NodeBoot, NodeName, PartitionId, Term, UnixMillis,
+    Version,
 };
 
 use super::mutant::Mutant;
@@ -39,13 +40,16 @@ impl World {
         static CACHE: Mutex<BTreeMap<(bool, SmallSnapshot), Arc<Snapshot>>> = Mutex::new(BTreeMap::new());
         let key = (self.mutant == Mutant::RestartsUnderTheSameBoot, small.clone());
         let mut cache = CACHE.lock().unwrap();
-        Arc::clone(cache.entry(key).or_insert_with(|| Arc::new(self.build(small))))
+        Arc::clone(cache.entry(key).or_insert_with(|| Arc::new(small.build(|at, run| self.boot(at, run)))))
     }
+}
 
-    fn build(&self, small: &SmallSnapshot) -> Snapshot {
+impl SmallSnapshot {
+    /// Builds the real snapshot. `boot` returns the id of a node's process run.
+    pub fn build(&self, boot: impl Fn(u8, u8) -> NodeBoot) -> Snapshot {
         let member = |(at, run): (u8, &u8)| Member {
             info: NodeInfo {
-                id: self.boot(at, *run),
+                id: boot(at, *run),
                 address: String::new(),
                 http: None,
                 zone: None,
@@ -64,21 +68,21 @@ impl World {
             cluster: ClusterId(1),
             name: ClusterName::new("c").unwrap(),
             generation: Generation::ZERO,
-            version: Version(small.version),
+            version: Version(self.version),
             term: Term::ZERO,
             leader: name(0),
-            members: (0..).zip(&small.members).map(member).collect(),
+            members: (0..).zip(&self.members).map(member).collect(),
             groups: vec![GroupPlan {
                 id: GroupId::Users,
                 spec: GroupSpec {
-                    partitions: self.partitions,
+                    partitions: u32::try_from(self.primaries.len()).unwrap(),
                     replication: 1,
                     strategy: String::new(),
                     mode: Mode::Async,
                     partitioner: Partitioner::Hash,
                     replicated: false,
                 },
-                assignments: small.primaries.iter().map(assignment).collect(),
+                assignments: self.primaries.iter().map(assignment).collect(),
             }],
             steps: 0,
             computed_at: UnixMillis(0),
