@@ -74,9 +74,9 @@ use self::peers::Peers;
 use self::perform::Perform;
 use self::questions::ReplicaRequestHandler;
 use self::reclaiming::Reclaimer;
-use self::replica::{Freshness, ReplicaActions};
+use self::replica::{Freshness, Queried, ReplicaActions};
 pub(crate) use self::replica_table::ReplicaTable;
-use self::stalled_disks::StalledDisks;
+use self::stalled_disks::{Placement, StalledDisks};
 use self::store::TableUpkeep;
 pub use self::store::loading::{LoadError, LoadedReplicas};
 pub use self::store::offline;
@@ -313,6 +313,7 @@ impl Replication {
         }
         self.parts.replicas.handle_generation(snapshot.generation);
         self.parts.stalled_disks.follow_snapshot(snapshot);
+        // Replicas of another cluster must be gone before any of them hears of this snapshot.
         self.handle_cluster(snapshot);
         self.parts.completeness.handle_own_status(snapshot);
         self.cluster_kinds().handle_snapshot(snapshot);
@@ -335,10 +336,11 @@ impl Replication {
             }
             let Some(replica) = self.parts.replicas.get(partition) else { continue };
             let mut out = ReplicaActions::default();
-            replica.handle_record(now, assignment.record(), &mut out);
-            let (wanted, gone) =
-                self.parts.stalled_disks.wanted_and_unavailable(snapshot, partition, assignment);
-            replica.handle_assignment(now, wanted, gone, &mut out);
+            let record = assignment.record();
+            replica.tell_primary(&mut out, |logic| logic.handle_record(now, record));
+            let Placement { wanted, gone } =
+                self.parts.stalled_disks.placement(snapshot, partition, assignment);
+            replica.tell_primary(&mut out, |logic| logic.handle_assignment(now, wanted, gone));
             replica.handle_leaving(now, &leaving, &mut out);
             replica.handle_replication(now, snapshot, &mut out);
             self.parts.driver.perform(&replica, out);
@@ -390,6 +392,7 @@ impl Replication {
                 .driver
                 .drive(&replica, |out| replica.set_mode(snapshot.generation, epoch, group.spec.mode, out));
         }
+        // This comes last, because the mode decides whether an answer waits for the disk.
         self.parts.replicas.confirm();
     }
 
@@ -417,8 +420,9 @@ impl Replication {
             return (Err(CallError::NoPartition(why)), LogPosition::ZERO, None);
         };
         let read_at = self.parts.local.now();
-        let (reply, position, freshness) =
+        let Queried { reply, position, freshness } =
             replica.query(read_at, message, body, self.parts.local.lease_guard.restore_pause());
+        // A killed process must not forget what a reader has seen.
         if !self.parts.storage.write_journal([&replica]) {
             return (Err(CallError::NotReady), position, None);
         }

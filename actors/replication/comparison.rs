@@ -12,8 +12,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tumen_core::ids::{GroupId, NodeName, PartitionId};
+use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_check::{CopyReport, Found, PartitionReport, Report, pick_position};
+use tumen_core::partitions::replication::Phase;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
 
 use super::capacity_guard::CapacityGuard;
@@ -93,7 +95,7 @@ impl Comparisons {
         for replica in self.replicas.all() {
             let users = replica.partition.group == GroupId::Users;
             if only.map_or(users, |only| only == replica.partition)
-                && replica.replication_progress().is_some()
+                && ReplicationProgress::of(&replica).is_some()
             {
                 report.partitions.extend(self.sync_partition(replica.partition).await);
             }
@@ -139,7 +141,7 @@ impl Comparisons {
         let mut tries = 0;
         loop {
             tries += 1;
-            let (report, passed) = self.compare(partition, &late).await?;
+            let Compared { report, passed } = self.compare(partition, &late).await?;
             if !passed || tries >= TRIES_MAX {
                 return Some(report);
             }
@@ -149,13 +151,10 @@ impl Comparisons {
     /// Waits until every replica has the log up to its present end. Returns the replicas that were late, with their
     /// last sequence.
     async fn bring_up_to_date(&self, partition: PartitionId) -> Option<Vec<(NodeName, u64)>> {
-        let start = self.replicas.get(partition)?.replication_progress()?;
+        let start = ReplicationProgress::of(&*self.replicas.get(partition)?)?;
         let deadline = self.local.now() + UP_TO_DATE_WITHIN;
         loop {
-            let progress = self
-                .replicas
-                .get(partition)?
-                .replication_progress()
+            let progress = ReplicationProgress::of(&*self.replicas.get(partition)?)
                 .filter(|progress| progress.fence == start.fence)?;
             let late: Vec<_> =
                 progress.acknowledged.into_iter().filter(|(_, acked)| *acked < start.log_end).collect();
@@ -168,14 +167,10 @@ impl Comparisons {
         }
     }
 
-    /// Compares all replicas at one position. The flag says whether one of them was past it.
-    async fn compare(
-        &self,
-        partition: PartitionId,
-        late: &[(NodeName, u64)],
-    ) -> Option<(PartitionReport, bool)> {
+    /// Compares all replicas at one position.
+    async fn compare(&self, partition: PartitionId, late: &[(NodeName, u64)]) -> Option<Compared> {
         let replica = self.replicas.get(partition)?;
-        let progress = replica.replication_progress()?;
+        let progress = ReplicationProgress::of(&replica)?;
         let is_late = |node: &NodeName| late.iter().find(|(late, _)| late == node).map(|(_, acked)| *acked);
         let nodes: Vec<NodeName> = progress.acknowledged.into_iter().map(|(node, _)| node).collect();
         let up_to_date = nodes.iter().filter(|node| is_late(node).is_none());
@@ -216,7 +211,8 @@ impl Comparisons {
         let reports = nodes.into_iter().zip(others);
         let reports = reports.map(|(node, found)| CopyReport::of(node, at, hash, found)).collect();
         let primary = self.local.me.clone();
-        Some((PartitionReport { partition, primary, position: at, hash, copies: reports }, passed))
+        let report = PartitionReport { partition, primary, position: at, hash, copies: reports };
+        Some(Compared { report, passed })
     }
 
     /// Holds a replica's state for a moment and returns its position.
@@ -269,4 +265,34 @@ impl Drop for ComparisonPermit<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
+}
+
+/// Progress of a primary's replicas.
+struct ReplicationProgress {
+    /// Fence of the primary.
+    fence: Fence,
+    /// Last sequence of its log.
+    log_end: u64,
+    /// The other nodes that should have a replica, each with the last sequence that it acknowledged.
+    acknowledged: Vec<(NodeName, u64)>,
+}
+
+impl ReplicationProgress {
+    /// `None`: this node is not the primary, or does not serve.
+    fn of(replica: &LocalReplica) -> Option<Self> {
+        replica.read_primary(|logic| {
+            (logic.phase() == Phase::Serving).then(|| Self {
+                fence: *logic.fence(),
+                log_end: logic.own_replica().last().sequence,
+                acknowledged: logic.progress().map(|(node, acked)| (node.clone(), acked)).collect(),
+            })
+        })?
+    }
+}
+
+/// The result of one try.
+struct Compared {
+    report: PartitionReport,
+    /// True if a replica was past the position.
+    passed: bool,
 }

@@ -27,6 +27,7 @@ use super::replica::{InMode, LocalReplica, ReplicaActions, SeenPrimary};
 use super::replica_table::ReplicaTable;
 use super::store::storage::ReplicaStorage;
 use super::transfer::StateSender;
+use super::transfer::frames::SlottedReply;
 use super::transfer::peer_queue::PeerQueues;
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::invariant_monitor::InvariantMonitor;
@@ -129,7 +130,9 @@ impl Driver {
                 let Record { epoch, revision, members, .. } = &record;
                 tracing::debug!(%partition, %epoch, %revision, ?members, "replica set committed");
                 let Some(replica) = self.replicas.get(partition) else { continue };
-                self.drive(&replica, |out| replica.handle_record(now, record, out));
+                self.drive(&replica, |out| {
+                    replica.tell_primary(out, |logic| logic.handle_record(now, record))
+                });
             }
         }
     }
@@ -147,7 +150,7 @@ impl Driver {
     /// Deletes a replica from memory and from disk.
     pub(super) fn delete_replica(&self, partition: PartitionId) {
         self.replicas.remove(partition, |replica| {
-            let (mode, phases) = replica.take_phases();
+            let InMode { mode, value: phases } = replica.take_phases();
             self.phase_stats.keep(mode, &phases);
             replica.end_writes();
             if let Some(disk) = self.storage.disk() {
@@ -262,10 +265,11 @@ impl Perform for Arc<Driver> {
             }
             return;
         }
+        // From here on the journal has everything that the messages promise.
         if let Some(fence) = discarded {
             self.discard(replica, &fence);
         }
-        for (slot, reply) in written_replies {
+        for SlottedReply { slot, reply } in written_replies {
             slot.fill(reply);
         }
         for (to, request) in requests {

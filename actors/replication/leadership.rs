@@ -31,10 +31,10 @@ use self::worker_log::{LogServices, WorkerLog};
 use super::driver::Driver;
 use super::local_node::LocalNode;
 use super::perform::Perform;
-use super::replica::{Appointment, ReplicaActions};
+use super::replica::{Appointment, LocalReplica, ReplicaActions};
 use super::replica_table::ReplicaTable;
 use super::replica_table::reports::alive_nodes;
-use super::stalled_disks::StalledDisks;
+use super::stalled_disks::{Placement, StalledDisks};
 use super::store::storage::ReplicaStorage;
 
 /// Maximum time for which a released partition waits until other replicas have its log. After it the epoch is released
@@ -82,12 +82,14 @@ impl Leadership {
             // The epoch is released once the replica is set aside.
             return;
         }
+        // A replica that was just created has no floor yet, and its primary starts with the replica's.
         self.floors.apply_to(&replica);
-        let (wanted, gone) = self.stalled_disks.wanted_and_unavailable(snapshot, fence.partition, assignment);
+        let Placement { wanted, gone } = self.stalled_disks.placement(snapshot, fence.partition, assignment);
         let mut out = ReplicaActions::default();
         let mode = snapshot.group(fence.partition.group).map(|group| group.spec.mode).unwrap_or_default();
         let appointment = Appointment { fence, mode, record: assignment.record() };
         replica.become_primary(self.local.now(), appointment, wanted, gone, &mut out);
+        // The departures stay locked meanwhile, so that newer ones reach the primary afterwards.
         replica.handle_leaving(self.local.now(), &self.local.departures().leaving(snapshot), &mut out);
         replica.handle_replication(self.local.now(), snapshot, &mut out);
         self.driver.perform(&replica, out);
@@ -129,7 +131,7 @@ impl Leadership {
         if let Some(fence) = status.fence.filter(|fence| fence.epoch == epoch)
             && status.phase.is_some_and(|phase| phase < Phase::Serving)
         {
-            self.driver.drive(&replica, |out| replica.begin_release(self.local.now(), &fence, out));
+            self.begin_release(&replica, &fence);
         }
     }
 
@@ -141,7 +143,7 @@ impl Leadership {
         };
         let mut status = replica.primary_status();
         let Some(fence) = status.borrow().fence.filter(|fence| fence.epoch == epoch) else { return };
-        self.driver.drive(&replica, |out| replica.begin_release(self.local.now(), &fence, out));
+        self.begin_release(&replica, &fence);
         let released = status.wait_for(|status| {
             status.fence != Some(fence) || status.phase.is_none_or(|phase| phase >= Phase::Released)
         });
@@ -151,10 +153,20 @@ impl Leadership {
         self.driver.drive(&replica, |out| replica.step_down(&fence, out));
     }
 
+    /// From now on the primary accepts no entries, and waits until the present ones are committed.
+    fn begin_release(&self, replica: &Arc<LocalReplica>, fence: &Fence) {
+        let now = self.local.now();
+        self.driver.drive(replica, |out| {
+            replica.tell_primary_of(fence, out, |logic| logic.handle_release_requested(now))
+        });
+    }
+
     /// These nodes may have a replica of a lost partition that this node leads.
     pub(crate) fn handle_holders(&self, partition: PartitionId, holders: Vec<NodeName>) {
         let Some(replica) = self.replicas.get(partition) else { return };
-        self.driver.drive(&replica, |out| replica.handle_holders(self.local.now(), holders, out));
+        let now = self.local.now();
+        self.driver
+            .drive(&replica, |out| replica.tell_primary(out, |logic| logic.handle_holders(now, holders)));
     }
 
     /// An operator accepts the loss of a partition: releases its epoch and returns the surviving replicas.
@@ -168,8 +180,11 @@ impl Leadership {
         epoch: Epoch,
     ) -> Result<SealProgress, LossNotAccepted> {
         let replica = self.replicas.get(partition).ok_or(LossNotAccepted::NotSealing)?;
-        let survivors =
-            self.driver.drive(&replica, |out| replica.accept_loss(epoch, alive_nodes(snapshot), out))?;
+        let survivors = self.driver.drive(&replica, |out| {
+            replica.with_primary(out, |primary, effects, _| {
+                primary.ok_or(LossNotAccepted::NotSealing)?.accept_loss(epoch, alive_nodes(snapshot), effects)
+            })
+        })?;
         tracing::warn!(
             %partition, %epoch, standing = ?survivors,
             "loss of a partition accepted, it continues with the remaining replicas"

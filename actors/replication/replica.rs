@@ -13,6 +13,7 @@
 //! |---|---|
 //! | [`Role`] | the log |
 //! | [`PrimaryState`] | requests, sessions and rows at the end of the log, and the replies that wait for other replicas |
+//! | [`Standing`] | what primaries have said: whether this replica counts and has caught up |
 //! | [`AppliedState`] | the state at the commit index |
 //! | [`DiskState`] | the progress of disk writes, and the acknowledgements that wait for them |
 
@@ -25,10 +26,10 @@ mod logged_rows;
 mod pending_batch;
 mod persistence;
 mod primary;
-mod quorums;
 mod role;
 mod sizes;
 mod snapshots;
+mod standing;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,37 +41,36 @@ use tokio::sync::oneshot;
 use tumen_core::cluster::control::InSyncUpdate;
 use tumen_core::cluster::recovery::HeldReplica;
 use tumen_core::cluster::snapshot::{Mode, Snapshot};
-use tumen_core::ids::{ConfigVersion, Epoch, Generation, GroupId, Life, NodeBoot, NodeName, PartitionId};
+use tumen_core::ids::{ConfigVersion, Epoch, Generation, GroupId, NodeBoot, NodeName, PartitionId};
 use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_set::Record;
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
-    AckPolicy, Awaited, Body, Config, DeferredReply, Effect, Phase, Primary, ReplicaId, ReplicaLog, Report,
+    AckPolicy, Awaited, Body, Config, DeferredReply, Effect, Phase, Primary, ReplicaId, ReplicaLog,
 };
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::time::Moment;
 
 use self::applied_state::AppliedState;
-use self::catching_up::Lag;
 pub(crate) use self::catching_up::NextBatch;
-pub(crate) use self::disk_state::DiskState;
+pub(crate) use self::disk_state::{DiskState, TableUsage};
 use self::entry_buffer::EntryBuffer;
 use self::pending_batch::PendingBatch;
 use self::primary::HeldReply;
 pub(crate) use self::primary::{Handled, PrimaryState};
 use self::role::Role;
-pub(crate) use self::sizes::TableUsage;
-pub(crate) use self::snapshots::{CopiedRows, StateCopy};
+pub(crate) use self::snapshots::{Checkpoint, CopiedRows, StateCopy};
+use self::standing::Standing;
 use super::leadership::in_sync_updates::RequestedUpdate;
 use super::leadership::kinds::ReplicatedKinds;
 use super::leadership::state::{State, StateError};
+use super::phases::{MODES, Phases, ReplicationStats};
+use super::state_parts::StateImage;
+use super::store::records::{StateRecord, StoredContents};
+use super::transfer::frames::SlottedReply;
 use crate::calls::state_machine::StateMachine;
-use crate::replication::phases::{MODES, Phases, ReplicationStats};
-use crate::replication::state_parts::StateImage;
-use crate::replication::store::records::{StateRecord, StoredContents};
-use crate::replication::transfer::frames::ReplySlot;
 use crate::restore_pause::RestorePause;
 use crate::watch;
 
@@ -93,7 +93,7 @@ pub(crate) struct ReplicaActions {
     /// The state has to be written to disk.
     pub(crate) needs_state_write: bool,
     /// Answers whose changes are on disk now.
-    pub(crate) written_replies: Vec<(ReplySlot, CopyReply<Bytes>)>,
+    pub(crate) written_replies: Vec<SlottedReply>,
     /// Set if a message came from another primary than the last one.
     pub(crate) new_primary: Option<SeenPrimary>,
     /// Duration of the first phase of one entry.
@@ -119,6 +119,13 @@ pub(crate) struct SeenPrimary {
     pub(crate) boot: NodeBoot,
 }
 
+/// An answer from the committed state at this position.
+pub(crate) struct Queried {
+    pub(crate) reply: Reply,
+    pub(crate) position: LogPosition,
+    pub(crate) freshness: Freshness,
+}
+
 /// Time at which this replica certainly had the newest committed state.
 pub(crate) enum Freshness {
     /// Now, if the lease is valid: this is the primary.
@@ -136,17 +143,6 @@ pub(crate) struct PrimaryStatus {
     pub(crate) phase: Option<Phase>,
 }
 
-/// Progress of a primary's replicas.
-#[derive(Clone, Debug)]
-pub(crate) struct ReplicationProgress {
-    /// Fence of the primary.
-    pub(crate) fence: Fence,
-    /// Last sequence of its log.
-    pub(crate) log_end: u64,
-    /// The other nodes that should have a replica, each with the last sequence that it acknowledged.
-    pub(crate) acknowledged: Vec<(NodeName, u64)>,
-}
-
 /// One partition's replica on this node.
 pub(crate) struct LocalReplica {
     pub(crate) partition: PartitionId,
@@ -161,12 +157,7 @@ struct Inner {
     disk_state: Option<DiskState>,
     config: Config,
     kinds: ReplicatedKinds,
-    /// Store id of this node's replica that counts, as a primary reported last.
-    in_sync_store_id: Option<Life>,
-    /// Distance of a secondary replica to its primary.
-    lag: Lag,
-    /// The last primary that sent a message, with its fence.
-    last_primary: Option<SeenPrimary>,
+    standing: Standing,
     /// Number of entries that went through each phase here.
     phases: Phases,
     /// Last value sent to [`LocalReplica::primary_status`].
@@ -222,9 +213,7 @@ impl LocalReplica {
             disk_state,
             config,
             kinds,
-            in_sync_store_id: None,
-            lag: Lag::Unknown,
-            last_primary: None,
+            standing: Standing::default(),
             phases: Phases::default(),
             published_status: PrimaryStatus::default(),
             entry_buffer: EntryBuffer::default(),
@@ -242,12 +231,7 @@ impl LocalReplica {
     }
 
     fn publish_status(&self, inner: &mut Inner) {
-        let status = match &inner.role {
-            Role::Primary(primary) => {
-                PrimaryStatus { fence: Some(*primary.logic.fence()), phase: Some(primary.logic.phase()) }
-            }
-            Role::Secondary(_) | Role::Changing => PrimaryStatus::default(),
-        };
+        let status = inner.role.status();
         if std::mem::replace(&mut inner.published_status, status) != status {
             self.primary_status.send_replace(status);
         }
@@ -262,8 +246,10 @@ impl LocalReplica {
         let mut inner = self.lock();
         let mut effects = Vec::new();
         let result = act(&mut inner, &mut effects, out);
+        // The effects come first, because they can open the partition or end the role.
         inner.apply_effects(self.partition, effects, out);
         inner.finish_event(self.partition, out);
+        // Under the lock, so that listeners never get an older phase after a newer one.
         self.publish_status(&mut inner);
         result
     }
@@ -278,7 +264,7 @@ impl LocalReplica {
     }
 
     /// Passes an event to the primary's logic, if this replica is primary.
-    fn tell_primary(
+    pub(crate) fn tell_primary(
         &self,
         out: &mut ReplicaActions,
         event: impl FnOnce(&mut Primary<Bytes>) -> Vec<Effect<Bytes>>,
@@ -288,6 +274,31 @@ impl LocalReplica {
                 effects.extend(event(&mut primary.logic));
             }
         });
+    }
+
+    /// As [`Self::tell_primary`], for an event that a later epoch must not receive.
+    pub(crate) fn tell_primary_of(
+        &self,
+        fence: &Fence,
+        out: &mut ReplicaActions,
+        event: impl FnOnce(&mut Primary<Bytes>) -> Vec<Effect<Bytes>>,
+    ) {
+        self.tell_primary(out, |logic| if logic.fence() == fence { event(logic) } else { Vec::new() });
+    }
+
+    /// Reads the primary's logic under the lock, if this replica is primary.
+    pub(crate) fn read_primary<T>(&self, read: impl FnOnce(&Primary<Bytes>) -> T) -> Option<T> {
+        self.lock_primary().map(|primary| read(&primary.logic))
+    }
+
+    /// Reads the log under the lock.
+    pub(crate) fn read_log<T>(&self, read: impl FnOnce(&ReplicaLog<Bytes>) -> T) -> T {
+        read(self.lock().role.replica_log())
+    }
+
+    /// Runs `act` under the lock, if the replica is on a disk.
+    pub(crate) fn with_disk_state<T>(&self, act: impl FnOnce(&mut DiskState) -> T) -> Option<T> {
+        self.lock().disk_state.as_mut().map(act)
     }
 
     /// Locks the replica if it is primary. What is logged under this lock leaves with the replica's next event.
@@ -308,11 +319,6 @@ impl LocalReplica {
     /// Returns the version of the configuration that a node needs before it runs workers on this log.
     pub(crate) fn restore_mark(&self, fence: &Fence) -> Result<ConfigVersion, CallError> {
         Ok(self.lock().role.serving(fence)?.restore_mark(fence))
-    }
-
-    /// Returns whether this replica is primary and has no room for another idempotency key.
-    pub(crate) fn are_keys_full(&self) -> bool {
-        self.lock_primary().is_some_and(|primary| primary.are_keys_full())
     }
 
     /// Removes expired sessions and idempotency keys.
@@ -341,38 +347,9 @@ impl LocalReplica {
                     }
                 }
             }
-            let is_known = |seen: &SeenPrimary| seen.fence == *request.fence() && seen.boot == *from;
-            if !inner.last_primary.as_ref().is_some_and(is_known) {
-                let sender = SeenPrimary { fence: *request.fence(), boot: from.clone() };
-                inner.last_primary = Some(sender.clone());
-                out.new_primary = Some(sender);
-            }
-            let announced = match &request {
-                Request::Seal { in_sync_store_id: counts, .. }
-                | Request::Append { in_sync_store_id: counts, .. } => Some(*counts),
-                Request::Fetch { .. } => None,
-            };
-            let commit_index = match &request {
-                Request::Append { commit_index, .. } => Some(*commit_index),
-                Request::Seal { .. } | Request::Fetch { .. } => None,
-            };
-            let mut answer = match &mut inner.role {
-                Role::Secondary(replica_log) => replica_log.handle_request(now, &inner.config, request),
-                Role::Primary(primary) => {
-                    let (answer, more) = primary.logic.handle_request(now, request);
-                    effects.extend(more);
-                    answer
-                }
-                Role::Changing => unreachable!("seen from outside the lock"),
-            };
-            if let Some(commit_index) = commit_index {
-                inner.lag.handle_append(now, commit_index, &answer.reply);
-            }
-            if let Some(in_sync_store_id) =
-                announced.filter(|_| !matches!(answer.reply, CopyReply::Refused { .. }))
-            {
-                inner.in_sync_store_id = in_sync_store_id;
-            }
+            let announced = inner.standing.handle_request(from, &request, out);
+            let mut answer = inner.role.handle_request(now, &inner.config, request, effects);
+            inner.standing.handle_answered(now, announced, &answer.reply);
             if let CopyReply::StateSnapshot { header, .. } = &mut answer.reply {
                 // The present state is newer than the last saved one, and it is committed too.
                 inner.apply_committed();
@@ -452,44 +429,6 @@ impl LocalReplica {
             }
             Ok(answer)
         })
-    }
-
-    /// Sending a state snapshot to this node under this fence failed.
-    pub(crate) fn handle_state_snapshot_failed(
-        &self,
-        now: Moment,
-        fence: &Fence,
-        node: &NodeName,
-        out: &mut ReplicaActions,
-    ) {
-        self.with(out, |inner, effects, _| {
-            if let Role::Primary(primary) = &mut inner.role
-                && primary.logic.fence() == fence
-            {
-                effects.extend(primary.logic.handle_state_snapshot_failed(now, node));
-            }
-        });
-    }
-
-    /// The replicas that count, if this one is the primary.
-    pub(crate) fn record_as_primary(&self) -> Option<Record> {
-        self.lock_primary().map(|primary| primary.logic.record().clone())
-    }
-
-    /// A snapshot, or the reply to a step, says which replicas count.
-    pub(crate) fn handle_record(&self, now: Moment, record: Record, out: &mut ReplicaActions) {
-        self.tell_primary(out, |logic| logic.handle_record(now, record));
-    }
-
-    /// A snapshot says which nodes should have a replica and which nodes are gone.
-    pub(crate) fn handle_assignment(
-        &self,
-        now: Moment,
-        wanted: Vec<NodeName>,
-        gone: Vec<NodeName>,
-        out: &mut ReplicaActions,
-    ) {
-        self.tell_primary(out, |logic| logic.handle_assignment(now, wanted, gone));
     }
 
     /// These nodes stop or leave on purpose, or have done so.
@@ -575,17 +514,6 @@ impl LocalReplica {
         });
     }
 
-    /// The epoch must be released: accepts no further entries and waits until the present ones are committed.
-    pub(crate) fn begin_release(&self, now: Moment, fence: &Fence, out: &mut ReplicaActions) {
-        self.with(out, |inner, effects, _| {
-            if let Role::Primary(primary) = &mut inner.role
-                && primary.logic.fence() == fence
-            {
-                effects.extend(primary.logic.handle_release_requested(now));
-            }
-        });
-    }
-
     /// Ends the epoch on this node, even if replies still wait. The replica continues as a secondary one.
     pub(crate) fn step_down(&self, fence: &Fence, out: &mut ReplicaActions) {
         self.with(out, |inner, _, _| {
@@ -595,11 +523,6 @@ impl LocalReplica {
         });
     }
 
-    /// Reports the partition's state if this node is its primary. Only the `alive` nodes are expected to answer.
-    pub(crate) fn report(&self, alive: impl Fn(&NodeName) -> bool) -> Option<Report> {
-        self.lock_primary().map(|primary| primary.logic.report(alive))
-    }
-
     /// Answers a message that only reads from the committed state, and says when that was certainly the newest.
     pub(crate) fn query(
         &self,
@@ -607,18 +530,9 @@ impl LocalReplica {
         message: MessageId,
         body: Bytes,
         pause: &RestorePause,
-    ) -> (Reply, LogPosition, Freshness) {
+    ) -> Queried {
         let inner = self.lock();
-        let freshness = match &inner.role {
-            Role::Primary(primary) if primary.logic.may_serve(primary.logic.fence()) => Freshness::Primary,
-            // A primary that can't open, because too few replicas are left, still has the state from before.
-            Role::Primary(_) | Role::Secondary(_) => inner
-                .role
-                .replica_log()
-                .last_contact()
-                .map_or(Freshness::Unknown, |at| Freshness::ConfirmedAt(at.min(now))),
-            Role::Changing => Freshness::Unknown,
-        };
+        let freshness = inner.role.freshness(now);
         // While a comparison holds the state, it may lag behind.
         let freshness = match (inner.applied.held_since(), freshness) {
             (Some(since), Freshness::Primary) => Freshness::ConfirmedAt(since),
@@ -628,10 +542,18 @@ impl LocalReplica {
         match inner.applied.error() {
             None => {}
             Some(StateError::Unnumbered) => {
-                return (Err(CallError::NotReady), inner.applied.position(), freshness);
+                return Queried {
+                    reply: Err(CallError::NotReady),
+                    position: inner.applied.position(),
+                    freshness,
+                };
             }
             Some(why) => {
-                return (Err(CallError::WorkerFailed(why.to_string())), inner.applied.position(), freshness);
+                return Queried {
+                    reply: Err(CallError::WorkerFailed(why.to_string())),
+                    position: inner.applied.position(),
+                    freshness,
+                };
             }
         }
         let state = Arc::clone(inner.applied.state());
@@ -643,9 +565,9 @@ impl LocalReplica {
         if self.partition.group == GroupId::Users
             && (!pause.has_version(state.sessions().restore_mark(Some(generation))) || pause.blocks_calls())
         {
-            return (Err(CallError::NotReady), state.applied(), freshness);
+            return Queried { reply: Err(CallError::NotReady), position: state.applied(), freshness };
         }
-        (state.query(message, body), state.applied(), freshness)
+        Queried { reply: state.query(message, body), position: state.applied(), freshness }
     }
 
     /// Adds this replica to the node's figures.
@@ -654,38 +576,21 @@ impl LocalReplica {
         let stats = &mut stats[inner.config.mode as usize];
         stats.phases.add(&inner.phases);
         stats.unusable += u64::from(inner.applied.error().is_some_and(|why| *why != StateError::Unnumbered));
-        match &inner.role {
-            Role::Primary(primary) if primary.logic.phase() < Phase::Serving => stats.opening += 1,
-            Role::Primary(primary) => {
-                let lag =
-                    primary.logic.own_replica().last().sequence.saturating_sub(primary.logic.quorum_index());
-                stats.primaries += 1;
-                stats.lag += lag;
-                stats.lag_max = stats.lag_max.max(lag);
-            }
-            Role::Secondary(_) | Role::Changing => stats.replicas += 1,
-        }
+        inner.role.add_to_stats(stats);
     }
 
     /// Takes the phase counts of a replica that is being deleted.
-    pub(crate) fn take_phases(&self) -> (Mode, Phases) {
+    pub(crate) fn take_phases(&self) -> InMode<Phases> {
         let mut inner = self.lock();
-        (inner.config.mode, std::mem::take(&mut inner.phases))
+        InMode { mode: inner.config.mode, value: std::mem::take(&mut inner.phases) }
     }
 
     /// Contents of this replica.
     pub(crate) fn contents(&self) -> HeldReplica {
         let inner = self.lock();
-        let (replica_log, is_primary) = match &inner.role {
-            Role::Secondary(replica_log) => (&**replica_log, false),
-            // A primary that serves has every acknowledged entry. One that is still opening may lack some.
-            Role::Primary(primary) => (
-                primary.logic.own_replica(),
-                matches!(primary.logic.phase(), Phase::Serving | Phase::Releasing),
-            ),
-            Role::Changing => unreachable!("seen from outside the lock"),
-        };
-        let is_in_sync = is_primary || inner.in_sync_store_id == Some(replica_log.id().life);
+        let replica_log = inner.role.replica_log();
+        let is_primary = inner.role.is_open();
+        let is_in_sync = is_primary || inner.standing.in_sync_store_id() == Some(replica_log.id().life);
         let id = replica_log.id().clone();
         let former = replica_log.former_store_ids().to_vec();
         let last = replica_log.last();
@@ -699,34 +604,19 @@ impl LocalReplica {
         }
     }
 
-    /// The newest generation under which a primary has contacted this replica.
-    pub(crate) fn generation(&self) -> Generation {
-        self.sealed_fence().generation
-    }
-
-    /// Returns the progress of the replicas if this node is the primary and serves.
-    pub(crate) fn replication_progress(&self) -> Option<ReplicationProgress> {
-        let inner = self.lock();
-        let Role::Primary(primary) = &inner.role else { return None };
-        let acknowledged = primary.logic.progress().map(|(node, acked)| (node.clone(), acked)).collect();
-        let log_end = primary.logic.own_replica().last().sequence;
-        (primary.logic.phase() == Phase::Serving).then(|| ReplicationProgress {
-            fence: *primary.logic.fence(),
-            log_end,
-            acknowledged,
-        })
-    }
-
     /// Returns whether this node, as primary under this fence, still has to send a state snapshot to that node.
     pub(crate) fn must_send_snapshot(&self, fence: &Fence, to: &NodeName) -> bool {
         self.lock_primary()
             .is_some_and(|primary| primary.logic.fence() == fence && primary.logic.must_send_snapshot_to(to))
     }
 
-    /// Returns whether this replica would accept the announced state snapshot.
-    pub(crate) fn would_accept_snapshot(&self, header: &StateSnapshotHeader) -> bool {
-        let inner = self.lock();
-        inner.role.replica_log().would_accept_snapshot(header)
+    /// Sets the floor of the write quorum, also for later epochs.
+    pub(crate) fn set_floor(&self, floor: u32) {
+        let mut inner = self.lock();
+        inner.config.floor = floor;
+        if let Role::Primary(primary) = &mut inner.role {
+            primary.logic.set_floor(floor);
+        }
     }
 }
 
@@ -743,7 +633,7 @@ impl Inner {
         match std::mem::replace(&mut self.role, Role::Changing) {
             Role::Primary(primary) => {
                 if primary.has_opened() {
-                    self.lag = Lag::None;
+                    self.standing.handle_served();
                 }
                 self.role = Role::Secondary(Box::new(primary.into_replica_log()));
             }
@@ -838,7 +728,7 @@ impl Inner {
         }
         match &mut self.role {
             Role::Secondary(replica_log) => {
-                let fence = self.last_primary.as_ref().map(|seen| &seen.fence);
+                let fence = self.standing.last_fence();
                 self.phases.applied +=
                     self.applied.catch_up(replica_log, &mut PendingBatch::default(), fence);
             }

@@ -15,6 +15,13 @@ use super::local_node::LocalNode;
 use super::perform::Perform;
 use super::replica_table::ReplicaTable;
 
+/// Where the replicas of a partition belong.
+pub(super) struct Placement {
+    pub(super) wanted: Vec<NodeName>,
+    /// Writes continue without these nodes.
+    pub(super) gone: Vec<NodeName>,
+}
+
 #[derive(Default)]
 struct Stalled {
     nodes: Vec<NodeName>,
@@ -67,25 +74,28 @@ impl StalledDisks {
     }
 
     /// The nodes that should have a replica of a partition, and those that are gone, stalled or full.
-    pub(super) fn wanted_and_unavailable(
+    pub(super) fn placement(
         &self,
 
         snapshot: &Snapshot,
         partition: PartitionId,
         assignment: &Assignment,
-    ) -> (Vec<NodeName>, Vec<NodeName>) {
-        let (mut wanted, mut gone) = wanted_and_gone(snapshot, assignment);
+    ) -> Placement {
+        let Placement { mut wanted, mut gone } = wanted_and_gone(snapshot, assignment);
         let stalled = self.state.lock();
         gone.extend_from_slice(&stalled.nodes);
         let left_out = stalled.left_out.get(&partition).cloned().unwrap_or_default();
         // The control threads take this lock, and a replica may wait for the disk.
         drop(stalled);
         for left_out in left_out.iter().filter(|it| it.node != self.local.me) {
-            let own = self.replicas.get(partition).and_then(|replica| replica.record_as_primary());
+            let own = self
+                .replicas
+                .get(partition)
+                .and_then(|replica| replica.read_primary(|logic| logic.record().clone()));
             let record = own.filter(|it| it.epoch == assignment.epoch).unwrap_or_else(|| assignment.record());
             left_out.apply(&record, &mut wanted, &mut gone);
         }
-        (wanted, gone)
+        Placement { wanted, gone }
     }
 
     /// The snapshot to apply again, if a list has changed.
@@ -105,8 +115,11 @@ impl StalledDisks {
         let Some(snapshot) = self.take_change() else { return };
         for replica in self.replicas.all() {
             let Some(assignment) = snapshot.assignment(replica.partition) else { continue };
-            let (wanted, gone) = self.wanted_and_unavailable(&snapshot, replica.partition, assignment);
-            self.driver.drive(&replica, |out| replica.handle_assignment(self.local.now(), wanted, gone, out));
+            let Placement { wanted, gone } = self.placement(&snapshot, replica.partition, assignment);
+            let now = self.local.now();
+            self.driver.drive(&replica, |out| {
+                replica.tell_primary(out, |logic| logic.handle_assignment(now, wanted, gone))
+            });
         }
         self.handle_applied(&snapshot);
     }
@@ -115,11 +128,11 @@ impl StalledDisks {
 /// Nodes that should have a replica by this snapshot, and nodes that are gone, so that writes continue without them.
 /// The second list has all lost nodes, also those whose replica doesn't count. Otherwise the primary would add a
 /// dropped replica again, because the last message from it says that it is complete.
-fn wanted_and_gone(snapshot: &Snapshot, assignment: &Assignment) -> (Vec<NodeName>, Vec<NodeName>) {
+fn wanted_and_gone(snapshot: &Snapshot, assignment: &Assignment) -> Placement {
     let wanted = assignment.copies.iter().map(|at| snapshot.members[*at as usize].name().clone()).collect();
     let lost = snapshot.members.iter().filter(|member| member.status == Status::Lost);
     let lost = lost.map(|member| member.name().clone());
     let former_members = assignment.members.iter().map(|replica| replica.node.clone());
     let former_members = former_members.filter(|node| snapshot.member(node.as_str()).is_none());
-    (wanted, lost.chain(former_members).collect())
+    Placement { wanted, gone: lost.chain(former_members).collect() }
 }

@@ -27,8 +27,11 @@ mod sending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::fence::Fence;
+use tumen_core::partitions::replication::Primary;
 use tumen_core::partitions::replication::wire::StateSnapshotHeader;
 use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{Admission, ReplicaRequest, ReplicaRequestReply};
@@ -39,13 +42,19 @@ use super::leadership::state::StateError;
 use super::local_node::LocalNode;
 use super::peers::Peers;
 use super::perform::Perform;
-use super::replica::{LocalReplica, ReplicaActions};
+use super::replica::LocalReplica;
 use super::replica_table::ReplicaTable;
 use crate::transport::LaneError;
 
-/// Header of a transfer: its destination, the number of bytes that follow, and, if they are compressed, the
-/// uncompressed length.
-type TransferHeader = (StateSnapshotHeader, u64, Option<u64>);
+/// Header of a state in one piece. Other versions read its fields by their order.
+#[derive(Serialize, Deserialize)]
+struct TransferHeader {
+    snapshot: StateSnapshotHeader,
+    /// Number of bytes that follow.
+    len: u64,
+    /// `None`: they are not compressed.
+    uncompressed_len: Option<u64>,
+}
 
 /// Maximum wait for the receiver's permission.
 const ADMIT_WITHIN: Duration = Duration::from_secs(2);
@@ -83,7 +92,7 @@ impl Purpose {
     fn check_needed(self, replica: &LocalReplica, fence: &Fence, to: &NodeName) -> Result<(), TransferError> {
         let is_needed = match self {
             Self::CatchUp => replica.must_send_snapshot(fence, to),
-            Self::Takeover => replica.has_sealed(fence),
+            Self::Takeover => replica.sealed_fence() == *fence,
         };
         is_needed.then_some(()).ok_or(TransferError::NotNeeded)
     }
@@ -262,11 +271,10 @@ impl<P: Perform> Drop for OutgoingTransfer<P> {
         self.free_place(false);
         // The primary decides again what the replica needs.
         if let Some(replica) = self.sender.replicas.get(self.handover.partition) {
-            let mut out = ReplicaActions::default();
-            let fence = &self.header.fence;
-            let to = &self.handover.to;
-            replica.handle_state_snapshot_failed(self.sender.local.now(), fence, to, &mut out);
-            self.driver.perform(&replica, out);
+            let now = self.sender.local.now();
+            let event =
+                |logic: &mut Primary<Bytes>| logic.handle_state_snapshot_failed(now, &self.handover.to);
+            self.driver.drive(&replica, |out| replica.tell_primary_of(&self.header.fence, out, event));
         }
     }
 }

@@ -65,6 +65,11 @@ impl AppliedState {
         &self.table
     }
 
+    /// Their size in bytes.
+    pub(super) fn rows_len(&self) -> u64 {
+        self.table.lens().iter().map(|(_, len)| len).sum()
+    }
+
     /// Reason why the state is unusable, if it is.
     pub(super) const fn error(&self) -> Option<&StateError> {
         self.error.as_ref()

@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::replication::wire::Reply as CopyReply;
 use tumen_core::partitions::replication::{AckPolicy, DiskWrite, Entry, Phase, ReplicaLog, WriteNumber};
 
 use super::applied_state::AppliedState;
 use super::{ReplicaActions, Role};
 use crate::replication::store::records::{self, RecordBuffer, StateRecord, StoredContents};
-use crate::replication::transfer::frames::ReplySlot;
+use crate::replication::transfer::frames::SlottedReply;
 use crate::store::Batch;
+use crate::table::Sizes;
 
 /// The log grows by at least this many bytes or entries before the state is written again.
 const LOG_LEN_MIN: u64 = 4 << 20;
@@ -24,6 +24,19 @@ const LOG_GROWS_PARTIAL: u64 = 4;
 const HELD_REPLIES_MAX: usize = 256;
 /// Approximate size of an entry without its data.
 const ENTRY_HEAD_LEN: u64 = 64;
+
+/// The figures by which a node decides about a replica's checkpoints, in bytes.
+pub(crate) struct TableUsage {
+    pub(crate) table: Sizes,
+    /// Length of the log since the last state snapshot.
+    pub(crate) log_len: u64,
+    /// Length of that snapshot, without the rows in files.
+    pub(crate) state_len: u64,
+    /// True if the next one is on its way.
+    pub(crate) is_writing: bool,
+    /// True if the log has fields that the state lacks.
+    pub(crate) is_partial: bool,
+}
 
 /// The part of the segments and the store that one replica needs.
 pub(crate) struct DiskUsage {
@@ -58,7 +71,13 @@ pub(crate) struct DiskState {
     /// Number of bytes in the log since the last written state.
     log_len: u64,
     /// Answers that wait for a write, in the order of these writes.
-    held_replies: VecDeque<(WriteNumber, ReplySlot, CopyReply<Bytes>)>,
+    held_replies: VecDeque<WaitingReply>,
+}
+
+#[derive(Debug)]
+struct WaitingReply {
+    after: WriteNumber,
+    answer: SlottedReply,
 }
 
 impl DiskState {
@@ -158,7 +177,7 @@ impl DiskState {
         &self.contents
     }
 
-    pub(super) fn take_stale_states(&mut self) -> Vec<u64> {
+    pub(crate) fn take_stale_states(&mut self) -> Vec<u64> {
         self.contents.take_stale_states()
     }
 
@@ -222,30 +241,21 @@ impl DiskState {
     }
 
     /// The disk has this write: takes out the answers that waited for it.
-    pub(super) fn handle_written(
-        &mut self,
-        ticket: WriteNumber,
-        into: &mut Vec<(ReplySlot, CopyReply<Bytes>)>,
-    ) {
+    pub(super) fn handle_written(&mut self, ticket: WriteNumber, into: &mut Vec<SlottedReply>) {
         self.written = self.written.max(ticket);
-        while let Some((_, slot, reply)) = self.held_replies.pop_front_if(|(after, ..)| *after <= ticket) {
-            into.push((slot, reply));
+        while let Some(held) = self.held_replies.pop_front_if(|held| held.after <= ticket) {
+            into.push(held.answer);
         }
     }
 
     /// Holds an answer back until a write is on disk. Returns the answer if it already is.
-    pub(super) fn hold_reply(
-        &mut self,
-        after: WriteNumber,
-        slot: ReplySlot,
-        reply: CopyReply<Bytes>,
-    ) -> Option<(ReplySlot, CopyReply<Bytes>)> {
+    pub(crate) fn hold_reply(&mut self, after: WriteNumber, answer: SlottedReply) -> Option<SlottedReply> {
         if after <= self.written {
-            return Some((slot, reply));
+            return Some(answer);
         }
         if !self.is_closed {
-            let at = self.held_replies.partition_point(|(other, ..)| *other <= after);
-            self.held_replies.insert(at, (after, slot, reply));
+            let at = self.held_replies.partition_point(|held| held.after <= after);
+            self.held_replies.insert(at, WaitingReply { after, answer });
             if self.held_replies.len() > HELD_REPLIES_MAX {
                 self.held_replies.pop_front();
             }
@@ -253,16 +263,22 @@ impl DiskState {
         None
     }
 
-    /// Upper bound of the log since the last state, and the length of that state, in bytes.
-    pub(super) fn lens(&self) -> (u64, u64) {
+    /// Upper bound of the log since the last state, in bytes.
+    pub(super) const fn unsaved_len_max(&self) -> u64 {
         // The count starts again with each run and each state write.
-        let is_counted = self.has_written_state && !self.is_writing_state;
-        (if is_counted { self.log_len } else { u64::MAX }, self.contents.state_len())
+        if self.has_written_state && !self.is_writing_state { self.log_len } else { u64::MAX }
     }
 
-    /// Length of the log since the last state in bytes, and whether the next state is on its way.
-    pub(super) const fn unsaved(&self) -> (u64, bool) {
-        (self.log_len, self.is_writing_state)
+    /// `None`: the replica can write no checkpoint.
+    pub(super) fn table_usage(&self, applied: &AppliedState) -> Option<TableUsage> {
+        let is_usable = applied.error().is_none() && applied.position().sequence > 0;
+        (is_usable && !self.is_closed).then(|| TableUsage {
+            table: applied.table().sizes(),
+            log_len: self.log_len,
+            state_len: self.contents.state_len(),
+            is_writing: self.is_writing_state,
+            is_partial: applied.is_partial(),
+        })
     }
 
     /// Returns whether nothing further is written.
@@ -293,12 +309,12 @@ impl DiskState {
     }
 
     /// The state is being serialised. Later entries belong to the next one.
-    pub(super) fn begin_state_write(&mut self) {
+    pub(crate) fn begin_state_write(&mut self) {
         self.log_len = 0;
     }
 
-    /// The state was written, or that failed.
-    pub(super) const fn end_state_write(&mut self) {
+    /// The state was written, or that failed. Then the replica tries again when its log has grown further.
+    pub(crate) const fn end_state_write(&mut self) {
         self.is_writing_state = false;
     }
 

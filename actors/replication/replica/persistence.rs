@@ -1,20 +1,26 @@
 //! Writes one replica to disk, and continues what waited for that.
 
-use bytes::Bytes;
 use tumen_core::cluster::snapshot::Mode;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::replication::wire::Reply as CopyReply;
 use tumen_core::partitions::replication::{AckPolicy, WriteNumber};
 use tumen_core::time::Moment;
 use tumen_storage::journal::Journaled;
 
-use super::disk_state::{DiskState, DiskUsage};
-use super::{InMode, Inner, LocalReplica, ReplicaActions, Role, acks_of};
+use super::disk_state::DiskUsage;
+use super::{DiskState, InMode, Inner, LocalReplica, ReplicaActions, Role, acks_of};
 use crate::replication::leadership::state::StateError;
 use crate::replication::store::records::{self, RecordBuffer, StateRecord, StoredContents};
-use crate::replication::transfer::frames::ReplySlot;
 use crate::store::Batch;
+
+/// A batch with a replica's changes.
+pub(crate) struct TakenWrite {
+    pub(crate) batch: Batch,
+    /// The last write among them.
+    pub(crate) ticket: Option<WriteNumber>,
+    /// True if changes stayed behind, for which the caller has to queue the replica.
+    pub(crate) must_queue: bool,
+}
 
 impl Journaled for LocalReplica {
     fn write_to_journal(&self, journal: &mut RecordBuffer, is_saved_next: bool) -> bool {
@@ -81,58 +87,32 @@ impl LocalReplica {
         }
     }
 
-    /// Takes the numbers of the states that are not needed once the disk has the replica's last write.
-    pub(crate) fn take_stale_states(&self) -> Vec<u64> {
-        self.lock().disk_state.as_mut().map(DiskState::take_stale_states).unwrap_or_default()
-    }
-
     /// The state has to be written. `false`: that was known already.
     pub(crate) fn request_state_write(&self) -> bool {
         self.lock().disk_state.as_mut().is_some_and(DiskState::request_state_write)
     }
 
-    /// A copy of the replica's log.
-    #[cfg(test)]
-    pub(crate) fn log(&self) -> tumen_core::partitions::replication::ReplicaLog<Bytes> {
-        self.lock().role.replica_log().clone()
-    }
-
     /// Adds the replica's changes to a batch for the store. With a journal, changes that the journal still lacks stay
-    /// behind. The flag is true if there are any and the replica isn't queued yet; the caller then has to queue it.
-    pub(crate) fn take_write(&self, has_journal: bool, batch: Batch) -> (Batch, Option<WriteNumber>, bool) {
+    /// behind.
+    pub(crate) fn take_write(&self, has_journal: bool, batch: Batch) -> TakenWrite {
         let inner = &mut *self.lock();
         let waits_for_journal = has_journal && inner.may_ack_before_disk();
-        let Some(disk_state) = &mut inner.disk_state else { return (batch, None, false) };
+        let Some(disk_state) = &mut inner.disk_state else {
+            return TakenWrite { batch, ticket: None, must_queue: false };
+        };
         let must_queue = disk_state.collect_unsaved(&mut inner.role, waits_for_journal);
         let (batch, ticket) = disk_state.put_unsaved(self.partition, batch);
-        (batch, ticket, must_queue)
+        TakenWrite { batch, ticket, must_queue }
     }
 
     /// The disk has this write and all earlier ones.
     pub(crate) fn handle_written(&self, now: Moment, ticket: WriteNumber, out: &mut ReplicaActions) {
         self.with(out, |inner, effects, out| {
-            match &mut inner.role {
-                Role::Secondary(replica_log) => replica_log.handle_written(ticket),
-                Role::Primary(primary) => {
-                    primary.note_time(now);
-                    effects.extend(primary.logic.handle_written(now, ticket));
-                }
-                Role::Changing => {}
-            }
+            inner.role.handle_written(now, ticket, effects);
             if let Some(disk_state) = &mut inner.disk_state {
                 disk_state.handle_written(ticket, &mut out.written_replies);
             }
         });
-    }
-
-    /// Holds an answer back until a write is on disk. Returns the answer if it already is.
-    pub(crate) fn hold_reply(
-        &self,
-        after: WriteNumber,
-        slot: ReplySlot,
-        reply: CopyReply<Bytes>,
-    ) -> Option<(ReplySlot, CopyReply<Bytes>)> {
-        self.lock().disk_state.as_mut()?.hold_reply(after, slot, reply)
     }
 
     /// Reason why this program can't read the replica's data, if it can't.
@@ -148,13 +128,6 @@ impl LocalReplica {
         self.lock().applied.has_replay()
     }
 
-    /// The state is about to be serialised for the disk.
-    pub(crate) fn begin_state_write(&self) {
-        if let Some(disk_state) = &mut self.lock().disk_state {
-            disk_state.begin_state_write();
-        }
-    }
-
     /// The disk has the whole state of this position. `false`: the replica was deleted, and will never free that state.
     pub(crate) fn handle_state_written(
         &self,
@@ -165,28 +138,7 @@ impl LocalReplica {
     ) -> bool {
         self.with(out, |inner, effects, _| {
             let keep = inner.config.keep_entries;
-            // The same state may have other files than before.
-            let is_same =
-                position == inner.role.replica_log().snapshot_position() && position != LogPosition::ZERO;
-            let is_accepted = match &mut inner.role {
-                Role::Secondary(replica_log) if is_same => {
-                    replica_log.request_write();
-                    true
-                }
-                Role::Primary(primary) if is_same => {
-                    primary.logic.request_write();
-                    true
-                }
-                Role::Secondary(replica_log) => replica_log.handle_state_snapshot_saved(position, keep),
-                Role::Primary(primary) => match primary.logic.handle_state_snapshot_saved(now, position) {
-                    Ok(more) => {
-                        effects.extend(more);
-                        true
-                    }
-                    Err(_) => false,
-                },
-                Role::Changing => false,
-            };
+            let is_accepted = inner.role.handle_state_written(now, position, keep, effects);
             if let Some(disk_state) = &mut inner.disk_state {
                 disk_state.end_state_write();
                 disk_state.handle_state_written(position, state, is_accepted);
@@ -196,13 +148,6 @@ impl LocalReplica {
             }
             inner.disk_state.as_ref().is_some_and(|disk_state| !disk_state.is_closed())
         })
-    }
-
-    /// Writing the state failed. The replica tries again when its log has grown further.
-    pub(crate) fn handle_state_failed(&self) {
-        if let Some(disk_state) = &mut self.lock().disk_state {
-            disk_state.end_state_write();
-        }
     }
 
     /// The disk accepts no further writes, so nothing is logged from now on.

@@ -7,11 +7,13 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tumen_core::cluster::restore;
 use tumen_core::cluster::snapshot::Mode;
-use tumen_core::ids::{ConfigVersion, NodeName};
+use tumen_core::ids::{ConfigVersion, Epoch, NodeName};
 use tumen_core::partitions::entry::{Changes, Entry, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
-use tumen_core::partitions::replication::{AppendError, Body, Config, Effect, Phase, Primary, ReplicaLog};
+use tumen_core::partitions::replication::{
+    AppendError, Body, Config, Effect, LossNotAccepted, Phase, Primary, ReplicaLog, SealProgress,
+};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::key_rows::KeyRows;
 use tumen_core::partitions::session::keys::KEYS_FULL;
@@ -222,11 +224,9 @@ impl PrimaryState {
         if self.lag() >= room {
             return Err(AttemptOutcome::Reply(Err(CallError::Overloaded)));
         }
-        let (Some(Delivery { identity: Some(identity), key_note, .. }), Some(sessions), Some(rows)) =
-            (delivery, &self.sessions, &self.rows)
-        else {
-            return Ok(());
-        };
+        let Some(Delivery { identity: Some(identity), key_note, .. }) = delivery else { return Ok(()) };
+        let Some(sessions) = &self.sessions else { return Ok(()) };
+        let Some(rows) = &self.rows else { return Ok(()) };
         let commit_index = position_of(self.logic.own_replica(), self.logic.commit_index());
         let verdict = match &mut *identity {
             RequestIdentity::Keyed(keyed) => {
@@ -489,7 +489,8 @@ impl PrimaryState {
         Ok(self.logic.quorum_index() >= sequence)
     }
 
-    pub(super) fn are_keys_full(&self) -> bool {
+    /// Returns whether there is no room for another idempotency key.
+    pub(crate) fn are_keys_full(&self) -> bool {
         self.rows.as_ref().is_some_and(|rows| !rows.keys(self.room_in_sessions()).has_room())
     }
 
@@ -522,6 +523,21 @@ impl PrimaryState {
     /// The disk failed or the replica was deleted: nothing is logged from now on.
     pub(super) const fn close(&mut self) {
         self.is_closed = true;
+    }
+
+    /// Releases the epoch if the partition is lost or stalled, and returns the surviving replicas.
+    pub(crate) fn accept_loss(
+        &mut self,
+        epoch: Epoch,
+        alive: impl Fn(&NodeName) -> bool,
+        effects: &mut Vec<Effect<Bytes>>,
+    ) -> Result<SealProgress, LossNotAccepted> {
+        if self.logic.fence().epoch != epoch {
+            return Err(LossNotAccepted::NotSealing);
+        }
+        let (survivors, more) = self.logic.handle_loss_accepted(alive)?;
+        effects.extend(more);
+        Ok(survivors)
     }
 
     /// Ends the role of primary. It is unknown whether the entries of waiting replies will be committed.

@@ -2,10 +2,17 @@
 
 use bytes::Bytes;
 use tumen_core::partitions::fence::Fence;
-use tumen_core::partitions::replication::{AckPolicy, DiskWrite, ReplicaLog};
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::replication::wire::Request;
+use tumen_core::partitions::replication::{
+    AckPolicy, Config, DeferredReply, DiskWrite, Effect, Phase, ReplicaLog, WriteNumber,
+};
 use tumen_core::partitions::request::CallError;
+use tumen_core::time::Moment;
 
 use super::primary::PrimaryState;
+use super::{Freshness, PrimaryStatus};
+use crate::replication::phases::ReplicationStats;
 
 pub(super) enum Role {
     Secondary(Box<ReplicaLog<Bytes>>),
@@ -57,5 +64,143 @@ impl Role {
             Self::Primary(primary) => primary.logic.set_acks(acks),
             Self::Changing => {}
         }
+    }
+
+    /// Answers another node's primary.
+    #[inline]
+    pub(super) fn handle_request(
+        &mut self,
+        now: Moment,
+        config: &Config,
+        request: Request<Bytes>,
+        effects: &mut Vec<Effect<Bytes>>,
+    ) -> DeferredReply<Bytes> {
+        match self {
+            Self::Secondary(replica_log) => replica_log.handle_request(now, config, request),
+            Self::Primary(primary) => {
+                let (answer, more) = primary.logic.handle_request(now, request);
+                effects.extend(more);
+                answer
+            }
+            Self::Changing => unreachable!("seen from outside the lock"),
+        }
+    }
+
+    /// The disk has this write and all earlier ones.
+    pub(super) fn handle_written(
+        &mut self,
+        now: Moment,
+        ticket: WriteNumber,
+        effects: &mut Vec<Effect<Bytes>>,
+    ) {
+        match self {
+            Self::Secondary(replica_log) => replica_log.handle_written(ticket),
+            Self::Primary(primary) => {
+                primary.note_time(now);
+                effects.extend(primary.logic.handle_written(now, ticket));
+            }
+            Self::Changing => {}
+        }
+    }
+
+    /// The disk has the state of this position. Returns whether the log names it from now on.
+    pub(super) fn handle_state_written(
+        &mut self,
+        now: Moment,
+        position: LogPosition,
+        keep: u64,
+        effects: &mut Vec<Effect<Bytes>>,
+    ) -> bool {
+        // The same state may have other files than before.
+        let is_same = position == self.replica_log().snapshot_position() && position != LogPosition::ZERO;
+        match self {
+            Self::Secondary(replica_log) if is_same => {
+                replica_log.request_write();
+                true
+            }
+            Self::Primary(primary) if is_same => {
+                primary.logic.request_write();
+                true
+            }
+            Self::Secondary(replica_log) => replica_log.handle_state_snapshot_saved(position, keep),
+            Self::Primary(primary) => match primary.logic.handle_state_snapshot_saved(now, position) {
+                Ok(more) => {
+                    effects.extend(more);
+                    true
+                }
+                Err(_) => false,
+            },
+            Self::Changing => false,
+        }
+    }
+
+    /// Cuts the log, but for `kept_len` bytes of saved entries. The state at `applied` counts as saved.
+    pub(super) fn drop_saved_entries(
+        &mut self,
+        now: Moment,
+        applied: Option<LogPosition>,
+        kept_len: usize,
+        effects: &mut Vec<Effect<Bytes>>,
+    ) {
+        match self {
+            Self::Secondary(replica_log) => {
+                if let Some(applied) = applied {
+                    replica_log.handle_state_snapshot_saved(applied, 0);
+                }
+                replica_log.drop_saved_entries(kept_len, u64::MAX);
+            }
+            Self::Primary(primary) => {
+                if let Some(applied) = applied {
+                    effects
+                        .extend(primary.logic.handle_state_snapshot_saved(now, applied).unwrap_or_default());
+                }
+                effects.extend(primary.logic.drop_saved_entries(now, kept_len));
+            }
+            Self::Changing => {}
+        }
+    }
+
+    /// Fence and phase as primary.
+    #[inline]
+    pub(super) fn status(&self) -> PrimaryStatus {
+        match self {
+            Self::Primary(primary) => {
+                PrimaryStatus { fence: Some(*primary.logic.fence()), phase: Some(primary.logic.phase()) }
+            }
+            Self::Secondary(_) | Self::Changing => PrimaryStatus::default(),
+        }
+    }
+
+    /// Says when the log certainly had the newest commit index.
+    pub(super) fn freshness(&self, now: Moment) -> Freshness {
+        match self {
+            Self::Primary(primary) if primary.logic.may_serve(primary.logic.fence()) => Freshness::Primary,
+            // A primary that can't open, because too few replicas are left, still has the state from before.
+            Self::Primary(_) | Self::Secondary(_) => self
+                .replica_log()
+                .last_contact()
+                .map_or(Freshness::Unknown, |at| Freshness::ConfirmedAt(at.min(now))),
+            Self::Changing => Freshness::Unknown,
+        }
+    }
+
+    /// Counts this replica in the node's figures.
+    pub(super) fn add_to_stats(&self, stats: &mut ReplicationStats) {
+        match self {
+            Self::Primary(primary) if primary.logic.phase() < Phase::Serving => stats.opening += 1,
+            Self::Primary(primary) => {
+                let lag =
+                    primary.logic.own_replica().last().sequence.saturating_sub(primary.logic.quorum_index());
+                stats.primaries += 1;
+                stats.lag += lag;
+                stats.lag_max = stats.lag_max.max(lag);
+            }
+            Self::Secondary(_) | Self::Changing => stats.replicas += 1,
+        }
+    }
+
+    /// Returns whether this is a primary with every acknowledged entry. One that is still opening may lack some.
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self, Self::Primary(primary) if matches!(primary.logic.phase(), Phase::Serving | Phase::Releasing))
     }
 }

@@ -1,25 +1,11 @@
 //! The sizes of one replica, and the cut of its log that frees the most.
 
+use tumen_core::partitions::identity::LogPosition;
 use tumen_core::time::Moment;
 
-use tumen_core::partitions::identity::LogPosition;
-
-use super::{DiskState, LocalReplica, ReplicaActions, Role};
+use super::{DiskState, Inner, LocalReplica, ReplicaActions, TableUsage};
 use crate::capacity::Stored;
-use crate::table::{Sizes, Table};
-
-/// The figures by which a node decides about a replica's checkpoints, in bytes.
-pub(crate) struct TableUsage {
-    pub(crate) table: Sizes,
-    /// Length of the log since the last state snapshot.
-    pub(crate) log_len: u64,
-    /// Length of that snapshot, without the rows in files.
-    pub(crate) state_len: u64,
-    /// True if the next one is on its way.
-    pub(crate) is_writing: bool,
-    /// True if the log has fields that the state lacks.
-    pub(crate) is_partial: bool,
-}
+use crate::table::Table;
 
 impl LocalReplica {
     /// The committed rows.
@@ -36,23 +22,14 @@ impl LocalReplica {
     /// `None`: it can write no checkpoint.
     pub(crate) fn table_usage(&self) -> Option<TableUsage> {
         let inner = self.lock();
-        let is_usable = inner.applied.error().is_none() && inner.applied.position().sequence > 0;
-        let disk_state = inner.disk_state.as_ref().filter(|it| is_usable && !it.is_closed())?;
-        let (log_len, is_writing) = disk_state.unsaved();
-        let (_, state_len) = disk_state.lens();
-        Some(TableUsage {
-            table: inner.applied.table().sizes(),
-            log_len,
-            state_len,
-            is_writing,
-            is_partial: inner.applied.is_partial(),
-        })
+        inner.disk_state.as_ref()?.table_usage(&inner.applied)
     }
 
     /// Adds this replica's sizes to those of its node. It never waits for a state snapshot.
     pub(crate) fn add_to_stored(&self, stored: &mut Stored) {
         let inner = self.lock();
-        let (unsaved, snapshot) = inner.disk_state.as_ref().map_or((0, 0), DiskState::lens);
+        let unsaved = inner.disk_state.as_ref().map_or(0, DiskState::unsaved_len_max);
+        let snapshot = inner.snapshot_len();
         let log = inner.role.replica_log().wire_len() as u64;
         let lens = inner.applied.table().lens();
         let sizes = inner.applied.table().sizes();
@@ -72,20 +49,15 @@ impl LocalReplica {
     /// Number of bytes that a copy of its whole state would have.
     pub(crate) fn state_len(&self) -> u64 {
         let inner = self.lock();
-        let (_, snapshot) = inner.disk_state.as_ref().map_or((0, 0), DiskState::lens);
-        inner.applied.table().lens().iter().map(|(_, len)| len).sum::<u64>().max(snapshot)
-    }
-
-    /// Returns whether it has never had an entry.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.lock().role.replica_log().last().sequence == 0
+        let snapshot = inner.snapshot_len();
+        inner.applied.rows_len().max(snapshot)
     }
 
     /// Returns whether the table is clearly smaller than the last state snapshot, as it is after deletions.
     pub(crate) fn has_shrunk(&self) -> bool {
         let inner = self.lock();
-        let (_, snapshot) = inner.disk_state.as_ref().map_or((0, 0), DiskState::lens);
-        inner.applied.table().lens().iter().map(|(_, len)| len).sum::<u64>() + (64 << 10) < snapshot / 8 * 7
+        let snapshot = inner.snapshot_len();
+        inner.applied.rows_len() + (64 << 10) < snapshot / 8 * 7
     }
 
     /// Drops the entries that a state snapshot has, and that the log keeps for replicas that might lag, except the last
@@ -94,23 +66,14 @@ impl LocalReplica {
         self.with(out, |inner, effects, _| {
             // Without a disk, the state in memory is the state snapshot.
             let applied = inner.disk_state.is_none().then_some(inner.applied.position());
-            match &mut inner.role {
-                Role::Secondary(replica_log) => {
-                    if let Some(applied) = applied {
-                        replica_log.handle_state_snapshot_saved(applied, 0);
-                    }
-                    replica_log.drop_saved_entries(kept_len, u64::MAX);
-                }
-                Role::Primary(primary) => {
-                    if let Some(applied) = applied {
-                        effects.extend(
-                            primary.logic.handle_state_snapshot_saved(now, applied).unwrap_or_default(),
-                        );
-                    }
-                    effects.extend(primary.logic.drop_saved_entries(now, kept_len));
-                }
-                Role::Changing => {}
-            }
+            inner.role.drop_saved_entries(now, applied, kept_len, effects);
         });
+    }
+}
+
+impl Inner {
+    /// Length of the last state snapshot on disk, in bytes.
+    fn snapshot_len(&self) -> u64 {
+        self.disk_state.as_ref().map_or(0, |disk_state| disk_state.contents().state_len())
     }
 }

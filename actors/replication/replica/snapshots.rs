@@ -11,6 +11,14 @@ use crate::replication::leadership::state::{SerialisedState, State, StateError, 
 use crate::replication::state_parts::StateParts;
 use crate::table::{Hold, Rows, Stored, TableFiles};
 
+/// A state for the disk.
+pub(crate) struct Checkpoint {
+    pub(crate) position: LogPosition,
+    pub(crate) parts: StateParts,
+    /// The files with the rows that the parts lack.
+    pub(crate) stored: Option<Arc<Stored>>,
+}
+
 /// A state for another replica.
 pub(crate) struct StateCopy {
     pub(crate) position: LogPosition,
@@ -36,7 +44,7 @@ impl LocalReplica {
         files: &Arc<TableFiles>,
         first_lens: Option<&RangeInclusive<u64>>,
         out: &mut ReplicaActions,
-    ) -> Result<(LogPosition, StateParts, Option<Arc<Stored>>), StateError> {
+    ) -> Result<Checkpoint, StateError> {
         let table = self.lock().applied.table().clone();
         table.write_frozen()?;
         let (position, parts, table) = self.serialise(out, |state| {
@@ -52,7 +60,8 @@ impl LocalReplica {
             table.freeze(files, state.applied())?;
             Ok((state.applied(), parts, Some(table)))
         })?;
-        Ok((position, parts, table.map(|table| table.write_frozen()).transpose()?.flatten()))
+        let stored = table.map(|table| table.write_frozen()).transpose()?.flatten();
+        Ok(Checkpoint { position, parts, stored })
     }
 
     /// Takes the state for another replica. `has_streams`: that one can receive a stream of rows.

@@ -12,7 +12,7 @@ use tumen_core::cluster::recovery::{HeldReplica, Lineage};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::replica_set::Record;
-use tumen_core::partitions::replication::{LossNotAccepted, Phase, Report, SealProgress, State};
+use tumen_core::partitions::replication::{LossNotAccepted, Phase, Primary, Report, SealProgress, State};
 
 use super::ReplicaTable;
 use crate::replication::replica::LocalReplica;
@@ -27,7 +27,7 @@ impl ReplicaTable {
         let is_sealing =
             |replica: &Arc<LocalReplica>| replica.primary_status().borrow().phase == Some(Phase::Sealing);
         let lost_epoch = |replica: Arc<LocalReplica>| {
-            let report = replica.report(alive_nodes(snapshot))?;
+            let report = replica.read_primary(|logic| logic.report(alive_nodes(snapshot)))?;
             (report.state == State::Lost).then_some((replica.partition, report.record.epoch))
         };
         self.all().into_iter().filter(is_sealing).filter_map(lost_epoch).collect()
@@ -47,7 +47,7 @@ impl ReplicaTable {
     pub(crate) fn partitions_with_full_keys(&self) -> Vec<PartitionId> {
         self.all()
             .into_iter()
-            .filter(|replica| replica.are_keys_full())
+            .filter(|replica| replica.lock_primary().is_some_and(|primary| primary.are_keys_full()))
             .map(|replica| replica.partition)
             .collect()
     }
@@ -61,7 +61,7 @@ impl ReplicaTable {
     pub(crate) fn health_reports(&self, snapshot: &Snapshot) -> BTreeMap<PartitionId, Told> {
         let unreadable = self.unreadable();
         let report = |replica: Arc<LocalReplica>| {
-            let told = Told::of(&replica.report(alive_nodes(snapshot))?);
+            let told = Told::of(&replica.read_primary(|logic| logic.report(alive_nodes(snapshot)))?);
             let is_unserved = told.state != State::Lost && unreadable.contains_key(&replica.partition);
             Some((replica.partition, if is_unserved { told.unserved() } else { told }))
         };
@@ -70,12 +70,12 @@ impl ReplicaTable {
 
     /// Report about a partition, if this node is its primary.
     pub(crate) fn report(&self, snapshot: &Snapshot, partition: PartitionId) -> Option<Report> {
-        self.get(partition)?.report(alive_nodes(snapshot))
+        self.get(partition)?.read_primary(|logic| logic.report(alive_nodes(snapshot)))
     }
 
     /// Returns whether this node is about to open a partition from what the disks kept in a power cut.
     pub(crate) fn is_renewing(&self, partition: PartitionId) -> bool {
-        self.get(partition).is_some_and(|replica| replica.is_renewing())
+        self.get(partition).is_some_and(|replica| replica.read_primary(Primary::is_renewing) == Some(true))
     }
 
     /// Returns what accepting the loss would, and changes nothing.
@@ -84,12 +84,17 @@ impl ReplicaTable {
         snapshot: &Snapshot,
         partition: PartitionId,
     ) -> Result<SealProgress, LossNotAccepted> {
-        self.get(partition).ok_or(LossNotAccepted::NotSealing)?.check_loss(alive_nodes(snapshot))
+        self.get(partition)
+            .and_then(|replica| replica.read_primary(|logic| logic.check_loss(alive_nodes(snapshot))))
+            .unwrap_or(Err(LossNotAccepted::NotSealing))
     }
 
     /// The counted replicas of the partitions that this node leads.
     pub(crate) fn led_records(&self) -> BTreeMap<PartitionId, Record> {
-        self.all().iter().filter_map(|it| Some((it.partition, it.record_as_primary()?))).collect()
+        self.all()
+            .iter()
+            .filter_map(|it| Some((it.partition, it.read_primary(|logic| logic.record().clone())?)))
+            .collect()
     }
 
     /// Size of the rows of this node's replica, in bytes.
@@ -106,7 +111,7 @@ impl ReplicaTable {
     /// contacted them.
     pub(crate) fn lineage(&self) -> Option<Lineage> {
         let cluster = (*self.cluster())?;
-        let generation = self.all().iter().map(|replica| replica.generation()).max()?;
+        let generation = self.all().iter().map(|replica| replica.sealed_fence().generation).max()?;
         Some(Lineage { cluster, generation })
     }
 

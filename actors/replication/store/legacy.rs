@@ -27,12 +27,12 @@ impl Disk {
         }
         let mut writes = Vec::with_capacity(queue.dirty.len());
         for replica in ahead_of_store.into_iter().chain(queue.dirty) {
-            let (ticket, must_queue);
-            (batch, ticket, must_queue) = replica.take_write(true, batch);
-            if must_queue {
+            let taken = replica.take_write(true, batch);
+            batch = taken.batch;
+            if taken.must_queue {
                 self.queue_write(&replica, false);
             }
-            writes.extend(ticket.map(|ticket| (replica, ticket)));
+            writes.extend(taken.ticket.map(|ticket| (replica, ticket)));
         }
         self.journal.wait_for_writer();
         let rotation = (!batch.is_empty()).then_some(rotation);

@@ -25,11 +25,9 @@ use super::journal::legacy::{self, MissingWrites};
 use super::journal::replay::{self, Found, Replayed};
 use super::journal::segments::{self, Manifest};
 use super::records::{self, DISTRUSTED_KEY, Damage, ReadError, StoredContents, StoredReplica};
-use super::snapshot;
 use super::states::NamedFiles;
 use super::trimming::Trimming;
-use super::{Disk, rebuilding, remnants, setting_aside};
-use super::{Journal, SyncedWrites};
+use super::{Disk, Journal, SyncedWrites, rebuilding, remnants, setting_aside, snapshot};
 use crate::calls::ClusterKinds;
 use crate::calls::worker::KindsByGroup;
 use crate::clock::{self, Clock};
@@ -552,9 +550,9 @@ impl Reader {
         let mut writes = Vec::new();
         let journal = Journal::with_run_files(self.dir.clone(), run)?;
         for replica in replicas.values().filter(|_| !self.is_whole) {
-            let ticket;
-            (batch, ticket, _) = replica.take_write(false, batch);
-            writes.extend(ticket.map(|ticket| (Arc::clone(replica), ticket)));
+            let taken = replica.take_write(false, batch);
+            batch = taken.batch;
+            writes.extend(taken.ticket.map(|ticket| (Arc::clone(replica), ticket)));
         }
         let followed = JournalPosition { boot: run, records: 0 };
         self.store.write_blocking(&self.store.put_journal_position(Some(followed), batch))?;

@@ -24,7 +24,7 @@ use crate::replication::driver::Driver;
 use crate::replication::leadership::state::StateError;
 use crate::replication::local_node::LocalNode;
 use crate::replication::perform::{Perform, serialise_state};
-use crate::replication::replica::{LocalReplica, ReplicaActions};
+use crate::replication::replica::{Checkpoint, DiskState, LocalReplica, ReplicaActions};
 use crate::replication::replica_table::ReplicaTable;
 use crate::replication::state_parts::StateParts;
 use crate::store::{Batch, StoreError};
@@ -196,15 +196,18 @@ impl StateWriter {
         let first_lens = disk
             .may_use_files(&self.replicas)
             .then(|| self.capacity.lens_for_first_files(self.replicas.len()));
-        replica.begin_state_write();
+        let give_up = || {
+            replica.with_disk_state(DiskState::end_state_write);
+        };
+        replica.with_disk_state(DiskState::begin_state_write);
         files.wait_for_disk().await;
         let checkpoint = serialise_state(&self.driver, replica, move |replica, out| {
             replica.checkpoint(&files, first_lens.as_ref(), out)
         });
-        let (position, parts, stored) = match checkpoint.await {
-            Ok((_, parts, _)) if parts.len() > STATE_LEN_MAX => {
+        let Checkpoint { position, parts, stored } = match checkpoint.await {
+            Ok(Checkpoint { parts, .. }) if parts.len() > STATE_LEN_MAX => {
                 tracing::error!(%partition, len = parts.len(), "replica state is too long for a snapshot, its log stays");
-                return replica.handle_state_failed();
+                return give_up();
             }
             Ok(state) => state,
             Err(StateError::Files(TableError::Failed(why))) => {
@@ -215,11 +218,11 @@ impl StateWriter {
                     tracing::warn!(%partition, %error, "checkpoint not written, retrying");
                     tokio::time::sleep(RETRY_AFTER).await;
                 }
-                return replica.handle_state_failed();
+                return give_up();
             }
             Err(why) => {
                 tracing::error!(%partition, error = %why, "replica state cannot be serialised");
-                return replica.handle_state_failed();
+                return give_up();
             }
         };
         let has_files = stored.is_some();

@@ -40,7 +40,7 @@ fn mode_of(partition: PartitionId) -> Mode {
 type Version = (Fence, LogPosition, (LogPosition, u64), Vec<Entry<Bytes>>);
 
 fn version_of(replica: &LocalReplica) -> Version {
-    let log = replica.log();
+    let log = replica.read_log(Clone::clone);
     let state = (log.snapshot_position(), replica.disk_usage().state_len);
     (*log.sealed_fence(), log.start(), state, log.entries().cloned().collect())
 }
@@ -123,7 +123,9 @@ impl World {
     }
 
     fn present(&self, partition: PartitionId) -> Option<(Life, Version)> {
-        self.replicas.get(&partition).map(|replica| (replica.log().id().life, version_of(replica)))
+        self.replicas
+            .get(&partition)
+            .map(|replica| (replica.read_log(Clone::clone).id().life, version_of(replica)))
     }
 
     /// Compares the loaded replicas with their promises, and continues from them.
@@ -176,7 +178,7 @@ impl World {
     /// A primary, sometimes a new one, sends entries that may replace uncommitted ones.
     fn append(&mut self, partition: PartitionId) {
         let replica = self.replica(partition);
-        let log = replica.log();
+        let log = replica.read_log(Clone::clone);
         let epoch = Epoch(log.sealed_fence().epoch.0.max(1) + u64::from(random(6) == 0));
         let after = log.last().sequence.saturating_sub(random(3)).max(log.commit_position().sequence);
         let prev = log.entry(after).map_or(log.start(), |entry| LogPosition::new(entry.epoch, after));
@@ -206,7 +208,7 @@ impl World {
     /// Writes the state at the commit index, or installs one from beyond the log.
     async fn write_state(&mut self, partition: PartitionId) -> Result<(), StoreError> {
         let replica = self.replica(partition);
-        let log = replica.log();
+        let log = replica.read_log(Clone::clone);
         let out = &mut ReplicaActions::default();
         let bytes = Bytes::from(vec![7; 1 + random(1000) as usize]);
         let record = self.disk().write_state(partition, bytes.clone().into(), None).await?;
@@ -228,7 +230,7 @@ impl World {
         for (replica, ticket) in self.disk().save().await? {
             replica.handle_written(Moment::ZERO, ticket, &mut ReplicaActions::default());
         }
-        assert!(self.replicas.values().all(|replica| !replica.log().has_writes()));
+        assert!(self.replicas.values().all(|replica| !replica.read_log(Clone::clone).has_writes()));
         self.record_on_disk();
         Ok(())
     }
@@ -246,7 +248,7 @@ impl World {
                 let replica = self.replica(partition);
                 let journal = &self.disk().journal;
                 journal.write_changes([&replica]).map_err(|error| journal.error(&error))?;
-                if replica.log().acks() == AckPolicy::BeforeDisk {
+                if replica.read_log(Clone::clone).acks() == AckPolicy::BeforeDisk {
                     let promises = self.model.get_mut(&partition).unwrap();
                     promises.journaled = promises.versions.len() - 1;
                 }
@@ -348,7 +350,7 @@ async fn a_damaged_or_missing_segment_never_shows_an_older_replica_under_a_store
             world.medium.kill();
             world.load().await.unwrap();
             for (partition, promises) in &world.model {
-                let log = world.replicas.get(partition).map(|replica| replica.log());
+                let log = world.replicas.get(partition).map(|replica| replica.read_log(Clone::clone));
                 let counts = |store_id: &Life| {
                     log.as_ref().is_some_and(|log| {
                         log.id().life == *store_id || log.former_store_ids().contains(store_id)

@@ -16,11 +16,10 @@ use tokio_util::sync::CancellationToken;
 use super::journal::legacy;
 use super::journal::segments::Manifest;
 use super::{Disk, records};
-use crate::clock;
-use crate::replication::replica::LocalReplica;
+use crate::replication::replica::{DiskState, LocalReplica};
 use crate::replication::replica_table::ReplicaTable;
 use crate::store::{Batch, StoreError};
-use crate::upkeep;
+use crate::{clock, upkeep};
 
 /// Interval between two rounds, unless a segment is full earlier.
 const TRIM_EVERY: Duration = Duration::from_secs(1);
@@ -125,9 +124,8 @@ impl Disk {
         let mut next = Manifest { first: stored.last, machine_boot, is_migrating: false, ..*stored };
         for replica in &replicas {
             next.first = next.first.min(replica.disk_usage().oldest_segment.unwrap_or(u64::MAX));
-            stale.extend(
-                replica.take_stale_states().into_iter().map(|number| (replica.partition, number..=number)),
-            );
+            let states = replica.with_disk_state(DiskState::take_stale_states).unwrap_or_default();
+            stale.extend(states.into_iter().map(|number| (replica.partition, number..=number)));
         }
         let mut batch = Batch::new();
         for (partition, numbers) in &stale {

@@ -7,7 +7,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::WriteNumber;
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, Request};
 
-use super::frames::{self, ReplyFrame, ReplySlot};
+use super::frames::{self, ReplyFrame, ReplySlot, SlottedReply};
 use crate::replication::capacity_guard::CapacityGuard;
 use crate::replication::driver::Driver;
 use crate::replication::leadership::uncounted::is_given_up;
@@ -126,8 +126,9 @@ impl Serve for FrameReceiver {
             }
             let frame = ReplyFrame::new(replies, incoming.reply);
             for AwaitedReply { at, replica, after, reply } in awaited {
-                if let Some((slot, reply)) =
-                    replica.hold_reply(after, ReplySlot::Frame(Arc::clone(&frame), at), reply)
+                let answer = SlottedReply { slot: ReplySlot::Frame(Arc::clone(&frame), at), reply };
+                if let Some(SlottedReply { slot, reply }) =
+                    replica.with_disk_state(|disk_state| disk_state.hold_reply(after, answer)).flatten()
                 {
                     slot.fill(reply);
                 }

@@ -194,6 +194,13 @@ impl ReplySlot {
     }
 }
 
+/// An answer, with the place to which it goes.
+#[derive(Debug)]
+pub(crate) struct SlottedReply {
+    pub(crate) slot: ReplySlot,
+    pub(crate) reply: Reply<Bytes>,
+}
+
 /// Answers that are sent together. If one of them is never known, none is sent, and the primary repeats its requests.
 #[derive(Debug)]
 pub(crate) struct ReplyFrame(Mutex<Option<IncompleteFrame>>);

@@ -46,9 +46,9 @@ impl TransferList {
         let now = self.local.now();
         let mut transfers = self.transfers.list(now);
         for replica in self.replicas.all() {
-            for missing in
-                replica.backlogs().into_iter().filter(|missing| self.peers.is_connected(&missing.node))
-            {
+            let backlogs: Vec<_> =
+                replica.read_primary(|logic| logic.backlogs().collect()).unwrap_or_default();
+            for missing in backlogs.into_iter().filter(|missing| self.peers.is_connected(&missing.node)) {
                 let partition = replica.partition;
                 let from = self.local.me.clone();
                 transfers.push(Shown {

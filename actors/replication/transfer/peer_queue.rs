@@ -326,7 +326,10 @@ impl<P: Perform> FrameSender<P> {
                 continue;
             }
             let catch_up_room = burst.len_left.saturating_sub(catch_up_len);
-            match replica.take_batch(now, &self.queue.node, BATCH_ENTRIES_MAX, BATCH_LEN_MAX, catch_up_room) {
+            let batch = replica.lock_primary().map_or(NextBatch::Empty, |mut primary| {
+                primary.take_batch(now, &self.queue.node, BATCH_ENTRIES_MAX, BATCH_LEN_MAX, catch_up_room)
+            });
+            match batch {
                 NextBatch::Empty => {}
                 NextBatch::Parked => parked.push(replica),
                 NextBatch::Entries { request, is_backlog, has_more } => {
@@ -391,25 +394,21 @@ impl<P: Perform> FrameSender<P> {
             requests.iter().for_each(|request| frames::put_request(buffer, request));
         };
         let this = Arc::clone(self);
-        self.peers.transport().request(
-            &self.queue.node,
-            Service::Replication,
-            within,
-            encode,
-            move |answer| {
-                drop(permit);
-                // An answer may lead to the next fetch.
-                if !fetched.is_empty() {
-                    this.queue.with(|state| state.fetching.retain(|partition| !fetched.contains(partition)));
+        let transport = self.peers.transport();
+        transport.request(&self.queue.node, Service::Replication, within, encode, move |answer| {
+            drop(permit);
+            // An answer may lead to the next fetch.
+            if !fetched.is_empty() {
+                this.queue.with(|state| state.fetching.retain(|partition| !fetched.contains(partition)));
+            }
+            this.handle_replies(answer);
+            // This comes after the replies, or a timer in between would take the frame for lost.
+            this.queue.with(|state| {
+                if let Some(at) = state.unanswered.iter().position(|other| *other == frame) {
+                    state.unanswered.swap_remove(at);
                 }
-                this.handle_replies(answer);
-                this.queue.with(|state| {
-                    if let Some(at) = state.unanswered.iter().position(|other| *other == frame) {
-                        state.unanswered.swap_remove(at);
-                    }
-                });
-            },
-        );
+            });
+        });
     }
 
     /// Handles the answer to a frame. Without an answer, the state machine repeats its messages.

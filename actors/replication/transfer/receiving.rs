@@ -11,7 +11,7 @@ use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapsho
 use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{Admission, HeldRows, RowsHeader};
 
-use super::frames::ReplySlot;
+use super::frames::{ReplySlot, SlottedReply};
 use super::kept::{KeptCopies, PartialCopy};
 use super::schedule::{TransferEvent, Transfers};
 use super::sending::{BLOCK_HEADER_LEN, ROWS, STATE};
@@ -161,8 +161,8 @@ impl StateReceiver {
     async fn receive_state_snapshot(&self, mut stream: BulkStream) -> Result<(), ReceiveError> {
         // Only its header tells a stream of rows from a state in one piece.
         let rows_header = codec::decode::<RowsHeader>(stream.header(), CHUNK_LEN_MAX).ok();
-        let (header, len, uncompressed_len): TransferHeader = match &rows_header {
-            Some(rows) => (rows.snapshot, rows.len, None),
+        let TransferHeader { snapshot: header, len, uncompressed_len } = match &rows_header {
+            Some(rows) => TransferHeader { snapshot: rows.snapshot, len: rows.len, uncompressed_len: None },
             None => codec::decode(stream.header(), CHUNK_LEN_MAX)?,
         };
         if rows_header.is_none() && len > STATE_LEN_MAX as u64 {
@@ -277,6 +277,7 @@ impl StateReceiver {
         if !self.replicas.is_confirmed() {
             return Err(ReceiveError::UnknownCluster);
         }
+        // The store comes first, because the replica's next write names this state.
         let record = match self.storage.disk() {
             Some(disk) => {
                 let stored = image.rows.as_ref().and_then(Rows::stored).cloned();
@@ -297,8 +298,9 @@ impl StateReceiver {
         let Some(answer) = answer? else { return Ok(None) };
         let Some(after) = answer.after else { return Ok(Some(answer.reply)) };
         let (slot, written) = oneshot::channel();
-        match replica.hold_reply(after, ReplySlot::Single(slot), answer.reply) {
-            Some((_, reply)) => Ok(Some(reply)),
+        let answer = SlottedReply { slot: ReplySlot::Single(slot), reply: answer.reply };
+        match replica.with_disk_state(|disk_state| disk_state.hold_reply(after, answer)).flatten() {
+            Some(SlottedReply { reply, .. }) => Ok(Some(reply)),
             None => written.await.map(Some).map_err(|_| ReceiveError::DiskFailed),
         }
     }
@@ -310,12 +312,13 @@ impl StateReceiver {
             return Admission::Busy;
         }
         let replica = self.replicas.get_or_create(header.fence.partition);
-        if !replica.would_accept_snapshot(&header) {
+        if !replica.read_log(|log| log.would_accept_snapshot(&header)) {
             return Admission::Obsolete;
         }
         // Several copies at once could share the reserve so that none of them fits.
         if self.capacity.is_full()
-            && (replica.is_empty() || self.transfers.is_expecting_any(self.local.now()))
+            && (replica.read_log(|log| log.last().sequence == 0)
+                || self.transfers.is_expecting_any(self.local.now()))
         {
             return Admission::Busy;
         }

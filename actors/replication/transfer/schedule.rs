@@ -36,6 +36,7 @@ const EVENTS_MAX: usize = 1024;
 const BURST_MAX: u64 = 1 << 20;
 /// Minimum size of a burst. Smaller ones would wait for every few bytes.
 const BURST_MIN: u64 = 16 << 10;
+const UNBOUNDED: Limits = Limits { from_node_max: u32::MAX, to_node_max: u32::MAX, total_max: u32::MAX };
 
 /// Limits for state snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -112,10 +113,9 @@ pub(crate) struct Transfers {
 
 impl Transfers {
     pub(crate) fn new(now: Moment, me: NodeName, pace: Pace) -> Self {
-        let unbounded = Limits { from_node_max: u32::MAX, to_node_max: u32::MAX, total_max: u32::MAX };
         // Each state machine enforces the limit of one side. The other node enforces its own.
-        let outgoing = Limits { from_node_max: pace.limits.from_node_max, ..unbounded };
-        let incoming = Limits { to_node_max: pace.limits.to_node_max, ..unbounded };
+        let outgoing = Limits { from_node_max: pace.limits.from_node_max, ..UNBOUNDED };
+        let incoming = Limits { to_node_max: pace.limits.to_node_max, ..UNBOUNDED };
         let burst = pace.bytes_per_second.map_or(BURST_MAX, |rate| (rate / 4).clamp(BURST_MIN, BURST_MAX));
         Self {
             me,
@@ -164,8 +164,8 @@ impl Transfers {
     /// The number of members has changed. Returns the transfers that may begin.
     pub(crate) fn handle_members(&self, now: Moment, nodes: u32) -> Vec<Handover> {
         let share = self.pace.limits.share_of(nodes);
-        let unbounded = Limits { from_node_max: u32::MAX, to_node_max: u32::MAX, total_max: u32::MAX };
-        let outgoing = Limits { from_node_max: share.from_node_max, ..unbounded };
+
+        let outgoing = Limits { from_node_max: share.from_node_max, ..UNBOUNDED };
         self.sending.lock().scheduler.handle_limits(now, outgoing)
     }
 

@@ -163,7 +163,7 @@ impl Sender<'_> {
         self.begin(state.len() as u64);
         let (parts, uncompressed_len) =
             compress::pack_parts(state, transfers.layout(), &transfers.compression).await;
-        let header: TransferHeader = (self.header, parts.len() as u64, uncompressed_len);
+        let header = TransferHeader { snapshot: self.header, len: parts.len() as u64, uncompressed_len };
         let mut sink = self.open(codec::encode(&header), parts.len() as u64).await?;
         for bytes in parts.0 {
             self.send(&mut sink, bytes.len(), bytes).await?;
@@ -183,7 +183,9 @@ impl Sender<'_> {
         self.begin(len);
         let mut sink = self.open(codec::encode(&header), len).await?;
         let transfers = self.transfers;
-        while let Some((len, block, rest)) = read_block(blocks).await.map_err(StateError::from)? {
+        while let Some(PackedBlock { len, block, rest }) =
+            read_block(blocks).await.map_err(StateError::from)?
+        {
             blocks = rest;
             transfers.compression.record_bytes(len, block.len());
             self.send(&mut sink, len, block).await?;
@@ -244,13 +246,22 @@ impl Sender<'_> {
     }
 }
 
-/// Reads and compresses the next block on another thread. Returns its length before that, its bytes, and the other blocks.
-async fn read_block(mut blocks: Blocks) -> Result<Option<(usize, Bytes, Blocks)>, TableError> {
+/// A block that is ready to leave.
+struct PackedBlock {
+    /// Its length before compression.
+    len: usize,
+    block: Bytes,
+    rest: Blocks,
+}
+
+/// Reads and compresses the next block on another thread.
+async fn read_block(mut blocks: Blocks) -> Result<Option<PackedBlock>, TableError> {
     let reading = task::spawn_blocking(move || {
         let Some(rows) = blocks.next_block()? else { return Ok(None) };
         let packed = compress::pack_block(&rows);
         let (bytes, len) = packed.as_ref().map_or((&*rows, 0), |packed| (packed, rows.len()));
-        Ok(Some((rows.len(), [&block_header(ROWS, bytes.len(), len), bytes].concat().into(), blocks)))
+        let block = [&block_header(ROWS, bytes.len(), len), bytes].concat().into();
+        Ok(Some(PackedBlock { len: rows.len(), block, rest: blocks }))
     });
     reading.await.unwrap_or_else(|ended| Err(TableError::Postponed(ended.to_string())))
 }
