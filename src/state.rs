@@ -15,7 +15,6 @@ use tumen_core::cluster::local_view::LocalView;
 use tumen_core::cluster::snapshot::Mode;
 
 use crate::error::{Error, Result};
-use crate::kv::Value;
 use crate::node::Admin;
 use crate::node::{Node, Partition};
 
