@@ -299,10 +299,7 @@ impl Demo {
     ) -> Result<ObservedCluster, DemoError> {
         let name = &fleet.nodes()[victim].name;
         let keys = keys_of(before, name);
-        let others: Vec<String> = (fleet.nodes().iter().enumerate())
-            .filter(|(node, _)| *node != victim)
-            .map(|(_, node)| node.http.clone())
-            .collect();
+        let others = fleet.http_except(victim);
         let probes = Probes::prepare(&others, &keys)?;
         let killed_at = fleet.kill(victim).unwrap_or_else(Instant::now);
         screen.print(&format!("killed {name}, the primary of {} partitions", keys.len()));

@@ -28,6 +28,7 @@ use tumen_base::clock::{self, Clock};
 use tumen_base::codec;
 use tumen_core::ids::{Boot, Life, NodeName};
 use tumen_core::storage::{StoreMark, Writes};
+use tumen_core::table::ranges::successor;
 
 pub(crate) mod activity;
 mod data_dir;
@@ -116,6 +117,8 @@ const NODE_KEY: &[u8] = b"node";
 const JOURNAL_KEY: &[u8] = b"journal";
 const PROBE_KEY: &[u8] = b"probe";
 const WRITTEN_KEY: &[u8] = b"written";
+/// A key that is greater than every key in use.
+pub(crate) const KEY_MAX: [u8; 64] = [0xff; 64];
 /// Number of bytes that [`Store::check`] reads at a time.
 const CHECKED_AT_ONCE: usize = 1 << 20;
 /// The file's name in `data_dir`.
@@ -494,11 +497,9 @@ impl Store {
     pub fn check(&self, space: Space) -> Result<(), StoreError> {
         let mut from = Vec::new();
         loop {
-            // All keys are shorter than 64 bytes.
-            let found = self.scan(space, from..vec![0xff; 64], CHECKED_AT_ONCE)?;
+            let found = self.scan(space, from..KEY_MAX.to_vec(), CHECKED_AT_ONCE)?;
             let Some((last, _)) = found.last() else { return Ok(()) };
-            // The smallest key after `last`.
-            from = [last.as_slice(), &[0]].concat();
+            from = successor(last);
         }
     }
 
@@ -549,7 +550,7 @@ fn put_journal_position(opened: Boot, journal_position: Option<JournalPosition>,
         Some(position) => {
             batch.put(Space::Node, JOURNAL_KEY, codec::encode(&JournalRecord { opened, position }))
         }
-        None => batch.remove(Space::Node, JOURNAL_KEY.to_vec()..[JOURNAL_KEY, &[0]].concat()),
+        None => batch.remove(Space::Node, JOURNAL_KEY.to_vec()..successor(JOURNAL_KEY)),
     }
 }
 

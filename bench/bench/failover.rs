@@ -199,10 +199,7 @@ fn choose_victim(fleet: &Fleet, observed: &ObservedCluster, is_leader: bool) -> 
 }
 
 fn prepare_probes(fleet: &Fleet, observed: &ObservedCluster, victim: usize) -> Result<Probes, DemoError> {
-    let others: Vec<String> = (fleet.nodes().iter().enumerate())
-        .filter(|(node, _)| *node != victim)
-        .map(|(_, node)| node.http.clone())
-        .collect();
+    let others = fleet.http_except(victim);
     Ok(Probes::prepare(&others, &keys_of(observed, &fleet.nodes()[victim].name))?)
 }
 

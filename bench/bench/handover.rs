@@ -131,10 +131,7 @@ fn measure_fleet(size: Size) -> Result<Figures, DemoError> {
 
 fn measure_on(fleet: &Fleet, size: Size) -> Result<Figures, DemoError> {
     let victim = choose_victim(fleet)?;
-    let others: Vec<String> = (fleet.nodes().iter().enumerate())
-        .filter(|(node, _)| *node != victim)
-        .map(|(_, node)| node.http.clone())
-        .collect();
+    let others = fleet.http_except(victim);
     print_step(&format!(
         "filling {} partitions with {:.1} MB each",
         size.partitions,

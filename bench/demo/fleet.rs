@@ -242,6 +242,12 @@ impl Fleet {
         &self.nodes
     }
 
+    /// The HTTP addresses of all other nodes.
+    pub(crate) fn http_except(&self, excluded: usize) -> Vec<String> {
+        let others = self.nodes.iter().enumerate().filter(|(node, _)| *node != excluded);
+        others.map(|(_, node)| node.http.clone()).collect()
+    }
+
     /// Returns whether this node was started and not killed since.
     pub(crate) fn is_running(&self, node: usize) -> bool {
         self.lock().get(node).is_some_and(Option::is_some)

@@ -140,14 +140,6 @@ impl TransferQueue {
         self.start(now)
     }
 
-    /// A node was removed, and with it all transfers from and to it. Returns the transfers that may start now.
-    pub fn handle_node_gone(&mut self, now: Moment, node: &NodeName) -> Vec<Handover> {
-        let stays = |handover: &Handover| handover.from != *node && handover.to != *node;
-        self.running.retain(|handover, _| stays(handover));
-        self.waiting.retain(|waiting| stays(&waiting.handover));
-        self.start(now)
-    }
-
     /// Changes the limits. Running transfers continue. Returns the transfers that may start now.
     pub fn handle_limits(&mut self, now: Moment, limits: Limits) -> Vec<Handover> {
         self.limits = Self::new(limits).limits;
@@ -290,13 +282,6 @@ impl TokenBucket {
         let burst = burst.max(1);
         let bytes_per_second = bytes_per_second.map(|rate| rate.max(1));
         Self { bytes_per_second, burst, tokens: burst, fraction: 0, filled_at: now }
-    }
-
-    /// Changes the rate.
-    pub fn handle_rate(&mut self, now: Moment, bytes_per_second: Option<u64>) {
-        self.fill(now);
-        self.bytes_per_second = bytes_per_second.map(|rate| rate.max(1));
-        self.fraction = 0;
     }
 
     /// Requests permission for `wanted` bytes, at least 1. The bucket grants all available bytes up to `wanted`, once

@@ -24,9 +24,10 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{
     AckPolicy, Body, DiskWrite, Entry, ReplicaId, SavedReplica, WriteNumber,
 };
+use tumen_core::table::ranges::successor;
 use tumen_core::wire::PutNumber;
 
-use crate::store::{Batch, Space, Store, StoreError};
+use crate::store::{Batch, KEY_MAX, Space, Store, StoreError};
 
 const LOG_TARGET: &str = "tumen_actors::replication::store::records";
 
@@ -374,15 +375,14 @@ pub fn delete(partition: PartitionId, batch: Batch) -> Batch {
 /// Deletes the record and the log of a replica.
 pub fn delete_log(partition: PartitionId, batch: Batch) -> Batch {
     let key = replica_key(partition);
-    let next = [&key[..], &[0]].concat();
     batch
-        .remove(Space::Replicas, key.to_vec()..next)
+        .remove(Space::Replicas, key.to_vec()..successor(&key))
         .remove(Space::ReplicaLogs, log_key(partition, 0)..keys_end(partition))
 }
 
 /// Deletes the records and logs of all replicas, because the segments have them.
 pub fn delete_all_logs(batch: Batch) -> Batch {
-    let all = || Vec::new()..vec![u8::MAX; 64];
+    let all = || Vec::new()..KEY_MAX.to_vec();
     batch.remove(Space::Replicas, all()).remove(Space::ReplicaLogs, all())
 }
 
@@ -448,8 +448,7 @@ pub struct StoredReplica {
 /// Reads one replica. `None`: the store has nothing of it.
 pub fn read_replica(store: &Store, partition: PartitionId) -> Result<Option<StoredReplica>, ReadError> {
     let key = replica_key(partition);
-    let next = [&key[..], &[0]].concat();
-    let found = store.scan_damaged(Space::Replicas, key.to_vec()..next, usize::MAX)?;
+    let found = store.scan_damaged(Space::Replicas, key.to_vec()..successor(&key), usize::MAX)?;
     let record = match found.into_iter().next() {
         Some((_, Some(bytes))) => bytes,
         Some((_, None)) => return Err(Damage::Changed("of the replica").into()),
@@ -538,7 +537,7 @@ pub fn partitions(store: &Store) -> Result<Vec<PartitionId>, StoreError> {
             let partition = partition_of(&key);
             all.extend(partition.filter(|partition| *partition != BARRIER));
             // An unknown key means that the disk changed it.
-            from = partition.map_or_else(|| [&key[..], &[0]].concat(), keys_end);
+            from = partition.map_or_else(|| successor(&key), keys_end);
         }
     }
     all.sort_unstable();
@@ -558,7 +557,7 @@ fn read_log(
     loop {
         let found = store.scan_damaged(Space::ReplicaLogs, from.clone()..keys_end(partition), READ_LEN)?;
         let Some((last, _)) = found.last() else { break };
-        from = [&last[..], &[0]].concat();
+        from = successor(last);
         for (key, bytes) in found {
             let mut bytes = bytes.ok_or(Damage::Changed("of its log"))?;
             let mut sequence = sequence_of(&key).ok_or(Damage::Changed("of its log"))?;
@@ -696,6 +695,7 @@ fn state_keys(partition: PartitionId, number: u64) -> Range<Vec<u8>> {
     chunk_key(partition, number, 0)..chunk_key(partition, number.saturating_add(1), 0)
 }
 
+#[inline]
 fn split_checked(bytes: &mut Bytes, len: usize) -> Option<Bytes> {
     (len <= bytes.len()).then(|| bytes.split_to(len))
 }
@@ -719,11 +719,7 @@ pub fn take_entry(record: &mut Bytes) -> Option<Entry<Bytes>> {
     let epoch = Epoch(record.try_get_u64_le().ok()?);
     let body = match record.try_get_u32_le().ok()? {
         OPENING => Body::Opening,
-        len => {
-            let len = len as usize;
-            (len <= record.len()).then_some(())?;
-            Body::Data(record.split_to(len))
-        }
+        len => Body::Data(split_checked(record, len as usize)?),
     };
     Some(Entry { epoch, body })
 }

@@ -90,7 +90,7 @@ impl DataDir {
     /// Waits until the disk has the names of all files.
     pub fn sync(&self) -> io::Result<()> {
         match self {
-            Self::Real(dir) => File::open(dir)?.sync_all(),
+            Self::Real(dir) => super::set_aside::sync(dir),
             Self::Simulated(disk) => disk.with_files(|files| {
                 files.sync_names();
                 Ok(())

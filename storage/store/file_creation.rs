@@ -65,7 +65,7 @@ impl Unfinished {
 /// Syncs the directory of a file, so that a new or changed name survives a power cut.
 pub(super) fn sync_directory(file: &Path) -> Result<(), StoreError> {
     let directory = file.parent().unwrap_or(Path::new("."));
-    fs::File::open(directory).and_then(|open| open.sync_all()).map_err(|error| io_error(directory, &error))
+    super::set_aside::sync(directory).map_err(|error| io_error(directory, &error))
 }
 
 /// Removes the unfinished files of earlier starts.

@@ -4,16 +4,14 @@ use std::path::Path;
 
 use tumen_base::clock::{self, Clock};
 use tumen_core::ids::{Life, NodeName};
+use tumen_core::table::ranges::successor;
 
 use super::disk::{CommitMode, Disk};
 use super::memory::Memory;
 use super::{
-    Backing, Batch, CHECKED_AT_ONCE, FILE_NAME, FORMAT, NODE_KEY, NodeRecord, PreviousExit, Space, Store,
-    StoreError, node_batch, put_journal_position, read_node,
+    Backing, Batch, CHECKED_AT_ONCE, FILE_NAME, FORMAT, KEY_MAX, NODE_KEY, NodeRecord, PreviousExit, Space,
+    Store, StoreError, node_batch, put_journal_position, read_node,
 };
-
-/// A key that is greater than every key in use.
-const KEY_MAX: [u8; 64] = [0xff; 64];
 
 impl Store {
     /// Replaces the store of this node's votes with one under a new store id. It contains the records that `records` returns
@@ -93,8 +91,7 @@ impl Store {
             loop {
                 let found = self.scan_damaged(space, from..KEY_MAX.to_vec(), CHECKED_AT_ONCE)?;
                 let Some((last, _)) = found.last() else { break };
-                // The smallest key after `last`.
-                from = [last.as_slice(), &[0]].concat();
+                from = successor(last);
                 let readable = found.into_iter().filter_map(|(key, value)| Some((key, value?)));
                 let batch = readable.fold(Batch::new(), |batch, (key, value)| batch.put(space, &key, value));
                 copy.write_blocking(&batch)?;

@@ -300,7 +300,7 @@ impl TableFiles {
                 crate::store::set_aside::link(&from, &to)?;
             }
         }
-        [&to, data_dir].into_iter().try_for_each(|dir| std::fs::File::open(dir)?.sync_all())
+        [&to, data_dir].into_iter().try_for_each(crate::store::set_aside::sync)
     }
 
     fn remove(&self, id: u64) {

@@ -216,10 +216,14 @@ impl Client {
         }
     }
 
+    /// Adds the token and the usual timeout.
+    fn prepare<B>(&self, request: ureq::RequestBuilder<B>) -> ureq::RequestBuilder<B> {
+        self.with_token(request).config().timeout_global(Some(self.timeout)).build()
+    }
+
     fn is_token_refused(&self) -> bool {
-        let request = self.with_token(self.agent.get(self.url("/cluster")));
-        let response = request.config().timeout_global(Some(self.timeout)).build().call();
-        response.is_ok_and(|response| response.status() == StatusCode::UNAUTHORIZED)
+        let request = self.prepare(self.agent.get(self.url("/cluster")));
+        request.call().is_ok_and(|response| response.status() == StatusCode::UNAUTHORIZED)
     }
 
     /// The node's address, for messages.
@@ -229,9 +233,8 @@ impl Client {
 
     /// Sends a GET request.
     pub(super) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<ParsedResponse<T>, CliError> {
-        let request = self.with_token(self.agent.get(self.url(path)).header("accept", "application/json"));
-        let response = request.config().timeout_global(Some(self.timeout)).build().call();
-        self.parse_response(response, false)
+        let request = self.prepare(self.agent.get(self.url(path)).header("accept", "application/json"));
+        self.parse_response(request.call(), false)
     }
 
     /// Sends a POST request with a JSON body.
@@ -240,9 +243,8 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<ParsedResponse<T>, CliError> {
-        let request = self.with_token(self.agent.post(self.url(path)).header("accept", "application/json"));
-        let response = request.config().timeout_global(Some(self.timeout)).build().send_json(body);
-        self.parse_response(response, true)
+        let request = self.prepare(self.agent.post(self.url(path)).header("accept", "application/json"));
+        self.parse_response(request.send_json(body), true)
     }
 
     /// Sends a PUT request with a JSON body.
@@ -251,9 +253,8 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<ParsedResponse<T>, CliError> {
-        let request = self.with_token(self.agent.put(self.url(path)).header("accept", "application/json"));
-        let response = request.config().timeout_global(Some(self.timeout)).build().send_json(body);
-        self.parse_response(response, true)
+        let request = self.prepare(self.agent.put(self.url(path)).header("accept", "application/json"));
+        self.parse_response(request.send_json(body), true)
     }
 
     /// Sends a POST request with a text body.
@@ -262,9 +263,8 @@ impl Client {
         path: &str,
         text: &str,
     ) -> Result<ParsedResponse<T>, CliError> {
-        let request = self.with_token(self.agent.post(self.url(path)).header("accept", "application/json"));
-        let response = request.config().timeout_global(Some(self.timeout)).build().send(text);
-        self.parse_response(response, true)
+        let request = self.prepare(self.agent.post(self.url(path)).header("accept", "application/json"));
+        self.parse_response(request.send(text), true)
     }
 
     /// Sends a message of the application, and returns the body of the response.
@@ -275,12 +275,11 @@ impl Client {
         idempotency_key: Option<&str>,
     ) -> Result<String, CliError> {
         let mut request =
-            self.with_token(self.agent.post(self.url(path)).header("content-type", "application/json"));
+            self.prepare(self.agent.post(self.url(path)).header("content-type", "application/json"));
         if let Some(key) = idempotency_key {
             request = request.header("idempotency-key", key);
         }
-        let response = request.config().timeout_global(Some(self.timeout)).build().send(json);
-        let response = response.map_err(|why| self.connection_error(&why, true))?;
+        let response = request.send(json).map_err(|why| self.connection_error(&why, true))?;
         self.text(&mut self.check_status(response, true)?, true)
     }
 
@@ -288,17 +287,15 @@ impl Client {
     pub(super) fn order(&self, method: &str, path: &str) -> Result<(), CliError> {
         let request =
             if method == "PUT" { self.agent.put(self.url(path)) } else { self.agent.post(self.url(path)) };
-        let request = self.with_token(request.header("accept", "application/json"));
-        let response = request.config().timeout_global(Some(self.timeout)).build().send_empty();
-        let response = response.map_err(|why| self.connection_error(&why, true))?;
+        let request = self.prepare(request.header("accept", "application/json"));
+        let response = request.send_empty().map_err(|why| self.connection_error(&why, true))?;
         self.check_status(response, true).map(drop)
     }
 
     /// Sends a DELETE request and ignores the body of the response.
     pub(super) fn delete(&self, path: &str) -> Result<(), CliError> {
-        let request = self.with_token(self.agent.delete(self.url(path)).header("accept", "application/json"));
-        let response = request.config().timeout_global(Some(self.timeout)).build().call();
-        let response = response.map_err(|why| self.connection_error(&why, true))?;
+        let request = self.prepare(self.agent.delete(self.url(path)).header("accept", "application/json"));
+        let response = request.call().map_err(|why| self.connection_error(&why, true))?;
         self.check_status(response, true).map(drop)
     }
 
@@ -310,12 +307,11 @@ impl Client {
         header: Option<Header<'_>>,
     ) -> Result<ParsedResponse<T>, CliError> {
         let mut request =
-            self.with_token(self.agent.put(self.url(path)).header("content-type", "application/json"));
+            self.prepare(self.agent.put(self.url(path)).header("content-type", "application/json"));
         if let Some(Header { name, value }) = header {
             request = request.header(name, value);
         }
-        let response = request.config().timeout_global(Some(self.timeout)).build().send(json);
-        self.parse_response(response, true)
+        self.parse_response(request.send(json), true)
     }
 
     /// Sends a DELETE request with an optional additional header, and parses the response.
@@ -325,12 +321,11 @@ impl Client {
         header: Option<Header<'_>>,
     ) -> Result<ParsedResponse<T>, CliError> {
         let mut request =
-            self.with_token(self.agent.delete(self.url(path)).header("accept", "application/json"));
+            self.prepare(self.agent.delete(self.url(path)).header("accept", "application/json"));
         if let Some(Header { name, value }) = header {
             request = request.header(name, value);
         }
-        let response = request.config().timeout_global(Some(self.timeout)).build().call();
-        self.parse_response(response, true)
+        self.parse_response(request.call(), true)
     }
 
     /// Opens a stream of events and returns them until the connection ends.

@@ -56,21 +56,21 @@ pub struct KeptData {
 #[derive(Clone, Default)]
 struct Places {
     /// Those of one place are in the order of the state.
-    values: BTreeMap<Place, Vec<Arc<Value>>>,
+    values: BTreeMap<PlaceKey, Vec<Arc<Value>>>,
     /// Hashes of the `other` variants that stand for unknown ones.
     fallbacks: BTreeSet<u64>,
     lists: WholeLists,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct PlaceKey {
     /// Sum of the hashes of the keys that lead to a value.
     path: u64,
     signature: u64,
 }
 
 /// A value of a change, with the place of the value that it replaces.
-type Replacement = (Place, Arc<Value>);
+type Replacement = (PlaceKey, Arc<Value>);
 
 impl KeptData {
     /// Begins with a stored state of this length. `unknown` is the state, if it has unknown data.
@@ -196,7 +196,7 @@ impl KeptData {
 impl Places {
     fn add(&mut self, value: &Arc<Value>, path: u64, is_in_list: bool) {
         if let Some(signature) = signature(value, is_in_list) {
-            self.values.entry(Place { path, signature }).or_default().push(Arc::clone(value));
+            self.values.entry(PlaceKey { path, signature }).or_default().push(Arc::clone(value));
         }
         if value.form == Form::Seq && !is_in_list {
             self.add_list(value, path);
@@ -225,7 +225,7 @@ impl Places {
             keys.paths_of(value).into_iter().flat_map(|path| [(path, false), (path, true)])
         {
             let found = signature(value, is_in_list)
-                .and_then(|signature| self.values.get_mut(&Place { path, signature }));
+                .and_then(|signature| self.values.get_mut(&PlaceKey { path, signature }));
             let Some(found) = found else { continue };
             let target = match &found[..] {
                 // Later changes come first, and a list grows at its end.
@@ -250,7 +250,7 @@ impl Places {
         let place = signature(value, false).and_then(|signature| {
             keys.paths_of(value)
                 .into_iter()
-                .map(|path| Place { path, signature })
+                .map(|path| PlaceKey { path, signature })
                 .find(|it| self.values.contains_key(it))
         });
         match place {
@@ -261,7 +261,7 @@ impl Places {
         }
     }
 
-    fn holds_kept(&self, key: Place) -> bool {
+    fn holds_kept(&self, key: PlaceKey) -> bool {
         self.values[&key].iter().any(|value| value.holds_kept())
     }
 }

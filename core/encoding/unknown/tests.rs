@@ -259,8 +259,8 @@ fn a_field_under_two_names_is_resolved_at_any_depth() {
         amount: u32,
     }
     type New = (Vec<Renamed>, BTreeMap<u8, Option<Renamed>>, Separate);
-    let (both, separate) =
-        (|balance, amount| Both { balance, visits: 1, amount }, Separate { balance: 1, amount: 2 });
+    let both = |balance, amount| Both { balance, visits: 1, amount };
+    let separate = Separate { balance: 1, amount: 2 };
     let stored =
         encode(&([both(0, 100), both(5, 0)], BTreeMap::from([(1, Some(both(5, 100)))]), &separate)).unwrap();
     assert_eq!(decode::<New>(&stored).unwrap_err().duplicate(), Some("amount"));

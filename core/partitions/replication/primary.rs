@@ -509,7 +509,7 @@ impl<E: Payload> Primary<E> {
         let fence = self.fence;
         let retry_every = self.config.retry_every;
         for peer in self.peers.iter_mut().filter(|peer| !peer.sealed) {
-            if peer.retry_timer.is_none_or(|sent| now.since(sent) >= retry_every) {
+            if peer.needs_retry(now, retry_every) {
                 peer.retry_timer = Some(now);
                 let in_sync_store_id = self.record.life_on(&peer.node);
                 effects.push(Effect::Send {
@@ -541,7 +541,9 @@ impl<E: Payload> Primary<E> {
     const fn has_ended(&self) -> bool {
         matches!(self.phase, Phase::Released | Phase::Deposed)
     }
+}
 
+impl<E> Primary<E> {
     fn peer_of(&self, replica: &ReplicaId) -> Option<&Peer> {
         self.peers.iter().find(|peer| peer.id.as_ref() == Some(replica))
     }

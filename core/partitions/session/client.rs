@@ -342,11 +342,6 @@ impl SessionClient {
         self.waiting.len()
     }
 
-    /// Number of requests that were sent and have not ended.
-    pub fn sent_len(&self) -> usize {
-        self.sent.len()
-    }
-
     fn send_waiting(&mut self, now: Moment) -> Vec<Effect> {
         let mut effects = Vec::new();
         effects.extend(self.end_if_stale(now));

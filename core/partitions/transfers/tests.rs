@@ -56,16 +56,6 @@ fn a_transfer_that_was_overtaken_often_has_its_turn() {
 }
 
 #[test]
-fn the_transfers_of_a_removed_node_are_removed() {
-    let mut queue = queue(1, 1, 1);
-    queue.handle_requested(at(1), handover(1, 1, 2));
-    queue.handle_requested(at(1), handover(2, 2, 1));
-    queue.handle_requested(at(1), handover(3, 3, 4));
-    assert_eq!(queue.handle_node_gone(at(2), &node(2)), [handover(3, 3, 4)]);
-    assert_eq!((queue.running_len(), queue.waiting_len()), (1, 0));
-}
-
-#[test]
 fn progress_is_shown_in_percent() {
     let mut queue = queue(1, 1, 1);
     queue.handle_requested(at(1), handover(1, 1, 2));
@@ -102,7 +92,7 @@ fn a_bucket_grants_the_bytes_at_the_time_that_it_returned() {
     assert_eq!(bucket.take(at(100_000), 1000), Allowance::Now(100));
     // A clock that appears to go back adds no tokens.
     assert_eq!(bucket.take(at(50), 1), Allowance::At(at(51)));
-    bucket.handle_rate(at(100_000), None);
+    let mut bucket = TokenBucket::new(at(100_000), None, 100);
     assert_eq!(bucket.take(at(100_000), 1 << 40), Allowance::Now(1 << 40));
 }
 
@@ -110,7 +100,6 @@ fn a_bucket_grants_the_bytes_at_the_time_that_it_returned() {
 enum Step {
     Request(u32, u32, u32),
     End(prop::sample::Index),
-    NodeGone(u32),
 }
 
 proptest! {
@@ -119,7 +108,6 @@ proptest! {
         steps in proptest::collection::vec(prop_oneof![
             5 => (0_u32..40, 0_u32..6, 0_u32..6).prop_map(|(p, from, to)| Step::Request(p, from, to)),
             4 => any::<prop::sample::Index>().prop_map(Step::End),
-            1 => (0_u32..6).prop_map(Step::NodeGone),
         ], 1..200),
         limits in (1_u32..4, 1_u32..4, 1_u32..8),
     ) {
@@ -132,10 +120,6 @@ proptest! {
                 Step::End(which) => {
                     let ended = running.remove(which.index(running.len()));
                     queue.handle_ended(at(0), &ended)
-                }
-                Step::NodeGone(gone) => {
-                    running.retain(|h| h.from != node(gone) && h.to != node(gone));
-                    queue.handle_node_gone(at(0), &node(gone))
                 }
             };
             running.extend(started);

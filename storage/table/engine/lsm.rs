@@ -97,7 +97,7 @@ impl LsmEngine {
     fn create_dir(&self) -> io::Result<()> {
         if !self.dir.try_exists()? {
             private_files::create_dir_all(&self.dir)?;
-            self.dir.parent().map_or(Ok(()), |parent| fs::File::open(parent)?.sync_all())?;
+            self.dir.parent().map_or(Ok(()), crate::store::set_aside::sync)?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Place, Places, Replacement};
+use super::{PlaceKey, Places, Replacement};
 use crate::encoding::Error;
 use crate::encoding::read::parse;
 use crate::encoding::tree::{Form, Value, hash_text, mix};
@@ -35,7 +35,7 @@ impl Places {
     /// Adds a list that lies in no other one.
     pub(super) fn add_list(&mut self, list: &Arc<Value>, path: u64) {
         let signature = mix(2, list.name_hash());
-        self.values.entry(Place { path, signature }).or_default().push(Arc::clone(list));
+        self.values.entry(PlaceKey { path, signature }).or_default().push(Arc::clone(list));
         self.lists.signatures.insert(signature);
         self.lists.with_unknown.extend(list.holds_kept().then_some(path));
     }
@@ -58,7 +58,7 @@ impl Places {
             }
             if let Some(target) = self.lists.targets.get(&position) {
                 let mut places =
-                    paths.iter().filter_map(|&path| target.map(|signature| Place { path, signature }));
+                    paths.iter().filter_map(|&path| target.map(|signature| PlaceKey { path, signature }));
                 replaced.extend(places.find(|place| self.values.contains_key(place)).map(|it| (it, list)));
                 continue;
             }
@@ -85,10 +85,10 @@ impl Places {
         Ok(replaced)
     }
 
-    fn find_list(&self, list: &Value, paths: &[u64]) -> Option<Place> {
-        let mut places = paths
-            .iter()
-            .flat_map(|&path| self.lists.signatures.iter().map(move |&signature| Place { path, signature }));
+    fn find_list(&self, list: &Value, paths: &[u64]) -> Option<PlaceKey> {
+        let mut places = paths.iter().flat_map(|&path| {
+            self.lists.signatures.iter().map(move |&signature| PlaceKey { path, signature })
+        });
         places.find(|place| {
             self.values.get(place).is_some_and(|found| found.iter().any(|it| it.unordered == list.unordered))
         })

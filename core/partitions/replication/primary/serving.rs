@@ -304,14 +304,12 @@ impl<E> Primary<E> {
 
     /// Sequence number up to which this replica certainly has the log, if it has answered.
     pub(in super::super) fn acked_by(&self, replica: &ReplicaId) -> Option<u64> {
-        self.peers.iter().find(|peer| peer.id.as_ref() == Some(replica)).map(|peer| peer.acked)
+        self.peer_of(replica).map(|peer| peer.acked)
     }
 
     /// True if the present replica on this node is a member of the replica set, as far as the primary knows.
     pub fn is_in_sync(&self, node: &NodeName) -> bool {
-        let present = |replica: &ReplicaId| {
-            *replica == *self.own.id() || self.peers.iter().any(|peer| peer.id.as_ref() == Some(replica))
-        };
+        let present = |replica: &ReplicaId| *replica == *self.own.id() || self.peer_of(replica).is_some();
         self.record.members.iter().any(|replica| replica.node == *node && present(replica))
     }
 
