@@ -2,6 +2,7 @@
 
 mod grantor;
 mod holder;
+mod setting;
 
 use std::time::Duration;
 
@@ -144,12 +145,12 @@ fn decide(grantor: &mut Grantor, now: Moment, request: &Request, newest: &Snapsh
 #[test]
 fn settings_that_do_not_fit_are_refused_with_both_names() {
     assert_eq!(Config::default().validate(), Ok(()));
-    let short = Config { length: ms(600), ..Config::default() };
+    let short = Config { length: ms(599), ..Config::default() };
     let error = short.validate().unwrap_err().to_string();
-    for part in ["600ms", "election_timeout_max", "300ms"] {
+    for part in ["599ms", "600ms", "election_timeout_max", "300ms"] {
         assert!(error.contains(part), "{error}");
     }
-    assert!(Config { length: ms(601), ..Config::default() }.validate().is_ok());
+    assert!(Config { length: ms(600), ..Config::default() }.validate().is_ok());
     assert!(Config { length: Duration::MAX, ..Config::default() }.validate().is_err());
     assert!(Config { drift_ppm: DRIFT_PPM_MAX + 1, ..Config::default() }.validate().is_err());
     assert!(Config { election_timeout_max: Duration::MAX, ..Config::default() }.validate().is_err());
