@@ -450,7 +450,8 @@ impl<E: Payload> Primary<E> {
         }
         peer.missing = None;
         peer.keep_len_max = 0;
-        let (position, Some(id)) = (self.own.snapshot_position(), &peer.id) else { return };
+        let Some(id) = &peer.id else { return };
+        let position = self.own.snapshot_position();
         // The replica refuses a state snapshot that is not ahead of its committed entries.
         if position <= peer.commit_position {
             effects.push(Effect::SaveStateSnapshot);
@@ -508,7 +509,7 @@ impl<E: Payload> Primary<E> {
         let fence = self.fence;
         let retry_every = self.config.retry_every;
         for peer in self.peers.iter_mut().filter(|peer| !peer.sealed) {
-            if peer.retry_timer.is_none_or(|sent| now.since(sent) >= retry_every) {
+            if peer.needs_retry(now, retry_every) {
                 peer.retry_timer = Some(now);
                 let in_sync_store_id = self.record.life_on(&peer.node);
                 effects.push(Effect::Send {
@@ -540,7 +541,9 @@ impl<E: Payload> Primary<E> {
     const fn has_ended(&self) -> bool {
         matches!(self.phase, Phase::Released | Phase::Deposed)
     }
+}
 
+impl<E> Primary<E> {
     fn peer_of(&self, replica: &ReplicaId) -> Option<&Peer> {
         self.peers.iter().find(|peer| peer.id.as_ref() == Some(replica))
     }
