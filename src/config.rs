@@ -28,6 +28,7 @@ use tumen_core::{ClusterName, NodeName};
 
 mod address;
 mod layer;
+pub(crate) mod lease_setting;
 mod logic_settings;
 mod rules;
 mod secret_file;
@@ -182,10 +183,11 @@ settings_table! {
         maybe handover_bytes_per_second: u64 [in "1024" to "1000000000000"];
     }
     "Timeouts and intervals" {
-        /// Time that a node may serve after the leader last confirmed its quorum. Must exceed twice `election_timeout_max`,
-        /// or a slow election pauses every node. With a longer lease, the partitions of a frozen node stay unserved for
-        /// longer.
-        plain lease: Duration = "1.5s" [in "20ms" to "60s"];
+        /// Time that a node may serve after the leader last confirmed its quorum. The partitions of a frozen node stay
+        /// unserved for about this long. At least twice `election_timeout_max`. If missing: the node takes its cluster's
+        /// lease. That of a new cluster is then automatic: 600 ms, and longer while the network needs it.
+        /// `tumen cluster set lease` changes the lease of a running cluster, and `tumen status` shows it.
+        derived lease: Duration [in "20ms" to "60s"];
         /// The leader sends a heartbeat every 1.5 times this. At most half of `election_timeout_min`, and a sixth of
         /// `election_timeout_max`.
         plain heartbeat: Duration = "50ms" [in "1ms" to "10s"];
@@ -194,7 +196,7 @@ settings_table! {
         plain election_timeout_min: Duration = "150ms" [in "2ms" to "30s"];
         /// Longest time without a heartbeat after which a voter starts an election. Must exceed `election_timeout_min`,
         /// because the difference keeps two voters from standing at the same time. At least six times `heartbeat`, and
-        /// less than half of `lease`. A round trip between voters, with its fsync, must take less than this.
+        /// at most half of `lease`. A round trip between voters, with its fsync, must take less than this.
         plain election_timeout_max: Duration = "300ms" [in "3ms" to "30s"];
         /// Interval at which a node probes other nodes. At least twice `probe_rtt`, which leaves time for an indirect probe.
         plain probe_interval: Duration = "250ms" [in "2ms" to "60s"];

@@ -112,9 +112,9 @@ pub use node::EventRecord;
 pub use node::{
     Admin, AssignmentsUpdated, Builder, CastReport, ChildCounts, ChildInfo, ClusterConfig, ClusterEvent,
     ConfigEvent, ConfigValue, ConfigWriteEvent, CreateOutcome, DeliveryPermit, Down, EventKind, Group,
-    GroupEvent, GroupReplies, MessageBacklog, MessageCheck, MessageGap, NameEvent, Node, Partition,
-    PartitionStats, RebalanceOutcome, Registration, ReplicaComparison, ReplicaRead, Replicas,
-    SecretsReloaded, SettingChanged, Subscription, SyncTask, Topic, TopicEvent, TopicSubscription,
+    GroupEvent, GroupReplies, LeaseReason, LeaseStatus, MessageBacklog, MessageCheck, MessageGap, NameEvent,
+    Node, Partition, PartitionStats, RebalanceOutcome, Registration, ReplicaComparison, ReplicaRead,
+    Replicas, SecretsReloaded, SettingChanged, Subscription, SyncTask, Topic, TopicEvent, TopicSubscription,
     UndeliveredMessage, UpgradeOutcome, WithPosition, WorkerRegistration,
 };
 #[doc(hidden)]

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use tumen::config::Value;
+use tumen::http::shapes::ClusterLease;
 use tumen_core::cluster::snapshot::Mode;
 
 use super::measuring::print_step;
@@ -49,7 +50,7 @@ pub(crate) struct Figures {
     pub(crate) nodes: u32,
     /// Number of partitions.
     pub(crate) partitions: u32,
-    /// Length of a lease, which determines `freeze_ms`.
+    /// Length of the lease after the last freeze, which determines `freeze_ms`.
     pub(crate) lease_ms: f64,
     /// Median time of a write of 4 KiB with fsync.
     pub(crate) fsync_ms: f64,
@@ -86,12 +87,10 @@ pub(crate) struct Figures {
 /// # Errors
 /// A node ends unexpectedly, or a step times out.
 pub(crate) fn measure(load: Duration, mode: Mode) -> Result<Figures, DemoError> {
-    let lease = tumen_core::cluster::lease::Config::default().length;
     let mut figures = Figures {
         mode: mode.show(),
         nodes: NODES,
         partitions: PARTITIONS,
-        lease_ms: millis(lease),
         fsync_ms: median_fsync()?,
         memory_mb: idle_memory_mb()?,
         ..Figures::default()
@@ -114,6 +113,10 @@ pub(crate) fn measure(load: Duration, mode: Mode) -> Result<Figures, DemoError> 
     (figures.leader_ms, figures.leader_worst_ms) =
         outages(&fleet, "killing the leader", LEADER_KILLS, kill(true))?;
     (figures.freeze_ms, figures.freeze_worst_ms) = outages(&fleet, "freezing a node", FREEZES, freeze)?;
+    let lease: ClusterLease = fleet.wait_until("a node returns its lease", || {
+        HttpClient::new().get_json(&fleet.nodes()[0].http, "/cluster/lease")
+    })?;
+    figures.lease_ms = millis(Duration::from_millis(lease.length_ms));
     fleet.destroy();
     Ok(figures)
 }

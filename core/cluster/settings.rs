@@ -32,7 +32,7 @@ pub enum ClusterSetting {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum InvalidSetting {
     /// No setting has this name.
-    #[error("unknown setting {0:?}: expected min-replicas, mode, replication or strategy")]
+    #[error("unknown setting {0:?}: expected lease, min-replicas, mode, replication or strategy")]
     Unknown(String),
     /// The setting is fixed when a cluster is founded.
     #[error(
@@ -244,6 +244,11 @@ impl fmt::Display for Difference {
                 "{setting} is fixed when a cluster is founded; start the node with {in_force}, or found another \
                  cluster and transfer the data with `tumen backup` and `tumen restore`"
             ),
+            // The flag has no value for an automatic lease.
+            DifferenceKind::Harmless if setting == "lease" => write!(
+                f,
+                "`tumen cluster set lease {started_with}` changes the cluster, or start the node without a lease"
+            ),
             DifferenceKind::Stronger | DifferenceKind::Harmless => write!(
                 f,
                 "`tumen cluster set {setting} {started_with}` changes the cluster, or start the node with {in_force}"
@@ -278,7 +283,7 @@ mod tests {
             ("replication", "-1", "a number"),
             ("partitions", "32", "tumen backup"),
             ("partitioner", "hash", "fixed"),
-            ("lease", "3s", "expected min-replicas, mode, replication or strategy"),
+            ("heartbeat", "3s", "expected lease, min-replicas, mode, replication or strategy"),
         ] {
             let refused = ClusterSetting::parse(name, value).unwrap_err().to_string();
             assert!(refused.contains(part), "{name} {value}: {refused}");

@@ -75,7 +75,8 @@ impl Config {
         Pace { limits, bytes_per_second: self.handover_bytes_per_second }
     }
 
-    /// Returns the settings of the leases.
+    /// Returns the settings of the leases with which the node starts: 1.5 s if no source sets a length.
+    /// [`Admin::lease`](crate::Admin::lease) returns the length in force.
     pub fn lease(&self) -> lease::Config {
         let election_timeout_max = self.election_timeout_max;
         lease::Config { length: self.lease, election_timeout_max, ..lease::Config::default() }

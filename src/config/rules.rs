@@ -6,6 +6,7 @@ use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 use tumen_core::NodeName;
 use tumen_core::assignment::strategies;
+use tumen_core::cluster::lease;
 use tumen_core::cluster::snapshot::Mode;
 
 use super::layer::find_setting;
@@ -31,7 +32,12 @@ pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
     validator.check_name(&mut values);
     validator.read_secrets(&mut values);
     validator.choose_listen_address(&mut values);
-    let config = values.complete(validator.origins.clone(), Vec::new());
+    let has_lease = values.lease.is_some();
+    let mut config = values.complete(validator.origins.clone(), Vec::new());
+    if !has_lease {
+        // This applies until a snapshot records a lease. Nodes of older versions accept only their own length.
+        config.lease = lease::FORMER_DEFAULT.max(config.lease_min());
+    }
     let mut config = validator.check_addresses(config);
     validator.restrict_caller(&mut config);
     validator.check_intervals(&config);
@@ -268,7 +274,7 @@ impl Validator {
         // A heartbeat that is too long for both timeouts is one mistake.
         let has_six = max >= c.heartbeat.saturating_mul(6) || min < twice(c.heartbeat);
         self.require(c, has_six, "election_timeout_max", "must be at least six times", "heartbeat");
-        self.require(c, c.lease > twice(max), "lease", "must exceed twice", "election_timeout_max");
+        self.require(c, c.lease >= c.lease_min(), "lease", "must be at least twice", "election_timeout_max");
         self.require(c, c.stop_deadline > c.lease, "stop_deadline", "must exceed", "lease");
         let probe = c.probe_interval;
         let gossip = c.gossip_interval.saturating_mul(3);

@@ -51,7 +51,7 @@ impl Setting {
 
 /// Defines `Partial`, `Config` and `SETTINGS` from the table. The keyword of an entry defines its field in `Config`: `plain`
 /// has a default, `maybe` is an `Option`, and `needed` has no default. `Config::resolve` ensures that a `needed` field has a
-/// value.
+/// value, and computes a missing `derived` one from other settings.
 ///
 /// `Partial` is exhaustive and can't gain a field. So new settings follow the `;` in the table, which leaves them out of it.
 macro_rules! settings_table {
@@ -61,6 +61,7 @@ macro_rules! settings_table {
         $field.unwrap_or_else(|| Value::parse($default).expect("every default in the table is valid"))
     };
     (@take maybe $field:expr) => { $field };
+    (@take derived $field:expr) => { $field.unwrap_or_default() };
     (@take needed $field:expr) => { $field.expect("a needed setting has a value by now") };
     (@each maybe $field:expr, $show:path) => { $field.as_ref().map($show) };
     (@each $kind:ident $field:expr, $show:path) => { Some($show(&$field)) };

@@ -227,6 +227,15 @@ fn put_node(page: &mut Page, node: &Node) {
     page.family("tumen_lease_remaining_seconds", Kind::Gauge, "Remaining time of this node's lease.");
     let left = lease.lease_end().since(lease.now());
     page.sample(&[], Seconds(u64::try_from(left.as_micros()).unwrap_or(u64::MAX)));
+    if let Some(lease) = node.admin().lease() {
+        page.family(
+            "tumen_lease_seconds",
+            Kind::Gauge,
+            "Length of the cluster's lease, with the reason for it.",
+        );
+        let length = Seconds(u64::try_from(lease.length.as_micros()).unwrap_or(u64::MAX));
+        page.sample(&[("reason", lease.reason.code())], length);
+    }
 }
 
 fn put_cluster(page: &mut Page, node: &Node) {

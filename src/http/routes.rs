@@ -104,6 +104,7 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
         .route("/cluster/views", get(health::views))
         .route("/cluster/settings", get(settings::list))
         .route("/cluster/settings/{name}", put(settings::put))
+        .route("/cluster/lease", get(settings::lease))
         .route("/cluster/messages", get(letters::backlog))
         .route("/cluster/messages/check", get(letters::check))
         .route("/cluster/messages/failing", get(letters::failing))

@@ -1,25 +1,27 @@
 //! `/cluster/settings`: the settings of the users' partitions on which the whole cluster agreed. `GET` returns them together
 //! with the different values with which the answering node was started. `PUT /cluster/settings/{name}` changes one while the
-//! cluster runs.
+//! cluster runs. `GET /cluster/lease` explains the lease in force.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use serde::Serialize;
+use tumen_core::NodeName;
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::floor;
 use tumen_core::cluster::settings::{ClusterSetting, InvalidSetting};
 
-use super::app::{AppState, JSON_LEN_MAX};
+use super::app::{AppState, JSON_LEN_MAX, no_snapshot};
 use super::error_response::ErrorResponse;
 use super::kv;
 use super::shapes;
-use crate::config::{Config, Effective};
+use crate::config::{Config, Effective, Value, lease_setting};
 use crate::error::Error;
-use crate::node::Node;
+use crate::node::{LeaseReason, LeaseStatus, Node};
 
 /// Returns the response to `GET /config`: the node's configuration with the effective settings of the cluster.
 pub(super) fn effective_config(node: &Node) -> impl Serialize {
@@ -55,6 +57,7 @@ pub(super) async fn list(State(app): State<AppState>) -> Json<shapes::ClusterSet
         ("partitions", config.partitions.to_string()),
         ("partitioner", config.partitioner.to_string()),
         (floor::SETTING, app.node.admin().min_replicas().to_string()),
+        (lease_setting::NAME, config.lease.show()),
     ];
     let shown = settings.map(|(name, value)| {
         let difference = differences.iter().find(|one| one.setting == name);
@@ -85,10 +88,46 @@ pub(super) async fn put(
     let invalid = |why: InvalidSetting| Error::from(AskError::from(why));
     let done = if name.replace('_', "-") == floor::SETTING {
         app.node.admin().set_min_replicas(floor::parse(&value).map_err(invalid)?).await?
+    } else if name == lease_setting::NAME {
+        app.node.admin().set_lease(lease_setting::parse(&value).map_err(invalid)?).await?
     } else {
         app.node.admin().set_cluster_setting(ClusterSetting::parse(&name, &value).map_err(invalid)?).await?
     };
     let version = done.version.0;
     let changed = done.changed;
     Ok(Json(shapes::ClusterSettingChanged { name, value, version, changed }))
+}
+
+pub(super) async fn lease(State(app): State<AppState>) -> Result<Json<shapes::ClusterLease>, ErrorResponse> {
+    let lease = app.node.admin().lease().ok_or_else(no_snapshot)?;
+    let millis = |length: Duration| u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
+    Ok(Json(shapes::ClusterLease {
+        length_ms: millis(lease.length),
+        reason: lease.reason.code().to_owned(),
+        changing_to_ms: lease.changing_to.map(millis),
+        older_nodes: lease.older_nodes.iter().map(ToString::to_string).collect(),
+        message: lease_message(&lease),
+    }))
+}
+
+fn lease_message(lease: &LeaseStatus) -> String {
+    let length = lease.length.show();
+    if !lease.older_nodes.is_empty() {
+        let older: Vec<&str> = lease.older_nodes.iter().map(NodeName::as_str).collect();
+        return format!("{length}, fixed until tumen is upgraded on {}", older.join(", "));
+    }
+    let why = match lease.reason {
+        LeaseReason::Automatic => "automatic",
+        LeaseReason::Lengthened => {
+            "automatic, lengthened for slow round trips, late renewals or many members"
+        }
+        LeaseReason::Set => "set by a user",
+        LeaseReason::Inherited => {
+            "as in older versions; `tumen cluster set lease auto` lets the cluster adapt it"
+        }
+    };
+    match lease.changing_to {
+        Some(target) => format!("{length}, {why}; the change to {} is under way", target.show()),
+        None => format!("{length}, {why}"),
+    }
 }

@@ -57,7 +57,7 @@ pub use process::{LogLevel, Reloaded, SetLogLevel};
 pub use seeds::{Seeds, UnreachedSeed};
 pub(crate) use set_aside::SetAsideRemoval;
 pub use set_aside::{SetAside, SetAsideList};
-pub use settings::{ClusterSetting, ClusterSettingChanged, ClusterSettings, SetClusterSetting};
+pub use settings::{ClusterLease, ClusterSetting, ClusterSettingChanged, ClusterSettings, SetClusterSetting};
 pub use storage::{ClusterStorage, NodeStorage, ResourceRoom};
 pub use views::{NodeView, NodeViews};
 

@@ -8,7 +8,7 @@ use super::handle::Node;
 /// |---|---|
 /// | move load | [`drain_node`](Self::drain_node), [`set_weight`](Self::set_weight), [`rebalance_partitions`](Self::rebalance_partitions), [`preview`](Self::preview) |
 /// | look at partitions | [`list_partitions`](Self::list_partitions), [`partition_stats`](Self::partition_stats), [`moves`](Self::moves) |
-/// | change settings and secrets | [`set_cluster_setting`](Self::set_cluster_setting), [`upgrade_cluster`](Self::upgrade_cluster), [`reload_secrets`](Self::reload_secrets) |
+/// | change settings and secrets | [`set_cluster_setting`](Self::set_cluster_setting), [`set_lease`](Self::set_lease), [`upgrade_cluster`](Self::upgrade_cluster), [`reload_secrets`](Self::reload_secrets) |
 /// | check replicas | [`full_sync`](Self::full_sync), [`invariants`](Self::invariants) |
 /// | recover | [`accept_loss`](Self::accept_loss), [`survey_recovery`](Self::survey_recovery), [`recover_cluster`](Self::recover_cluster) |
 #[derive(Clone, Copy, Debug)]

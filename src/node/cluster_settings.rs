@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use tumen_actors::node::{ConfigFailure, NotReady};
 use tumen_core::cluster::configuration::{Json, Key};
 use tumen_core::cluster::coordinator::AskError;
+use tumen_core::cluster::lease;
 use tumen_core::cluster::release::Release;
 use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::settings::{ClusterSetting, Difference, DifferenceKind, Lowered};
@@ -26,7 +27,7 @@ use crate::config::Config;
 use crate::error::{Error, Result};
 
 /// Maximum time in which the leader must have a setting applied by every member.
-const SET_WITHIN: Duration = Duration::from_secs(25);
+pub(super) const SET_WITHIN: Duration = Duration::from_secs(25);
 /// Maximum time for the partitions to open in a new mode after that. A partition that does not open acknowledges no writes.
 const OPEN_WITHIN: Duration = Duration::from_secs(10);
 /// Maximum time until a majority knows that a guarantee was lowered.
@@ -123,7 +124,14 @@ impl ClusterSettings {
     }
 
     fn differences_to(&self, snapshot: &Snapshot) -> Vec<Difference> {
-        self.config.started_with().differences(&snapshot.users().spec, &self.lowered())
+        let mut differences = self.config.started_with().differences(&snapshot.users().spec, &self.lowered());
+        differences.extend(self.config.lease_difference(self.lease_under(snapshot)));
+        differences
+    }
+
+    /// The runtime may not have applied the snapshot yet.
+    pub(super) fn lease_under(&self, snapshot: &Snapshot) -> lease::Setting {
+        self.cluster.runtime().lease_setting().under(snapshot)
     }
 
     /// Returns the guarantees that an operator has lowered, as far as this node knows.
@@ -167,6 +175,7 @@ impl ClusterSettings {
             config.replication = spec.replication;
             config.strategy.clone_from(&spec.strategy);
             config.mode = spec.mode;
+            config.lease = self.lease_under(&snapshot).length;
         }
         config
     }

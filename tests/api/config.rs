@@ -185,31 +185,31 @@ fn conflicting_settings_are_reported_by_the_names_of_their_sources() {
     let problem = |layer| refused([named(), layer]).remove(0);
     assert_eq!(
         problem(flags("--lease 0.4s")),
-        "--lease 0.4s must exceed twice --election-timeout-max (300ms, the default)"
+        "--lease 0.4s must be at least twice --election-timeout-max (300ms, the default)"
     );
     assert_eq!(
         problem(flags("--lease 0.4s --election-timeout-max 350ms")),
-        "--lease 0.4s must exceed twice --election-timeout-max (350ms)"
+        "--lease 0.4s must be at least twice --election-timeout-max (350ms)"
     );
     assert_eq!(
         problem(env(&[("TUMEN_LEASE", "0.4s")])),
-        "TUMEN_LEASE=0.4s must exceed twice TUMEN_ELECTION_TIMEOUT_MAX (300ms, the default)"
+        "TUMEN_LEASE=0.4s must be at least twice TUMEN_ELECTION_TIMEOUT_MAX (300ms, the default)"
     );
     assert_eq!(
-        problem(file("# slow\nelection_timeout_max = \"1s\"")),
-        "tumen.toml line 2: lease (1.5s, the default) must exceed twice election_timeout_max (1s)"
+        problem(file("# slow\nelection_timeout_min = \"1s\"")),
+        "tumen.toml line 2: election_timeout_max (300ms, the default) must exceed election_timeout_min (1s)"
     );
     assert_eq!(
         problem(file("\n\nlease = \"400ms\"")),
-        "tumen.toml line 3: lease = 400ms must exceed twice election_timeout_max (300ms, the default)"
+        "tumen.toml line 3: lease = 400ms must be at least twice election_timeout_max (300ms, the default)"
     );
     let typed = Partial { lease: Some(Duration::from_millis(400)), ..Partial::default() };
     assert_eq!(
         problem(Layer::builder(typed)),
-        "lease(400ms) must exceed twice election_timeout_max (300ms, the default)"
+        "lease(400ms) must be at least twice election_timeout_max (300ms, the default)"
     );
     let mixed = refused([named(), flags("--lease 0.4s"), env(&[("TUMEN_ELECTION_TIMEOUT_MAX", "350ms")])]);
-    assert_eq!(mixed, ["--lease 0.4s must exceed twice TUMEN_ELECTION_TIMEOUT_MAX (350ms)"]);
+    assert_eq!(mixed, ["--lease 0.4s must be at least twice TUMEN_ELECTION_TIMEOUT_MAX (350ms)"]);
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn each_pair_of_dependent_settings_is_checked() {
         ("--heartbeat 80ms", ["--election-timeout-min", "--heartbeat 80ms"]),
         ("--heartbeat 51ms", ["--election-timeout-max", "--heartbeat 51ms"]),
         ("--election-timeout-min 300ms", ["--election-timeout-max", "--election-timeout-min"]),
-        ("--lease 600ms", ["--lease 600ms", "--election-timeout-max"]),
+        ("--lease 599ms", ["--lease 599ms", "--election-timeout-max"]),
         ("--stop-deadline 1.5s", ["--stop-deadline 1.5s", "--lease"]),
         ("--probe-rtt 126ms", ["--probe-interval", "--probe-rtt"]),
         ("--probe-interval 501ms", ["--suspicion", "--probe-interval"]),
@@ -233,7 +233,7 @@ fn each_pair_of_dependent_settings_is_checked() {
         let flag = settings[1].split(' ').next().unwrap_or_default();
         assert!(problem.starts_with(settings[0]) && problem.contains(flag), "{text}: {problem}");
     }
-    resolved([flags("--name n --partitioner range:0..63 --lease 601ms --stop-deadline 602ms")]);
+    resolved([flags("--name n --partitioner range:0..63 --lease 600ms --stop-deadline 601ms")]);
     resolved([flags("--name n --http 127.0.0.1:0 --listen 127.0.0.1:0")]);
 }
 
@@ -482,4 +482,16 @@ fn the_defaults_equal_those_of_the_decision_logic() {
     assert_eq!(format!("{:?}", config.coordinator()), format!("{:?}", coordinator::Config::default()));
     assert_eq!(format!("{:?}", config.membership()), format!("{:?}", membership::Config::default()));
     assert_eq!(config.group_spec().partitioner.to_string(), "hash");
+}
+
+#[test]
+fn a_lease_counts_as_set_in_every_source_and_a_missing_one_fits_the_elections() {
+    let typed = Layer::builder(Partial { lease: Some(Duration::from_millis(1500)), ..Partial::default() });
+    for source in [typed, file("lease = \"1.5s\""), env(&[("TUMEN_LEASE", "1.5s")]), flags("--lease 1.5s")] {
+        assert!(resolved([named(), source]).is_given("lease"));
+    }
+    let slow = resolved([named(), flags("--election-timeout-max 1s")]);
+    assert!(!slow.is_given("lease"));
+    assert_eq!(slow.lease, Duration::from_secs(2));
+    assert_eq!(slow.lease().validate(), Ok(()));
 }

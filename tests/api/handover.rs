@@ -64,7 +64,11 @@ impl Handle<Read> for Diary {
 }
 
 async fn start(name: &str, join: Option<String>, min_nodes: u32) -> Node {
-    let builder = Node::builder("diaries", name).listen("127.0.0.1:0").partitions(8).replication(2);
+    let builder = Node::builder("diaries", name)
+        .set("lease", tumen_harness::LEASE)
+        .listen("127.0.0.1:0")
+        .partitions(8)
+        .replication(2);
     builder
         .mode(Mode::Sync)
         .min_nodes(min_nodes)

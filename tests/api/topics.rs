@@ -40,7 +40,10 @@ async fn until(is_so: impl Fn() -> bool) {
 /// The other process: it publishes each received price plus one cent, and retains a greeting for later subscribers.
 fn run_node(join: &str) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let builder = Node::builder("topics", "node-2").listen("127.0.0.1:0").partitions(4);
+        let builder = Node::builder("topics", "node-2")
+            .set("lease", tumen_harness::LEASE)
+            .listen("127.0.0.1:0")
+            .partitions(4);
         let node = builder.join([join]).start().await.unwrap();
         let asked = node.topic::<Price>("asked").unwrap();
         let replies = node.topic::<Price>("said").unwrap();
@@ -72,7 +75,10 @@ fn nodes_receive_each_others_messages_on_user_topics() {
         return;
     }
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let node = Node::builder("topics", "node-1").listen("127.0.0.1:0").partitions(4);
+        let node = Node::builder("topics", "node-1")
+            .set("lease", tumen_harness::LEASE)
+            .listen("127.0.0.1:0")
+            .partitions(4);
         let node = node.start().await.unwrap();
         alone(&node).await;
         let other = own_process::command().env(JOIN, node.address()).stdout(Stdio::null()).spawn().unwrap();

@@ -47,6 +47,7 @@ mod kinds;
 mod kinds_on_disk;
 mod large_tables;
 mod later_replies;
+mod lease_interfaces;
 mod lost_nodes;
 mod mailboxes;
 mod message_names;

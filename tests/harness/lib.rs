@@ -47,6 +47,9 @@ use self::proxies::Proxies;
 
 /// Timeout of every step on a loaded machine.
 pub const PATIENCE: Duration = Duration::from_secs(90);
+/// Lease of tests that expect no failover. Tests run side by side, so a healthy node may be silent for longer than the
+/// automatic lease.
+pub const LEASE: &str = "1.5s";
 /// Polling interval.
 const CHECK_EVERY: Duration = Duration::from_millis(25);
 
@@ -122,6 +125,8 @@ pub struct Options {
     pub proxies: bool,
     /// Put each node on a [host](hosts) of its own.
     pub hosts: bool,
+    /// See [`Node::lease`].
+    pub lease: Option<&'static str>,
 }
 
 impl Default for Options {
@@ -133,6 +138,7 @@ impl Default for Options {
             bootstrap: true,
             proxies: false,
             hosts: false,
+            lease: Some(LEASE),
         }
     }
 }
@@ -165,11 +171,18 @@ impl Options {
         self
     }
 
-    /// Puts each node on a host of its own.
+    /// Sets no lease, as users do by default. The test must tolerate a failover at any time, or run alone.
+    #[must_use]
+    pub fn automatic_lease(mut self) -> Self {
+        self.lease = None;
+        self
+    }
+
+    /// Puts each node on a host of its own. Such tests run alone, so their lease is automatic.
     #[must_use]
     pub fn hosts(mut self) -> Self {
         self.hosts = true;
-        self
+        self.automatic_lease()
     }
 
     /// Starts the nodes without seeds. The test can add some.
@@ -213,6 +226,7 @@ impl Cluster {
         ];
         for (number, node) in nodes.iter_mut().enumerate() {
             node.flag(&base);
+            node.lease = options.lease;
             if let Some(proxies) = &proxies {
                 node.advertise = proxies.address(number);
                 node.flag(&["--advertise", &node.advertise.clone()]);
@@ -260,6 +274,7 @@ impl Cluster {
         assert!(self.proxies.is_none(), "proxies are made for the nodes that are there at first");
         let mut node = new_node(self.hosts.as_mut(), format!("node-{}", number + 1), self.dir.path());
         node.flags = self.nodes[0].flags.clone();
+        node.lease = self.nodes[0].lease;
         node.forget_flags(&["--bootstrap-expect", "--join", "--data-dir"]);
         if self.options.disks {
             let data = node.data_dir().to_str().unwrap().to_owned();
@@ -312,13 +327,20 @@ impl Cluster {
 
     /// Cuts the connections between a node and these others. Data is held back until [`Self::heal`].
     pub fn cut(&self, number: usize, others: &[usize]) {
+        if let Some(hosts) = &self.hosts {
+            others.iter().for_each(|other| hosts.cut(number, *other));
+            return;
+        }
         let proxies = self.proxies.as_ref().expect("the cluster was started with proxies");
         others.iter().for_each(|other| proxies.cut(number, *other));
     }
 
     /// Restores all connections.
     pub fn heal(&self) {
-        self.proxies.as_ref().expect("the cluster was started with proxies").heal();
+        match &self.hosts {
+            Some(hosts) => hosts.heal(),
+            None => self.proxies.as_ref().expect("the cluster was started with proxies").heal(),
+        }
     }
 
     /// The hosts of the nodes.

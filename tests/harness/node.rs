@@ -28,10 +28,14 @@ pub struct Node {
     pub flags: Vec<String>,
     /// Environment variables. The test's own variables for nodes are removed.
     pub envs: Vec<(String, String)>,
+    /// Value of `TUMEN_LEASE`. It overrides an application's code, and flags override it.
+    pub lease: Option<&'static str>,
     /// `true` if the name and the addresses are passed as flags.
     pub by_flags: bool,
     /// An application to run in place of `tumen node`. It gets no flags.
     pub program: Option<PathBuf>,
+    /// The command `tumen` of another version, to run in place of this one.
+    pub other_version: Option<PathBuf>,
     /// The process in whose network namespace the node runs.
     pub(crate) host: Option<u32>,
     dir: PathBuf,
@@ -69,8 +73,10 @@ impl Node {
             http,
             flags: Vec::new(),
             envs: Vec::new(),
+            lease: None,
             by_flags: true,
             program: None,
+            other_version: None,
             host: None,
             dir: dir.to_owned(),
             runs: Vec::new(),
@@ -114,7 +120,7 @@ impl Node {
         let number = self.runs.len() + 1;
         let file = |kind: &str| self.dir.join(format!("{}.{number}.{kind}", self.name));
         let run = Run { log: file("log"), stdout: file("out"), killed_at: None };
-        let program = self.program.clone().unwrap_or_else(tumen);
+        let program = self.program.as_ref().or(self.other_version.as_ref()).cloned().unwrap_or_else(tumen);
         let command = self.host.map_or_else(|| Command::new(&program), |host| hosts::enter(host, &program));
         let mut command = without_settings(command);
         if self.program.is_some() {
@@ -127,6 +133,7 @@ impl Node {
             command.args(&self.flags).arg("--end-with-stdin");
         }
         command.env("XDG_STATE_HOME", self.state_dir());
+        command.envs(self.lease.map(|lease| ("TUMEN_LEASE", lease)));
         command.envs(self.envs.iter().cloned()).stdin(Stdio::piped());
         command.stdout(File::create(&run.stdout).unwrap()).stderr(File::create(&run.log).unwrap());
         *self.process.lock().unwrap() = Some(command.spawn().unwrap());

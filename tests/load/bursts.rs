@@ -82,7 +82,7 @@ async fn run_test() {
         })
     };
     assert!(join_all((0..2000).map(start)).await.iter().all(Result::is_ok));
-    // For two leases no task of this runtime runs.
+    // For several leases no task of this runtime runs.
     std::thread::sleep(Duration::from_secs(3));
     sleep(Duration::from_secs(1)).await;
     assert_eq!(node.list_partitions(), before, "no partition has failed over");

@@ -35,7 +35,7 @@ fn wait_for_key(cluster: &Cluster, asked: usize, key: &str) {
 
 #[test]
 fn the_killed_are_replaced_and_come_back() {
-    let mut cluster = Cluster::start(3, Options::default().small());
+    let mut cluster = Cluster::start(3, Options::default().small().automatic_lease());
     for victim in leader_and_another(&cluster) {
         let before = cluster.version(victim);
         let key = cluster.key_of(victim);

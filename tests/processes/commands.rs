@@ -481,7 +481,7 @@ fn a_node_lists_all_invalid_settings() {
             "  --weight -1 is not a whole number",
             "  --partitions 0 must be from 1 to 65536",
             &format!(
-                "  {file} line 1: lease = 0.4s must exceed twice election_timeout_max (300ms, the default)"
+                "  {file} line 1: lease = 0.4s must be at least twice election_timeout_max (300ms, the default)"
             ),
         ]
     );

@@ -68,6 +68,7 @@ fn run_node(_: &str) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let name = std::env::var("NODE_ID").unwrap();
         let node = Node::builder("bank", "nameless")
+            .set("lease", tumen_harness::LEASE)
             .partitions(6)
             .bootstrap_expect(3)
             .env()

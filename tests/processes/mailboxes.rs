@@ -101,7 +101,12 @@ fn run_node(_: &str) {
             .route("/host", routing::get(host))
             .route("/flood/{name}", routing::get(flood))
             .route("/handled", routing::get(|| async { HANDLED.load(Ordering::SeqCst).to_string() }));
-        let node = Node::builder("mills", "nameless").partitions(4).bootstrap_expect(3).env().routes(routes);
+        let node = Node::builder("mills", "nameless")
+            .set("lease", tumen_harness::LEASE)
+            .partitions(4)
+            .bootstrap_expect(3)
+            .env()
+            .routes(routes);
         let node = node.child::<Mill>(|c| c.receives::<Grind>()).singleton::<Mill>("mill", ());
         node.start().await.unwrap().run_until_signal().await.unwrap();
     });

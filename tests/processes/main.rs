@@ -42,6 +42,7 @@ mod failing_disk;
 mod health;
 mod hosts;
 mod journal_end;
+mod lease;
 mod mailboxes;
 mod names;
 mod names_join;

@@ -43,7 +43,11 @@ fn run_node(_: &str) {
     let routes =
         Router::new().route("/start/{batch}", routing::get(start_batch)).route("/hang", routing::get(hang));
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let node = Node::builder("jobs", "nameless").partitions(4).bootstrap_expect(3).env();
+        let node = Node::builder("jobs", "nameless")
+            .set("lease", tumen_harness::LEASE)
+            .partitions(4)
+            .bootstrap_expect(3)
+            .env();
         node.routes(routes).register::<Job>().start().await.unwrap().run_until_signal().await.unwrap();
     });
 }

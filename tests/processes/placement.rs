@@ -42,6 +42,7 @@ async fn serving_nodes(node: Node) -> Result<String> {
 
 fn run_node(name: &str) {
     let node = Node::builder("shop", name)
+        .set("lease", tumen_harness::LEASE)
         .partitions(12)
         .env()
         .routes(Router::new().route("/serving", get(serving_nodes)));

@@ -18,7 +18,7 @@ fn keys() -> Vec<String> {
 }
 
 fn options(mode: &str) -> Options {
-    Options::default().flags(&["--mode", mode, "--partitions", "8"]).proxies()
+    Options::default().flags(&["--mode", mode, "--partitions", "8"]).proxies().automatic_lease()
 }
 
 #[test]

@@ -80,7 +80,11 @@ fn run_node(_: &str) {
         std::process::exit(0);
     });
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let node = Node::builder("jobs", "nameless").partitions(4).bootstrap_expect(3).env();
+        let node = Node::builder("jobs", "nameless")
+            .set("lease", tumen_harness::LEASE)
+            .partitions(4)
+            .bootstrap_expect(3)
+            .env();
         let node = node.data_dir(format!("data-{}", std::env::var("NODE_ID").unwrap()));
         let node = node.register::<Door>().routes(Router::new().route("/open", routing::get(open)));
         let node = node.register::<Job>().singleton::<Job>("job", ());

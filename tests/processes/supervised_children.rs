@@ -95,10 +95,10 @@ fn script(path: PathBuf, words: &[&str]) -> PathBuf {
     path
 }
 
-/// Starts three processes that run `run_node`.
+/// Starts three processes that run `run_node`, which sets their lease.
 pub(crate) fn start_application(run_node: fn(&str)) -> Cluster {
     own_process::play_role(ROLE, run_node);
-    let mut cluster = Cluster::prepare(3, Options::default());
+    let mut cluster = Cluster::prepare(3, Options { lease: None, ..Options::default() });
     let command = own_process::command();
     let words = [command.get_program()].into_iter().chain(command.get_args());
     let words: Vec<&str> = words.map(|word| word.to_str().unwrap()).collect();
@@ -199,24 +199,8 @@ fn children_answer_and_keep_their_state_throughout_a_rolling_upgrade() {
     const CHILDREN: u64 = 32;
     let mut cluster =
         Cluster::prepare(3, Options::default().disks().flags(&["--partitions", "8", "--lease", "5s"]));
-    if let Ok(old) = std::env::var("TUMEN_OLD_PROGRAM") {
-        for number in 0..3 {
-            let node = cluster.node(number);
-            let mut words = vec![
-                &*old,
-                "node",
-                "--end-with-stdin",
-                "--name",
-                &node.name,
-                "--listen",
-                &node.listen,
-                "--http",
-                &node.http,
-            ];
-            words.extend(node.flags.iter().map(String::as_str));
-            let program = script(cluster.dir().join(format!("old-{number}")), &words);
-            cluster.node_mut(number).program = Some(program);
-        }
+    for number in 0..3 {
+        cluster.node_mut(number).other_version = std::env::var_os("TUMEN_OLD_PROGRAM").map(PathBuf::from);
     }
     cluster.start_all();
     cluster.wait_until_settled();
@@ -257,7 +241,7 @@ fn children_answer_and_keep_their_state_throughout_a_rolling_upgrade() {
                 check(rounds.load(Ordering::SeqCst) > round + 1, || "not yet".to_owned())
             });
             cluster.terminate(number);
-            cluster.node_mut(number).program = None;
+            cluster.node_mut(number).other_version = None;
             cluster.launch(number);
             cluster.wait_until_balanced();
             (0..3).for_each(start_all);

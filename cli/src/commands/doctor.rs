@@ -111,6 +111,9 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     }
     // An older format is no problem: an operator keeps it for as long as the upgrade may be taken back.
     let older_format = data_format(client)?.filter(|format| format.advice.is_some());
+    // Neither is a long lease that no user chose, but it explains slow failovers.
+    let long_lease =
+        settings::lease(client)?.filter(|lease| matches!(&*lease.reason, "lengthened" | "inherited"));
     if json {
         let mut report = serde_json::json!({ "findings": found });
         if !survey.not_asked.is_empty() {
@@ -118,6 +121,9 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         }
         if let Some(format) = &older_format {
             report["data_format"] = serde_json::json!(format);
+        }
+        if let Some(lease) = &long_lease {
+            report["lease"] = serde_json::json!(lease);
         }
         print_line(report)?;
     } else {
@@ -129,6 +135,9 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         }
         if let Some(format) = older_format.as_ref().and_then(format_text) {
             print_line(format_args!("note: the data format is {format}"))?;
+        }
+        if let Some(lease) = long_lease {
+            print_line(format_args!("note: the lease is {}", lease.message))?;
         }
         for (name, why) in &survey.not_asked {
             print_line(format_args!("note: the view of {name} is missing: {why}"))?;

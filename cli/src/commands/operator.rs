@@ -346,6 +346,8 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         storage: BTreeMap<String, tumen::http::shapes::NodeStorage>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         set_aside: Vec<tumen::http::shapes::SetAside>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        lease: Option<tumen::http::shapes::ClusterLease>,
     }
     let response = client.get::<Cluster>("/cluster")?;
     let nodes = all_nodes(&response);
@@ -357,6 +359,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let restore = restore::unfinished(client)?;
     let catching_up = transfers::catching_up(client)?;
     let format = data_format(client)?;
+    let lease = settings::lease(client)?;
     let failback_paused = health::reasons(client, "failback_paused")?;
     let storage = storage::of_cluster(client)?;
     let set_aside = set_aside::of_cluster(client)?.entries;
@@ -377,6 +380,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
             failback_paused,
             storage: storage.nodes,
             set_aside,
+            lease,
             lost,
         };
         return Ok(print_line(serde_json::to_string(&status).map_err(io::Error::from)?)?);
@@ -401,6 +405,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     }
     if let Some(format) = format.as_ref().and_then(format_text) {
         print_line(format_args!("{:<12}{format}", "format"))?;
+    }
+    if let Some(lease) = lease {
+        print_line(format_args!("{:<12}{}", "lease", lease.message))?;
     }
     for (label, text) in storage::lines(&storage).into_iter().chain(set_aside::status_line(&set_aside)) {
         print_line(format_args!("{label:<12}{text}"))?;

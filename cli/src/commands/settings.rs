@@ -1,7 +1,7 @@
 //! `tumen cluster settings` and `tumen cluster set`: settings that all nodes share and that can be changed at run time.
 
 use clap::Subcommand;
-use tumen::http::shapes::{ClusterSettingChanged, ClusterSettings, SetClusterSetting};
+use tumen::http::shapes::{ClusterLease, ClusterSettingChanged, ClusterSettings, SetClusterSetting};
 use tumen_core::cluster::floor;
 
 use super::client::{CliError, Client, CommonArgs, encoded};
@@ -28,11 +28,15 @@ pub(super) enum SettingsCommand {
     ///
     /// strategy: placement strategy for the replicas.
     ///
+    /// lease: a time such as `2s`, or `auto`. Other nodes wait about this long before they replace a silent node. With `auto`
+    /// it is 600 ms, and longer while the network needs it. A time is at least twice --election-timeout-max, and below
+    /// --stop-deadline. Requests continue during the change. `tumen status` shows the lease in force.
+    ///
     /// The new value survives restarts and overrides the flags of the nodes. Change the flags too: a node that was started
     /// with a stronger mode than the one in force does not become ready. The number of partitions and the partitioner cannot
     /// be changed.
     Set {
-        /// Setting to change: mode, replication, min-replicas or strategy.
+        /// Setting to change: mode, replication, min-replicas, strategy or lease.
         setting: String,
         /// New value.
         value: String,
@@ -57,7 +61,16 @@ pub(super) fn run(client: &Client, json: bool, command: &SettingsCommand) -> Res
             let body = serde_json::to_string(&SetClusterSetting { value: value.as_str().into() });
             let body = body.map_err(std::io::Error::from)?;
             let path = format!("/cluster/settings/{}", encoded(setting));
-            show(&client.put_json(&path, &body, None)?, json, change_text)
+            match client.put_json(&path, &body, None) {
+                // An older node would only call the setting unknown.
+                Err(CliError::Rejected(mut why)) if setting == "lease" && lacks_lease(client) => {
+                    why.code = "older_nodes".into();
+                    why.message =
+                        "the contacted node runs tumen 0.1.5 or older; upgrade all nodes first".into();
+                    Err(CliError::Rejected(why))
+                }
+                response => show(&response?, json, change_text),
+            }
         }
     }
 }
@@ -73,6 +86,19 @@ pub(super) fn differences(client: &Client) -> Result<Vec<String>, CliError> {
     }
 }
 
+/// The lease in force. Nodes of older versions and nodes without a snapshot do not report it.
+pub(super) fn lease(client: &Client) -> Result<Option<ClusterLease>, CliError> {
+    match client.get("/cluster/lease") {
+        Ok(response) => Ok(Some(response.value)),
+        Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(None),
+        Err(why) => Err(why),
+    }
+}
+
+fn lacks_lease(client: &Client) -> bool {
+    matches!(client.get::<ClusterLease>("/cluster/lease"), Err(CliError::Rejected(why)) if why.code == "not_found")
+}
+
 fn settings_table(response: &ClusterSettings) -> String {
     let rows = response.settings.iter().map(|one| {
         let own_value = one.started_with.clone().unwrap_or_else(|| "-".into());
@@ -85,7 +111,7 @@ fn settings_table(response: &ClusterSettings) -> String {
 
 fn change_text(done: &ClusterSettingChanged) -> String {
     let ClusterSettingChanged { name, value, version, changed } = done;
-    if *changed && name.replace('_', "-") == floor::SETTING {
+    if *changed && matches!(&*name.replace('_', "-"), floor::SETTING | "lease") {
         format!("{name} is {value} from now on")
     } else if *changed {
         format!("{name} is {value} since version {version}; start nodes with --{name} {value} from now on")

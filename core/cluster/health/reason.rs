@@ -605,7 +605,7 @@ impl fmt::Display for Reason {
             Self::VotersSlow { round_trip_ms, limit_ms } => write!(
                 f,
                 "a majority of the voters answers after {round_trip_ms} ms, and leases expire above {limit_ms} ms; \
-                 check their network and disks, or raise --lease on all nodes"
+                 check their network and disks, or lengthen the lease with `tumen cluster set lease`"
             ),
             Self::LinkCut { links } => {
                 let named = links.iter().take(LINKS_NAMED_MAX).map(ToString::to_string);

@@ -20,7 +20,7 @@ const ADVICE = {
   memory_full: "Delete data, give the node more memory, or add nodes. Writes resume by themselves.",
   node_restarted: "Wait for the leader to admit it. If it doesn't, run `tumen doctor`.",
   failback_paused: "Find the cause in the node's log and network. `tumen rebalance` ends the pause.",
-  voters_slow: "Check the network and the disks of the voters, or raise `--lease` on all nodes.",
+  voters_slow: "Check the network and the disks of the voters, or lengthen the lease with `tumen cluster set lease`.",
   partitions_lost: "Start the nodes that have the data. If they are gone for good, run `tumen partition accept-loss`.",
   partitions_unserved: "Start a node that has a replica of these partitions.",
   partitions_stalled: "Start the missing replicas. `tumen partition show` lists them. If they are gone for good, run `tumen partition accept-loss`.",

@@ -8,8 +8,7 @@ pub struct ClusterSettings {
     /// Version of the present snapshot. 0 before the first one; the values are then those with which the answering node was
     /// started.
     pub version: u64,
-    /// The settings. The first three can be changed: the mode, the number of replicas and their strategy. The others are
-    /// fixed.
+    /// The settings. All but `partitions` and `partitioner` can be changed.
     pub settings: Vec<ClusterSetting>,
 }
 
@@ -46,4 +45,20 @@ pub struct ClusterSettingChanged {
     pub version: u64,
     /// `true` if the setting had a different value before.
     pub changed: bool,
+}
+
+/// Response to `GET /cluster/lease`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterLease {
+    /// The length that the leader grants, in milliseconds.
+    pub length_ms: u64,
+    /// The [reason](crate::LeaseReason) for it: `automatic`, `lengthened`, `set` or `inherited`.
+    pub reason: String,
+    /// The length after the change that is under way. `null` if there is none.
+    pub changing_to_ms: Option<u64>,
+    /// The members with a version before 0.1.6. The lease can't change while there are any.
+    pub older_nodes: Vec<String>,
+    /// All of this as a text for people.
+    pub message: String,
 }

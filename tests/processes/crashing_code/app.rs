@@ -110,7 +110,11 @@ pub(super) fn run(_: &str) {
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_env_filter("tumen=info").init();
     std::thread::spawn(|| std::process::exit(std::io::stdin().lines().count() as i32));
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let node = Node::builder("office", "nameless").partitions(4).env().register::<Desk>();
+        let node = Node::builder("office", "nameless")
+            .set("lease", tumen_harness::LEASE)
+            .partitions(4)
+            .env()
+            .register::<Desk>();
         let node = node.child::<Clerk>(|clerk| clerk.receives::<Tick>()).singleton::<Clerk>("clerk", ());
         node.worker::<Porter>(|porter| porter).start().await.unwrap().run_until_signal().await.unwrap();
     });

@@ -46,7 +46,7 @@ pub fn strike(cluster: &mut Cluster, chance: &mut Chance) -> String {
         Trouble::CutOne,
     ]);
     // The pauses are shorter than a lease, about as long, or long enough for other nodes to take over.
-    let pause = Duration::from_millis(*chance.pick(&[30, 300, 1200, 1700, 2500, 3500]));
+    let pause = Duration::from_millis(*chance.pick(&[30, 300, 550, 700, 1200, 1700, 2500, 3500]));
     let others: Vec<usize> = (0..cluster.len()).filter(|other| *other != victim).collect();
     match trouble {
         Trouble::Kill => {

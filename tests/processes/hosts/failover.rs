@@ -2,7 +2,7 @@
 //!
 //! | Variable | Default | Meaning |
 //! |---|---|---|
-//! | `TUMEN_HOSTS_LEASE_MS` | 1500 | the lease. Below 625 the election timeouts shrink with it |
+//! | `TUMEN_HOSTS_LEASE_MS` | automatic | the lease. Below 625 the election timeouts shrink with it |
 //! | `TUMEN_HOSTS_ROUNDS` | 1 | number of failures of each kind |
 //! | `TUMEN_HOSTS_SECONDS` | 15 | time in which false alarms are counted |
 //! | `TUMEN_HOSTS_LOSS` | 1 | percentage of packets that are lost meanwhile |
@@ -12,20 +12,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{env_number, with_checked_history, writer};
+use super::{env_number, lease, with_checked_history, writer};
 use crate::history::{Chance, Stops};
-use tumen_harness::{Cluster, hosts};
+use tumen_harness::{Cluster, Options, hosts};
 
-fn start() -> (Cluster, Duration) {
-    let lease = env_number("TUMEN_HOSTS_LEASE_MS", 1500);
+fn start() -> Cluster {
+    let options = match env_number("TUMEN_HOSTS_LEASE_MS", 0) {
+        0 => super::options(),
+        lease => with_lease(lease),
+    };
+    let mut cluster = Cluster::prepare(3, options);
+    super::start(&mut cluster);
+    cluster
+}
+
+fn with_lease(lease: u64) -> Options {
     let election = (lease * 48 / 100).min(300);
     let [length, max, min, heartbeat] =
         [lease, election, election / 2, election / 6].map(|ms| format!("{ms}ms"));
     let options = super::options().flags(&["--lease", &length, "--heartbeat", &heartbeat]);
-    let options = options.flags(&["--election-timeout-min", &min, "--election-timeout-max", &max]);
-    let mut cluster = Cluster::prepare(3, options);
-    super::start(&mut cluster);
-    (cluster, Duration::from_millis(lease))
+    options.flags(&["--election-timeout-min", &min, "--election-timeout-max", &max])
 }
 
 #[test]
@@ -34,7 +40,7 @@ fn the_pause_after_a_kill_or_a_freeze_ends_soon_after_the_lease() {
     if hosts::has_passed() {
         return;
     }
-    let (mut cluster, lease) = start();
+    let mut cluster = start();
     let rounds = env_number("TUMEN_HOSTS_ROUNDS", 1);
     let failures = [
         ("kill of the leader", 0, Failure::Kill),
@@ -47,18 +53,28 @@ fn the_pause_after_a_kill_or_a_freeze_ends_soon_after_the_lease() {
         failures.map(|(name, offset, failure)| {
             let mut pauses = Vec::new();
             for _ in 0..rounds {
+                let lease = lease::in_force(cluster);
                 // The leader must be past its own first lease, and the failure falls anywhere between two renewals.
                 thread::sleep(lease + lease * chance.below(100) as u32 / 300);
-                pauses.push(time_pause(cluster, (cluster.leader(0) + offset) % 3, failure));
+                let length = time_pause(cluster, (cluster.leader(0) + offset) % 3, failure);
+                eprintln!("  {name} at a lease of {lease:?}: {length:.2?}");
+                pauses.push(Pause { length, lease });
             }
-            pauses.sort_unstable();
-            (name, pauses[pauses.len() / 2], pauses[pauses.len() - 1])
+            pauses.sort_unstable_by_key(|pause| pause.length);
+            (name, pauses[pauses.len() / 2], pauses[pauses.len() - 1].length)
         })
     });
-    for (name, median, longest) in pauses {
-        eprintln!("  lease {lease:?}, {name}: {median:.2?}, longest of {rounds}: {longest:.2?}");
+    for (name, Pause { length, lease }, longest) in pauses {
+        eprintln!("  lease {lease:?}, {name}: {length:.2?}, longest of {rounds}: {longest:.2?}");
     }
-    assert!(pauses.iter().all(|(_, median, _)| *median < lease + Duration::from_millis(1500)));
+    assert!(pauses.iter().all(|(_, median, _)| median.length < median.lease + Duration::from_millis(1500)));
+}
+
+#[derive(Clone, Copy)]
+struct Pause {
+    length: Duration,
+    /// The lease in force before the failure.
+    lease: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -92,36 +108,45 @@ fn delay_loss_and_a_busy_processor_cause_no_failover() {
     if hosts::has_passed() {
         return;
     }
-    let (mut cluster, lease) = start();
+    let mut cluster = start();
     let seconds = env_number("TUMEN_HOSTS_SECONDS", 15);
     let loss = env_number("TUMEN_HOSTS_LOSS", 1);
     cluster.hosts().delay(Duration::from_millis(1), Duration::from_millis(4));
     cluster.hosts().lose(loss as u32);
     let keys = writer::each_partition(&cluster);
     let before = alarms(&cluster);
+    let mut has_lease_changed = false;
     let (writes, after) = with_checked_history(&mut cluster, |cluster| {
         writer::write_during(cluster, &[0], keys, |cluster| {
-            keep_busy(env_number("TUMEN_HOSTS_BUSY", 2), Duration::from_secs(seconds));
+            keep_busy(env_number("TUMEN_HOSTS_BUSY", 2), || {
+                has_lease_changed = lease::watch(cluster, Duration::from_secs(seconds));
+            });
             alarms(cluster)
         })
     });
-    let [pauses, elections, snapshots] = [0, 1, 2].map(|at| after[at] - before[at]);
+    let [pauses, elections, snapshots, epochs] = [0, 1, 2, 3].map(|at| after[at] - before[at]);
     writer::print(&writes);
     eprintln!(
-        "  lease {lease:?}, {loss} % loss, {seconds} s: {pauses} expired leases, {elections} elections, {snapshots} snapshots"
+        "  {loss} % loss, {seconds} s: {pauses} expired leases, {elections} elections, {snapshots} snapshots, {epochs} epochs"
     );
-    assert_eq!(snapshots, 0, "a node was taken for dead");
+    assert_eq!(epochs, 0, "a node was taken for dead");
+    assert!(snapshots == 0 || has_lease_changed, "only a change of the lease needs snapshots");
     assert!(writer::failed(&writes).is_empty(), "{:?}", writer::failed(&writes)[0]);
 }
 
-/// The numbers of expired leases, of elections and of snapshots so far.
-fn alarms(cluster: &Cluster) -> [u64; 3] {
+/// The numbers of expired leases, of elections, of snapshots and of epochs so far.
+fn alarms(cluster: &Cluster) -> [u64; 4] {
     let expired = (0..3).map(|number| cluster.node(number).log().matches("lease expired").count() as u64);
     let shown = cluster.get(0, "/cluster");
-    [expired.sum(), shown["term"].as_u64().unwrap(), shown["version"].as_u64().unwrap()]
+    [
+        expired.sum(),
+        shown["term"].as_u64().unwrap(),
+        shown["version"].as_u64().unwrap(),
+        lease::epochs(cluster),
+    ]
 }
 
-fn keep_busy(threads: u64, lasting: Duration) {
+fn keep_busy(threads: u64, during: impl FnOnce()) {
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let _stops = Stops(&stop);
@@ -132,6 +157,6 @@ fn keep_busy(threads: u64, lasting: Duration) {
                 }
             });
         }
-        thread::sleep(lasting);
+        during();
     });
 }

@@ -5,6 +5,7 @@ mod failover;
 mod full_nodes;
 mod hung_disks;
 mod large_data;
+mod lease;
 mod size;
 mod slow_links;
 mod writer;
