@@ -54,8 +54,9 @@ fn the_pause_after_a_kill_or_a_freeze_ends_soon_after_the_lease() {
             let mut pauses = Vec::new();
             for _ in 0..rounds {
                 let lease = lease::in_force(cluster);
-                // The leader must be past its own first lease, and the failure falls anywhere between two renewals.
-                thread::sleep(lease + lease * chance.below(100) as u32 / 300);
+                // The leader must be past its own first lease, and a restarted voter must report its contacts again.
+                // The failure falls anywhere between two renewals.
+                thread::sleep(lease.max(Duration::from_secs(2)) + lease * chance.below(100) as u32 / 300);
                 let length = time_pause(cluster, (cluster.leader(0) + offset) % 3, failure);
                 eprintln!("  {name} at a lease of {lease:?}: {length:.2?}");
                 pauses.push(Pause { length, lease });
