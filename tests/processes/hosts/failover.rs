@@ -96,7 +96,11 @@ fn time_pause(cluster: &mut Cluster, victim: usize, failure: Failure) -> Duratio
     let pause = begun.elapsed();
     match failure {
         Failure::Kill => cluster.launch(victim),
-        Failure::Freeze => cluster.thaw(victim),
+        Failure::Freeze => {
+            // Repeated short freezes count as overload, which lengthens an automatic lease.
+            thread::sleep(Duration::from_secs(2));
+            cluster.thaw(victim);
+        }
     }
     cluster.wait_until_settled();
     super::wait_until_whole(cluster);
