@@ -43,7 +43,7 @@ impl ClusterKinds {
     /// [`problem`](Self::problem).
     pub fn numbering(&self) -> Option<Numbering> {
         let inner = self.lock();
-        inner.known.adopted().filter(|_| inner.problem.is_none()).map(|(_, numbering)| numbering.clone())
+        inner.known.adopted().filter(|_| inner.problem.is_none()).map(|adopted| adopted.numbering.clone())
     }
 
     /// Reason why this node, as a member, can't use its replicas of the users' partitions.

@@ -51,7 +51,7 @@ impl Greeter {
             greeting = greeting.refusing_older_nodes();
         }
         match self.cluster_kinds.known().adopted() {
-            Some((cluster, numbering)) => greeting.with_numbering(*cluster, numbering),
+            Some(adopted) => greeting.with_numbering(adopted.cluster, &adopted.numbering),
             None => greeting,
         }
     }

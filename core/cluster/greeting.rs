@@ -247,12 +247,12 @@ impl Greeting {
             compare(&format!("mode of {kind}"), shown(ours), shown(theirs));
         }
         // A disposable cluster yields, and takes the other's numbering.
-        if let Some((_, numbering)) = self.numbering()
+        if let Some(adopted) = self.numbering()
             && !self.member_of.as_ref().is_some_and(ClusterSummary::is_disposable)
-            && numbering.is_misread_by(&theirs.info, &theirs.replicated_kinds())
+            && adopted.numbering.is_misread_by(&theirs.info, &theirs.replicated_kinds())
         {
             let setting = "the list of replicated workers, which only tumen 0.1.2 or later can change,";
-            compare(setting, numbering.to_string(), theirs.replicated_kinds().to_string());
+            compare(setting, adopted.numbering.to_string(), theirs.replicated_kinds().to_string());
         }
         // An older leader would make a caller a voter.
         if self.info.is_caller() && theirs.info.release() < Release::V0_1_4 {

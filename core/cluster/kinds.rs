@@ -125,11 +125,12 @@ impl Greeting {
     }
 
     /// The sender's cluster and its numbering, if the sender knows them.
-    pub fn numbering(&self) -> Option<(ClusterId, Numbering)> {
+    pub fn numbering(&self) -> Option<Adopted> {
         let text: String =
             self.modes.iter().filter_map(|(kind, _)| kind.as_str().strip_prefix(GREETING_PREFIX)).collect();
         let (cluster, kinds) = text.split_once(':')?;
-        Some((ClusterId(u64::from_str_radix(cluster, 16).ok()?), Numbering::decode(kinds)?))
+        let cluster = ClusterId(u64::from_str_radix(cluster, 16).ok()?);
+        Some(Adopted { cluster, numbering: Numbering::decode(kinds)? })
     }
 
     /// The replicated kinds of the sender's program.
@@ -189,7 +190,16 @@ pub struct KnownKinds {
     peers: BTreeMap<NodeBoot, PeerKinds>,
     /// The snapshot that this node found on its disk, if it records no numbering.
     stored: Option<Arc<Snapshot>>,
-    adopted: Option<(ClusterId, Numbering)>,
+    adopted: Option<Adopted>,
+}
+
+/// The numbering with which a node reads its replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Adopted {
+    /// The cluster to which they belong.
+    pub cluster: ClusterId,
+    /// Its numbering.
+    pub numbering: Numbering,
 }
 
 /// The kinds of workers in one program. `true`: the kind is replicated.
@@ -201,7 +211,7 @@ struct PeerKinds {
     /// `None` for a witness.
     program: Option<Program>,
     replicated: Numbering,
-    adopted: Option<(ClusterId, Numbering)>,
+    adopted: Option<Adopted>,
 }
 
 impl KnownKinds {
@@ -213,7 +223,7 @@ impl KnownKinds {
     /// This snapshot was stored beside the replicas on this node.
     pub fn handle_stored(&mut self, snapshot: Arc<Snapshot>) {
         match Numbering::recorded_in(&snapshot) {
-            Some(numbering) => self.adopted = Some((snapshot.cluster, numbering)),
+            Some(numbering) => self.adopted = Some(Adopted { cluster: snapshot.cluster, numbering }),
             None => self.stored = Some(snapshot),
         }
     }
@@ -239,12 +249,13 @@ impl KnownKinds {
     /// # Errors
     /// This node can't use the replicas of the users' partitions.
     pub fn handle_snapshot(&mut self, snapshot: &Snapshot, me: &NodeBoot) -> Result<(), UnknownNumbering> {
-        self.adopted.take_if(|(cluster, _)| *cluster != snapshot.cluster);
+        self.adopted.take_if(|adopted| adopted.cluster != snapshot.cluster);
         if Numbering::recorded_in(snapshot).is_none() && !snapshot.names(me) {
             return Ok(());
         }
         let numbering = self.numbering_of(snapshot)?;
-        let (_, ours) = self.adopted.get_or_insert_with(|| (snapshot.cluster, numbering.clone()));
+        let adopt = || Adopted { cluster: snapshot.cluster, numbering: numbering.clone() };
+        let ours = &self.adopted.get_or_insert_with(adopt).numbering;
         if *ours != numbering {
             return Err(UnknownNumbering::Contradicted { ours: ours.clone(), recorded: numbering });
         }
@@ -258,7 +269,7 @@ impl KnownKinds {
     }
 
     /// The cluster and the numbering with which this node reads its replicas.
-    pub const fn adopted(&self) -> Option<&(ClusterId, Numbering)> {
+    pub const fn adopted(&self) -> Option<&Adopted> {
         self.adopted.as_ref()
     }
 }

@@ -49,11 +49,6 @@ impl Seeds {
         Self { discover: Some(discover), ..Self::fixed::<String>([]) }
     }
 
-    /// Uses all addresses that DNS returns for these names, given as `host:port`.
-    pub fn dns(names: Vec<String>) -> Self {
-        Self::discovered(Arc::new(move || Box::pin(look_up(names.clone()))))
-    }
-
     /// Adds these addresses.
     #[must_use]
     pub fn and_fixed<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
@@ -101,15 +96,4 @@ impl fmt::Debug for Seeds {
             .field("refresh", &self.refresh)
             .finish()
     }
-}
-
-async fn look_up(names: Vec<String>) -> Vec<String> {
-    let mut found = Vec::new();
-    for name in names {
-        match tokio::net::lookup_host(&name).await {
-            Ok(addresses) => found.extend(addresses.map(|address| address.to_string())),
-            Err(error) => tracing::warn!(%name, %error, "seed name not resolved"),
-        }
-    }
-    found
 }

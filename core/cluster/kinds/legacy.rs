@@ -44,7 +44,7 @@ impl KnownKinds {
     /// None is recorded, and the data may have been written with different ones.
     pub fn numbering_of(&self, snapshot: &Snapshot) -> Result<Numbering, UnknownNumbering> {
         let mut adopted = self.adopted.iter().chain(self.peers.values().flat_map(|peer| &peer.adopted));
-        let adopted = || Some(adopted.find(|(cluster, _)| *cluster == snapshot.cluster)?.1.clone());
+        let adopted = || Some(adopted.find(|it| it.cluster == snapshot.cluster)?.numbering.clone());
         if let Some(numbering) = Numbering::recorded_in(snapshot).or_else(adopted) {
             return Ok(numbering);
         }

@@ -71,7 +71,7 @@ fn snapshots_and_greetings_carry_any_numbering() {
         assert_eq!(snapshot.members[0].info.hosted().count(), 0);
         let greeting =
             greeting(&snapshot, 0, &["own", "tumen:store:1:2:3"]).with_numbering(ClusterId(7), &expected);
-        assert_eq!(greeting.numbering(), Some((ClusterId(7), expected)));
+        assert_eq!(greeting.numbering(), Some(Adopted { cluster: ClusterId(7), numbering: expected }));
         assert_eq!(greeting.replicated_kinds(), numbering(&["own"]));
     }
 }
@@ -152,7 +152,7 @@ fn a_node_never_changes_its_numbering_within_a_cluster() {
     assert!(matches!(known.handle_snapshot(&other, &me), Err(UnknownNumbering::Contradicted { .. })));
     other.cluster = ClusterId(2);
     assert_eq!(known.handle_snapshot(&other, &me), Ok(()));
-    assert_eq!(known.adopted(), Some(&(ClusterId(2), numbering(&["bonus"]))));
+    assert_eq!(known.adopted(), Some(&Adopted { cluster: ClusterId(2), numbering: numbering(&["bonus"]) }));
 }
 
 #[test]
