@@ -33,7 +33,7 @@
 //! store id) wins. A proof on only one voter gains nothing, because the others reject it until the lease has expired.
 //!
 //! `heartbeat` and both timeouts can be changed safely, as long as [`Settings::check`] accepts them and a node's lease stays
-//! longer than twice `election_timeout_max`. The safety of consensus never depends on them. Failover without a proof in 100
+//! at least twice `election_timeout_max`. The safety of consensus never depends on them. Failover without a proof in 100
 //! ms would need an `election_timeout_max` of 80 ms, heartbeats of 10 ms, and a machine on which no thread and no fsync is
 //! ever 60 ms late. Otherwise healthy leaders would be replaced.
 
@@ -190,6 +190,8 @@ impl ConsensusState {
             return Ok(());
         }
         let shared = Arc::clone(&self.handle.shared);
+        // An earlier boot, or a voter that this one replaces, may have confirmed an older leader until now.
+        shared.connections.record_contact(false);
         let log = RaftLog::new(shared.store.clone(), Arc::clone(&shared.proposals));
         let mut log = tokio::time::timeout(CLAIM_MAX, log).await?;
         log.resign_leadership().await?;
@@ -204,7 +206,6 @@ impl ConsensusState {
         shared.raft.store(Some(Arc::clone(&raft)));
         let tasks = vec![
             Task::spawn(background_tasks::publish_metrics(Arc::clone(&shared), Arc::clone(&raft))),
-            Task::spawn(background_tasks::send_heartbeats(Arc::clone(&shared), Arc::clone(&raft))),
             Task::spawn(background_tasks::confirm_leadership(Arc::clone(&shared), Arc::clone(&raft))),
             Task::spawn(background_tasks::watch_log_behind(Arc::clone(&shared))),
             Task::spawn(voter_changes::complete_interrupted_changes(Arc::clone(&shared), Arc::clone(&raft))),
