@@ -164,7 +164,7 @@ impl Router {
         match self.send_attempt(call, identity, deadline) {
             (version, Ok(pending)) => CallProgress::FirstTry { version, pending, numbered },
             (version, Err(failure)) => {
-                self.continue_call(call, deadline, numbered, (version, AttemptOutcome::Reply(Err(failure))))
+                self.continue_call(call, deadline, numbered, version, AttemptOutcome::Reply(Err(failure)))
             }
         }
     }
