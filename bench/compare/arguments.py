@@ -1,0 +1,67 @@
+"""The command line."""
+
+import os
+from argparse import ArgumentParser, ArgumentTypeError, Namespace, RawDescriptionHelpFormatter
+from pathlib import Path
+
+from systems import SYSTEMS
+
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parents[2] / "target")).absolute()
+
+
+def parse(description: str) -> Namespace:
+    parser = ArgumentParser("bench/compare", description=description, formatter_class=RawDescriptionHelpFormatter)
+    commands = parser.add_subparsers(dest="command", required=True)
+    install = commands.add_parser("install", help="install etcd, Valkey, Node.js and Restate; needs micromamba")
+    run = commands.add_parser(
+        "run",
+        help="measure, and print a Markdown table",
+        epilog="systems:\n" + "\n".join(f"  {name:28}{system.description}" for name, system in SYSTEMS.items()),
+        formatter_class=RawDescriptionHelpFormatter,
+    )
+    for command in (install, run):
+        add_path(command, "--peers", "folder of the installed peers", TARGET / "compare/peers")
+    run.add_argument("systems", nargs="*", type=system_name, metavar="SYSTEM", help="what to measure (default: all)")
+    run.add_argument("--seconds", type=positive, default=5, help="time for each rate (default: %(default)s)")
+    run.add_argument("--rounds", type=positive, default=3, help="new clusters of each system (default: %(default)s)")
+    run.add_argument("--keys", type=positive, default=10_000, help="number of keys (default: %(default)s)")
+    run.add_argument("--no-failover", action="store_true", help="kill no node")
+    run.add_argument("--json", type=output_file, metavar="PATH", help="also write all rounds' figures to this file")
+    add_path(run, "--data", "folder for the servers' data, on the disk to measure", TARGET / "compare/data")
+    add_path(run, "--tumen", "the command tumen", TARGET / "release/tumen")
+    add_path(run, "--counter", "the program of counter.rs", TARGET / "release/compare-counter")
+    add_path(run, "--etcd", "etcd")
+    add_path(run, "--valkey", "valkey-server")
+    add_path(run, "--restate", "restate-server")
+    add_path(run, "--node", "Node.js, for Restate's handler")
+    add_path(run, "--node-modules", "folder with @restatedev/restate-sdk")
+    return parser.parse_args()
+
+
+def add_path(parser: ArgumentParser, flag: str, meaning: str, default: Path | None = None) -> None:
+    shown = "%(default)s" if default else "from --peers"
+    parser.add_argument(flag, type=absolute, metavar="PATH", default=default, help=f"{meaning} (default: {shown})")
+
+
+def absolute(text: str) -> Path:
+    """Servers run in another folder."""
+    return Path(text).absolute()
+
+
+def output_file(text: str) -> Path:
+    path = absolute(text)
+    if path.is_dir() or not path.parent.is_dir():
+        raise ArgumentTypeError(f"{text} is not a file in an existing folder")
+    return path
+
+
+def positive(text: str) -> int:
+    if not text.isdecimal() or int(text) == 0:
+        raise ArgumentTypeError(f"{text} is not a whole number above 0")
+    return int(text)
+
+
+def system_name(text: str) -> str:
+    if text not in SYSTEMS:
+        raise ArgumentTypeError(f"{text} is not one of {', '.join(SYSTEMS)}")
+    return text

@@ -1,0 +1,28 @@
+//! A node with one counter for each key: `POST /entities/counter/{key}/add`. The environment has its settings.
+
+use tumen::config::LogFormat;
+use tumen::prelude::*;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Counter(u64);
+
+#[tumen::entity("counter")]
+impl Counter {
+    // With the form of a tuple struct, the body is a bare number, as in the requests to Restate.
+    #[was(Add(..))]
+    #[http]
+    fn add(&mut self, amount: u64) -> u64 {
+        self.0 += amount;
+        self.0
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    tumen::logs::init(LogFormat::Text, "warn").map_err(Error::rejected)?;
+    let node = Node::builder("bench", "node").env().register::<Counter>().start().await?;
+    node.run_until_signal().await
+}
