@@ -9,6 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::format::Format;
 use tumen_core::cluster::founding::FoundingDecision;
+use tumen_core::cluster::lease::own_lease_service;
 use tumen_core::cluster::loopback::Loopback;
 use tumen_core::cluster::mark::Mark;
 use tumen_core::cluster::member::NodeInfo;
@@ -129,6 +130,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         snapshots.clone(),
         lease_guard.clone(),
         stored_cluster,
+        settings.coordinator.lease.length,
     ));
     let greeter = Greeter {
         groups: settings.groups.clone(),
@@ -187,8 +189,9 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         transport.clone(),
         replicas,
     );
-    if let Some(stored) = replication.stored_snapshot() {
+    if let Some(stored) = replication.storage().stored_snapshot() {
         identity.switch_stage.handle_snapshot(&stored);
+        identity.lease.handle_snapshot(&stored);
     }
     let entities = crate::entities::worker_kind(crate::entities::EntityKinds::default());
     let built_in = Kinds::new(vec![entities]).expect("one built-in kind");
@@ -375,7 +378,10 @@ fn node_flags(settings: &Settings, kinds: &Kinds) -> Vec<String> {
         ),
     ];
     let shown = flags.into_iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag.service());
-    shown.chain(settings.listens_on.map(Loopback::service)).collect()
+    shown
+        .chain(settings.listens_on.map(Loopback::service))
+        .chain(settings.own_lease.map(own_lease_service))
+        .collect()
 }
 
 /// Returns the services that the node announces: kinds of workers, entities and children, features and marks, sorted.
@@ -428,7 +434,7 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
     let failing = Arc::clone(lifecycle);
     let replication = runtime.replication.clone();
     lifecycle.spawn_until_stopping(async move {
-        let why = replication.disk_failed().await;
+        let why = replication.storage().disk_failed().await;
         failing.spawn_fail(format!("its replicas cannot be stored: {why}"));
     });
     // The subscription is made here, because Raft's tasks may run before this one.

@@ -16,7 +16,7 @@ use tumen_core::ids::Version;
 use super::events::Event;
 use super::parts::NodeParts;
 use super::raft_events::{SnapshotFrame, assignments_topic};
-use super::{leader_requests, legacy, lost_members, recovering, side_changes};
+use super::{leader_requests, lease_setting, legacy, lost_members, recovering, side_changes};
 use crate::cluster::config_store::ConfigStore;
 use crate::cluster::health_monitor::Health;
 use crate::cluster::pubsub::TopicEvent;
@@ -117,6 +117,7 @@ pub(super) async fn follow_snapshots(parts: Arc<NodeParts>, mut snapshots: Recei
             continue;
         }
         legacy::handle_snapshot(&parts, previous.as_deref(), &snapshot);
+        lease_setting::handle_snapshot(&parts, previous.as_deref(), &snapshot);
         if snapshot.servers().count() > 1 {
             parts.identity.record_other_members();
         }
@@ -163,6 +164,7 @@ pub(super) async fn follow_configuration(
         let view = Arc::clone(&*configuration.view());
         // The floor comes first, because a primary acts on a departure immediately.
         replication
+            .floors()
             .handle_floor(view.cluster().map_or_else(Floor::unknown, |_| Floor::of(view.configuration())));
         health.report_power_cut(power_cuts::affected(view.configuration()).into_iter().collect());
         let departures = Departures::of(view.configuration());
