@@ -149,7 +149,7 @@ impl World {
             Duration::from_nanos((on_fast.as_nanos() * 1_000_000).div_ceil(fast_rate).try_into().unwrap());
         let of_voters = self.voters.iter_mut().map(|voter| &mut voter.now);
         for (at, now) in of_voters.chain(self.servers.iter_mut().map(|server| &mut server.now)).enumerate() {
-            *now = *now + if slow & (1 << at) == 0 { on_fast } else { on_slow };
+            *now += if slow & (1 << at) == 0 { on_fast } else { on_slow };
         }
     }
 
