@@ -12,7 +12,7 @@ struct Counter(u64);
 #[tumen::entity("counter")]
 impl Counter {
     // With the form of a tuple struct, the body is a bare number, as in the requests to Restate.
-    #[was(Add(..))]
+    #[was(counter::Add(..))]
     #[http]
     fn add(&mut self, amount: u64) -> u64 {
         self.0 += amount;
