@@ -20,7 +20,7 @@ fn tumen(cluster: &Cluster, asked: usize, line: &str) -> Result<String, String> 
 }
 
 /// Repeats the command, because on a loaded machine the leader may change.
-pub(crate) fn set_lease(cluster: &Cluster, asked: usize, value: &str) -> String {
+fn set_lease(cluster: &Cluster, asked: usize, value: &str) -> String {
     wait_until("the lease is set", PATIENCE, || tumen(cluster, asked, &format!("cluster set lease {value}")))
 }
 

@@ -67,7 +67,7 @@ fn a_cluster_that_is_founded_on_slow_links_serves_and_fails_over() {
         round_trip(),
         begun.elapsed()
     );
-    assert_serves(&mut cluster);
+    with_checked_history(&mut cluster, assert_serves);
 
     let leader = cluster.leader(0);
     let key = cluster.key_of(leader);
@@ -88,8 +88,8 @@ fn a_cluster_whose_links_become_slow_lengthens_its_lease_and_serves() {
     super::start(&mut cluster);
     let before = epochs(&cluster);
     let keys = writer::each_partition(&cluster);
-    let (writes, ()) = with_checked_history(&mut cluster, |cluster| {
-        writer::write_during(cluster, &[0, 1, 2], keys, |cluster| {
+    with_checked_history(&mut cluster, |cluster| {
+        let (writes, ()) = writer::write_during(cluster, &[0, 1, 2], keys, |cluster| {
             cluster.hosts().delay(round_trip() / 2, Duration::ZERO);
             watch(cluster, Duration::from_secs(10));
             wait_until("the lease fits", PATIENCE, || {
@@ -97,11 +97,11 @@ fn a_cluster_whose_links_become_slow_lengthens_its_lease_and_serves() {
                 check(lease >= 3 * round_trip(), || format!("{lease:?}"))
             });
             super::wait_until_whole(cluster);
-        })
+        });
+        eprintln!("  while the lease adapted, {} epochs began", epochs(cluster) - before);
+        writer::print(&writes);
+        assert_serves(cluster);
     });
-    eprintln!("  while the lease adapted, {} epochs began", epochs(&cluster) - before);
-    writer::print(&writes);
-    assert_serves(&mut cluster);
 }
 
 /// Checks that writes through all nodes succeed, without a failover.
@@ -109,9 +109,7 @@ fn assert_serves(cluster: &mut Cluster) {
     let keys = writer::each_partition(cluster);
     let before = epochs(cluster);
     let lasting = Duration::from_secs(env_number("TUMEN_HOSTS_SECONDS", 15));
-    let (writes, _) = with_checked_history(cluster, |cluster| {
-        writer::write_during(cluster, &[0, 1, 2], keys, |cluster| watch(cluster, lasting))
-    });
+    let (writes, _) = writer::write_during(cluster, &[0, 1, 2], keys, |cluster| watch(cluster, lasting));
     writer::print(&writes);
     assert!(writer::failed(&writes).is_empty(), "{:?}", writer::failed(&writes)[0]);
     assert_eq!(epochs(cluster), before, "a node was taken for dead");
@@ -149,7 +147,10 @@ fn histories_are_linearizable_while_the_lease_changes_under_faults() {
     eprintln!("  {summary}\n  {} operations across {changes} changes are linearizable", checked.operations);
     assert!(changes >= 2, "the lease has hardly changed");
     // No interrupted change blocks the next one.
-    crate::lease::set_lease(&cluster, 0, "1100ms");
+    wait_until("the lease is set", PATIENCE, || {
+        let answer = cluster.http.put(&addresses[0], "/cluster/settings/lease", r#"{"value":"1100ms"}"#)?;
+        check(answer.status == 200, || answer.text())
+    });
     assert_eq!(in_force(&cluster), Duration::from_millis(1100));
 }
 
