@@ -56,6 +56,8 @@ const LOST_RELEASE_WITHIN: Duration = Duration::from_secs(5);
 pub trait CoordinatorEnvironment: Send + Sync + 'static {
     /// Proposes to Raft.
     fn commit(&self, command: Command, within: Duration) -> BoxFuture<'static, ProposalOutcome>;
+    /// Waits until every earlier proposal is applied or has failed for good. `None`: this node does not lead.
+    fn flush_proposals(&self) -> Option<BoxFuture<'static, ()>>;
     /// Returns the committed state, as far as this node has applied it.
     fn control_state(&self) -> Arc<ControlState>;
     /// Returns what this node knows about the kinds of its program, its peers and its cluster.
@@ -148,6 +150,8 @@ pub enum AssignmentCoordinatorMsg {
         /// The outcome.
         outcome: ProposalOutcome,
     },
+    /// The proposals from before this start of the actor have ended.
+    Flushed,
     /// Proposed steps were committed or refused, or their outcome is unknown.
     InSyncUpdated,
     /// Outcome of a proposed write to the configuration.
@@ -215,6 +219,7 @@ impl fmt::Debug for AssignmentCoordinatorMsg {
             Self::LeaseRequest(_) => "LeaseRequest",
             Self::LeaseNeed { .. } => "LeaseNeed",
             Self::Request(..) => "Request",
+            Self::Flushed => "Flushed",
             Self::Tick => "Tick",
             Self::RequestExpired(_) => "RequestExpired",
             Self::LeftCluster { .. } => "LeftCluster",
@@ -268,6 +273,8 @@ enum WaitCondition {
 pub struct AssignmentCoordinatorState {
     coordinator: Coordinator,
     is_leader: bool,
+    /// True while a snapshot from before this start of the actor may still commit. It may depose any node.
+    is_flushing: bool,
     peers: BTreeMap<NodeBoot, NodeInfo>,
     timer: Option<Timer>,
     waiting: Vec<WaitingRequest>,
@@ -646,11 +653,24 @@ impl Actor for AssignmentCoordinator {
     type State = AssignmentCoordinatorState;
     type Arguments = ();
 
-    async fn pre_start(&self, _: ActorRef<Self::Msg>, (): ()) -> Result<Self::State, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        myself: ActorRef<Self::Msg>,
+        (): (),
+    ) -> Result<Self::State, ActorProcessingErr> {
         let coordinator = (self.coordinator_factory)();
+        let flushing = self.environment.flush_proposals();
+        let is_flushing = flushing.is_some();
+        if let Some(flushing) = flushing {
+            task::spawn(async move {
+                flushing.await;
+                drop(myself.cast(AssignmentCoordinatorMsg::Flushed));
+            });
+        }
         Ok(AssignmentCoordinatorState {
             coordinator,
             is_leader: false,
+            is_flushing,
             peers: BTreeMap::new(),
             timer: None,
             waiting: Vec::new(),
@@ -692,6 +712,12 @@ impl Actor for AssignmentCoordinator {
                 }
                 state.coordinator.handle_leadership(now, leader, term, first_entry_applied)
             }
+            AssignmentCoordinatorMsg::Flushed => {
+                state.is_flushing = false;
+                coordinator.handle_control(now, &self.environment.control_state())
+            }
+            // Without a confirmation the coordinator grants no lease, and counts no member as lost.
+            AssignmentCoordinatorMsg::QuorumAck { .. } if state.is_flushing => Vec::new(),
             AssignmentCoordinatorMsg::QuorumAck { term, stamp } => {
                 coordinator.handle_quorum_ack(now, term, stamp)
             }

@@ -22,6 +22,10 @@ use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::partitions::partition_manager::{ManagerListener, PartitionManagerMsg};
 use crate::replication::{EpochReleaser, InSyncUpdateSender};
 
+/// Deadline for the empty command that follows all proposals, and the delay before it is repeated.
+const FLUSH_WITHIN: Duration = Duration::from_secs(2);
+const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(50);
+
 /// The surroundings of the coordinator and of the partition manager.
 pub(super) struct NodeEnvironment {
     parts: Weak<NodeParts>,
@@ -37,8 +41,9 @@ impl NodeEnvironment {
 impl CoordinatorEnvironment for NodeEnvironment {
     fn commit(&self, command: Command, within: Duration) -> BoxFuture<'static, ProposalOutcome> {
         let parts = self.parts.upgrade();
+        let proposing = parts.as_ref().and_then(|it| Arc::clone(&it.raft.proposing).try_read_owned().ok());
         Box::pin(async move {
-            let Some(parts) = parts else { return ProposalOutcome::Unknown };
+            let Some((parts, _proposing)) = parts.zip(proposing) else { return ProposalOutcome::Unknown };
             let deadline = parts.clock.now() + within;
             match parts.raft.consensus().commit(command, deadline).await {
                 Ok(outcome) => ProposalOutcome::Committed(outcome),
@@ -49,6 +54,24 @@ impl CoordinatorEnvironment for NodeEnvironment {
                 }
             }
         })
+    }
+
+    fn flush_proposals(&self) -> Option<BoxFuture<'static, ()>> {
+        // The first entry of a later term does the same.
+        let leads = |parts: &Arc<NodeParts>| parts.raft.consensus().leadership().borrow().first_entry_applied;
+        let proposing = Arc::clone(&self.parts.upgrade().filter(leads)?.raft.proposing);
+        let parts = Weak::clone(&self.parts);
+        Some(Box::pin(async move {
+            drop(proposing.write().await);
+            // A proposal that has timed out may still be in the log. It is applied before this one.
+            while let Some(parts) = parts.upgrade().filter(leads) {
+                let deadline = parts.clock.now() + FLUSH_WITHIN;
+                if parts.raft.consensus().commit(Command::UpdateInSync(Vec::new()), deadline).await.is_ok() {
+                    return;
+                }
+                tokio::time::sleep(FLUSH_RETRY_DELAY).await;
+            }
+        }))
     }
 
     fn control_state(&self) -> Arc<ControlState> {

@@ -113,6 +113,8 @@ pub(super) struct CurrentRaftNode {
     pub(super) data_dir: Option<PathBuf>,
     /// Held during a recovery of the cluster from this node.
     pub(super) recovery_lock: tokio::sync::Mutex<()>,
+    /// Each proposal of the coordinator shares it until it has ended, also if the coordinator fails meanwhile.
+    pub(super) proposing: Arc<tokio::sync::RwLock<()>>,
 }
 
 impl CurrentRaftNode {
@@ -129,7 +131,17 @@ impl CurrentRaftNode {
         let node = ArcSwap::from_pointee(node);
         let name = identity.info.id.node.clone();
         let recovery_lock = tokio::sync::Mutex::default();
-        Ok(Self { node, name, clock, transport, identity, settings, data_dir, recovery_lock })
+        Ok(Self {
+            node,
+            name,
+            clock,
+            transport,
+            identity,
+            settings,
+            data_dir,
+            recovery_lock,
+            proposing: Arc::default(),
+        })
     }
 
     /// Returns the current Raft node.
