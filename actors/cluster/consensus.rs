@@ -111,6 +111,9 @@ pub struct ConsensusState {
 struct RunningRaft {
     raft: Arc<Raft>,
     election: Election,
+    /// True if the present round of pre-votes is left to a rival. A voter that stood just after it voted for the rival would
+    /// depose the winner, and double the pause.
+    yields_round: bool,
     /// This node's last reported vote.
     vote: Vote,
     membership: Arc<StoredMembership>,
@@ -214,7 +217,15 @@ impl ConsensusState {
             Election::new(shared.clock.now(), store_id, shared.settings.timing(), clock::random_u64());
         let vote = Vote::default();
         let membership = Arc::default();
-        self.running = Some(RunningRaft { raft, election, vote, membership, timer: None, _tasks: tasks });
+        self.running = Some(RunningRaft {
+            raft,
+            election,
+            yields_round: false,
+            vote,
+            membership,
+            timer: None,
+            _tasks: tasks,
+        });
         Ok(())
     }
 
@@ -253,14 +264,18 @@ impl ConsensusState {
                 }
                 running.vote = vote;
             }
-            ConsensusMsg::PreVote { last_log, reply } => {
+            ConsensusMsg::PreVote { from, last_log, reply } => {
                 let up_to_date = last_log >= running.last_log();
                 // A leader that transfers its leadership wants to be replaced.
                 let is_transferring = shared.successor().is_some();
                 let grants = running.election.would_vote(now, up_to_date) || (is_transferring && up_to_date);
+                // Of two voters whose questions cross, exactly one continues.
+                running.yields_round |= grants && from < *shared.store.node();
                 // The other voter may have stopped waiting.
                 let _ = reply.send(grants);
             }
+            ConsensusMsg::RivalStands => running.yields_round = true,
+            ConsensusMsg::PreVoteGranted { .. } if running.yields_round => {}
             ConsensusMsg::PreVoteGranted { round, voter } => {
                 effect = running.election.handle_pre_vote(now, round, voter);
             }
@@ -277,6 +292,7 @@ impl ConsensusState {
             ConsensusMsg::Start { .. } | ConsensusMsg::Retire { .. } | ConsensusMsg::Failed { .. } => {}
         }
         let effects = effect.into_iter().chain(running.election.handle_tick(now)).collect::<Vec<_>>();
+        running.yields_round &= effects.is_empty();
         for effect in effects {
             self.run_effect(effect);
         }

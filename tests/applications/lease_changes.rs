@@ -83,6 +83,7 @@ async fn a_chosen_lease_outlasts_restarts_until_all_nodes_have_a_new_one() {
     assert_eq!(lease(&cluster), 2 * SECOND);
     cluster.deploy(setup);
     let joined = cluster.add_node().await;
+    cluster.settle().await;
     assert_eq!(cluster.node(joined).runtime().lease_setting().length, 2 * SECOND);
     set(&cluster, None).await;
     assert_eq!(lease(&cluster), ms(600));
@@ -98,7 +99,9 @@ async fn a_cluster_in_the_old_format_keeps_the_former_default() {
 
 #[tokio::test]
 async fn a_side_continues_with_the_lease_of_its_cluster() {
-    let cluster = TestCluster::new(3).start(|node| node.consistency(SplitPolicy::Available).kv()).await;
+    let cluster = TestCluster::new(3)
+        .start(|node| node.consistency(SplitPolicy::Available).mode(tumen::Mode::Async))
+        .await;
     set(&cluster, Some(SECOND)).await;
     cluster.split(&[2]);
     sleep(15 * SECOND).await;
@@ -131,11 +134,15 @@ async fn the_lease_follows_a_slow_link_and_returns_slowly() {
 }
 
 #[tokio::test]
-async fn nodes_join_over_slow_links_and_fail_over() {
+#[ignore = "simulates three clusters for a minute each"]
+async fn nodes_found_join_and_fail_over_on_slow_links() {
     for latency in [ms(70), ms(150), ms(240)] {
-        let cluster = TestCluster::new(1).start(between_hosts).await;
+        let cluster = TestCluster::new(3).start(between_hosts).await;
+        // Without disks the nodes found a new cluster.
+        cluster.kill_all().await;
         cluster.set_latency(latency);
-        cluster.add_node().await;
+        cluster.restart_all().await;
+        cluster.settle().await;
         cluster.add_node().await;
         cluster.settle().await;
         under_load(&cluster, 3, async |load| {

@@ -67,6 +67,7 @@ async fn serve(
             Ok(Reply::Append(response))
         }
         Request::Vote(rpc) => {
+            shared.cast(ConsensusMsg::RivalStands);
             let response = raft.vote(rpc).await.map_err(|error| failed(&error))?;
             let silence = shared.connections.contacts.lock().silence(shared.clock.now());
             Ok(match silence.filter(|_| shared.connections.exchange.port.has_lease_setting(from)) {
@@ -83,7 +84,7 @@ async fn serve(
         }
         Request::PreVote { last_log: last } => {
             let (answer, answered) = oneshot::channel();
-            shared.cast(ConsensusMsg::PreVote { last_log: last, reply: answer });
+            shared.cast(ConsensusMsg::PreVote { from: from.clone(), last_log: last, reply: answer });
             answered.await.map(Reply::PreVote).map_err(|_| Refusal::Idle)
         }
         Request::TakeLeadership => {

@@ -60,6 +60,8 @@ pub enum ConsensusMsg {
     },
     /// Another voter asks whether this one would vote for it.
     PreVote {
+        /// The other voter.
+        from: NodeName,
         /// Last log entry of the other voter.
         last_log: Option<LogId>,
         /// Channel for the answer.
@@ -72,6 +74,8 @@ pub enum ConsensusMsg {
         /// The other voter.
         voter: Life,
     },
+    /// Another voter stands for election.
+    RivalStands,
     /// The leader requests this voter to lead next.
     TakeLeadership,
     /// A node's process has provably ended.
