@@ -59,6 +59,7 @@ mod server;
 mod set_aside;
 mod settings;
 pub mod shapes;
+mod shortcut;
 mod socket;
 mod state;
 mod storage;
@@ -80,7 +81,7 @@ pub use access::Access;
 pub(crate) use access::AccessRules;
 pub(crate) use health::reason_shape;
 pub use role::Role;
-pub(crate) use {own_routes::OwnRoutes, routes::routes, server::Server};
+pub(crate) use {own_routes::OwnRoutes, server::Server};
 
 use crate::node::Node;
 use server::Limits;
@@ -91,6 +92,9 @@ use server::Limits;
 /// The listener does not know its own address.
 pub(crate) fn serve(node: &Node, listener: TcpListener) -> io::Result<Server> {
     let stopping = CancellationToken::new();
-    let routes = routes(node.clone(), stopping.clone());
-    Server::start(listener, routes, Limits::of(node), node.secrets().tls().cloned(), stopping)
+    let app = app::AppState::new(node.clone(), stopping.clone());
+    let guard = guard::Guard::of(node);
+    let routes = routes::routes(app.clone(), guard.clone());
+    let shortcut = Some(shortcut::Shortcut { app, guard });
+    Server::start(listener, routes, shortcut, Limits::of(node), node.secrets().tls().cloned(), stopping)
 }

@@ -9,12 +9,17 @@ use tumen_actors::calls::call_durations::CallDurations;
 use tumen_core::NodeName;
 use tumen_core::partitions::routing::RouteError;
 
+use super::entity_events::watchers_max;
 use super::error_response::ErrorResponse;
+use super::events::LISTENERS_MAX;
 use crate::error::Error;
 use crate::node::Node;
 
 /// Maximum length, in bytes, of a request body with JSON.
 pub(super) const JSON_LEN_MAX: usize = 64 << 10;
+
+/// Maximum total size, in KiB, of request bodies that are being read or processed: 64 MiB.
+const BODIES_KIB_MAX: usize = 64 << 10;
 
 /// State that all handlers share.
 #[derive(Clone)]
@@ -28,6 +33,20 @@ pub(super) struct AppState {
     pub(super) bodies: Arc<Semaphore>,
     pub(super) durations: Arc<CallDurations>,
     pub(super) loads: Arc<Mutex<Option<Loads>>>,
+}
+
+impl AppState {
+    pub(super) fn new(node: Node, stopping: CancellationToken) -> Self {
+        Self {
+            listeners: Arc::new(Semaphore::new(LISTENERS_MAX)),
+            watchers: Arc::new(Semaphore::new(watchers_max(&node))),
+            bodies: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
+            durations: Arc::default(),
+            loads: Arc::default(),
+            node,
+            stopping,
+        }
+    }
 }
 
 /// The loads of the members as JSON, with the time at which they were requested.

@@ -19,7 +19,7 @@ pub(super) async fn check(mut request: Request, next: Next) -> Response {
     }
 }
 
-fn check_headers(method: &Method, headers: &HeaderMap) -> Option<ErrorResponse> {
+pub(super) fn check_headers(method: &Method, headers: &HeaderMap) -> Option<ErrorResponse> {
     if !matches!(*method, Method::PUT | Method::POST | Method::PATCH) {
         return None;
     }

@@ -77,7 +77,11 @@ impl Guard {
     }
 
     /// Checks that the request has one of the required roles, and returns the client's identity.
-    fn authorize(&self, request: &mut Request, required: &[Role]) -> Result<ClientIdentity, ErrorResponse> {
+    pub(super) fn authorize(
+        &self,
+        request: &mut Request,
+        required: &[Role],
+    ) -> Result<ClientIdentity, ErrorResponse> {
         if OPEN_PATHS.contains(&request.uri().path()) {
             return Ok(ClientIdentity::Anybody);
         }

@@ -48,7 +48,7 @@ pub(super) async fn trace(request: Request, next: Next) -> Response {
     call_chain::traced(Step::Http, &name, parent.as_ref(), next.run(request), outcome).await
 }
 
-fn outcome(response: &Response) -> Outcome {
+pub(super) fn outcome(response: &Response) -> Outcome {
     match response.status() {
         StatusCode::SERVICE_UNAVAILABLE => Outcome::Unavailable,
         StatusCode::GATEWAY_TIMEOUT => Outcome::Timeout,

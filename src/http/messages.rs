@@ -1,10 +1,12 @@
 //! `POST /entities/{kind}/{key}/{message}`, and the same for `/workers` and `/children`: calls with JSON as message and reply.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use axum::http::{StatusCode, Uri};
+use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use tumen_actors::partitions::router::Target;
@@ -27,13 +29,17 @@ use crate::text;
 use crate::worker::check_key;
 
 pub(super) async fn call(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
-    let route = find_route(&app, request.uri())?;
+    answer(&app, request).await
+}
+
+pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response, ErrorResponse> {
+    let route = find_route(app, request.uri())?;
     let key = segment(request.uri(), 2)?;
     let delay = sending_delay(route, request.uri())?;
-    let mut options = kv::change_options(&app, request.headers())?;
+    let mut options = kv::change_options(app, request.headers())?;
     options.idempotent = route.is_idempotent;
     let may_change = request.extensions().get::<MayChange>().is_some();
-    let (json, _permit) = kv::read_body(&app, request.into_body(), BODY_LEN_MAX, "the message").await?;
+    let (json, _permit) = kv::read_body(app, request.into_body(), BODY_LEN_MAX, "the message").await?;
     let json =
         text::decode(json.into()).map_err(|why| ErrorResponse::bad_request(format!("the message {why}")))?;
     let encoding = match route.receiver {
@@ -145,13 +151,16 @@ fn sending_delay(route: &JsonRoute, uri: &Uri) -> Result<Option<Duration>, Error
 }
 
 pub(super) fn json_response(json: Vec<u8>) -> Response {
-    ([(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")], json).into_response()
+    let mut response = Response::new(Body::from(json));
+    response.headers_mut().insert(CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
+    response.headers_mut().insert(CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
+    response
 }
 
 fn find_route<'a>(app: &'a AppState, uri: &Uri) -> Result<&'a JsonRoute, ErrorResponse> {
-    let root = segment(uri, 0)?;
-    let kind = segment(uri, 1)?;
-    let name = segment(uri, 3)?;
+    let root = borrow_segment(uri, 0)?;
+    let kind = borrow_segment(uri, 1)?;
+    let name = borrow_segment(uri, 3)?;
     let routes = app.node.json().routes.iter().filter(|route| route.root() == root && route.kind == kind);
     routes.clone().find(|route| route.name == name).ok_or_else(|| {
         let names: Vec<&str> = routes.map(|route| route.name).collect();
@@ -163,10 +172,18 @@ fn find_route<'a>(app: &'a AppState, uri: &Uri) -> Result<&'a JsonRoute, ErrorRe
 
 /// Returns a segment of the path, counted from 0. `%XX` is decoded.
 pub(super) fn segment(uri: &Uri, nth: usize) -> Result<String, ErrorResponse> {
+    borrow_segment(uri, nth).map(Cow::into_owned)
+}
+
+/// As [`segment`], without a copy where nothing is encoded.
+pub(super) fn borrow_segment(uri: &Uri, nth: usize) -> Result<Cow<'_, str>, ErrorResponse> {
     let encoded = uri.path().split('/').nth(nth + 1).unwrap_or_default();
+    if !encoded.contains('%') {
+        return Ok(Cow::Borrowed(encoded));
+    }
     let text =
         kv::percent_decoded(encoded.as_bytes(), false).and_then(|bytes| String::from_utf8(bytes.into()).ok());
-    text.ok_or_else(|| {
+    text.map(Cow::Owned).ok_or_else(|| {
         ErrorResponse::bad_request("the path must be UTF-8, with two hexadecimal digits after each %")
     })
 }

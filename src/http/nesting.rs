@@ -5,6 +5,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
 
+use super::app::AppState;
 use super::guard::Guard;
 use super::routes::built_in;
 use crate::node::Node;
@@ -34,7 +35,8 @@ impl Node {
             prefix.starts_with('/') && !prefix.contains('{'),
             "the prefix of tumen's routes must be a fixed path such as \"/tumen\", not {prefix:?}"
         );
-        let routes = built_in(self.clone(), self.stopping().clone(), Guard::in_own_server(self));
+        let app = AppState::new(self.clone(), self.stopping().clone());
+        let routes = built_in(app, Guard::in_own_server(self));
         Router::new()
             .nest_service(prefix, routes)
             .route_layer(from_fn_with_state(prefix.to_owned(), add_slash))

@@ -2,7 +2,7 @@
 
 use axum::http::{Method, Uri};
 
-use super::messages::segment;
+use super::messages::borrow_segment;
 use crate::json::JsonRoute;
 
 /// The permissions of an HTTP token.
@@ -71,7 +71,7 @@ pub(super) fn required_roles(method: &Method, uri: &Uri, routes: &[JsonRoute]) -
 }
 
 fn is_query(uri: &Uri, root: &str, routes: &[JsonRoute]) -> bool {
-    let (Ok(kind), Ok(name)) = (segment(uri, 1), segment(uri, 3)) else { return false };
+    let (Ok(kind), Ok(name)) = (borrow_segment(uri, 1), borrow_segment(uri, 3)) else { return false };
     routes
         .iter()
         .any(|route| route.is_query && route.root() == root && route.kind == kind && route.name == name)
@@ -87,7 +87,7 @@ pub(super) fn is_data_path(path: &str) -> bool {
     )
 }
 
-fn segments(path: &str) -> [Option<&str>; 5] {
+pub(super) fn segments(path: &str) -> [Option<&str>; 5] {
     let mut segments = path.split('/').skip(1);
     [(); 5].map(|()| segments.next())
 }

@@ -10,8 +10,6 @@ use axum::response::Response;
 use axum::routing::{any, delete, get, post, put};
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
 use tumen_core::GroupId;
 use tumen_core::partitions::replication::State as PartitionState;
 
@@ -26,7 +24,7 @@ use super::draining;
 use super::entities;
 use super::entity_events;
 use super::error_response::ErrorResponse;
-use super::events::{self, LISTENERS_MAX};
+use super::events;
 use super::exchange;
 use super::founding;
 use super::guard::{Guard, cors, guard};
@@ -54,29 +52,22 @@ use super::stored_entities;
 use super::transfers;
 use super::upgrade;
 use crate::json::Receiver;
-use crate::node::{Node, Partition, PartitionStats};
+use crate::node::{Partition, PartitionStats};
 use crate::worker::check_key;
 
-/// Maximum total size, in KiB, of request bodies that are being read or processed: 64 MiB.
-const BODIES_KIB_MAX: usize = 64 << 10;
-
 /// Creates the router of a node's port: tumen's routes, then those of the application.
-pub(crate) fn routes(node: Node, stopping: CancellationToken) -> Router {
-    let access_guard = Guard::of(&node);
-    let own = node.own_routes().router(&node, &access_guard, &stopping);
-    let routes = built_in(node, stopping, access_guard);
+pub(super) fn routes(app: AppState, access_guard: Guard) -> Router {
+    let own = app.node.own_routes().router(&app.node, &access_guard, &app.stopping);
+    let routes = built_in(app, access_guard);
     match own {
         Some(own) => routes.fallback_service(own),
         None => routes,
     }
 }
 
-/// Creates the router with tumen's routes.
-pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Guard) -> Router {
-    let durations = Arc::default();
-    let listeners = Arc::new(Semaphore::new(LISTENERS_MAX));
-    let watchers = Arc::new(Semaphore::new(entity_events::watchers_max(&node)));
-    let bodies = Arc::new(Semaphore::new(BODIES_KIB_MAX));
+/// Creates the router with tumen's routes. The [shortcut](super::shortcut) must follow each change of their layers.
+pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
+    let node = &app.node;
     let kv = || get(kv::get).put(kv::put).delete(kv::delete);
     let mut routes = Router::new();
     // An application without such messages may have this path for a route of its own.
@@ -197,15 +188,7 @@ pub(super) fn built_in(node: Node, stopping: CancellationToken, access_guard: Gu
     if !node.json().access.origins.is_empty() {
         routes = routes.layer(from_fn_with_state(node.clone(), cors));
     }
-    routes.layer(from_fn_with_state(Arc::clone(&durations), measuring::time)).with_state(AppState {
-        node,
-        stopping,
-        listeners,
-        watchers,
-        bodies,
-        durations,
-        loads: Arc::default(),
-    })
+    routes.layer(from_fn_with_state(Arc::clone(&app.durations), measuring::time)).with_state(app)
 }
 
 async fn alive(State(app): State<AppState>) -> Json<shapes::Health> {

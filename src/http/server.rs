@@ -15,12 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::header::UPGRADE;
 use axum::http::{Method, Request, StatusCode};
 use axum::response::IntoResponse;
-use futures_util::TryFutureExt;
 use futures_util::future::{Either, ready};
+use futures_util::{FutureExt, TryFutureExt};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -38,6 +39,7 @@ use tumen_actors::transport::tls::{TLS_HANDSHAKE, Tls};
 use super::audit_layer::Encrypted;
 use super::error_response::ErrorResponse;
 use super::head_timer::HeadTimer;
+use super::shortcut::Shortcut;
 use super::socket::{Closer, Socket, Stream};
 use crate::node::Node;
 
@@ -116,9 +118,10 @@ impl Server {
     ///
     /// # Errors
     /// The listener does not know its own address.
-    pub(crate) fn start(
+    pub(super) fn start(
         listener: TcpListener,
         routes: Router,
+        shortcut: Option<Shortcut>,
         limits: Limits,
         tls: Option<Tls>,
         stopping: CancellationToken,
@@ -135,6 +138,7 @@ impl Server {
         let server = Self { address, stopping, tasks: TaskTracker::new(), abort: CancellationToken::new() };
         let acceptor = Acceptor {
             routes,
+            shortcut: shortcut.map(Arc::new),
             limits,
             tls,
             slots: Arc::new(Semaphore::new(limits.connections_max)),
@@ -173,6 +177,7 @@ impl Drop for Server {
 #[derive(Clone)]
 struct Acceptor {
     routes: Router,
+    shortcut: Option<Arc<Shortcut>>,
     limits: Limits,
     tls: Option<Tls>,
     slots: Arc<Semaphore>,
@@ -249,9 +254,10 @@ impl Acceptor {
         let closer = Closer(socket.shared());
         let limits = self.limits;
         let slots = self.slots;
-        let shared = socket.shared();
+        let shared = &*closer.0;
         let timer = HeadTimer { limits, received: socket.received(), slots: Arc::clone(&slots) };
         let routes = TowerToHyperService::new(self.routes);
+        let shortcut = self.shortcut.as_deref();
         let service = service_fn(move |mut request: Request<Incoming>| {
             let is_refused = if has_slot {
                 is_lasting(&request)
@@ -268,8 +274,11 @@ impl Acceptor {
             if is_encrypted {
                 request.extensions_mut().insert(Encrypted);
             }
-            let shared = Arc::clone(&shared);
-            Either::Right(routes.call(request).inspect_ok(move |response| match response.status() {
+            let response = match shortcut.filter(|shortcut| shortcut.accepts(&request)) {
+                Some(shortcut) => Either::Left(shortcut.serve(request.map(Body::new)).boxed().map(Ok)),
+                None => Either::Right(routes.call(request)),
+            };
+            Either::Right(response.inspect_ok(move |response| match response.status() {
                 StatusCode::SWITCHING_PROTOCOLS => shared.begin_upgrade(),
                 _ => shared.begin_response(),
             }))

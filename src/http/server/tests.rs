@@ -23,7 +23,7 @@ async fn server(limits: Limits) -> Server {
         )
         .route("/never", get(std::future::pending::<String>));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    Server::start(listener, routes, limits, None, CancellationToken::new()).unwrap()
+    Server::start(listener, routes, None, limits, None, CancellationToken::new()).unwrap()
 }
 
 async fn send(server: &Server, request: &[u8]) -> TcpStream {

@@ -1,0 +1,54 @@
+//! Takes plain calls from the node's port to their handler without axum's router, whose layers cost a sixth of a write.
+//!
+//! A request that any further layer would act on is not plain, and takes the router.
+
+use std::time::Instant;
+
+use axum::extract::Request;
+use axum::http::header::ORIGIN;
+use axum::http::{self, Method};
+use axum::response::{IntoResponse, Response};
+use tumen_actors::trace;
+
+use super::app::AppState;
+use super::guard::Guard;
+use super::role::{required_roles, segments};
+use super::{content, measuring, messages};
+
+/// The state and the guard of the router's routes.
+pub(super) struct Shortcut {
+    pub(super) app: AppState,
+    pub(super) guard: Guard,
+}
+
+impl Shortcut {
+    /// Returns whether a request is a call that needs no check of parameters, no CORS, no hook and no span.
+    pub(super) fn accepts<B>(&self, request: &http::Request<B>) -> bool {
+        let is_call = matches!(
+            segments(request.uri().path()),
+            [Some("entities" | "workers"), Some(kind), Some(key), Some(message), None]
+                if !kind.is_empty() && !key.is_empty() && !message.is_empty()
+        );
+        is_call
+            && request.method() == Method::POST
+            && request.uri().query().is_none()
+            && !request.headers().contains_key(ORIGIN)
+            && self.app.node.json().access.hook.is_none()
+            && !trace::is_enabled()
+    }
+
+    /// Checks, answers and counts a request that it accepts, as the router would.
+    pub(super) async fn serve(&self, mut request: Request) -> Response {
+        let begun = Instant::now();
+        let required = required_roles(request.method(), request.uri(), &self.app.node.json().routes);
+        let response = if let Err(rejection) = self.guard.authorize(&mut request, required) {
+            self.guard.reject(&request, rejection)
+        } else if let Some(rejection) = content::check_headers(request.method(), request.headers()) {
+            rejection.into_response()
+        } else {
+            messages::answer(&self.app, request).await.into_response()
+        };
+        self.app.durations.record(measuring::outcome(&response), begun.elapsed());
+        response
+    }
+}
