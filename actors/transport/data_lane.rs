@@ -1,7 +1,7 @@
 //! The data lane: requests and replies, many in flight, on one connection for both directions.
 //!
 //! ```text
-//!  request ─▶ buffer (locked) ─▶ writer: yields once, takes all ─▶ … ─▶ reader: every frame ─▶ server, in batches
+//!  request ─▶ buffer (locked) ─▶ writer: gathers, and takes all ─▶ … ─▶ reader: every frame ─▶ server, in batches
 //!   done  ◀─ reader: every frame ◀─ … ◀─ writer ◀─ buffer (locked) ◀──────────────────────── Responder
 //!
 //!  frame: length (u32) · kind (u8) · id (u64) · request: service (u8), within (u32, ms), body
@@ -11,7 +11,7 @@
 //!
 //! Four properties make it fast:
 //! - A sender only appends a frame to the connection's buffer, and continues.
-//! - The writer yields once before it takes the buffer, so that one write carries the frames of many senders.
+//! - The writer yields before it takes the buffer, so that one write carries the frames of many senders.
 //! - The reader handles every frame of one read before it yields to other tasks.
 //! - The reader completes the caller of a reply itself, without a task or a timer per request.
 
@@ -48,6 +48,11 @@ const FRAME_LEN_MAX: usize = HEADER_LEN + REQUEST_LEN + DATA_LEN_MAX;
 const READ_LEN: usize = 64 << 10;
 /// Number of consecutive reads before the writer gets its turn.
 const READS_AT_ONCE: u32 = 8;
+/// Number of times that the writer lets other tasks run before one write.
+const YIELDS_MAX: usize = 8;
+/// The writer stops gathering once the requests in flight would fill this many writes. With fewer, the two nodes would take turns
+/// instead of working at the same time.
+const WRITES_IN_FLIGHT: usize = 4;
 /// A buffer with a greater capacity is freed after it was written, in bytes.
 const BUFFER_KEPT: usize = 1 << 20;
 
@@ -71,6 +76,8 @@ pub(super) struct DataLane {
 struct LaneState {
     buffer: BytesMut,
     waiting: PendingRequests<Waiter>,
+    /// Number of frames in the buffer.
+    unsent: usize,
     /// Bytes of all requests that wait for a reply.
     waiting_bytes: usize,
     /// Time at which the deadlines' task wakes up.
@@ -102,6 +109,7 @@ impl DataLane {
         let state = LaneState {
             buffer: BytesMut::with_capacity(READ_LEN),
             waiting: PendingRequests::new(),
+            unsent: 0,
             waiting_bytes: 0,
             wakes_at: Moment::MAX,
             writer: None,
@@ -151,6 +159,7 @@ impl DataLane {
         }
         let id = state.waiting.insert(Waiter { done, len, service }, due);
         frame.finish(id);
+        state.unsent += 1;
         state.waiting_bytes += len;
         let is_earliest = due < state.wakes_at;
         if is_earliest {
@@ -202,13 +211,16 @@ impl DataLane {
         let mut full = BytesMut::with_capacity(READ_LEN);
         loop {
             let busy = poll_fn(|cx| self.poll_buffer(cx)).await;
-            // Other tasks may be about to send too. With this yield one write carries the frames of about fifty calls
-            // instead of one. If no other request is in flight, the yield would only delay the single call.
+            // If no other request is in flight, gathering would only delay the single call.
             if busy {
-                tokio::task::yield_now().await;
+                self.gather().await;
             }
             loop {
-                std::mem::swap(&mut self.lock().buffer, &mut full);
+                {
+                    let mut state = self.lock();
+                    state.unsent = 0;
+                    std::mem::swap(&mut state.buffer, &mut full);
+                }
                 if full.is_empty() {
                     break;
                 }
@@ -220,6 +232,21 @@ impl DataLane {
                 }
                 full.clear();
             }
+        }
+    }
+
+    /// Lets other tasks run while they add frames. The larger a write, the more calls share a system call here and a mailbox there.
+    async fn gather(&self) {
+        let mut unsent = self.lock().unsent;
+        for _ in 0..YIELDS_MAX {
+            tokio::task::yield_now().await;
+            let state = self.lock();
+            let is_enough = state.buffer.len() >= READ_LEN / 2
+                || state.unsent * WRITES_IN_FLIGHT >= state.waiting.len() + state.serving;
+            if is_enough || state.unsent == unsent {
+                return;
+            }
+            unsent = state.unsent;
         }
     }
 
@@ -403,6 +430,7 @@ impl DataLane {
             frame.buffer.put_u8(ServeError::ReplyLost as u8);
         }
         frame.finish(id);
+        state.unsent += 1;
         let writer = state.writer(idle);
         drop(guard);
         if let Some(writer) = writer {
