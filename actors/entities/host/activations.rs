@@ -17,6 +17,7 @@ use super::lanes::Work;
 use super::shares::Shares;
 use super::tasks::EntityTasks;
 use crate::calls::delivery::Delivery;
+use crate::entities::cache_hint::will_use;
 use crate::entities::kind::{EntityKind, Hosting};
 use crate::entities::object::Object;
 use crate::entities::timers::TimerCheckpoint;
@@ -189,6 +190,18 @@ impl IndexMut<Place> for Activations {
 }
 
 impl Activation {
+    /// Lets the processor load what a handler will read.
+    #[inline]
+    pub(super) fn warm_up(&self) {
+        will_use(self);
+        if let Some(entity) = self.entity.as_deref() {
+            will_use(entity);
+        }
+        if let Some(stored) = &self.stored {
+            will_use(stored.as_bytes());
+        }
+    }
+
     pub(super) fn set_stored(&mut self, stored: Option<EntityRecord>) {
         // The object takes about as much as its record. Rounding spares most writes the shared counter.
         let len = (ACTIVATION_LEN + 2 * stored.as_ref().map_or(0, |it| it.as_bytes().len()) as u64)

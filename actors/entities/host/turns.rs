@@ -46,6 +46,7 @@ impl EntityHost {
     /// Finds or creates the activation of an entity.
     pub(super) fn activate(&mut self, id: &str, kind: &str) -> Result<Place, CallError> {
         if let Some(place) = self.active.find(id) {
+            self.active[place].warm_up();
             return Ok(place);
         }
         if self.active.len() >= ACTIVE_MAX {
