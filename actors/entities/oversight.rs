@@ -68,16 +68,20 @@ impl Oversight {
             None => code.poll_unpin(cx),
             Some(noting) => crashes.note(&work(), noting, || code.poll_unpin(cx)),
         });
-        let run = self.watched.run(activity, noted).of_entity(&self.id, &self.kind.supervision);
-        let mut run = run.within(self.limit_of(activity).within);
+        let mut run = self
+            .watched
+            .run(activity, noted)
+            .of_entity(&self.id, &self.kind.supervision)
+            .within(self.limit_of(activity).within);
         let ended = match futures_util::poll!(&mut run) {
             Poll::Ready(ended) => ended,
             Poll::Pending if self.has_own_stop_time(activity) => tokio::select! {
                 biased;
-                ended = run => ended,
+                ended = &mut run => ended,
                 () = Box::pin(self.wait_for_kill()) => Err(Interrupted::Killed),
             },
-            Poll::Pending => run.await,
+            // Borrowed, because each handler's future would otherwise have room for it twice.
+            Poll::Pending => (&mut run).await,
         };
         ended.map_err(|why| self.interrupted(activity, why))
     }

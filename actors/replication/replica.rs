@@ -37,6 +37,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tumen_core::cluster::control::InSyncUpdate;
 use tumen_core::cluster::recovery::HeldReplica;
@@ -81,7 +82,7 @@ pub(crate) struct ReplicaActions {
     pub(crate) state_snapshots: Vec<(NodeName, StateSnapshotHeader)>,
     pub(crate) in_sync_updates: Vec<RequestedUpdate>,
     /// Nodes for which log entries wait.
-    pub(crate) ready_nodes: Vec<NodeName>,
+    pub(crate) ready_nodes: SmallVec<[NodeName; 2]>,
     /// Replies that may leave if the lease is still valid.
     pub(crate) replies: Vec<HeldReply>,
     /// True if the journal has taken everything on which these replies depend.

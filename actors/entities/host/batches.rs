@@ -66,7 +66,8 @@ impl EntityHost {
             }
             // An entity stays busy until its entry is logged, because its next handler builds on that record.
             let mut logged = self.batch.log_ended(&self.partition, &self.active, &mut self.mail);
-            for ended in logged.drain(..) {
+            // In place, because they are large.
+            for ended in &mut logged {
                 let place = ended.place;
                 let allows_timers = ended.allows_timers;
                 let has_succeeded = !ended.has_failed && ended.refusal.is_none();
@@ -74,6 +75,7 @@ impl EntityHost {
                 self.settle_tasks(place, has_succeeded);
                 self.advance(place, allows_timers);
             }
+            logged.clear();
             self.batch.recycle(admitted, logged);
         }
     }
@@ -261,19 +263,20 @@ impl EntityHost {
     }
 
     /// Frees the entity. Its object stays only if it equals the stored entity.
-    fn handle_logged(&mut self, Ended { place, record, entity, has_failed, refusal, .. }: Ended) {
-        let activation = &mut self.active[place];
+    fn handle_logged(&mut self, ended: &mut Ended) {
+        let entity = ended.entity.take();
+        let activation = &mut self.active[ended.place];
         let cause = activation.running.take();
         activation.awaited_by.clear();
         if matches!(cause, Some(Cause::Deactivation)) {
             activation.stop = None;
         }
-        match refusal {
-            None if has_failed => activation.entity = activation.timers.roll_back(entity),
+        match ended.refusal.take() {
+            None if ended.has_failed => activation.entity = activation.timers.roll_back(entity),
             None => {
                 activation.timers.commit();
                 activation.entity = entity;
-                if let Some(record) = record {
+                if let Some(record) = ended.record.take() {
                     self.partition.records.handle_logged(activation.stored.as_ref(), &record);
                     activation.set_stored(Some(record).filter(|record| !record.is_deletion()));
                     if self.watches.are_waiting() {

@@ -97,7 +97,11 @@ impl HeldReplies {
     /// Takes out the replies that depend on no entry after `commit_index`.
     fn take_up_to(&mut self, commit_index: u64, into: &mut Vec<HeldReply>) {
         let count = self.0.iter().take_while(|held| held.depends_on.sequence <= commit_index).count();
-        into.extend(self.0.drain(..count));
+        if count > 0 {
+            // Growing would make room for four at least, which takes the allocator's slow path.
+            into.reserve_exact(count);
+            into.extend(self.0.drain(..count));
+        }
     }
 
     /// Answers all waiting replies with `Fenced`, because it is unknown whether their entries will be committed.

@@ -33,6 +33,11 @@ use crate::codec;
 use crate::replication::store::records::{put_entry, take_entry};
 use crate::transport::Responder;
 
+// Estimates by which the list of a frame's messages rarely has to grow.
+const REQUEST_LEN_USUAL: usize = 64;
+const REPLY_LEN_USUAL: usize = 32;
+const MESSAGES_USUAL: usize = 32;
+
 const OTHER: u8 = 0;
 const APPEND: u8 = 1;
 const ACKED: u8 = 2;
@@ -65,7 +70,7 @@ pub(super) fn put_request(into: &mut BytesMut, request: &Request<Bytes>) {
 /// # Errors
 /// A part of the frame is invalid.
 pub(super) fn take_requests(mut frame: Bytes) -> Result<Vec<Request<Bytes>>, MalformedMessage> {
-    let mut requests = Vec::new();
+    let mut requests = Vec::with_capacity((frame.len() / REQUEST_LEN_USUAL).min(MESSAGES_USUAL));
     while frame.has_remaining() {
         requests.push(take_request(&mut frame)?);
     }
@@ -110,7 +115,7 @@ pub(super) fn put_reply(into: &mut BytesMut, reply: &Reply<Bytes>) {
 /// # Errors
 /// A part of the frame is invalid.
 pub(super) fn take_replies(node: &NodeName, mut frame: Bytes) -> Result<Vec<Reply<Bytes>>, MalformedMessage> {
-    let mut replies = Vec::new();
+    let mut replies = Vec::with_capacity((frame.len() / REPLY_LEN_USUAL).min(MESSAGES_USUAL));
     while frame.has_remaining() {
         replies.push(match frame.try_get_u8()? {
             ACKED => {
