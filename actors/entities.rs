@@ -28,7 +28,6 @@
 
 mod backlogs;
 mod busy_keys;
-mod cache_hint;
 mod deadlock;
 mod effect_kind;
 mod events;

@@ -4,6 +4,7 @@
 //!
 //! Log lines name a target below `tumen_actors`, because users' log filters select them by it.
 
+pub mod cache_hint;
 pub mod clock;
 pub mod codec;
 pub mod histogram;

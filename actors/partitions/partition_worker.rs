@@ -89,6 +89,8 @@ pub struct PartitionWorkerState {
     has_finished: bool,
     /// Messages that wait for an instance. They count as part of the mailbox.
     held: Vec<Delivery>,
+    /// Empty between batches, which share its memory.
+    ready: Vec<batches::ReadyReply>,
     /// Time of the next check of their deadlines.
     review_at: Instant,
     /// No timer runs before this time.
@@ -210,6 +212,7 @@ impl Actor for PartitionWorker {
             has_ever_started: false,
             has_finished: false,
             held: Vec::new(),
+            ready: Vec::new(),
             review_at: now,
             timers_from: now,
             label: worker_label(&self.kind.name, info.partition()),

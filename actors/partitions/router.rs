@@ -27,6 +27,7 @@ mod state_transfer;
 mod unregistered;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -83,6 +84,8 @@ pub struct Router {
 struct Shared {
     me: NodeBoot,
     routing_table: ArcSwap<RoutingTable>,
+    /// A copy of the table's fact, which each call reads twice. Loading the table costs two atomic writes.
+    is_without_old_nodes: AtomicBool,
     version: watch::Sender<Version>,
     worker_table: WorkerTable,
     kinds: KindsByGroup,
@@ -109,6 +112,7 @@ impl Router {
         let shared = Shared {
             me,
             routing_table: ArcSwap::default(),
+            is_without_old_nodes: RoutingTable::default().all_know_movable_ids().into(),
             version: watch::Sender::new(Version::ZERO),
             worker_table,
             kinds,
@@ -142,12 +146,20 @@ impl Router {
             return;
         }
         self.shared.unregistered.handle_snapshot(snapshot);
-        self.shared.routing_table.store(Arc::new(RoutingTable::new(snapshot)));
+        self.store_table(RoutingTable::new(snapshot));
         self.shared.version.send_replace(snapshot.version);
     }
 
+    fn store_table(&self, table: RoutingTable) {
+        let is_without_old_nodes = table.all_know_movable_ids();
+        // The copy is never true beside a table for which it is false.
+        self.shared.is_without_old_nodes.fetch_and(is_without_old_nodes, Ordering::SeqCst);
+        self.shared.routing_table.store(Arc::new(table));
+        self.shared.is_without_old_nodes.store(is_without_old_nodes, Ordering::SeqCst);
+    }
+
     fn clear(&self) {
-        self.shared.routing_table.store(Arc::default());
+        self.store_table(RoutingTable::default());
         // Session ids belong to one cluster, and the next cluster starts its own. Because the table is empty now, no later
         // call opens a session in the former cluster. A session that is still opening there ends before it has its id.
         self.shared.client_sessions.end_all();
@@ -248,8 +260,10 @@ impl Router {
         &self.shared.durations
     }
 
-    fn is_without_old_nodes(&self) -> bool {
-        self.shared.routing_table.load().all_know_movable_ids()
+    /// Returns whether all members know the message ids of 0.1.2 and later.
+    #[inline]
+    pub fn is_without_old_nodes(&self) -> bool {
+        self.shared.is_without_old_nodes.load(Ordering::SeqCst)
     }
 
     /// Asks a partition's primary for its running workers. Returns their epoch and kinds.

@@ -343,6 +343,7 @@ impl DataLane {
                 // The caller of a late reply no longer waits.
                 let Some(waiter) = state.waiting.take(id) else { continue };
                 state.waiting_bytes = state.waiting_bytes.saturating_sub(waiter.len);
+                waiter.done.warm_up();
                 received.completed.push((waiter, reply));
             }
             drop(state);

@@ -200,6 +200,14 @@ pub enum ReplyHandler {
 }
 
 impl ReplyHandler {
+    /// Loads the caller's channel into the caches. Such loads overlap, whereas each completion would wait for its own.
+    #[inline]
+    pub(super) fn warm_up(&self) {
+        if let Self::Wake(caller) = self {
+            std::hint::black_box(caller.is_closed());
+        }
+    }
+
     /// Delivers the result.
     pub fn complete(self, outcome: Result<Bytes, LaneError>) {
         match self {

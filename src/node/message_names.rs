@@ -119,7 +119,7 @@ impl MessageSender {
     #[inline]
     pub(crate) fn message_address(&self, name: &'static str, encoding: Encoding) -> Address {
         let names = &self.names;
-        if names.always_sends_paths || !self.runtime().router().routing_table().all_know_movable_ids() {
+        if names.always_sends_paths || !self.runtime().router().is_without_old_nodes() {
             return self.path_address(name, encoding);
         }
         let id = names.ids.get(&MessageId::of(name)).copied().unwrap_or_else(|| MessageId::movable(name));

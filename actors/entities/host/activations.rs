@@ -10,6 +10,7 @@ use bytes::Bytes;
 use slab::Slab;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tumen_base::cache_hint::will_use;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Number;
 
@@ -17,7 +18,6 @@ use super::lanes::Work;
 use super::shares::Shares;
 use super::tasks::EntityTasks;
 use crate::calls::delivery::Delivery;
-use crate::entities::cache_hint::will_use;
 use crate::entities::kind::{EntityKind, Hosting};
 use crate::entities::object::Object;
 use crate::entities::timers::TimerCheckpoint;

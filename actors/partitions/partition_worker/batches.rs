@@ -32,6 +32,12 @@ use crate::supervision::Interrupted;
 /// Number of replies that may leave together if their handlers don't wait. The first reply waits for the last.
 const REPLIES_TOGETHER_MAX: usize = 8;
 
+/// A reply that has not left yet, with the place of its message in the group.
+pub(super) struct ReadyReply {
+    at: usize,
+    reply: Reply,
+}
+
 impl PartitionWorker {
     /// Handles messages that arrived together. An error ends the instance.
     pub(super) async fn serve(
@@ -44,7 +50,9 @@ impl PartitionWorker {
         let counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
         let mut context = BatchContext::start(&self.lease_guard, counters, state);
         let Some(log) = &state.log else {
-            return self.handle_batch(&mut state.worker, slot, &mut batch, &mut context).await;
+            return self
+                .handle_batch(&mut state.worker, slot, &mut batch, &mut state.ready, &mut context)
+                .await;
         };
         if let Some(prefetch) = state.worker.prefetch(&batch) {
             prefetch.await;
@@ -61,13 +69,15 @@ impl PartitionWorker {
         worker: &mut Box<dyn RunningWorker>,
         slot: &WorkerSlot,
         batch: &mut [Delivery],
+        ready: &mut Vec<ReadyReply>,
         context: &mut BatchContext,
     ) -> Result<(), Interrupted> {
-        let mut ready = Vec::with_capacity(batch.len().min(REPLIES_TOGETHER_MAX));
+        // The places of an abandoned batch would name other callers.
+        ready.clear();
         for group in batch.chunks_mut(REPLIES_TOGETHER_MAX) {
             self.waiting.fetch_sub(group.len(), Ordering::Relaxed);
-            self.handle_group(worker, slot, group, &mut ready, context).await;
-            self.send_ready_replies(slot, group, &mut ready, context);
+            self.handle_group(worker, slot, group, ready, context).await;
+            self.send_ready_replies(slot, group, ready, context);
         }
         context.failure.take().map_or(Ok(()), Err)
     }
@@ -82,7 +92,7 @@ impl PartitionWorker {
         worker: &mut Box<dyn RunningWorker>,
         slot: &WorkerSlot,
         group: &mut [Delivery],
-        ready: &mut Vec<(usize, Reply)>,
+        ready: &mut Vec<ReadyReply>,
         context: &mut BatchContext,
     ) {
         for at in 0..group.len() {
@@ -110,7 +120,8 @@ impl PartitionWorker {
                     Poll::Pending => {
                         self.send_ready_replies(slot, group, ready, context);
                         context.counters.record_started();
-                        let handled = handler.await;
+                        // Borrowed, because the future would otherwise have room for it twice.
+                        let handled = (&mut handler).await;
                         context.now = self.lease_guard.now();
                         handled
                     }
@@ -127,7 +138,8 @@ impl PartitionWorker {
                     self.watched.record_overload();
                 }
             }
-            ready.push((at, handled.unwrap_or_else(|why| Err(context.handle_interrupted(why)))));
+            let reply = handled.unwrap_or_else(|why| Err(context.handle_interrupted(why)));
+            ready.push(ReadyReply { at, reply });
         }
     }
 
@@ -165,7 +177,7 @@ impl PartitionWorker {
         &self,
         slot: &WorkerSlot,
         deliveries: &mut [Delivery],
-        ready: &mut Vec<(usize, Reply)>,
+        ready: &mut Vec<ReadyReply>,
         context: &mut BatchContext,
     ) {
         if ready.is_empty() {
@@ -175,7 +187,7 @@ impl PartitionWorker {
         let may_reply = slot.may_reply();
         let has_lease =
             self.lease_guard.is_open_at(context.now) && (!may_reply || self.lease_guard.mark_relied_on());
-        for (at, reply) in ready.drain(..) {
+        for ReadyReply { at, reply } in ready.drain(..) {
             let changed = reply.as_ref().map_or_else(CallError::maybe_changed, |_| true);
             let reply = match reply {
                 _ if !may_reply => Err(CallError::Fenced { changed }),
@@ -242,7 +254,7 @@ impl PartitionWorker {
                     Poll::Ready(handled) => handled,
                     Poll::Pending => {
                         log.flush();
-                        handler.await
+                        (&mut handler).await
                     }
                 }
             };

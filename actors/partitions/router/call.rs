@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tumen_base::cache_hint::will_use;
 use tumen_core::cluster::restore;
 use tumen_core::entities::events::WATCH;
 use tumen_core::entities::mail::requests::DELIVER;
@@ -176,6 +177,8 @@ impl Router {
         progress: &mut CallProgress<'a>,
         cx: &mut Context<'_>,
     ) -> Poll<Reply> {
+        will_use(call);
+        will_use(progress);
         let reply = loop {
             match progress {
                 CallProgress::Other(rest) => break ready!(rest.as_mut().poll(cx)),

@@ -1,5 +1,5 @@
-//! Asks the processor for memory ahead of its use. Among many entities, each one's memory has left the caches before its next
-//! message, and a handler would wait for one line after the other.
+//! Asks the processor for memory ahead of its use. Among thousands of entities or calls, each one's memory leaves the caches
+//! while it waits. Its code would then wait for one line after the other.
 
 const LINE_LEN: usize = 64;
 /// The processor follows longer reads by itself.
@@ -7,7 +7,7 @@ const LEN_MAX: usize = 8 * LINE_LEN;
 
 /// Begins to load a value into the caches, and returns at once.
 #[inline]
-pub(super) fn will_use<T: ?Sized>(value: &T) {
+pub fn will_use<T: ?Sized>(value: &T) {
     let start = std::ptr::from_ref(value).cast::<i8>();
     let len = size_of_val(value).min(LEN_MAX) + start.addr() % LINE_LEN;
     for offset in (0..len).step_by(LINE_LEN) {
