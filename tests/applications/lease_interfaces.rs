@@ -60,7 +60,7 @@ async fn routes_show_the_lease_and_refuse_invalid_ones() {
         ("null", "or write auto"),
         ("700", "write 700ms"),
     ] {
-        let (status, body) = http.send(SET, &format!(r#"{{"value":{value}}}"#)).await;
+        let (status, body) = http.send(SET, format!(r#"{{"value":{value}}}"#)).await;
         assert!(status == 400 && body.contains(expected), "{value}: {status} {body}");
     }
     assert_lease(&cluster, SHORTEST, LeaseReason::Automatic);
