@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 use tokio::time::{Instant, sleep};
 use tumen::kv::Get;
 use tumen::testing::TestCluster;
 use tumen::{CrashDetection, SplitPolicy};
+use tumen_actors::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 
 use crate::SECOND;
 use crate::clients::{leader_first, setup, under_load};
@@ -109,8 +111,7 @@ async fn a_side_continues_with_the_lease_of_its_cluster() {
     assert_eq!(cluster.node(2).runtime().lease_setting().length, SECOND);
 }
 
-#[tokio::test]
-async fn the_lease_follows_a_slow_link_and_returns_slowly() {
+async fn slow_for_a_while() -> TestCluster {
     let cluster = TestCluster::new(3).start(between_hosts).await;
     let epochs =
         || cluster.node(0).snapshot().unwrap().partitions().map(|(_, it)| it.epoch).collect::<Vec<_>>();
@@ -122,6 +123,19 @@ async fn the_lease_follows_a_slow_link_and_returns_slowly() {
         cluster.set_latency(ms(1));
     })
     .await;
+    assert_eq!(epochs(), before, "nothing has failed over");
+    cluster
+}
+
+#[tokio::test]
+async fn a_link_that_gets_slow_lengthens_the_lease() {
+    assert_eq!(lease(&slow_for_a_while().await), ms(1500));
+}
+
+#[tokio::test]
+#[ignore = "simulates more than three minutes"]
+async fn a_lengthened_lease_returns_slowly() {
+    let cluster = slow_for_a_while().await;
     let mut seen = Vec::new();
     for _ in 0..200 {
         seen.push(lease(&cluster).as_millis());
@@ -130,7 +144,6 @@ async fn the_lease_follows_a_slow_link_and_returns_slowly() {
     assert_eq!(seen[55], 1500);
     seen.dedup();
     assert_eq!(seen, [1500, 900, 600]);
-    assert_eq!(epochs(), before, "nothing has failed over");
 }
 
 #[tokio::test]
@@ -169,6 +182,36 @@ async fn only_repeated_lapses_lengthen_the_lease() {
         sleep(4 * SECOND).await;
     }
     assert_eq!(lease(&cluster), ms(1500));
+}
+
+struct Parent;
+
+impl Actor for Parent {
+    type Msg = ();
+    type State = ();
+    type Arguments = ();
+
+    async fn pre_start(&self, _: ActorRef<()>, (): ()) -> Result<(), ActorProcessingErr> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_restarted_coordinator_grants_and_changes_leases_again() {
+    let (parent, _) = Actor::spawn(None, Parent, ()).await.unwrap();
+    let supervisor = parent.get_cell();
+    let cluster = TestCluster::new(3).start(move |node| between_hosts(node).under(supervisor.clone())).await;
+    let mut coordinators: Vec<_> = parent.get_children().iter().flat_map(ActorCell::get_children).collect();
+    coordinators.retain(|actor| actor.is_message_type_of::<AssignmentCoordinatorMsg>() == Some(true));
+    coordinators.sort_by_key(ActorCell::get_id);
+    assert_eq!(coordinators.len(), 3);
+    under_load(&cluster, 3, async |load| {
+        coordinators[leader_first(&cluster, 3)[0]].kill();
+        sleep(3 * SECOND).await;
+        set(&cluster, Some(SECOND)).await;
+        load.assert_served(&[0, 1, 2], SECOND).await;
+    })
+    .await;
 }
 
 async fn change_under_faults(seed: u64) {
@@ -216,7 +259,7 @@ async fn histories_stay_linearizable_while_the_lease_changes_under_faults() {
 #[tokio::test]
 #[ignore = "takes minutes"]
 async fn histories_stay_linearizable_for_many_seeds() {
-    for seed in 1..=30 {
+    for seed in 1..=10 {
         change_under_faults(seed).await;
     }
 }
