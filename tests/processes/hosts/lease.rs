@@ -100,6 +100,7 @@ fn a_cluster_whose_links_become_slow_lengthens_its_lease_and_serves() {
         });
         eprintln!("  while the lease adapted, {} epochs began", epochs(cluster) - before);
         writer::print(&writes);
+        assert!(writer::failed(&writes).is_empty(), "{:?}", writer::failed(&writes)[0]);
         assert_serves(cluster);
     });
 }
