@@ -98,3 +98,9 @@ pub(crate) fn serve(node: &Node, listener: TcpListener) -> io::Result<Server> {
     let shortcut = Some(shortcut::Shortcut { app, guard });
     Server::start(listener, routes, shortcut, Limits::of(node), node.secrets().tls().cloned(), stopping)
 }
+
+/// Returns the routes that a node's port would have.
+#[cfg(feature = "testing")]
+pub(crate) fn routes_without_port(node: &Node) -> axum::Router {
+    routes::routes(app::AppState::new(node.clone(), CancellationToken::new()), guard::Guard::of(node))
+}

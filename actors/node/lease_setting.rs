@@ -102,8 +102,8 @@ pub(super) fn handle_snapshot(parts: &NodeParts, previous: Option<&Snapshot>, sn
     }
     if previous.is_some() && setting.length != before.length {
         tracing::info!(
-            from_ms = before.length.as_millis(),
-            to_ms = setting.length.as_millis(),
+            from_ms = before.length.as_millis() as u64,
+            to_ms = setting.length.as_millis() as u64,
             origin = setting.origin.name(),
             "lease changed"
         );

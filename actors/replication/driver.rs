@@ -131,7 +131,7 @@ impl Driver {
                 tracing::debug!(%partition, %epoch, %revision, ?members, "replica set committed");
                 let Some(replica) = self.replicas.get(partition) else { continue };
                 self.drive(&replica, |out| {
-                    replica.tell_primary(out, |logic| logic.handle_record(now, record))
+                    replica.tell_primary(out, |logic| logic.handle_record(now, record));
                 });
             }
         }

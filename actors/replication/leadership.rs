@@ -157,7 +157,7 @@ impl Leadership {
     fn begin_release(&self, replica: &Arc<LocalReplica>, fence: &Fence) {
         let now = self.local.now();
         self.driver.drive(replica, |out| {
-            replica.tell_primary_of(fence, out, |logic| logic.handle_release_requested(now))
+            replica.tell_primary_of(fence, out, |logic| logic.handle_release_requested(now));
         });
     }
 

@@ -118,7 +118,7 @@ impl StalledDisks {
             let Placement { wanted, gone } = self.placement(&snapshot, replica.partition, assignment);
             let now = self.local.now();
             self.driver.drive(&replica, |out| {
-                replica.tell_primary(out, |logic| logic.handle_assignment(now, wanted, gone))
+                replica.tell_primary(out, |logic| logic.handle_assignment(now, wanted, gone));
             });
         }
         self.handle_applied(&snapshot);

@@ -81,7 +81,7 @@ fn commands_change_the_lease_under_load_and_joining_nodes_take_it() {
     assert_has(&tumen(&cluster, 0, "cluster set lease 100ms").unwrap_err(), "at least 600ms");
     assert_has(&tumen(&cluster, 0, "status").unwrap(), "\nlease       2s, set by a user\n");
     assert_has(&tumen(&cluster, 0, "status --json").unwrap(), r#""lease":{"length_ms":2000,"#);
-    assert_has(&cluster.node(0).log(), r#""to_ms":"2000""#);
+    assert_has(&cluster.node(0).log(), r#""to_ms":2000"#);
 
     let plain = cluster.add(&[0]);
     let differing = cluster.add(&[0]);

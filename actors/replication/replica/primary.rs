@@ -228,7 +228,8 @@ impl PrimaryState {
         if self.lag() >= room {
             return Err(AttemptOutcome::Reply(Err(CallError::Overloaded)));
         }
-        let Some(Delivery { identity: Some(identity), key_note, .. }) = delivery else { return Ok(()) };
+        let Some(delivery) = delivery else { return Ok(()) };
+        let Delivery { identity: Some(identity), key_note, .. } = delivery else { return Ok(()) };
         let Some(sessions) = &self.sessions else { return Ok(()) };
         let Some(rows) = &self.rows else { return Ok(()) };
         let commit_index = position_of(self.logic.own_replica(), self.logic.commit_index());
