@@ -49,7 +49,7 @@ async fn a_killed_node_pauses_its_keys_for_little_more_than_a_short_lease() {
         let nodes = leader_first(&cluster, 3);
         let victim = nodes[round % 2];
         let pause = pause_after_kill(&cluster, victim, nodes[2]).await;
-        println!("round {round}: {pause:?}");
+        eprintln!("round {round}: {pause:?}");
         assert!(pause > ms(300) && pause < ms([800, 700][round % 2]), "round {round}: {pause:?}");
         cluster.heal();
         cluster.restart(victim).await;
@@ -166,7 +166,7 @@ async fn nodes_found_join_and_fail_over_on_slow_links() {
         .await;
         let nodes = leader_first(&cluster, 3);
         let pause = pause_after_kill(&cluster, nodes[0], nodes[1]).await;
-        println!("latency {latency:?}: lease {:?}, pause {pause:?}", lease(&cluster));
+        eprintln!("latency {latency:?}: lease {:?}, pause {pause:?}", lease(&cluster));
     }
 }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tumen_base::cache_hint::will_use;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{Body, ReplicaLog};
@@ -150,12 +149,7 @@ impl AppliedState {
             let position = LogPosition::new(entry.epoch, sequence);
             let applied = match (pending.take(position), &entry.body) {
                 (Some(own), _) => state.apply(position, Some(&own)),
-                (None, Body::Data(data)) => {
-                    if let Some(Body::Data(next)) = replica_log.entry(sequence + 1).map(|next| &next.body) {
-                        will_use(&next[..]);
-                    }
-                    state.apply_encoded(position, data)
-                }
+                (None, Body::Data(data)) => state.apply_encoded(position, data),
                 (None, Body::Opening) => state.apply(position, None),
             };
             if let Err(why) = applied {
