@@ -28,9 +28,6 @@ use crate::node::{Address, Forms, Payload, call_instead, is_unknown_type, with_m
 use crate::text;
 use crate::worker::check_key;
 
-/// Room for the id of an entity and that of its message, in bytes.
-const ENVELOPE_LEN_USUAL: usize = 64;
-
 pub(super) async fn call(State(app): State<AppState>, request: Request) -> Result<Response, ErrorResponse> {
     answer(&app, request).await
 }
@@ -81,7 +78,7 @@ pub(super) async fn answer(app: &AppState, request: Request) -> Result<Response,
         (message, body)
     } else {
         app.node.entity_client().check_entity(route.kind, &key)?;
-        let mut envelope = Vec::with_capacity(ENVELOPE_LEN_USUAL + body.len());
+        let mut envelope = Vec::new();
         Envelope::begin(route.kind, &key, message, &mut envelope);
         envelope.extend_from_slice(&body);
         (if route.receiver == Receiver::EntityQuery { QUERY } else { CALL }, envelope.into())

@@ -219,10 +219,8 @@ impl Acceptor {
         Arc::clone(&self.slots).try_acquire_owned().ok().filter(|_| used < self.limits.connections_allowed())
     }
 
-    async fn serve(mut self, stream: TcpStream, client: SocketAddr, slot: Option<OwnedSemaphorePermit>) {
-        // Each poll locks its token, so a connection has tokens of its own.
-        let abort = self.abort.child_token();
-        self.stopping = self.stopping.child_token();
+    async fn serve(self, stream: TcpStream, client: SocketAddr, slot: Option<OwnedSemaphorePermit>) {
+        let abort = self.abort.clone();
         tokio::select! {
             biased;
             () = abort.cancelled() => {}
@@ -257,7 +255,7 @@ impl Acceptor {
         let limits = self.limits;
         let slots = self.slots;
         let shared = &*closer.0;
-        let timer = HeadTimer::new(limits, socket.received(), Arc::clone(&slots));
+        let timer = HeadTimer { limits, received: socket.received(), slots: Arc::clone(&slots) };
         let routes = TowerToHyperService::new(self.routes);
         let shortcut = self.shortcut.as_deref();
         let service = service_fn(move |mut request: Request<Incoming>| {

@@ -107,13 +107,15 @@ impl WorkerClient {
                 Err(error) => return Err(*error),
             };
             self.partitions.check_served(|| self.partitions.partition_of(key.as_ref()))?;
-            // A copy, because `encoded` has left the caches when the reply arrives.
-            let mut encoding = encoded.encoding;
             // `EncodedMessage::send` does the same with a larger future.
             let reply = if let Some(forms) = encoded.forms.take() {
-                let message = Payload { id: encoded.id, body: std::mem::take(&mut encoded.body), encoding };
+                let message = Payload {
+                    id: encoded.id,
+                    body: std::mem::take(&mut encoded.body),
+                    encoding: encoded.encoding,
+                };
                 let reply;
-                (reply, encoding) = self
+                (reply, encoded.encoding) = self
                     .sender
                     .call_in_forms(target_of::<M>(key.as_ref()), message, forms, options, None)
                     .await;
@@ -132,7 +134,7 @@ impl WorkerClient {
                     .await
             };
             self.partitions.check_cause(&reply, || self.partitions.partition_of(key.as_ref()))?;
-            EncodedReply { body: reply, encoding }.decode::<M>()
+            EncodedReply { body: reply, encoding: encoded.encoding }.decode::<M>()
         }
     }
 
