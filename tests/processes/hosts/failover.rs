@@ -21,7 +21,8 @@ fn start() -> Cluster {
         0 => super::options(),
         lease => with_lease(lease),
     };
-    let mut cluster = Cluster::prepare(3, options);
+    // A node that fails in every round would wait ever longer for its primaries.
+    let mut cluster = Cluster::prepare(3, options.flags(&["--failback-pause", "0s"]));
     super::start(&mut cluster);
     cluster
 }
