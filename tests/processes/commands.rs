@@ -501,7 +501,8 @@ fn the_help_of_a_node_lists_every_setting_with_its_variable_and_default() {
         );
         assert!(help.contains(&format!("[env: {}", setting.variable())), "{}", setting.name);
     }
-    assert!(help.contains("[default: 1.5s] [20ms to 60s]"));
+    assert!(help.contains("[env: TUMEN_HEARTBEAT] [default: 50ms] [1ms to 10s]"));
+    assert!(help.contains("[env: TUMEN_LEASE] [20ms to 60s]"));
     assert!(!help.contains("--cookie <"), "a secret has no flag: everybody on a machine sees the flags");
 }
 
