@@ -313,7 +313,7 @@ impl Replication {
         }
         self.parts.replicas.handle_generation(snapshot.generation);
         self.parts.stalled_disks.follow_snapshot(snapshot);
-        // Replicas of another cluster must be gone before any of them hears of this snapshot.
+        // Replicas of another cluster must be gone before any of them receives this snapshot.
         self.handle_cluster(snapshot);
         self.parts.completeness.handle_own_status(snapshot);
         self.cluster_kinds().handle_snapshot(snapshot);

@@ -1,4 +1,4 @@
-//! What other crates may ask of replication. The parts that answer are private to this one.
+//! The methods of replication for other crates. The parts that answer are private to this one.
 
 use std::path::Path;
 use std::sync::Arc;
