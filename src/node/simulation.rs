@@ -40,7 +40,8 @@ impl Simulation {
             let state_dir = None;
             let discover = None;
             let may_found = true;
-            let is_findable = false;
+            // A single founder then listens first. Otherwise each node that is added to it could found a cluster of its own.
+            let is_findable = !seeds.is_empty();
             let bootstrap_expect = founders;
             Settings {
                 clock,
