@@ -1,5 +1,7 @@
 //! What an idle cluster sends, and how long a join and a crash take, on virtual time.
 
+use std::collections::BTreeSet;
+
 use tokio::time::{Instant, sleep};
 use tumen::Builder;
 use tumen::prelude::*;
@@ -22,6 +24,35 @@ async fn an_idle_member_of_a_larger_cluster_sends_no_more() {
     let small = measure(6).await;
     let large = measure(12).await;
     assert!(large <= small * 1.1, "{large} messages a second among 12 nodes, and {small} among 6");
+}
+
+#[tokio::test]
+async fn a_burst_of_five_joins_gives_at_most_two_versions() {
+    let setup = |node: Builder| node.partitions(64).replication(3).entity::<Idle>(|entity| entity);
+    let cluster = TestCluster::new(1).seed(1).start(setup).await;
+    let before = cluster.node(0).current_epoch();
+    for _ in 0..5 {
+        cluster.add_node().await;
+    }
+    cluster.settle().await;
+    // A further follow-up would come within this time.
+    sleep(2 * SECOND).await;
+    let primaries: BTreeSet<usize> = (0..200).map(|key| cluster.primary_of(key.to_string())).collect();
+    assert_eq!(primaries.len(), 6);
+    let versions = cluster.node(0).current_epoch().0 - before.0;
+    assert!(versions <= 2, "five joins made {versions} versions");
+    cluster.assert_invariants();
+}
+
+#[tokio::test]
+async fn a_node_joins_a_single_founder_over_a_slow_link() {
+    let cluster = TestCluster::new(1).seed(1).start(|node| node.entity::<Idle>(|entity| entity)).await;
+    cluster.set_latency(SECOND / 20);
+    let added = cluster.add_node().await;
+    sleep(5 * SECOND).await;
+    cluster.settle().await;
+    assert!((0..100).any(|key| cluster.primary_of(key.to_string()) == added));
+    cluster.assert_invariants();
 }
 
 #[tokio::test]

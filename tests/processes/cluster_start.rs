@@ -110,23 +110,27 @@ fn nodes_that_wait_for_their_seed_join_when_it_comes() {
     serving_log::check(&cluster);
 }
 
+/// Primaries move in several snapshots if their releases arrive 50 ms apart, as on a busy machine. So the total number of
+/// snapshots is checked on virtual time, in `tests/applications/cluster_size.rs`.
 #[test]
-fn a_burst_of_five_joins_gives_at_most_two_versions() {
+fn a_burst_of_five_joins_changes_the_members_once_and_moves_no_primary_twice() {
     // Longer windows, because five processes that start together on a loaded machine need more time than nodes started by
     // hand.
     let windows =
         ["--join-window", "1s", "--join-window-busy", "4s", "--join-window-max", "30s", "--lease", "8s"];
     let mut cluster = Cluster::start(1, Options::default().alone().flags(&windows));
-    let before = cluster.version(0);
     for _ in 0..5 {
         cluster.add(&[0]);
     }
     cluster.start_all();
     let shown = cluster.wait_until_settled();
     assert_eq!(up(&shown).len(), 6);
-    let after = shown["version"].as_u64().unwrap();
-    assert!(after - before <= 2, "five joins made {} versions", after - before);
     check_partitions(&cluster, 3);
+    let changes_by = |number: usize| cluster.node(number).log().matches("members changed").count();
+    assert_eq!((0..6).map(changes_by).sum::<usize>(), 1, "snapshots that changed the members");
+    for partition in cluster.get(0, "/partitions")["partitions"].as_array().unwrap() {
+        assert!(partition["epoch"].as_u64().unwrap() <= 2, "{partition}");
+    }
     serving_log::check(&cluster);
 }
 
