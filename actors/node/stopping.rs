@@ -128,10 +128,10 @@ async fn wait_for_stopping_peers(parts: &NodeParts) {
             partitions.iter().map(|partition| parts.runtime.router.running_workers(*partition, PROBE_WITHIN));
         let mut answers = join_all(probes).await.into_iter();
         partitions.retain(|_| answers.next().is_some_and(|answer| answer.is_ok()));
-        // A peer may have handed a partition to this node, which would then wait for itself until its lease ends.
+        // A node that inherits a partition after its hooks serves it until it ends. Such nodes would wait for themselves, or
+        // for each other.
         if let Some(newest) = parts.view.snapshots.newest() {
-            let own = local_assignments(&parts.id, &newest);
-            partitions.retain(|partition| !own.contains_key(partition));
+            partitions.retain(|partition| newest.primary_of(*partition) == snapshot.primary_of(*partition));
         }
         if partitions.is_empty() {
             return;
