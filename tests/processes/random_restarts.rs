@@ -83,9 +83,12 @@ fn restart_at_random(seed: u64, seconds: u64) {
 
 #[test]
 fn the_quick_start_stays_one_cluster_with_all_keys_when_node_1_is_killed_and_started_again_at_once() {
-    let mut cluster = quick_start::prepare(&[], false);
+    let kills = env_number("TUMEN_QUICK_START_KILLS", 1);
+    // The failback pause grows with each kill of the same node, and soon outlasts the wait for a healthy cluster.
+    let flags: &[&str] = if kills > 1 { &["--failback-pause", "0s"] } else { &[] };
+    let mut cluster = quick_start::prepare(flags, false);
     run(&mut cluster, 1, false, |cluster, kept| {
-        for _ in 0..env_number("TUMEN_QUICK_START_KILLS", 1) {
+        for _ in 0..kills {
             kept.handle_kill();
             cluster.restart(0);
             kept.settle(cluster);

@@ -148,8 +148,12 @@ fn a_step_costs_the_same_however_many_of_100_000_items_are_taken() {
                 Err(storage.to_string())
             }
         });
+        let time_of_take = |_| {
+            let reply = call("take", 100);
+            reply.as_u64().unwrap_or_else(|| panic!("taking from the {way} failed: {reply}"))
+        };
         let median_of_tenth = |_| {
-            let mut times: Vec<_> = (0..100).map(|_| u64::deserialize(call("take", 100)).unwrap()).collect();
+            let mut times: Vec<_> = (0..100).map(time_of_take).collect();
             times.sort_unstable();
             times[50]
         };
