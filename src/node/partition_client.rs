@@ -20,6 +20,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{ConfigVersion, Epoch, Kind, PartitionId};
 
+use super::message_names::is_unknown_type;
 use super::partition::Partition;
 use crate::error::{Error, Result};
 use crate::worker::backup::write_id;
@@ -110,7 +111,7 @@ impl PartitionClient {
                 Ok(reply) => {
                     return Ok((reply, position.into_inner()));
                 }
-                Err(CallError::Rejected(why)) if why.contains(&message.to_string()) => {
+                Err(failure) if is_unknown_type(&failure) => {
                     let name =
                         self.snapshot().and_then(|snapshot| Partition::of(&*snapshot, partition.index));
                     let name = name.map_or_else(|| partition.to_string(), |partition| partition.name);

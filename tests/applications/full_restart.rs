@@ -1,6 +1,8 @@
-//! What nodes report about each other after all of them were killed.
+//! All nodes end together: how long their stops take, and what they report about each other after a kill.
 
-use tokio::time::sleep;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
 use tumen::prelude::Mode;
 use tumen::testing::TestCluster;
 
@@ -28,5 +30,23 @@ async fn restarted_nodes_are_neither_lost_nor_unreachable() {
         }
         cluster.settle().await;
         assert_eq!(reason(&cluster, 0, "node_restarted"), None);
+    }
+}
+
+/// The first node hands its partitions to the others while they stop too.
+#[tokio::test]
+async fn nodes_that_stop_almost_together_do_not_wait_for_each_other() {
+    for first in 0..3 {
+        for delay in [0, 2, 5, 10, 20, 50].map(Duration::from_millis) {
+            let cluster = TestCluster::new(3).seed(1).start(setup).await;
+            let stop_later = async |number| {
+                sleep(delay).await;
+                cluster.stop(number).await;
+            };
+            let begun = Instant::now();
+            tokio::join!(cluster.stop(first), stop_later((first + 1) % 3), stop_later((first + 2) % 3));
+            let took = begun.elapsed();
+            assert!(took < 3 * SECOND, "node {first} stopped {delay:?} earlier, and all took {took:?}");
+        }
     }
 }
