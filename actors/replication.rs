@@ -322,6 +322,7 @@ impl Replication {
             disk.store_snapshot(snapshot, numbering.as_ref(), &self.parts.local.me, self.cluster_kinds());
         }
         let now = self.parts.local.now();
+        // The floors come before the primaries receive the snapshot, because those may request a change at once (Q4).
         self.parts.floors.update_floors();
         let leaving = self.parts.local.departures().leaving(snapshot);
         let mut unneeded = Vec::new();
@@ -337,6 +338,7 @@ impl Replication {
             let Some(replica) = self.parts.replicas.get(partition) else { continue };
             let mut out = ReplicaActions::default();
             let record = assignment.record();
+            // The record comes first, so that a newer epoch deposes the primary before it acts on the placement.
             replica.tell_primary(&mut out, |logic| logic.handle_record(now, record));
             let Placement { wanted, gone } =
                 self.parts.stalled_disks.placement(snapshot, partition, assignment);

@@ -46,6 +46,7 @@ impl Completeness {
             return None;
         }
         let (complete, all) = self.count_complete_on(snapshot, |node| *node == self.local.me);
+        // A snapshot without this node wants no replica here, which would count as caught up from then on.
         if complete == all && self.may_serve_in(snapshot) {
             self.has_caught_up.store(true, Ordering::Release);
         }

@@ -187,6 +187,7 @@ impl Repairs {
             self.replicas.get(partition).inspect(|replica| replica.table().restart_scans());
         }
         for replica in &damaged {
+            // The lock is taken for each replica, so that an operator's command gets its turn between two repairs.
             let mut all = self.attempts.lock().await;
             let begun = self.local.now();
             let attempts = all.entry(replica.partition).or_insert_with(|| Attempts::new(begun));

@@ -152,6 +152,7 @@ impl Driver {
         self.replicas.remove(partition, |replica| {
             let InMode { mode, value: phases } = replica.take_phases();
             self.phase_stats.keep(mode, &phases);
+            // Other tasks may still hold the replica. A write of theirs after the deletion would bring it back.
             replica.end_writes();
             if let Some(disk) = self.storage.disk() {
                 // This happens under the lock, so no new replica of the partition can be created before it.
@@ -197,6 +198,7 @@ impl Driver {
     pub(super) fn renew_replica(&self, replica: &Arc<LocalReplica>, fence: Option<Fence>) {
         let partition = replica.partition;
         fence.iter().for_each(|fence| replica.step_down(fence, &mut ReplicaActions::default()));
+        // A new replica may have taken its place while it was set aside, and that one must stay.
         if self.replicas.get(partition).is_some_and(|present| Arc::ptr_eq(&present, replica)) {
             self.delete_replica(partition);
         }
@@ -253,6 +255,7 @@ impl Perform for Arc<Driver> {
         if let Some(SeenPrimary { fence, boot }) = new_primary {
             self.invariant_monitor.record_remote_serving(fence, &boot);
         }
+        // `ready_nodes` is left out, because `send_entries` writes the journal once for a whole frame.
         let sends_messages = !(requests.is_empty()
             && state_snapshots.is_empty()
             && in_sync_updates.is_empty()

@@ -113,7 +113,7 @@ pub(crate) struct InMode<T> {
     pub(crate) value: T,
 }
 
-/// The sender of a request that a replica has accepted.
+/// The sender of a request that a replica has received, even if it refused the request.
 #[derive(Clone, Debug)]
 pub(crate) struct SeenPrimary {
     pub(crate) fence: Fence,
@@ -331,7 +331,7 @@ impl LocalReplica {
         });
     }
 
-    /// Handles a request from another node's primary. `None`: there is no answer.
+    /// Handles a request from another node's primary.
     pub(crate) fn handle_request(
         &self,
         now: Moment,
@@ -357,6 +357,7 @@ impl LocalReplica {
                 header.position = inner.applied.position();
                 out.state_snapshots.push((from.node.clone(), *header));
             }
+            // The caller holds the answer back only after this event, so `request_writes` cannot see that one waits.
             if answer.after.is_some() {
                 out.disk_write = Some(true);
             }
@@ -502,6 +503,7 @@ impl LocalReplica {
                 return;
             }
             inner.step_down();
+            // The mode comes before the primary, because it decides whether the own seal waits for the disk (R3).
             inner.set_mode(inner.kinds.mode_of_log(mode), out);
             let Role::Secondary(replica_log) = std::mem::replace(&mut inner.role, Role::Changing) else {
                 return;

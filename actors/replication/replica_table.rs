@@ -104,6 +104,7 @@ impl ReplicaTable {
             if let Some(mode) = modes.get(&partition.group) {
                 config.mode = kinds.mode_of_log(*mode);
             }
+            // `acks_of` reads the modes too, and a second read lock deadlocks behind a waiting writer.
             drop(modes);
             config.sends_commit_index_at_once = partition.group == GroupId::Names;
             Arc::new(LocalReplica::new(partition, id, self.acks_of(partition.group), config, kinds))

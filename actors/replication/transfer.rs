@@ -232,6 +232,7 @@ impl<P: Perform> OutgoingTransfer<P> {
             Ok(None) => tracing::debug!(%partition, %to, "state snapshot sent, the receiver did not reply"),
             Err(why @ TransferError::OlderReceiver) => {
                 tracing::error!(%partition, %to, error = %why, "state snapshot not sent");
+                // The primary requests the state again once this transfer is dropped. The pause limits the tries.
                 tokio::time::sleep(ADMIT_WITHIN).await;
             }
             Err(why @ TransferError::Unwritable(_)) => {

@@ -58,7 +58,7 @@ pub struct Config {
     pub join_lag_entries: u64,
     /// Maximum number of entries in a batch for a new primary that fetches the log. Default 1,024.
     pub fetch_entries_max: usize,
-    /// Maximum size of such a batch in bytes, not counting its first entry. Default 256 KB.
+    /// Maximum size of such a batch in bytes. Its first entry may exceed it. Default 256 KiB.
     pub fetch_bytes_max: usize,
     /// Time without an answer after which a request is repeated. Default 100 ms.
     pub retry_every: Duration,

@@ -99,6 +99,7 @@ impl Repairs {
             }
             gaps = on_thread(&replica.table(), Table::gaps).await?;
         }
+        // Not every node was asked for a gap that appeared meanwhile, so it must not count as lost (T7).
         let was_asked = |gap: &KeyRange| asked.iter().any(|it| it.start <= gap.start && gap.end <= it.end);
         if !gaps.missing.iter().all(was_asked) {
             return Err(TableError::Postponed("further damage was found meanwhile".into()));
@@ -143,6 +144,7 @@ impl Repairs {
                     outcome = Outcome::Open("gets errors from its disk");
                 }
                 left.start.clone_from(&page.range.end);
+                // A newer page is not in this table's history yet, and would count as outdated without the wait (T6).
                 let Some((table, applied)) = self.table_at(replica, position).await else {
                     return Ok(Outcome::Open("is ahead of this replica"));
                 };

@@ -99,6 +99,7 @@ impl UncountedReplicas {
             if let Some(replica) =
                 self.replicas.get(partition).filter(|it| has_given_up_entries(&snapshot, &losses, it))
             {
+                // A failure does not end the loop, because each replica answers no primary until it is set aside (R15).
                 result = result.and(self.replace_given_up(&replica).await);
             }
         }

@@ -120,7 +120,7 @@ impl WorkerLog {
         self.services.replicas.kinds().cluster_kinds()
     }
 
-    /// Journal for the worker's changes.
+    /// Creates a buffer whose changes go to this log.
     pub fn change_buffer(&self) -> ChangeBuffer {
         ChangeBuffer::new(self.kind(), Arc::new(self.clone()))
     }
@@ -420,6 +420,7 @@ impl RunningRequest<'_> {
         }
         result.map_err(|rejected| {
             let (delivery, why) = *rejected;
+            // The log keeps the earlier steps, so the error must not say that nothing changed (C4).
             let error =
                 if has_logged_steps { CallError::Timeout { maybe_applied: true } } else { why.clone() };
             delivery.reply(Err(error));
@@ -467,6 +468,7 @@ impl DurableLog for WorkerLog {
             });
             let unknown = CallError::Fenced { changed: true };
             committed.await.map_err(|_| unknown.clone())?;
+            // The lease is checked after the wait, because it may have ended meanwhile (L10).
             if self.services.local.lease_guard.is_open() { Ok(()) } else { Err(unknown) }
         })
     }

@@ -184,6 +184,7 @@ impl DiskState {
     /// Records whether the disk lags so far that acknowledgements have to wait for it.
     pub(super) fn set_lagging(&mut self, role: &mut Role, is_lagging: bool) {
         if is_lagging {
+            // Each timer repeats this call, and only the first one sees the policy from before the lag.
             self.acks_after_lag.get_or_insert(role.replica_log().next_acks());
             role.set_acks(AckPolicy::AfterDisk);
         } else if let Some(acks) = self.acks_after_lag.take() {
@@ -211,6 +212,7 @@ impl DiskState {
         if let Some(segment) = journal.segment {
             self.contents.spans.add(segment, &write);
             self.log_len += len_of(&write.entries);
+            // The segments have the whole log, so the store no longer needs the earlier writes.
             self.unsaved = None;
             self.unsynced = Some(write.number);
             return false;
@@ -254,6 +256,7 @@ impl DiskState {
             return Some(answer);
         }
         if !self.is_closed {
+            // Answers can arrive here out of order, and `handle_written` looks only at the front.
             let at = self.held_replies.partition_point(|held| held.after <= after);
             self.held_replies.insert(at, WaitingReply { after, answer });
             if self.held_replies.len() > HELD_REPLIES_MAX {

@@ -225,6 +225,7 @@ impl PrimaryState {
         // A note may need an entry of its own.
         let has_note = delivery.as_ref().is_some_and(|delivery| delivery.key_note.is_some());
         let room = self.pending_entries_max.saturating_sub(u64::from(has_note));
+        // A refusal after the handler would leave the worker's state ahead of the log, and the worker would restart.
         if self.lag() >= room {
             return Err(AttemptOutcome::Reply(Err(CallError::Overloaded)));
         }
@@ -279,6 +280,7 @@ impl PrimaryState {
             _ => changed,
         };
         if is_logged {
+            // Changes and reply share one entry, or a failover between them would let the retry run again (C1).
             let entry = match identity {
                 Some(identity) => Entry::Completed { identity, changes, reply: reply.clone() },
                 None => Entry::Changes(changes),
@@ -419,6 +421,7 @@ impl PrimaryState {
             effects.extend(self.logic.handle_appended(now));
         }
         let depends_on = self.logic.own_replica().last();
+        // The reply waits for an existing session too, because its entry may not be committed yet (R9).
         self.held_replies.push(HeldReply { depends_on, delivery, reply: encode(position), changed });
     }
 
@@ -614,6 +617,7 @@ impl PrimaryState {
                 let entry = Entry::Rows { changes: changes.clone(), rows: [Payload::Runtime(row)].into() };
                 return self.append(now, fence, entry);
             }
+            // The note directly precedes its key, so that no failover keeps the key without it (C11).
             if let Some(note) = self.open_requests.note_before(sessions, keyed, next) {
                 self.append_as_it_is(fence, note)?;
             }

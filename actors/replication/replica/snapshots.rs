@@ -46,6 +46,7 @@ impl LocalReplica {
         out: &mut ReplicaActions,
     ) -> Result<Checkpoint, StateError> {
         let table = self.lock().applied.table().clone();
+        // A checkpoint that failed leaves its buffer frozen, and `freeze` refuses until that is written.
         table.write_frozen()?;
         let (position, parts, table) = self.serialise(out, |state| {
             let table = state.table().clone();
@@ -60,6 +61,7 @@ impl LocalReplica {
             table.freeze(files, state.applied())?;
             Ok((state.applied(), parts, Some(table)))
         })?;
+        // The files are written after the state is unlocked, so that entries are applied meanwhile.
         let stored = table.map(|table| table.write_frozen()).transpose()?.flatten();
         Ok(Checkpoint { position, parts, stored })
     }
@@ -88,6 +90,7 @@ impl LocalReplica {
     pub(crate) fn rows_for_changes(&self) -> Option<(LogPosition, Rows)> {
         let inner = self.lock();
         let shared = inner.applied.error().is_none().then(|| Arc::clone(inner.applied.state()))?;
+        // The state may stay locked for a whole snapshot, and the log must continue meanwhile.
         drop(inner);
         let state = shared.lock();
         state.is_table_complete().then(|| (state.applied(), state.table().committed().without_resident()))

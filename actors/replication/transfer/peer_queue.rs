@@ -111,6 +111,7 @@ impl PeerQueues {
         partition: PartitionId,
         awaited: Awaited,
     ) -> bool {
+        // The caller holds a replica's lock, so no code may lock a replica under the locks that are taken here.
         let queue = self.get_or_start(driver, node.clone());
         match awaited {
             Awaited::Ack { sent_by } => {
@@ -268,6 +269,7 @@ impl<P: Perform> FrameSender<P> {
             // Tasks that are about to append further entries run first, so that these travel in the same frame.
             tokio::task::yield_now().await;
             loop {
+                // The permit comes first, so that the frame includes everything that was queued during the wait.
                 let Ok(permit) = Arc::clone(&self.queue.frames).acquire_owned().await else { return };
                 let (requests, ready) =
                     self.queue.with(|state| (std::mem::take(&mut state.requests), state.ready.take()));
@@ -387,6 +389,7 @@ impl<P: Perform> FrameSender<P> {
             state.unanswered.push(frame);
             state.unanswered.iter().map(|frame| frame.len).sum::<usize>()
         });
+        // A frame waits behind the earlier ones, so a fixed limit would fail frames on a slow link.
         let within = FRAME_WITHIN + Duration::from_secs((unanswered_len / BYTES_PER_SECOND_MIN) as u64);
         let fetches = requests.iter().take_while(|request| matches!(request, Request::Fetch { .. }));
         let fetched: Vec<PartitionId> = fetches.map(|request| request.fence().partition).collect();

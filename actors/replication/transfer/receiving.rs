@@ -234,6 +234,7 @@ impl StateReceiver {
         let partition = header.snapshot.fence.partition;
         let kept = self.kept_copies.take_arriving(partition);
         if let Some(after) = &header.after {
+            // The stream must continue the same copy at the same key, or the table would combine two states (T5).
             let kept = kept.filter(|it| it.id == header.copy && it.arriving.last_key() == Some(after));
             return kept.map(|it| it.arriving).ok_or(ReceiveError::Expired);
         }
@@ -244,6 +245,7 @@ impl StateReceiver {
         if let Some(since) = header.since {
             let replica = self.replicas.get(partition);
             let own = task::spawn_blocking(move || replica?.rows_for_changes()).await.ok().flatten();
+            // The replica may have applied entries since it reported its position, and the changes fit only there (T4).
             (_, rows) = own.filter(|(applied, _)| *applied == since).ok_or(ReceiveError::MovedOn)?;
         }
         let buffer_len = self.capacity.arriving_buffer_len();
@@ -292,6 +294,7 @@ impl StateReceiver {
             replica.handle_state_snapshot(now, header, image, record, out)
         });
         let answer = installing.await?;
+        // After an error the replica has not received the record, and so would never free this state.
         if let (Some(disk), Some(record), Err(_)) = (self.storage.disk(), record, &answer) {
             disk.discard_state(partition, record);
         }

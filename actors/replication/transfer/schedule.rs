@@ -254,6 +254,7 @@ impl Transfers {
 
     /// Removes waiting transfers that are no longer needed.
     pub(super) fn retain(&self, now: Moment, is_wanted: impl Fn(&Handover, &StateSnapshotHeader) -> bool) {
+        // `is_wanted` locks replicas, so code that holds a replica's lock must never take this one.
         let mut sending = self.sending.lock();
         let OutgoingTransfers { scheduler, requested, .. } = &mut *sending;
         let gone = requested.extract_if(.., |handover, transfer| {
@@ -287,6 +288,7 @@ impl Transfers {
             reserved.insert(handover, now);
             return Admission::Admitted;
         }
+        // The sender asks again. A request that stayed queued would later take a place that never expires.
         if !scheduler.is_running(&handover) {
             scheduler.handle_ended(now, &handover);
         }

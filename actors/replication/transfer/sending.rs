@@ -106,6 +106,7 @@ impl Sender<'_> {
         let snapshot = self.local.newest_snapshot().filter(|snapshot| snapshot.has_tables());
         let receiver = snapshot.as_ref().and_then(|snapshot| snapshot.member(to.as_str()));
         let has_streams = receiver.is_some_and(|member| member.info.release() >= Release::V0_1_2);
+        // A copy continues only under the same fence, or the receiver would combine two states (T5).
         let kept = self.kept_copies.take_leaving(self.handover).filter(|kept| kept.fence == fence);
         // The log may be cut as soon as the state is serialised.
         self.replica.keep_log_for(&fence, to, None, 0);
@@ -134,6 +135,7 @@ impl Sender<'_> {
         let (leaving, after) = match kept.zip(held.interrupted).filter(|(kept, copy)| kept.id == copy.id) {
             Some((kept, copy)) => (kept, Some(copy.last_key)),
             None => {
+                // Changes fit only a table whose position is in this table's history (T4).
                 let since = held
                     .applied
                     .filter(|since| is_table_complete && rows.has_changes_since(*since, position));

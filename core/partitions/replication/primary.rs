@@ -93,9 +93,9 @@ pub enum Effect<E> {
         /// Members whose stores are lost.
         lost: Vec<ReplicaId>,
     },
-    /// This node's own replica contains entries that the members gave up in an accepted loss. Delete its data in memory
-    /// and on disk, create the replica again with a new store id, and release the epoch. This primary has ended without
-    /// writing anything.
+    /// This node's own replica contains entries that the members gave up in an accepted loss. Set its data aside,
+    /// create the replica again with a new store id, and release the epoch. This primary has ended without writing
+    /// anything.
     DiscardReplica,
     /// All appended entries are committed, and no more will follow. The epoch is released.
     Released {
@@ -202,6 +202,7 @@ impl<E: Payload> Primary<E> {
             primary.depose(&mut effects);
             return (primary, effects);
         }
+        // This follows the seal, or it could name a write that lacks the new fence (R3).
         primary.own_seal_write = primary.own.write_for_promise();
         primary.update_peers();
         primary.send_seal_requests(now, &mut effects);
@@ -527,7 +528,6 @@ impl<E: Payload> Primary<E> {
         self.open_if_adopted(now, effects);
         self.advance_commit_index(now, effects);
         self.change_members(now, effects);
-        // A change that needs no other node's answer may have been the last condition for the release.
         self.release_if_drained(effects);
     }
 

@@ -279,12 +279,14 @@ impl<E: Payload> ReplicaLog<E> {
         }
         let replaces = !self.log.contains(position);
         if replaces {
+            // An older state would take back entries that are committed here.
             if position <= self.commit_position() {
                 return Err(LogMismatch);
             }
             self.log = Log::new(position);
             self.commit_index = position.sequence;
             self.snapshot_position = position;
+            // The disk has only the former log, which must not count for acknowledgements of the new one (R8).
             self.writes.truncate_after(0);
         }
         self.matched = self.matched.max(position.sequence);
@@ -407,8 +409,7 @@ impl<E> ReplicaLog<E> {
         self.log.last()
     }
 
-    /// Position of the last committed entry that it knows of. Apply entries up to here. In `async` mode, where nothing
-    /// waits for a quorum, apply up to [`Self::matched`].
+    /// Position of the last committed entry that it knows of. Apply entries up to here, in every mode.
     pub fn commit_position(&self) -> LogPosition {
         self.log.position_at(self.commit_index).unwrap_or(self.log.start())
     }
@@ -421,8 +422,6 @@ impl<E> ReplicaLog<E> {
     }
 
     /// Sequence number up to which the log matches that of the newest primary. It falls when a newer primary appears.
-    /// State from entries beyond the commit index that the log no longer contains must then be rebuilt from the state
-    /// snapshot.
     pub const fn matched(&self) -> u64 {
         self.matched
     }

@@ -155,8 +155,7 @@ impl<E> Reply<E> {
     }
 }
 
-/// Header of a state snapshot, at the beginning of each chunk. A state snapshot is the complete state of a replica at
-/// one position.
+/// Header of a state snapshot, which is the complete state of a replica at one position. It precedes the chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StateSnapshotHeader {
     /// Fence of the primary that sends or fetches it.

@@ -66,6 +66,7 @@ impl<E: Payload> Primary<E> {
         bytes_max: usize,
     ) -> Option<Request<E>> {
         let end = self.own.log.end();
+        // In `async`, `commit_index()` covers entries that a failover may replace, and a replica could not cut those.
         let commit_index = self.quorum_index;
         let window = self.config.window_entries;
         let fence = self.is_replicating().then_some(self.fence)?;
@@ -121,6 +122,7 @@ impl<E: Payload> Primary<E> {
         if !self.own.cut_log(position, keep, self.needed_after(position)) {
             return Err(StateSnapshotRejected);
         }
+        // The timer finds replicas whose next entry was cut. With `true` it sends no entries again.
         Ok(self.handle_timer_with(now, |_, _| true))
     }
 
@@ -153,6 +155,7 @@ impl<E: Payload> Primary<E> {
             |peer: &&mut Peer| peer.node == *node && matches!(peer.stage, Stage::StateSnapshot(_));
         if let Some(peer) = self.peers.iter_mut().find(is_target).filter(|_| !has_ended) {
             peer.stage = Stage::Probing;
+            // The state may have arrived although its answer did not, so the replica reports its log again.
             peer.sealed = false;
             self.send_seal_requests(now, &mut effects);
         }

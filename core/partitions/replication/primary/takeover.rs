@@ -229,7 +229,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// This node's replica contains entries that the members gave up. It is not a member and can never follow them. Its
-    /// data are deleted and the epoch, in which nothing was written yet, is released.
+    /// data are set aside and the epoch, in which nothing was written yet, is released.
     pub(super) fn discard(&mut self, effects: &mut Vec<Effect<E>>) {
         if !self.has_ended() {
             self.source = None;
