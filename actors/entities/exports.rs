@@ -20,7 +20,7 @@ use crate::table::{Scanned, Table};
 const COPIES_MAX: usize = 16;
 /// Time for which a copy waits for the request of its next page.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(300);
-/// Time for which the last page of a copy can be requested again.
+/// Time for which the last page of a copy can be requested again. It exceeds the 30 s for which a reader retries.
 const KEPT_AFTER_END: Duration = Duration::from_secs(35);
 /// The parts of a copy, which are read from its table when their page is due.
 pub(super) struct Pages {
@@ -63,6 +63,7 @@ impl Pages {
             let mut page = Vec::new();
             let mut len = 0;
             while let Some(part) = self.parts.next_if(|_| len < len_max) {
+                // The parts before an error are used up, so a repeated request would get a page without them.
                 let part = part.inspect_err(|_| self.is_broken = true)?;
                 len += part.len();
                 page.push(part);
@@ -113,6 +114,7 @@ impl Exports {
             if !record.has_collections() {
                 page.parts.push(Bytes::from_owner(record.clone()));
             } else if let Some((record, items)) = table.entity_with_items(record.id())? {
+                // The record was read again with its items, because a handler may have changed both since the scan.
                 let (mark, parts) = parts_of(&items, &record);
                 let mut pages = Pages::new(parts);
                 let (parts, has_more) = pages.read(0, PAGE_LEN_MAX)?.unwrap_or_default();

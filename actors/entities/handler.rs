@@ -169,6 +169,7 @@ async fn handle(
             move |table: &Table| super::events::append(table, stored.as_ref(), collection, &events, kept);
         appended = Some(Box::pin(table.fetch(append)).await?);
     }
+    // A failed handler is encoded too, because its object may stay only if it still equals the stored entity.
     let update = match (next_update(kind, &mut *entity, stored.as_ref(), appended), &reply) {
         (Ok(update), Ok(_)) | (Ok(update @ None), Err(_)) => update,
         (_, Err(_)) => {
@@ -232,6 +233,7 @@ fn next_update(
         kind.counters.events.fetch_add(events.len() as u64, Ordering::Relaxed);
         items.push(change);
     }
+    // The state has no handle for its events, and the log entry deletes each collection that the record lacks.
     if let Some(collection) = post.incarnation
         && let Err(at) = collections.binary_search(&collection)
     {

@@ -124,6 +124,7 @@ impl EntityHost {
 
     /// A handler can continue, or a reminder or a timer may be due.
     pub(super) fn handle_alarm(&mut self) {
+        // This comes first, because a future that wakes before it sends no further alarm.
         self.alarm.handle_received();
         self.read_clocks();
         self.take_restarts();
@@ -131,6 +132,7 @@ impl EntityHost {
         for record in self.schedule.due_reminders(&self.partition, &self.active, &self.suspects, &self.lanes)
         {
             let (kind, _) = record.kind_and_key();
+            // Each reminder checks again, because those before it may have filled its lane or paused the timers.
             if self.may_begin_timers() && !self.lanes.crowded_kinds().contains(&kind) {
                 match self.activate(record.id(), kind) {
                     Ok(place) => self.advance(place, true),
@@ -140,6 +142,7 @@ impl EntityHost {
         }
         for place in self.schedule.due_checks(self.partition.now.instant) {
             if self.may_begin_timers() {
+                // `advance` replaces a check only by an earlier one, so this one would stay due.
                 self.schedule.set_check(&mut self.active, place, None);
                 self.advance(place, true);
             }
@@ -165,6 +168,7 @@ impl EntityHost {
                 _ => self.run_batch(),
             }
         }
+        // The limit above may leave ended handlers, and no other event is certain to log them.
         self.run_batch();
         self.release_parked();
         self.queues.break_cycles(&self.partition, &mut self.active, &self.alarm);

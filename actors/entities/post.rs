@@ -131,6 +131,7 @@ impl EntityScope {
         if !self.log.has_tables() {
             return Err(refused(needs_upgrade("an effect")));
         }
+        // The result enters the entity's inbox without a check, so the limit has to apply here.
         self.check_backlog(self.fence.partition.index, &self.id)?;
         self.post.reserve(0)?.awaits_result = true;
         Ok(self.post.incarnate())
@@ -150,6 +151,7 @@ impl EntityScope {
                 event.len()
             )
         } else if count >= kept as usize {
+            // `events::append` deletes only stored events, so those of one handler must all be kept.
             format!(
                 "a handler may emit as many events as its entity keeps: {kept} (EVENTS_KEPT); nothing changed"
             )

@@ -71,7 +71,7 @@ impl QuorumWaits {
             && let Some(Wait { end, replies, .. }) = self.waits.pop_front()
         {
             reached = ended.is_ok().then_some(end).or(reached);
-            // The values were taken first, and the lease is checked afterwards.
+            // The values were taken first, and the lease is checked afterwards (L10).
             if ended.is_ok() && lease.is_open() {
                 self.held -= replies.len();
                 replies.into_iter().for_each(|Answer { delivery, reply }| delivery.reply(reply));
@@ -85,6 +85,7 @@ impl QuorumWaits {
     /// All these requests may be repeated.
     fn refuse(&mut self, replies: Vec<Answer>) {
         self.held -= replies.len();
+        // The outbox may depend on the same wait, and its letters would never leave without another one.
         self.is_wanted = true;
         replies.into_iter().for_each(|held| held.delivery.reply(Err(CallError::NotReady)));
     }

@@ -19,7 +19,7 @@ use crate::replication::Replication;
 use crate::replication::WorkerLog;
 
 pub(crate) struct EntityWorker {
-    /// Number of messages in its mailbox.
+    /// Number of messages in its mailbox and in the queues of its entities.
     pub(crate) waiting: Arc<AtomicUsize>,
     pub(crate) lease_guard: LeaseGuard,
     pub(crate) replication: Replication,
@@ -78,6 +78,7 @@ impl Actor for EntityWorker {
             (PartitionWorkerMsg::Deliver(batch), Some(host)) => host.handle_batch(batch),
             (PartitionWorkerMsg::Alarm, Some(host)) => host.handle_alarm(),
             (PartitionWorkerMsg::Finish(done), Some(host)) => host.handle_finish(done),
+            // No `on_deactivate` runs during a restore, because it could overwrite restored data.
             (PartitionWorkerMsg::NodeStopping(_), _) if self.lease_guard.restore_pause().blocks_timers() => {}
             (PartitionWorkerMsg::HandOver(_), host) if self.lease_guard.restore_pause().blocks_calls() => {
                 *host = None;

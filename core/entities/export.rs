@@ -18,6 +18,7 @@ use super::mail::{Letter, Number, Tray};
 use super::record::{EntityRecord, split_id};
 use crate::table::{CollectionId, Row, collections, put_sized, take_sized};
 
+// A record begins with its format, so these bytes must differ from every format of a record.
 const ITEMS: u8 = b'i';
 const LETTER: u8 = b'm';
 const GAP: u8 = b'g';

@@ -43,6 +43,7 @@ pub struct Reminder {
 impl Reminder {
     /// Time from the regular time of a repeating reminder to its retry with this number. The last retry ends the period.
     fn retry_offset_ms(&self, retry: u8) -> u64 {
+        // The phase of a stored retry is computed from these delays, so changing one shifts that reminder.
         let doubling = retry.min(DOUBLING_RETRIES);
         let step = RETRY_DELAY_MAX_MS.max(self.period_ms / u64::from(u8::MAX - DOUBLING_RETRIES));
         (step * u64::from(retry - doubling)).saturating_add(RETRY_DELAY_MS * ((1 << doubling) - 1))
@@ -208,6 +209,7 @@ impl Reminders {
 
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut reminders = Vec::new();
+        // A record with more reminders is unreadable, so raising the limit changes the format.
         while !bytes.is_empty() && reminders.len() < REMINDERS_MAX {
             let due = UnixMillis(bytes.try_get_u64_le().ok()?);
             let period_ms = bytes.try_get_u64_le().ok()?;

@@ -28,12 +28,14 @@ impl Handle {
         let id = CollectionId::parse(parts.next()?)?;
         let head: u64 = parts.next()?.parse().ok()?;
         let len: u64 = parts.next()?.parse().ok()?;
+        // A sequence adds an index to `head` without a check.
         head.checked_add(len).map(|_| Self { shape, id, head, len })
     }
 }
 
 impl fmt::Display for Handle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // `check_collections` finds the id in a field of another version by the colons around it.
         write!(f, "tumen.{}:{}:{}:{}", self.shape.name(), self.id, self.head, self.len)
     }
 }

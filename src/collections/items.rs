@@ -180,6 +180,7 @@ impl Items {
             return Ok(Some(changed).filter(|row| !row.is_deletion()));
         }
         let Some((id, table)) = self.stored()? else { return Ok(None) };
+        // The table's lock ends with this statement, because the fetch takes it again.
         let found = table.read().item(id, key);
         let item = match found {
             Lookup::Found(item) => item,
@@ -188,6 +189,7 @@ impl Items {
                 table.fetch(move |table| table.item(id, &key)).await.map_err(|error| read_failed(&error))?
             }
         };
+        // The fence is checked after the read, because the epoch may end during it.
         check_fence(&table).map(|()| item)
     }
 

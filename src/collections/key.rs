@@ -138,6 +138,7 @@ fn write_bytes(tag: u8, bytes: &[u8], into: &mut Vec<u8>) {
     into.push(tag);
     for part in bytes.split_inclusive(|byte| *byte == 0) {
         into.extend_from_slice(part);
+        // Without the 255, two zeros in the bytes would look like the end.
         into.extend(part.ends_with(&[0]).then_some(255));
     }
     into.extend([0, 0]);

@@ -95,6 +95,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
         self.items.write(Row::deletion(former.key()))?;
         self.items.len -= 1;
         if self.is_empty() {
+            // This gives up the map's id, so an empty map doesn't count towards `COLLECTIONS_MAX`.
             self.clear();
         }
         Ok(true)
@@ -204,6 +205,7 @@ impl<K: Key + Serialize, V: Serialize + DeserializeOwned> Serialize for Map<K, V
 
 impl<'de, K: Key + DeserializeOwned, V: Serialize + DeserializeOwned> Deserialize<'de> for Map<K, V> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        // Only a stored state can have a handle, and the positional encoding has no `deserialize_any`.
         match binding::current(|binding| matches!(binding, Binding::None)) {
             true => from.deserialize_map(MapVisitor(Self::new())),
             false => from.deserialize_any(MapVisitor(Self::new())),

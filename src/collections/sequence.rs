@@ -41,6 +41,7 @@ impl<T> Sequence<T> {
             *self = Self::default();
             return Ok(());
         }
+        // One check covers all deletions, so that a refusal leaves the sequence unchanged.
         self.items.check_room((self.len() - kept.len()).saturating_mul(DELETION_LEN))?;
         for index in (0..kept.start).chain(kept.end..self.len()) {
             self.items.write_unchecked(Row::deletion(&self.key(index)));
@@ -128,6 +129,7 @@ impl<T: Serialize + DeserializeOwned> Serialize for Sequence<T> {
 
 impl<'de, T: Serialize + DeserializeOwned> Deserialize<'de> for Sequence<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        // Only a stored state can have a handle, and the positional encoding has no `deserialize_any`.
         match binding::current(|binding| matches!(binding, Binding::None)) {
             true => from.deserialize_seq(Self::default()),
             false => from.deserialize_any(Self::default()),

@@ -162,6 +162,7 @@ pub(super) fn register(
     for create in effects {
         let kind = create(application.node());
         let name = kind.name;
+        // The name becomes a part of the receiver's kind, which ends at the first slash and has no space.
         if kinds.iter().any(|other| other.name == name) || name.contains(['/', ' ']) {
             return Err(format!("the name {name:?} of an effect is invalid or occurs twice: check #[was]"));
         }
@@ -201,6 +202,7 @@ impl<P: Effect> EffectType for TypedEffect<P> {
     }
 
     fn give_up(&self, letter: Letter<'_>, error: &EffectError) -> Option<Bytes> {
+        // `finish` refuses a result that is too long, and the entity would then never learn of the failure.
         let shortened = |why: &str| why[..why.floor_char_boundary(MESSAGE_LEN_MAX / 2)].to_owned();
         let outcome = match error {
             EffectError::Rejected(why) => Outcome::Rejected(shortened(why)),

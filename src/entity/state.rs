@@ -118,6 +118,7 @@ pub(super) fn write<E: Entity>(
 ) -> Result<EncodedState, String> {
     let mut saving = binding::saving(&scope.table, surplus.seen.get().cloned(), || encoding::encode(state))
         .map_err(|why| why.to_string())?;
+    // This comes first, because it changes the items and may add handles that `check_collections` must keep.
     binding::unread(|| complete::<E>(&mut saving, stored, surplus))?;
     let mut saved = saving.saved;
     saved.items = saving.changed.iter().map(ChangedItems::encode).collect();
@@ -167,6 +168,7 @@ fn complete<E: Entity>(
     surplus: &Surplus,
 ) -> Result<(), String> {
     let Saving { saved, changed, seen, .. } = saving;
+    // This precedes every return, so that the next handler doesn't inherit the items that this one has read.
     let seen = seen.take().map(|seen| surplus.seen.get_or_init(|| seen).take()).unwrap_or_default();
     let stored = stored.filter(|stored| stored.version() == E::STATE_VERSION).map(EntityRecord::state);
     let is_unchanged = stored == Some(&saved.bytes[..]);

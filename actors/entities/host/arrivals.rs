@@ -39,6 +39,7 @@ impl Arrivals {
             let mut moves = Moves::default();
             let mut senders = Vec::new();
             let mut len = 0;
+            // These limits keep the entry below its largest length, and below the 65,536 letters that it can number.
             while moves.added.len() < MOVED_AT_ONCE
                 && len < MOVED_LEN
                 && let Some(mut delivery) = arrived.next()
@@ -53,7 +54,7 @@ impl Arrivals {
             match log_accepted(partition, mail, cuts, moves) {
                 Ok(receipt) => {
                     accepted += count;
-                    // A sender deletes confirmed letters, so a failover must not lose them here.
+                    // A sender deletes confirmed letters, so a failover must not lose them here (O6).
                     senders.into_iter().for_each(|it| mail.quorum.hold(it, Ok(receipt.clone())));
                 }
                 Err(why) => senders.into_iter().for_each(|it| it.reply(Err(why.clone()))),
@@ -75,10 +76,12 @@ fn add_batch(mail: &Mail, body: &[u8], moves: &mut Moves) -> Result<(), CallErro
         let known = batch.letters.len() - batch.new_for(marks).ok_or(CallError::Overloaded)?.len();
         batch.letters.drain(..known);
     }
+    // An inbox ignores a letter that it can't read, so its row would stay in the table.
     if batch.letters.iter().any(|(_, letter)| Letter::decode(letter).is_none()) {
         return Err(malformed());
     }
     let Some((last, _)) = batch.letters.last() else { return Ok(()) };
+    // The entry's own marks come first, because they are newer than the logged ones.
     let newest = [&moves.marks, mail.marks()].into_iter().find(|it| it.accepted.contains_key(&batch.source));
     let former = newest.map_or(Some(Tally::default()), |marks| marks.tallies.get(&batch.source).copied());
     let new = batch.letters.len() as u64;
@@ -92,7 +95,7 @@ fn add_batch(mail: &Mail, body: &[u8], moves: &mut Moves) -> Result<(), CallErro
 /// Logs accepted letters, and returns their receipt.
 fn log_accepted(partition: &Partition, mail: &mut Mail, cuts: &Cuts, moves: Moves) -> Reply {
     if !moves.added.is_empty() {
-        // During a cut no letter may pass from one partition's copy to another's.
+        // During a cut no letter may pass from one partition's copy to another's (O9).
         if cuts.is_holding(partition.now.instant) || !partition.log.has_tables() {
             return Err(CallError::Overloaded);
         }

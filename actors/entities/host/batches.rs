@@ -72,6 +72,7 @@ impl EntityHost {
                 let allows_timers = ended.allows_timers;
                 let has_succeeded = !ended.has_failed && ended.refusal.is_none();
                 self.handle_logged(ended);
+                // This needs the object, which `handle_logged` returns and the next handler takes again.
                 self.settle_tasks(place, has_succeeded);
                 self.advance(place, allows_timers);
             }
@@ -87,6 +88,7 @@ impl EntityHost {
         let stored = activation.stored.clone();
         let id = Arc::clone(&activation.id);
         let clock = self.partition.lease_guard.clock();
+        // This comes before the object is taken, because a rollback restores the object's timers from it.
         activation.timers.begin(activation.entity.as_deref(), matches!(cause, Cause::Timer));
         let mut instance = match activation.entity.take() {
             Some(entity) => Instance::Live(entity),
@@ -122,6 +124,7 @@ impl EntityHost {
             }
             Cause::Reminder => {
                 kind.counters.reminders.fetch_add(1, Ordering::Relaxed);
+                // This comes before the handler, which may set a reminder with the same name.
                 instance.scope().reminders.handle_fired(clock.unix());
             }
             Cause::Loading | Cause::Logging | Cause::Timer | Cause::Restart | Cause::Deactivation => {}
@@ -133,6 +136,7 @@ impl EntityHost {
         instance.scope().post.allowed = if is_letter { Fill::Full } else { Fill::Open };
         let lane = Lane { kind: kind.name, work: cause.work() };
         activation.shares.begin(lane.work, self.partition.now.instant);
+        // This comes before the first poll, because `handle_ended` reads the cause.
         activation.running = Some(cause);
         let runs_twice = self.partition.records.kinds().hosting.runs_twice;
         let noting = self.suspects.crashes().is_alert().then_some(noting);
@@ -178,6 +182,7 @@ impl EntityHost {
         if let Some(Update { record: next, items, letters }) = update {
             let mut entry = self.batch.begin_entry(&self.partition.records);
             let planned = moves_with(letters);
+            // The check for room comes last, so that it counts the record, the items and the letters together.
             let added = entry
                 .replace_entity(activation.stored.as_ref(), &next)
                 .and_then(|()| {
@@ -246,6 +251,7 @@ impl EntityHost {
         // A reminder is still due, and would be abandoned again at once.
         self.schedule.pause(self.partition.now.instant);
         if let Some(Cause::Call(delivery)) = self.active[place].running.replace(Cause::Logging) {
+            // Otherwise the session regards the request as running, and its retry in this epoch never begins.
             self.partition.lock_log().abandon(&delivery);
             delivery.reply(reply);
         }

@@ -64,6 +64,7 @@ impl Couriers {
         let pause = partition.lease_guard.restore_pause();
         let stamp = stamp(fence.generation, pause.version());
         let has_lease = partition.lease_guard.is_open_at(partition.now.lease);
+        // During a restore, letters that it has yet to drop would carry a stamp that receivers accept (O11).
         let may_send = !pause.blocks_calls() && !mail.is_stale() && has_lease;
         let mut outbox = mail.outbox.lock();
         if let Some(reached) = reached {
@@ -121,6 +122,7 @@ impl Couriers {
             // The oldest go first, so that the next primary finds a count and exactly the letters that follow it.
             let count = self.confirmed.len().min(MOVED_AT_ONCE);
             let removed = &self.confirmed[..count];
+            // This mark is written once. With it a backup needs a cut even after the last letter has left.
             let mut marks = Marks { has_sent: !mail.marks().has_sent, ..Marks::default() };
             for (tray, _) in removed {
                 if let Tray::Outbox(target) = tray {

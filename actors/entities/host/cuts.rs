@@ -100,6 +100,7 @@ impl Cuts {
         let now = partition.now.instant;
         // This comes first, because letters may have passed an expired hold. Its later steps must fail (O9).
         self.expire(now);
+        // Otherwise the host may skip `send_letters`, which frees the copies of expired cuts.
         mail.activate();
         match (step, self.by_id.get_mut(&id)) {
             (CutStep::Hold, _) => {
@@ -122,6 +123,7 @@ impl Cuts {
                 cut.expires_at = now + KEPT_FOR;
             }
             (CutStep::Keep, Some(cut)) if cut.stage == Stage::Released => cut.expires_at = now + KEPT_FOR,
+            // Only a release confirms that the hold has lasted, so no page leaves before it (O9).
             (
                 CutStep::Read { from },
                 Some(Cut { stage: Stage::Released, parts: Some(parts), expires_at, .. }),

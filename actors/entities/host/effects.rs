@@ -108,6 +108,7 @@ impl Effects {
             }
             self.unlogged.pop_front();
         }
+        // A result that is not logged returns above, so a stop waits for it too (O16).
         if self.running.is_empty() {
             self.awaited_by.clear();
         }

@@ -50,6 +50,7 @@ impl EntityHost {
         // An effect that began during a stop would be cut off.
         let may_begin = self.phase == Phase::Serving && self.may_begin_letters();
         self.effects.begin(&self.partition, &mut self.mail, &self.suspects, &self.alarm, may_begin);
+        // This follows `begin`, because a new attempt neither runs nor wakes the worker before its first poll.
         self.effects.advance(&self.partition, &mut self.mail, &mut self.alarm);
     }
 
@@ -110,6 +111,7 @@ impl EntityHost {
     /// Begins the letters of entities that no ending handler will look at.
     pub(super) fn begin_ready_letters(&mut self) {
         self.mail.inboxes.handle_time(self.partition.now.mail);
+        // The loop needs a bound, because a deferred entity is ready again at once.
         for nth in 1..=self.letters_left {
             let may_begin = self.letters_left > 0 && self.may_begin_letters();
             let Some(id) = may_begin.then(|| self.mail.inboxes.take_ready()).flatten() else { break };

@@ -195,6 +195,7 @@ impl Mail {
         };
         self.is_reading_delayed = true;
         reads.start(move |_| {
+            // The further letter is for `find_next_delayed`, which would otherwise read a file on the worker's thread.
             letters.map_while(Result::ok).take(MOVED_AT_ONCE + 1).take_while(is_released).for_each(drop);
             Finished::Delayed(now)
         });
@@ -281,7 +282,7 @@ impl Mail {
     /// As [`LockedLog::finish`], for an entry that also moves letters.
     pub(super) fn log(&mut self, log: &mut LockedLog<'_>, entry: MailEntry<'_>) -> Result<(), CallError> {
         let MailEntry { answer, mut changes, moves, receiver } = entry;
-        // Letters are numbered by their entry's position, which is only known under the lock.
+        // Letters are numbered by their entry's position, which is only known under the lock (O3).
         let first = Number::first_at(log.next_position());
         for change in moves.changes(first) {
             changes.push_payload(log.kind(), change).expect("the entry has room for its letters");

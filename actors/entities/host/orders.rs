@@ -67,6 +67,7 @@ pub(super) fn carry_out(
     };
     if mail.log_request(partition, delivery, MailEntry { moves, receiver: &receiver, ..MailEntry::default() })
     {
+        // No handler ends here, so nothing else would let the next letter begin after a skip.
         mail.inboxes.resume(&receiver);
     }
 }
@@ -103,6 +104,7 @@ fn plan(
     let moves = match order {
         Order::Retry => Moves::default(),
         Order::Discard => return rejected("this message is still tried; nothing changed; skip it first"),
+        // The handler's entry takes the letter too, so it would be both handled and dead (O8).
         Order::Skip if active.is_handling_letter(letter.to) || mail.inboxes.is_running(letter.to) => {
             return rejected(
                 "a handler has this message right now; nothing changed; retry when it has ended",

@@ -119,7 +119,7 @@ impl EntityHost {
             self.alarm.wake();
         }
         let replies = replies.into_iter().flatten();
-        // The lease is checked after the values were read, so no later primary can have changed them before.
+        // The lease is checked after the values were read, so no later primary can have changed them before (L10).
         let Some(position) = log.confirm_reads() else {
             batch.iter_mut().for_each(|delivery| delivery.count_with(counters.detach_request()));
             let answers = batch.into_iter().zip(replies).map(|(delivery, reply)| Answer { delivery, reply });
@@ -182,6 +182,7 @@ impl EntityHost {
                 self.handle_cached(*delivery);
             }
             Finished::Prefetched(delivery) => {
+                // As in `handle_batch`, the calls that were admitted before this request must have begun.
                 self.run_batch();
                 // This request writes, and its deadline or its restore may have ended while the disk was read.
                 match self.admit(&delivery) {

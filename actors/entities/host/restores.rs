@@ -76,6 +76,7 @@ impl EntityHost {
             self.mail.mark_stale();
         }
         for (id, Replacement { former, record }) in replaced.into_iter().filter(|_| logged.is_ok()) {
+            // An active entity keeps its former state, and its next handler would overwrite the restored one.
             self.active.find(&id).into_iter().for_each(|place| self.remove(place));
             self.partition.records.handle_logged(former.as_ref(), &record);
             self.partition.records.check_readable(Some(&record).filter(|record| !record.is_deletion()));
@@ -160,12 +161,14 @@ fn restoring(
             return Err(CallError::Overloaded);
         }
         let stored = partition.records.table().entity(part.id())?;
+        // The table doesn't have the earlier parts of this entry yet.
         let present = replaced.get(part.id()).map(|it| &it.record).or(stored.as_ref());
         match part {
             ExportPart::Record(record) => {
                 if record.has_collections() && !partition.log.has_tables() {
                     return Err(CallError::Rejected(needs_upgrade("a backup with collections")));
                 }
+                // A repeated record has the same mark, and must not delete the items that have followed it (B4).
                 if present.is_some_and(|present| present.mark() != record.mark()) {
                     changes.clear(record.collections())?;
                 }
@@ -182,7 +185,7 @@ fn restoring(
                 changes.write_items(Payload::Encoded(bytes.slice_ref(change)), change.len())?;
             }
             ExportPart::Items { mark, change, .. } => {
-                // Their record is still on its way.
+                // Their record is still on its way (B4).
                 let owner = present.filter(|present| present.mark() == mark).ok_or(CallError::Overloaded)?;
                 collections::decode_items(change, |_, _| {})
                     .filter(|id| owner.owns(*id))

@@ -99,6 +99,7 @@ impl StoredReminders {
         let now = partition.unix();
         if !crowded.is_empty() && self.crowded != crowded {
             self.crowded = crowded.to_vec();
+            // `is_fetching` stays, because a second fetch beside the running one could add the same records again.
             self.behind_crowded =
                 Window { is_fetching: self.behind_crowded.is_fetching, ..Window::default() };
         }

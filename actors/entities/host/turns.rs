@@ -28,6 +28,7 @@ impl EntityHost {
             if let Some(note) = &mut delivery.key_note {
                 note.exclude_other_way(kind, key);
             }
+            // This comes before the queue, in which the call would wait for its own caller.
             delivery.callers.check(id)?;
             self.activate(id, kind)
         });
@@ -38,6 +39,7 @@ impl EntityHost {
             }
             Ok(place) => {
                 self.admit_call(place, delivery);
+                // If the call was refused, only this removes the activation or sets its next check.
                 self.advance(place, true);
             }
         }
@@ -86,6 +88,7 @@ impl EntityHost {
                 while let Some(delivery) = self.queues.pop(&mut self.active[place]) {
                     delivery.reply(Err(error.clone().into()));
                 }
+                // The entity has left the ready ones. The end of this pause lets its letter begin again.
                 self.mail.inboxes.handle_failed(
                     self.partition.now.mail,
                     &self.active[place].id,
@@ -159,6 +162,7 @@ impl EntityHost {
             return self.deactivate(place);
         }
         let due = timer.unwrap_or(now + idle_in.min(SLEEP_MAX));
+        // A check that comes too early only sets the next one, so most messages leave the schedule alone.
         if activation.check_at.is_none_or(|at| due < at) {
             self.schedule.set_check(&mut self.active, place, Some(due));
         }
@@ -178,6 +182,7 @@ impl EntityHost {
     }
 
     pub(super) fn remove(&mut self, place: Place) {
+        // Another entity may get this place, and a check for a free place would panic.
         self.schedule.set_check(&mut self.active, place, None);
         self.active.remove(place);
     }

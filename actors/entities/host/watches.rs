@@ -61,6 +61,7 @@ impl Watches {
         let Ok(Watch { id, after, waits }) = codec::decode_body(&delivery.take_body()) else {
             return delivery.reply(Err(malformed()));
         };
+        // Otherwise the host may skip `send_letters`, which sends the held replies and ends the waits.
         mail.activate();
         let page = match events::page(partition.records.table(), &id, after) {
             Ok(page) => page,

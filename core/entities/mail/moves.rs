@@ -23,6 +23,7 @@ use crate::table::{CollectionId, Payload, Row};
 /// The collection of a partition's [`Marks`].
 pub const MARKS: CollectionId = CollectionId(*b"tumen.mail.marks");
 
+// `Marks::of` takes every key of four bytes for a source partition, so no other key may have that length.
 const RESTORED: &[u8] = b"restore";
 const SENT: &[u8] = b"sent.";
 const CONFIRMED: u8 = b'>';

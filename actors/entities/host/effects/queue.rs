@@ -51,6 +51,7 @@ impl Queue {
     }
 
     pub(super) fn stop_asking(&mut self) {
+        // The semaphore assigns a permit to a waiting request even if nobody polls that any more.
         self.asking = None;
     }
 
