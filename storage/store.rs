@@ -295,7 +295,8 @@ impl Store {
         let written =
             written.and_then(|bytes| <[u8; 8]>::try_from(&bytes[..]).ok()).map_or(0, u64::from_le_bytes);
         let mark_at_open = last_boot.map(|boot| StoreMark { store_id, boot, writes: written });
-        // One batch, so that after a crash at this point the next start finds the same marks as this one.
+        // The journal's position counts only with the boot that stored it, so one batch writes both. Otherwise a crash
+        // in between would make the next start distrust the journal.
         let batch = node_batch(&record).put(Space::Node, WRITTEN_KEY, Bytes::from_static(&[0; 8]));
         disk.write_blocking(&put_journal_position(boot, journal_position, batch))?;
         let simulated = None;

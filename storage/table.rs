@@ -228,6 +228,7 @@ impl Table {
         changes: impl Iterator<Item = (Part, &'a C)>,
     ) -> Result<(), TableError> {
         let Contents { rows, overlay, .. } = &mut *self.lock();
+        // The rows leave the overlay and reach the buffer under one lock, or a reader could see their former values.
         if position.is_some() && overlay.first_position() == position {
             while overlay.first_position() == position {
                 overlay.pop().into_iter().for_each(|write| rows.apply(write));

@@ -195,8 +195,10 @@ impl Disk {
         if self.failed().is_some() {
             return;
         }
+        // The record comes first, so that the trimming syncs it before it deletes the states that older records name.
         self.journal.add_deletion(partition);
         self.with_queue(|queue| {
+            // The range is bounded, because the partition's next replica may write a state before the deletion runs.
             queue.deleted.push((partition, 0..=self.last_state_number.load(Ordering::SeqCst)));
         });
         self.wake.notify_one();
@@ -231,6 +233,7 @@ impl Disk {
             let deleted = std::mem::take(&mut queue.deleted);
             std::mem::replace(queue, Queue { deleted, ..Queue::default() })
         });
+        // The rest of `queue` lives until the fsync has ended, because the batch counts as lag only while `since` does.
         let dirty = Vec::from(std::mem::take(&mut queue.dirty));
         let writes = self.journal.run(|journal| journal.save(dirty)).await?;
         if self.journal.present_len() >= self.limits().segment_len {

@@ -116,6 +116,7 @@ fn create_file(dir: &DataDir, number: u64, header: &FileHeader) -> io::Result<(D
     let file = dir.create(&file_name(header.run, number))?;
     let mut records = RecordBuffer::default();
     records.add(|bytes| bytes.put_slice(&codec::encode(header)));
+    // This gives the header the number `u64::MAX`, which `recover` expects and no other record has.
     write_checksums(&mut records.bytes, u64::MAX - 1, checksum);
     file.write_at(&records.bytes, 0)?;
     Ok((file, records.bytes.len() as u64))

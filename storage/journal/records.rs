@@ -1,7 +1,7 @@
 //! Storage format of a replica: its record, its log, and its state at one position of the log.
 //!
 //! ```text
-//!  Copies      partition                 ─▶ store id, sealed fence, commit index, start of log and state
+//!  Replicas       partition                 ─▶ store id, sealed fence, commit index, start of log and state
 //!  ReplicaLogs    partition · sequence      ─▶ consecutive entries, from that sequence on
 //!  ReplicaStates  partition · number, chunk ─▶ part of a state; the replica's record names the valid number
 //! ```
@@ -82,7 +82,7 @@ struct ReplicaRecord {
 /// Identifies the bytes of a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateRecord {
-    /// Number among all states ever written for the partition.
+    /// Number from a counter that all partitions of the node share. A later run may reuse that of a deleted state.
     pub number: u64,
     /// Length in bytes.
     pub len: u64,

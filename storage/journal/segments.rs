@@ -172,6 +172,7 @@ impl<R: Journaled> Journal<R> {
             return Ok(());
         }
         if *len - segments.synced_len < SMALL_LEN && segments.zeroed_len < *len + SMALL_LEN {
+            // The zeros are written under the lock. Otherwise they could overwrite a record that is appended meanwhile.
             let from = segments.zeroed_len.max(*len);
             // On a full disk the write of a later record fails too.
             drop(file.write_at(&ZEROS, from));
@@ -193,7 +194,9 @@ impl<R: Journaled> Journal<R> {
         // The mark comes before anybody can learn that these records are durable (K5).
         writer.end_mark.mark_synced(count);
         self.synced.store(count, Ordering::SeqCst);
+        // A stamp is valid only in the segment that it names, and another one may have begun during the fsync.
         let stamp = stamp(SYNCED, salt, writer.number, count);
+        // An append may have failed during the fsync. Nothing may follow its torn bytes, and `write` returns the error.
         if writer.is_broken { writer.write() } else { writer.append(&stamp) }
     }
 
@@ -242,6 +245,7 @@ impl<R: Journaled> Journal<R> {
         for (number, len) in self.segment_lens() {
             let bytes = self.dir.read(&file_name(number))?;
             let copy = to.create(&file_name(number))?;
+            // Replicas keep appending, so the bytes behind `len` may end within a record.
             copy.write_at(&bytes[..bytes.len().min(len as usize)], 0)?;
             copy.sync()?;
         }
@@ -272,6 +276,7 @@ impl<R: Journaled> JournalWriter<R> {
 /// Creates an empty segment that survives a power cut.
 pub fn create(dir: &DataDir, number: u64) -> io::Result<DataFile> {
     let file = dir.create(&file_name(number))?;
+    // The file may have had a torn tail of the last run, which a power cut must not bring back.
     file.sync()?;
     dir.sync().map(|()| file)
 }

@@ -369,6 +369,7 @@ impl Writer {
         });
         let counts = batches.clone().any(Batch::is_counted);
         self.written += u64::from(counts);
+        // The count shares the transaction, so that any copy of the file shows exactly which writes it has (V7).
         let count = counts.then(|| super::written_batch(self.written));
         let running = self.activity.begin();
         let result = commit(database, batches.chain(&count), durability, self.commit_mode);

@@ -100,6 +100,7 @@ impl Store {
         let record = self.node_record(true);
         // The copy needs no journal of an earlier run.
         copy.write_blocking(&put_journal_position(self.boot(), None, node_batch(&record)))?;
+        // The file gets its name last, so that an interrupted copy never passes for a store.
         copy.finish()
     }
 }

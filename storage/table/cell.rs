@@ -26,7 +26,7 @@ use tumen_core::table::{CollectionId, Row, Write, put_sized, take_sized};
 
 use super::error::Result;
 
-/// The first tag of the derived cells.
+/// The first tag of the derived cells. Streams end here, so the tag of every row must be less.
 pub(super) const SIZE: u8 = b'n';
 pub(super) const DUE: u8 = b'r';
 pub(super) const SCHEDULED: u8 = b's';

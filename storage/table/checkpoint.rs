@@ -84,6 +84,7 @@ impl Table {
             }
             _ => next.runs.insert(0, Arc::new(run)),
         }
+        // The run replaces the frozen buffer under one lock, so that a reader finds the rows in exactly one of them.
         rows.stored = Some(Arc::new(next));
         rows.dead_ranges = rows.dead_ranges.take().map(|it| Arc::new(it.after_checkpoint(&frozen.buffer)));
         rows.frozen = None;
@@ -150,6 +151,7 @@ impl<'a> Checkpoint<'a> {
         checkpoint.find_first_due()?;
         let Self { totals, mut garbage, derived, .. } = checkpoint;
         let derived = derived.iter().map(|(key, value)| Cell::new(key, value.as_deref()));
+        // Files need sorted keys. The chain is sorted because the tags of derived cells follow those of all rows.
         let cells = writes.iter().filter_map(cell_of).chain(derived);
         let cells = cells.inspect(|cell| garbage += if cell.value.is_none() { cell.len() } else { 0 });
         let mut run = Run::write(&below.files, frozen.sequence, cells.map(Ok))?;
@@ -306,6 +308,7 @@ impl CollectionSize {
 }
 
 /// The times at which an entity's first reminder is due, and at which its reminders were scheduled.
+/// `ReminderOrder` indexes the result, so both must keep this order.
 pub(super) fn times_of(record: &EntityRecord) -> [Option<UnixMillis>; 2] {
     let reminders = record.reminders();
     [reminders.first().map(|first| first.due), reminders.scheduled_at()]

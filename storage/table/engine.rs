@@ -15,6 +15,7 @@ use super::error::Result;
 /// Directory of the files in a data directory.
 pub(crate) const DIR_NAME: &str = "tables";
 /// Number of bytes of a key by which a file is indexed. Longer keys that share them are searched one by one.
+/// It is part of the format: with another value, the long keys in existing files would be misread.
 pub(super) const INDEXED_LEN: usize = 2048;
 
 /// Creates, opens and removes files.

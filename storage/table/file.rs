@@ -99,6 +99,7 @@ impl File {
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Cell>> {
         let by_index = || self.sorted()?.get(key);
+        // A read that the disk refuses is repeated once, so that a brief error doesn't make the file suspected (T8).
         let found = match self.remains() {
             // The filter proves for most keys in a gap that the file never had them.
             Some(remains) => remains.get(key).or_else(|error| {
@@ -140,6 +141,7 @@ impl File {
         let outlook = fault.as_ref().map_or(Outlook::Unknown, |fault| fault.outlook);
         *fault =
             remains.map(|remains| Fault { error: remains.error.clone(), remains: Some(remains), outlook });
+        // The flag changes under the lock. Otherwise it could hide a fault that a read records meanwhile.
         self.publish(fault.is_some());
         Ok(())
     }

@@ -98,6 +98,7 @@ impl Table {
     /// Fills gaps with the rows of a table at `position`. This one has applied at least `applied`. `false`: they may be
     /// outdated or belong to another log, and nothing changed.
     pub fn mend(&self, page: &RowsPage, position: LogPosition, applied: LogPosition) -> Result<bool> {
+        // A table at any other position may have rows that this log never wrote, or has not written yet (T6).
         if position != applied && !self.lock().rows.history.contains(position, applied) {
             return Ok(false);
         }
@@ -111,6 +112,7 @@ impl Table {
         let mut page = rows.read_page(range)?;
         // While this clone lives, a write would copy the whole write buffer.
         drop(rows);
+        // Rows behind a read error may be intact, so they are never given up (T8).
         if page.has_read_errors {
             return Err(TableError::Unavailable("the disk refuses reads".into()));
         }
@@ -138,6 +140,7 @@ impl Table {
             if !rows.stored.as_ref().is_some_and(|present| Arc::ptr_eq(present, &stored)) {
                 continue;
             }
+            // The buffers are checked and written under one lock, or a fetched row could replace a newer write (T6).
             for write in writes {
                 if !rows.buffers().any(|buffer| decides(buffer, &write)) {
                     rows.apply(write);

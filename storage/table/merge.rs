@@ -44,6 +44,7 @@ impl Table {
         contents.holds.retain(|hold| hold.strong_count() > 0);
         let held = contents.holds.iter().filter_map(Weak::upgrade).map(|hold| *hold).max();
         let stored = contents.rows.stored.as_ref()?;
+        // A merge of the damaged run or older ones could fail at a gap, or bring back superseded rows.
         let held = held.max(stored.newest_damaged().map(|at| stored.runs[at].sequence));
         let free = stored.runs.iter().take_while(|run| held.is_none_or(|held| run.sequence > held));
         let sizes: Vec<_> = free.map(|run| run.size).collect();
@@ -97,11 +98,12 @@ impl Merge {
             return Ok(());
         };
         if stored.runs[first..].iter().take(self.runs.len()).any(|run| !run.superseded.is_empty()) {
-            // A repair has begun meanwhile.
+            // A repair has begun meanwhile. The merged run lacks its ranges, and would bring back superseded rows.
             return Ok(());
         }
         let mut next = Stored::clone(stored);
         if self.is_oldest {
+            // The deletions up to here are gone, so a replica at an earlier position needs the whole table.
             next.totals.complete_after = next.totals.complete_after.max(merged.sequence);
             next.skipped = Arc::default();
         }

@@ -73,8 +73,10 @@ impl Rewrite {
             return Ok(Some(self));
         };
         let mut next = Stored::clone(written);
+        // A higher count makes lookups and scans discard what they have read from the old files.
         next.checkpoints = present.checkpoints + 1;
         next.totals.history = present.totals.history.clone();
+        // The new files lack the deletions of the old ones, so a replica at an earlier position needs the whole table.
         next.totals.complete_after = sequence_of(&present);
         contents.rows.stored = Some(Arc::new(next));
         // The cache may have rows that were given up.

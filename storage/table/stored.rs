@@ -237,12 +237,15 @@ pub(super) fn newest(runs: &[Arc<Run>], key: &[u8]) -> Result<Option<Slice>> {
 /// The cell that decides about a key. It reads no run that is older than that cell. `has_older_runs`: further runs follow these.
 pub(super) fn newest_cell(runs: &[Arc<Run>], key: &[u8], has_older_runs: bool) -> Result<Option<Cell>> {
     for (at, run) in runs.iter().enumerate() {
+        // This comes before the read, which would fail in a gap that a repair has filled.
         if run.superseded.contains(key) {
             return Ok(Some(Cell::new(key, None)));
         }
+        // An error ends the lookup, because an older run may have a row that the unreadable one has replaced (T3).
         if let Some(cell) = run.get(key)? {
             return Ok(Some(cell));
         }
+        // This comes after the read, because a run's items are newer than its cell that clears their collection.
         if let Some(id) = cell::collection_of(key)
             && (has_older_runs || at + 1 < runs.len())
             && run.clears(id)?

@@ -145,6 +145,7 @@ impl Arriving {
 
     /// Returns the rows, all in files if the node has a disk. `version` is the newest one of the key-value store.
     pub fn finish(self, version: u64) -> Result<Rows> {
+        // Version and history come before the last checkpoint, which records them with the files.
         self.table.raise_version(version);
         self.table.lock().rows.history = History::starting_at(self.position);
         self.save()?;

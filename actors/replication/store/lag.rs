@@ -46,6 +46,7 @@ impl DiskLag {
     pub(super) fn check(&self) -> bool {
         let age = self.age();
         let was_too_old = self.is_too_old.load(Ordering::Relaxed);
+        // With one limit for both directions, a disk near it would switch the replicas' policy back and forth.
         let is_too_old = age >= if was_too_old { AGE_MAX / 2 } else { AGE_MAX };
         self.is_too_old.store(is_too_old, Ordering::Relaxed);
         match (was_too_old, is_too_old) {

@@ -11,6 +11,7 @@ pub(super) struct PendingCopy {
     writes: SyncedWrites,
     /// `None`: the batch is empty.
     rotation: Option<JournalRotation>,
+    /// Makes the batch count as lag until the store has it.
     _since: Option<Unsynced>,
 }
 

@@ -219,6 +219,7 @@ pub(super) async fn open(
         disk.files.remove_unopened()?;
         disk.trim(|| replicas.values().cloned().collect()).await?;
     }
+    // This comes last, so that repeated starts that fail share one copy and don't fill the disk.
     setting_aside::handle_started(&disk.journal.dir)?;
     Ok(LoadedReplicas { disk: Some(disk), replicas, cluster, replicated_kinds: kinds.clone(), budget })
 }
@@ -422,6 +423,7 @@ impl Reader {
             None => None,
         };
         if let Some(StoredReplica { saved, .. }) = &mut remnant {
+            // A remnant may lack acknowledged entries, so none of its store ids may count again (K2).
             saved.id.life = clock::new_store_id(&clock);
             saved.former_store_ids.clear();
         }
@@ -527,12 +529,14 @@ impl Reader {
     fn continue_segments(&mut self, mut manifest: Manifest) -> Result<(Journal, Trimming), LoadFailure> {
         let Replayed { records, next_segment, .. } = self.segments;
         let lens = std::mem::take(&mut self.segments.lens);
+        // The file comes first, because a start takes a segment that the manifest names and the disk lacks for damage.
         let file = segments::create(&self.dir, next_segment)?;
         manifest.last = next_segment;
         manifest.records = records;
         // Until the disk has the new store ids, a crash must not bring back those that have ended.
         manifest.machine_boot = self.dir.machine_boot().filter(|_| self.is_whole).unwrap_or_default();
         self.store.write_blocking(&manifest.put(Batch::new()))?;
+        // The mark goes after that write. Otherwise a start after a crash in between would trust the journal (K2).
         segments::failed_sync(&self.dir).clear()?;
         let journal =
             Journal::with_segments(self.dir.clone(), self.store.boot(), &manifest, file, records, lens)?;
@@ -557,6 +561,7 @@ impl Reader {
         let followed = JournalPosition { boot: run, records: 0 };
         self.store.write_blocking(&self.store.put_journal_position(Some(followed), batch))?;
         confirm_writes(writes);
+        // The former run's files go last, because a start after a crash needs them until the store names this run.
         legacy::remove_except(&self.dir, Some(run));
         Ok(journal)
     }

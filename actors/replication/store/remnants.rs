@@ -36,6 +36,7 @@ pub(super) fn read(
         ))?,
         None => None,
     };
+    // The last one wins a tie. That must be `logged`, which also has the sealed fence and the uncommitted entries.
     Ok(newest_state(store, partition)?.into_iter().chain(logged).max_by_key(|found| found.saved.commit_index))
 }
 

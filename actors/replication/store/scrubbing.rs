@@ -19,6 +19,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 impl Disk {
     /// Reads the segments and the states of these replicas once. After an error it is unknown whether they are intact.
     pub(in super::super) async fn scrub(&self, replicas: &[Arc<LocalReplica>]) -> io::Result<()> {
+        // The lock ends with this statement. Otherwise no segment could begin or be freed during the whole scrub.
         let Some(salt) = self.trimming.lock().await.as_ref().map(|it| it.manifest.salt) else {
             return Ok(());
         };
@@ -62,6 +63,7 @@ impl Disk {
 /// The partitions with a part of a state that the file lacks. The store itself would answer from its cache.
 fn damaged_states(store: &Store) -> io::Result<BTreeSet<PartitionId>> {
     let Some(path) = store.path() else { return Ok(BTreeSet::new()) };
+    // States are written and deleted during the scan, so only a key that exists before and after it can be missing.
     let before = state_keys(store)?;
     let pages = Pages::scan(path, &[Space::ReplicaStates])?;
     let mut missing = &before & &state_keys(store)?;

@@ -64,6 +64,7 @@ pub(super) fn keep_all_files(path: &Path, why: &str) -> io::Result<PathBuf> {
     // The node may write to the last segment again, so a link would not keep it.
     let last = numbers.pop().map(segments::file_name);
     set_aside::create(path, "damaged", why, |to| {
+        // This file comes first, so that the next start finds and removes a copy that a crash has interrupted.
         private_files::create(&to.join(STARTING_FILE))?;
         let mark = path.join(end_mark::FILE_NAME).try_exists()?.then(|| end_mark::FILE_NAME.to_owned());
         for name in last.into_iter().chain(mark).chain([REPLICAS_FILE_NAME.to_owned()]) {
@@ -135,7 +136,7 @@ impl Disk {
         if !self.is_real() {
             return Ok(None);
         }
-        // No state is deleted meanwhile, and only one is in memory.
+        // Under this lock the trimming deletes no state, and only one is in memory.
         let _trimming = self.trimming.lock().await;
         let this = Arc::clone(self);
         task::spawn_blocking(move || this.set_aside_blocking(clock, &replicas, &why, given_up.as_ref()))

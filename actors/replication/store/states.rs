@@ -93,6 +93,7 @@ impl Disk {
         let mut batch = Batch::new();
         let parts = StateParts(stored.iter().map(|stored| stored.manifest()).chain(parts).collect());
         if let Some(stored) = stored {
+            // A restart may return to this state, so its files must stay even after a merge has replaced them (T2).
             self.named_files.insert(partition, number, stored);
             batch = self.store.put_table_files_format(batch);
         }
@@ -248,6 +249,7 @@ impl StateWriter {
                 replica.drop_saved_entries(self.local.now(), share.min(replica.state_len()) as usize, out);
             });
             disk.checkpoint_wake.notify_one();
+            // Two tasks merge, and `notify_one` might wake the one for which the merge is too large.
             disk.merge_wake.notify_waiters();
         }
     }

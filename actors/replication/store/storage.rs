@@ -142,7 +142,7 @@ impl ReplicaStorage {
         for replica in self.replicas.all() {
             replica.end_writes();
         }
-        // Whoever learns of the failure finds that no replica logs any more.
+        // The signal comes last, so that a task that it wakes finds that no replica logs any more.
         disk.failure_signal.notify_waiters();
     }
 

@@ -21,7 +21,7 @@ use crate::store::StoreError;
 use crate::table::{Merge, TableError};
 use crate::upkeep;
 
-/// Longest and shortest time between two rounds.
+/// Longest and shortest time between two rounds. Without the pause, each fsync of the journal would start one.
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
 /// Time after which any write reaches a table's files, so that the space that it frees is found. With many tables, each gets
@@ -36,7 +36,7 @@ const LONG_LOG_LEN: u64 = 64 << 10;
 const IDLE_AFTER: Duration = Duration::from_secs(3);
 /// Length in bytes up to which a merge is small. One task takes only those, so that they never wait for a large one.
 pub(in super::super) const SMALL_MERGE_LEN: u64 = 32 << 20;
-/// Number of a table's runs at which writes wait for merges.
+/// Number of a table's runs at which writes wait for merges, because a lookup may have to search every run.
 const RUNS_MAX: usize = 32;
 
 impl TableUsage {

@@ -118,6 +118,7 @@ impl Disk {
         let Some(Trimming { manifest: stored, intact_from }) = &mut *trimming else { return Ok(()) };
         // A replica that is created after this line writes only to the present segment.
         let replicas = replicas();
+        // No log can leave the present segment. If that is damaged, this round begins another, and the next moves them.
         self.leave_old_segments(&replicas, spare_len, stored.last.min(*intact_from)).await?;
         let mut stale = self.with_queue(|queue| std::mem::take(&mut queue.deleted));
         let machine_boot = self.journal.machine_boot.clone();
@@ -141,6 +142,7 @@ impl Disk {
         let mut file = None;
         if self.journal.present_len() >= self.limits().segment_len || next.last < *intact_from {
             let number = next.last + 1;
+            // The file must exist before the manifest names it, or a start after a crash takes it for lost.
             file = self.journal.run(move |journal| journal.prepare_segment(number)).await?;
             next.last += u64::from(file.is_some());
         }
@@ -151,6 +153,7 @@ impl Disk {
             batch = self.store.put_journal_position(None, records::delete_all_logs(batch));
         }
         self.store.write(next.put(batch)).await?;
+        // Until that write has ended, a restart may find these states, so their files are released only now (T2).
         stale.into_iter().for_each(|(partition, numbers)| self.named_files.release(partition, numbers));
         let former = std::mem::replace(stored, next);
         let first = stored.first;
@@ -160,6 +163,7 @@ impl Disk {
         if first == former.first && !former.is_migrating {
             return Ok(());
         }
+        // Files go only after the manifest has dropped them. Otherwise a start after a crash finds a gap (K1).
         let freeing = self.journal.run(move |journal| {
             journal.free_before(first);
             legacy::remove_except(&journal.dir, None);

@@ -28,7 +28,7 @@ pub(crate) struct DiskWriter {
     driver: Arc<Driver>,
     /// One permit for each batch on its way. Whoever has all of them writes alone.
     batches: Arc<Semaphore>,
-    /// Held by the task that takes changes, until the store has received them.
+    /// Held for as long as `run_disk_writer` runs, so that `close` never saves beside it.
     write_lock: tokio::sync::Mutex<()>,
 }
 
@@ -54,6 +54,7 @@ impl DiskWriter {
     pub(in crate::replication) async fn run_disk_writer(self: &Arc<Self>, disk: Arc<Disk>) {
         let stopping = self.local.stopping.clone();
         let _writing = self.write_lock.lock().await;
+        // Only the wait is cancelled. A cancelled save would drop the changes that it has taken from the queue.
         while stopping.run_until_cancelled(disk.wait_for_changes()).await.is_some() {
             let result = if disk.has_segments() || disk.wants_segments.load(Ordering::SeqCst) {
                 self.save_to_segments(&disk).await
@@ -100,6 +101,8 @@ impl DiskWriter {
             disk.queue_write(&replica, false);
         }
         self.handle_written(disk.save().await?);
+        // This keeps segments and states from being freed during the copy. It follows the permits, as in
+        // `save_to_segments`, because the other order could deadlock.
         let trimming = disk.trimming.lock().await;
         if trimming.is_some() {
             let to = DataDir::Real(dir.to_owned());
@@ -109,6 +112,7 @@ impl DiskWriter {
         let store = disk.store.clone();
         let to = dir.to_owned();
         tokio::task::spawn_blocking(move || store.copy_to(&to)).await.unwrap_or(Err(StoreError::Closed))?;
+        // Taken after the store's copy and before the lock ends, this has the files of every copied state (T2).
         let tables = disk.named_files.all();
         let to = dir.to_owned();
         // Table files never change, and `tables` keeps them, so writes may continue.

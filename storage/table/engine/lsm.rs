@@ -51,8 +51,10 @@ pub(in crate::table) struct LsmEngine {
 struct Shared {
     cache: ArcSwap<Cache>,
     descriptors: Arc<DescriptorTable>,
-    /// Has `unreadable` for each file with a second handle.
+    /// Has `unreadable` for each file with a second handle. It has no limit, because the engine opens the real file
+    /// for an evicted entry.
     refusing: Arc<DescriptorTable>,
+    /// It is open only for writing, so every read fails at once.
     unreadable: Option<Arc<fs::File>>,
     metrics: Arc<Metrics>,
 }
@@ -234,6 +236,7 @@ impl LsmFile {
                 self.shared.open(&on_disk.path, Arc::clone(&on_disk.cache), &self.shared.refusing)
             && table.id() == on_disk.id()
         {
+            // The descriptor comes first. Without it, a read that must avoid the disk would open the real file.
             self.shared.refusing.insert_for_table(self.id, Arc::clone(unreadable));
             drop(in_cache.set(table));
         }

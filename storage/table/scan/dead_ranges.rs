@@ -17,6 +17,7 @@ use crate::table::rows::Rows;
 /// Number of deleted items in a row that are worth a range. The model of the tests has few keys.
 const PASSED_MIN: usize = if cfg!(test) { 1 } else { 16 };
 /// Number of ranges of a table. One more replaces them all.
+/// Each checkpoint copies and visits all of them under the table's lock.
 const RANGES_MAX: usize = 4096;
 
 /// Ranges of cells. Each lies within one collection.

@@ -50,6 +50,7 @@ impl Logs {
         let manifest =
             manifests.into_iter().max_by_key(|it| (it.last, it.records, it.first, !it.is_migrating));
         let mut logs = Self::default();
+        // The store is read first, because the segments have the later writes, and each write replaces earlier ones.
         if manifest.as_ref().is_none_or(|manifest| manifest.is_migrating) {
             logs.read_store(dir, copy)?;
         }

@@ -37,6 +37,7 @@ impl RestoreMark {
     /// # Errors
     /// The operating system's error.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
+        // The mark gets its name only after the fsync, because a torn one would make every later restore fail.
         let mut file = private_files::create(&dir.join(DRAFT))?;
         file.write_all(&codec::encode_state(self).map_err(io::Error::other)?)?;
         file.sync_all()?;
