@@ -144,6 +144,11 @@ pub fn random_u64() -> u64 {
         .with_borrow_mut(|seeded| seeded.as_mut().map_or_else(|| rand::rng().next_u64(), SmallRng::next_u64))
 }
 
+/// Returns two results of [`random_u64`] as one number.
+pub fn random_u128() -> u128 {
+    u128::from(random_u64()) << 64 | u128::from(random_u64())
+}
+
 /// Makes the results of [`random_u64`] on this thread follow from a seed, for a simulation. `None` ends that. Secrets never
 /// come from these numbers.
 pub fn seed_thread(seed: Option<u64>) {

@@ -20,7 +20,7 @@ use tumen_core::trace_context::TraceContext;
 
 use super::kind::EntityScope;
 use crate::call_chain;
-use crate::clock::random_u64;
+use crate::clock::random_u128;
 use crate::table::Table;
 
 /// Maximum length of one handler's messages and events together, in bytes. They share one log entry with its state.
@@ -70,9 +70,7 @@ impl Post {
 
     /// Returns the entity's incarnation. A new one is stored if the handler succeeds.
     pub(super) fn incarnate(&mut self) -> CollectionId {
-        *self
-            .incarnation
-            .get_or_insert_with(|| new_collection(u128::from(random_u64()) << 64 | u128::from(random_u64())))
+        *self.incarnation.get_or_insert_with(|| new_collection(random_u128()))
     }
 
     /// Returns the place for something of this length.

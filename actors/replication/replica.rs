@@ -6,8 +6,9 @@
 //!               ▲ acks                            └──▶ replies that waited for it
 //! ```
 //!
-//! One lock protects all of it, and no task waits for anything while it holds that lock. The effects are collected in
-//! [`ReplicaActions`] and carried out afterwards. The state's lock comes after that one, and the table's last.
+//! One lock protects all of it, and no task awaits anything while it holds that lock. The effects are collected in
+//! [`ReplicaActions`] and carried out afterwards. The state's lock comes after that one, and the table's last. A state
+//! snapshot holds the state's lock for long, so only an opening epoch and a starting worker wait for that.
 //!
 //! | Part | Owns |
 //! |---|---|

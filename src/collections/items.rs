@@ -7,7 +7,7 @@ use std::ops::Bound::{self, Included, Unbounded};
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tumen_actors::clock::random_u64;
+use tumen_actors::clock::random_u128;
 use tumen_actors::table::{Bounds, Lookup, Table, TableError, is_empty};
 use tumen_core::encoding::{self, Rewrite, rewrite};
 use tumen_core::partitions::entry::CHANGES_LEN_MAX;
@@ -308,7 +308,7 @@ impl Inner {
             return;
         }
         let id = *self.id.get_or_insert_with(|| {
-            let id = CollectionId((u128::from(random_u64()) << 64 | u128::from(random_u64())).to_be_bytes());
+            let id = CollectionId(random_u128().to_be_bytes());
             self.table = Some(table.clone());
             self.seen = Some(seen.get_or_insert_default().clone());
             saved.created.push(id);

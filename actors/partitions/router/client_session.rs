@@ -489,7 +489,7 @@ fn outgoing_requests(
 
 impl ClientSession {
     fn new(partition: PartitionId, now: Moment) -> Self {
-        let seed = u128::from(clock::random_u64()) << 64 | u128::from(clock::random_u64());
+        let seed = clock::random_u128();
         let inner = Inner {
             client: SessionClient::new(SessionLimits::default(), seed),
             next_ticket: 0,

@@ -488,6 +488,9 @@ impl DurableLog for WorkerLog {
 
 impl std::fmt::Debug for WorkerLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Led").field("fence", &self.fence).field("kind", &self.kind).finish_non_exhaustive()
+        f.debug_struct("WorkerLog")
+            .field("fence", &self.fence)
+            .field("kind", &self.kind)
+            .finish_non_exhaustive()
     }
 }

@@ -186,11 +186,6 @@ impl Inboxes {
         self.by_id.get(id).filter(|inbox| inbox.paused_until.is_none() && !inbox.is_running)?.letters.front()
     }
 
-    /// The failures of an entity's first letter.
-    pub fn failure_of(&self, id: &str) -> Option<&Failure> {
-        self.by_id.get(id)?.failure.as_ref()
-    }
-
     /// Number of an entity's letters.
     pub fn count_of(&self, id: &str) -> usize {
         self.by_id.get(id).map_or(0, |inbox| inbox.letters.len())

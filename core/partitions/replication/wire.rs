@@ -167,6 +167,3 @@ pub struct StateSnapshotHeader {
     /// Position of the last entry that the state includes. It is committed.
     pub position: LogPosition,
 }
-
-/// Maximum length of a chunk in bytes.
-pub const CHUNK_LEN_MAX: usize = 256 << 10;

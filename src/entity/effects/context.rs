@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use tumen_actors::clock::random_u64;
+use tumen_actors::clock::random_u128;
 use tumen_actors::supervision::StopSignal;
 
 use crate::entity::{Entity, EntityRef};
@@ -108,7 +108,7 @@ pub struct EffectId(u128);
 
 impl EffectId {
     pub(super) fn random() -> Self {
-        Self(u128::from(random_u64()) << 64 | u128::from(random_u64()))
+        Self(random_u128())
     }
 
     /// Returns its bits, for example to build a UUID.
