@@ -76,15 +76,27 @@ impl Post {
     /// Returns the place for something of this length.
     fn reserve(&mut self, len: usize) -> Result<&mut Produced, CallError> {
         let produced = self.produced.get_or_insert_default();
-        if produced.len + len > POST_LEN_MAX || produced.letters.len() >= SENT_AT_ONCE_MAX {
-            return Err(refused(format!(
-                "a handler may send {SENT_AT_ONCE_MAX} messages, with {POST_LEN_MAX} bytes of messages and events in all; \
-                 nothing changed; continue in a message to the entity itself"
-            )));
+        if produced.len + len > POST_LEN_MAX {
+            return Err(too_much());
         }
         produced.len += len;
         Ok(produced)
     }
+
+    fn add_letter(&mut self, tray: Tray, letter: Bytes) -> Result<(), CallError> {
+        if self.produced.as_ref().is_some_and(|produced| produced.letters.len() >= SENT_AT_ONCE_MAX) {
+            return Err(too_much());
+        }
+        self.reserve(letter.len())?.letters.push((tray, letter));
+        Ok(())
+    }
+}
+
+fn too_much() -> CallError {
+    refused(format!(
+        "a handler may send {SENT_AT_ONCE_MAX} messages, with {POST_LEN_MAX} bytes of messages and events in all; \
+         nothing changed; continue in a message to the entity itself"
+    ))
 }
 
 impl EntityScope {
@@ -101,11 +113,7 @@ impl EntityScope {
         }
         let trace = call_chain::current_trace();
         let (due, letter) = seal(posted, &self.id, self.clock.unix(), trace.as_ref(), &self.table)?;
-        self.post
-            .reserve(letter.len())?
-            .letters
-            .push((due.map_or(Tray::Outbox(target), Tray::Delayed), letter));
-        Ok(())
+        self.post.add_letter(due.map_or(Tray::Outbox(target), Tray::Delayed), letter)
     }
 
     fn check_backlog(&self, target: u32, receiver: &str) -> Result<(), CallError> {
@@ -125,14 +133,18 @@ impl EntityScope {
     ///
     /// # Errors
     /// The entity's own backlog is full, or the cluster's format has no letters.
-    pub fn await_result(&mut self) -> Result<CollectionId, CallError> {
+    pub fn prepare_for_result(&mut self) -> Result<CollectionId, CallError> {
         if !self.log.has_tables() {
             return Err(refused(needs_upgrade("an effect")));
         }
         // The result enters the entity's inbox without a check, so the limit has to apply here.
         self.check_backlog(self.fence.partition.index, &self.id)?;
-        self.post.reserve(0)?.awaits_result = true;
         Ok(self.post.incarnate())
+    }
+
+    /// Records that an effect was added whose result the entity takes. The handler may then not delete the entity.
+    pub fn await_result(&mut self) {
+        self.post.produced.get_or_insert_default().awaits_result = true;
     }
 
     /// Adds an encoded event. The entity keeps its last `kept` events.

@@ -70,7 +70,7 @@ impl<E: Entity> Effects<'_, E> {
         let Self(cx) = self;
         let id = EffectId::random();
         let awaited_by =
-            P::IS_AWAITED.then(|| cx.scope.await_result()).transpose().map_err(Error::from_refusal)?;
+            P::IS_AWAITED.then(|| cx.scope.prepare_for_result()).transpose().map_err(Error::from_refusal)?;
         let awaited_by = awaited_by.map(|incarnation| incarnation.to_string());
         let body = encoding::encode(&Started { id, awaited_by, parameters }).map_err(|why| {
             Error::refused(format!("the effect {} cannot be encoded: {why}; nothing changed", P::NAME))
@@ -83,7 +83,11 @@ impl<E: Entity> Effects<'_, E> {
             body: &body,
         };
         let partition = cx.fence().partition;
-        cx.scope.send(partition.index, &posted).map_err(Error::from_refusal)
+        cx.scope.send(partition.index, &posted).map_err(Error::from_refusal)?;
+        if P::IS_AWAITED {
+            cx.scope.await_result();
+        }
+        Ok(())
     }
 }
 

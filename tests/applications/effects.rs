@@ -66,6 +66,8 @@ struct Order {
 
 #[tumen::entity("order")]
 impl Order {
+    type Event = u64;
+
     const SUPERVISION: Supervision = Supervision::new().stop_within(Duration::from_secs(7));
 
     fn place(&mut self, cx: &mut EntityContext<Self>, cards: Vec<Card>) -> Result<()> {
@@ -115,6 +117,18 @@ impl Order {
         cx.delete();
         self.place(cx, cards)?;
         cx.effect().mail(0)
+    }
+
+    /// Sends as many messages as a handler may, and continues after an effect was refused for that.
+    fn crowd(&mut self, cx: &mut EntityContext<Self>, deletes: bool) -> Result<()> {
+        (0..4096).try_for_each(|_| cx.send_to_after::<Self>("other", 3600 * SECOND).place(Vec::new()))?;
+        let refusal = cx.effect().charge(Card::Takes(0)).unwrap_err();
+        assert!(refusal.to_string().contains("4096 messages"), "{refusal}");
+        if deletes {
+            cx.delete();
+            return Ok(());
+        }
+        cx.emit(&1)
     }
 
     fn wake(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
@@ -197,6 +211,14 @@ async fn a_slow_service_fills_only_the_places_and_the_backlog_of_its_own_effect(
     order.sender().write(0).await.unwrap();
     sleep(SECOND / 10).await;
     assert_eq!(bank.attempts(), 9);
+}
+
+#[tokio::test]
+async fn a_handler_at_its_limit_of_messages_can_still_emit_or_delete() {
+    let cluster = TestCluster::new(1).start(Bank::default().shop()).await;
+    for deletes in [false, true] {
+        order(&cluster, deletes).crowd(deletes).await.unwrap();
+    }
 }
 
 #[tokio::test]

@@ -85,6 +85,10 @@ impl EntityHost {
                 self.advance(place, true);
             }
             Err(error) => {
+                // A due reminder would begin the next load at once. Calls cause no pause, or clients could starve the timers.
+                if self.active[place].queue.is_empty() {
+                    self.schedule.pause(self.partition.now.instant);
+                }
                 while let Some(delivery) = self.queues.pop(&mut self.active[place]) {
                     delivery.reply(Err(error.clone().into()));
                 }
