@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tumen_base::clock::{self, Clock};
@@ -44,6 +45,7 @@ mod record;
 mod replacement;
 pub mod set_aside;
 mod simulated;
+mod unchecked_mark;
 
 pub use self::data_dir::DataDir;
 pub use self::data_dir::DataFile;
@@ -56,6 +58,7 @@ pub use self::simulated::{SimulatedDisk, TableWork};
 use disk::CommitMode;
 pub use error::StoreError;
 pub use record::{Batch, ScannedRecord, Space};
+use unchecked_mark::UncheckedMark;
 
 /// A submitted batch that may not be on disk yet.
 #[derive(Debug)]
@@ -159,6 +162,8 @@ struct Inner {
     journal_position: Option<JournalPosition>,
     /// The file's mark when it was opened. `None`: the file was new.
     mark_at_open: Option<StoreMark>,
+    /// `None`: the file was new, or its mark needs no further check.
+    unchecked: Mutex<Option<UncheckedMark>>,
     /// Lock of the store's voter. It ensures that only one Raft node at a time uses this store id.
     voter: Arc<tokio::sync::Mutex<()>>,
 }
@@ -295,9 +300,12 @@ impl Store {
         let written =
             written.and_then(|bytes| <[u8; 8]>::try_from(&bytes[..]).ok()).map_or(0, u64::from_le_bytes);
         let mark_at_open = last_boot.map(|boot| StoreMark { store_id, boot, writes: written });
-        // The journal's position counts only with the boot that stored it, so one batch writes both. Otherwise a crash
-        // in between would make the next start distrust the journal.
-        let batch = node_batch(&record).put(Space::Node, WRITTEN_KEY, Bytes::from_static(&[0; 8]));
+        let unchecked = mark_at_open.map(|found| UncheckedMark::at_open(&disk, found, boot)).transpose()?;
+        // The unchecked mark and the journal's position count only with the boot that stored them, so one batch writes all.
+        let mut batch = node_batch(&record).put(Space::Node, WRITTEN_KEY, Bytes::from_static(&[0; 8]));
+        if let Some(unchecked) = &unchecked {
+            batch = unchecked.put(batch);
+        }
         disk.write_blocking(&put_journal_position(boot, journal_position, batch))?;
         let simulated = None;
         let voter = Arc::default();
@@ -309,6 +317,7 @@ impl Store {
             previous,
             journal_position,
             mark_at_open,
+            unchecked: Mutex::new(unchecked),
             voter,
         })
     }
@@ -329,6 +338,7 @@ impl Store {
                 previous,
                 journal_position,
                 mark_at_open,
+                unchecked: Mutex::default(),
                 voter: Arc::default(),
             }),
         }

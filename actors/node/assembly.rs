@@ -444,7 +444,8 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
     ));
     lifecycle.spawn_until_stopping(snapshot_distribution::follow_announcements(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(cluster_config::follow(Arc::clone(configuration)));
-    lifecycle.spawn_until_stopping(Arc::clone(&parts.rollback_detector).follow());
+    lifecycle
+        .spawn_until_stopping(Arc::clone(&parts.rollback_detector).follow(parts.runtime.lease_guard.clone()));
     lifecycle.spawn_until_stopping(super::votes_scrub::run(Arc::clone(&parts.raft)));
     lifecycle.spawn_until_stopping(snapshot_distribution::follow_configuration(
         parts.view.health.clone(),

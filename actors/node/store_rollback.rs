@@ -12,6 +12,8 @@
 //! knows only the replicas if it was down while the others voted. So neither store counts once one of them is known to be
 //! old.
 //!
+//! A store keeps the mark that a boot has found until its node gets a lease, because that boot may meet no peer.
+//!
 //! A node reads a peer's marks before the peer's first message, so no peer ever counts an old vote or an old replica. A node
 //! of version 0.1.0 remembers no marks, and sends none.
 
@@ -30,6 +32,7 @@ use tumen_core::storage::StoreMark;
 
 use super::lifecycle::Lifecycle;
 use super::raft_node::CurrentRaftNode;
+use crate::cluster::LeaseGuard;
 use crate::cluster::pubsub::{Hub, TopicEvent};
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
@@ -119,7 +122,7 @@ impl RollbackDetector {
     }
 
     /// Announces the marks of this node's stores, and remembers those that other nodes announce.
-    pub(super) async fn follow(self: Arc<Self>) {
+    pub(super) async fn follow(self: Arc<Self>, lease_guard: LeaseGuard) {
         let mut announcements = self.hub.subscribe(&topic(), WAITING_MAX);
         let mut last = MarksAnnouncement::default();
         let mut saved = Instant::now();
@@ -127,24 +130,39 @@ impl RollbackDetector {
         let mut next = upkeep::now();
         loop {
             tokio::select! {
-                            biased;
-                            () = upkeep::sleep_until(next) => {
-                                let members = self.snapshots.newest().map_or(0, |snapshot| snapshot.members.len());
-                                next = upkeep::now() + ANNOUNCE_EVERY + ANNOUNCE_LATER_BY * u32::try_from(members).unwrap_or(0);
-                                self.announce_marks(&mut last);
-                                if is_new && saved.elapsed() >= SAVE_EVERY {
-            saved = Instant::now();
-            is_new = false;
-                                    self.save_marks().await;
-                                }
-                            }
-                            event = announcements.recv() => match event {
-                                Some(TopicEvent::Message(message)) => is_new |= self.handle_announcement(&message),
-                                // The next announcement of that node includes the missed ones.
-                                Some(TopicEvent::Missed { .. } | TopicEvent::Overflowed { .. }) => {}
-                                None => return,
-                            },
-                        }
+                biased;
+                () = upkeep::sleep_until(next) => {
+                    let members = self.snapshots.newest().map_or(0, |snapshot| snapshot.members.len());
+                    next = upkeep::now() + ANNOUNCE_EVERY + ANNOUNCE_LATER_BY * u32::try_from(members).unwrap_or(0);
+                    self.announce_marks(&mut last);
+                    if lease_guard.is_open() && !self.has_rolled_back() {
+                        self.end_check_of_earlier_boots();
+                    }
+                    if is_new && saved.elapsed() >= SAVE_EVERY {
+                        saved = Instant::now();
+                        is_new = false;
+                        self.save_marks().await;
+                    }
+                }
+                event = announcements.recv() => match event {
+                    Some(TopicEvent::Message(message)) => is_new |= self.handle_announcement(&message),
+                    // The next announcement of that node includes the missed ones.
+                    Some(TopicEvent::Missed { .. } | TopicEvent::Overflowed { .. }) => {}
+                    None => return,
+                },
+            }
+        }
+    }
+
+    /// The node has a lease, so the leader has compared its marks, or an operator has recovered the cluster from it.
+    fn end_check_of_earlier_boots(&self) {
+        let votes = self.raft.store();
+        for store in self.replication.storage().store().into_iter().chain([&votes]) {
+            let batch = store.put_checked(Batch::new());
+            if !batch.is_empty() {
+                // If the write is lost, the next boot only checks once more.
+                store.write_soon(batch);
+            }
         }
     }
 
@@ -200,12 +218,10 @@ impl RollbackDetector {
     /// counts any longer.
     pub(super) fn handle_greeting(self: &Arc<Self>, peer: &Greeting) {
         let raft_store = self.raft.store();
-        let is_old = |store: &Store| {
-            store
-                .mark_at_open()
-                .is_some_and(|found| peer.store_marks().any(|mark| is_rolled_back(found, store.boot(), mark)))
-        };
-        let old_votes = is_old(&raft_store);
+        let old_votes = peer.store_marks().any(|mark| {
+            raft_store.mark_at_open().is_some_and(|found| is_rolled_back(found, raft_store.boot(), mark))
+                || raft_store.was_rolled_back_earlier(mark)
+        });
         let old_copies = peer.store_marks().any(|mark| self.replication.storage().is_rolled_back(mark));
         if !(old_votes || old_copies) || self.rolled_back.swap(true, Ordering::AcqRel) {
             return;
@@ -226,6 +242,10 @@ impl RollbackDetector {
     }
 
     async fn restart_without_data(&self, raft_store: &Store) {
+        // The replicas come first, because the votes may be the only store that a peer knows to be old.
+        if let Err(error) = self.replication.storage().distrust_after_restart().await {
+            return self.lifecycle.fail(format!("outdated replicas cannot be marked: {error}")).await;
+        }
         let why = "the votes are older than other nodes remember";
         let aside = match raft_store.path().map(|file| store::set_aside::move_votes(file, why)).transpose() {
             Ok(aside) => aside,
@@ -233,7 +253,10 @@ impl RollbackDetector {
                 return self.lifecycle.fail(format!("outdated votes cannot be set aside: {error}")).await;
             }
         };
-        if let Err(error) = self.replication.storage().distrust_after_restart().await {
+        // This comes last, so that the next start can repeat all steps if this one ends before.
+        if let Some(store) = self.replication.storage().store()
+            && let Err(error) = store.write(store.put_checked(Batch::new())).await
+        {
             return self.lifecycle.fail(format!("outdated replicas cannot be marked: {error}")).await;
         }
         let aside =

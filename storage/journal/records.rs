@@ -48,7 +48,7 @@ const OPENING: u32 = u32::MAX;
 pub const CLUSTER_KEY: &[u8] = b"cluster";
 /// Key of the number of the last record in the segments that may belong to a former cluster.
 pub const CLUSTER_SINCE_KEY: &[u8] = b"cluster-since";
-/// Key that exists if the store is older than other nodes remember.
+/// Key that exists if the store went back in time, until its replicas have new store ids.
 pub const DISTRUSTED_KEY: &[u8] = b"distrusted";
 /// Key of the newest snapshot.
 pub const SNAPSHOT_KEY: &[u8] = b"plan";

@@ -165,6 +165,36 @@ fn restore(cluster: &Cluster, number: usize, older: &Path) {
 }
 
 #[test]
+fn an_older_copy_is_noticed_after_starts_that_reached_no_peer() {
+    let options = Options::default().disks().flags(&["--mode", "strong", "--partitions", "8"]);
+    let mut cluster = Cluster::start(3, options);
+    let older = cluster.dir().join("older");
+    cluster.freeze(1);
+    copy_directory(&cluster.node(1).data_dir(), &older);
+    cluster.thaw(1);
+    // The writes last for long enough that the peers receive a newer mark.
+    let kept = write_during(&mut cluster, 0, |_| std::thread::sleep(Duration::from_secs(2)));
+    cluster.kill9(1);
+    restore(&cluster, 1, &older);
+    for number in [0, 2] {
+        cluster.freeze(number);
+    }
+    for _ in 0..2 {
+        cluster.launch(1);
+        wait_until("the node has opened its stores", PATIENCE, || cluster.try_get(1, "/config").map(drop));
+        cluster.kill9(1);
+    }
+    for number in [0, 2] {
+        cluster.thaw(number);
+    }
+    cluster.launch(1);
+    cluster.wait_until_settled();
+    assert_eq!(cluster.node(1).log().matches("is older than the peer remembers").count(), 1);
+    assert_eq!(missing(&cluster, &kept), Vec::<String>::new());
+    serving_log::check(&cluster);
+}
+
+#[test]
 fn a_node_with_an_older_copy_of_its_data_directory_does_not_use_its_former_votes() {
     let options = Options::default().disks().flags(&["--mode", "strong", "--partitions", "16"]);
     let mut cluster = Cluster::start(3, options);

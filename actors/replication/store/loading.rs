@@ -282,7 +282,7 @@ impl Reader {
         };
         if reader.store.read(Space::Node, DISTRUSTED_KEY)?.is_some() {
             reader.is_rolled_back = true;
-            reader.distrust("the data directory is older than other nodes remember");
+            reader.distrust("an earlier start found that the replicas went back in time");
         }
         reader.check_segments(has_crashed)?;
         if has_crashed && reader.has_logs_in_store() {
@@ -326,6 +326,8 @@ impl Reader {
             self.set_aside(&why)?;
             self.is_rolled_back = true;
             self.distrust(&why);
+            // Only these files show that the store is outdated, and this start may end before it has new store ids (K2).
+            self.store.write_blocking(&records::put_distrusted(Batch::new()))?;
             self.files.remove_unopened()?;
         }
         // A segment that stayed would later be emptied, together with its link.
@@ -384,6 +386,10 @@ impl Reader {
             }
             Ok(_) => {}
             Err(why) => self.distrust(&why.to_string()),
+        }
+        if self.is_rolled_back && !self.is_whole {
+            // The next start no longer sees the torn commit, and this one may end before it has new store ids (K2).
+            self.store.write_blocking(&records::put_distrusted(Batch::new()))?;
         }
         if !self.is_whole && !legacy::files(&self.dir).is_empty() {
             self.set_aside("the journal of the last run cannot be used, and may have further changes")?;
@@ -535,7 +541,12 @@ impl Reader {
         manifest.records = records;
         // Until the disk has the new store ids, a crash must not bring back those that have ended.
         manifest.machine_boot = self.dir.machine_boot().filter(|_| self.is_whole).unwrap_or_default();
-        self.store.write_blocking(&manifest.put(Batch::new()))?;
+        let mut batch = self.store.put_records_at_open(records, manifest.put(Batch::new()));
+        if self.segments.has_gap {
+            // As with the mark of this boot, the missing records explain a newer one at a peer.
+            batch = self.store.put_checked(batch);
+        }
+        self.store.write_blocking(&batch)?;
         // The mark goes after that write. Otherwise a start after a crash in between would trust the journal (K2).
         segments::failed_sync(&self.dir).clear()?;
         let journal =

@@ -96,6 +96,7 @@ impl ReplicaStorage {
     pub(crate) fn is_rolled_back(&self, remembered: StoreMark) -> bool {
         let Some(disk) = &self.disk else { return false };
         disk.mark_at_open.is_some_and(|found| is_rolled_back(found, disk.store.boot(), remembered))
+            || disk.store.was_rolled_back_earlier(remembered)
     }
 
     /// The node's stores are older than other nodes remember. From now on nothing that depends on a replica leaves this
