@@ -27,7 +27,7 @@ use crate::table::{Lookup, Reader, Table, from_caches};
 /// bytes.
 const PARTITION_LEN_MAX: usize = STATE_LEN_MAX / 2;
 /// Number of queries whose records are looked up together.
-const LOOKUPS_TOGETHER: usize = 8;
+const LOOKUPS_TOGETHER: usize = 16;
 /// Counting reads files, so a new primary serves first. It waits up to three times as long, so that its node's partitions take turns.
 const RECOUNT_AFTER: Duration = Duration::from_secs(1);
 
@@ -90,6 +90,7 @@ impl Records {
             let queries: [_; LOOKUPS_TOGETHER] =
                 std::array::from_fn(|at| Envelope::decode(&group.get(at)?.body));
             let reader = self.read();
+            queries.iter().flatten().for_each(|query| reader.warm_up_entity(query.id.as_bytes()));
             let stored = queries.each_ref().map(|query| {
                 match query.as_ref().map_or(Lookup::Found(None), |query| reader.entity(query.id)) {
                     Lookup::Found(Some(record)) if record.has_collections() && reader.has_files() => None,

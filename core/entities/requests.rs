@@ -53,6 +53,14 @@ impl<'a> Envelope<'a> {
         into.extend_from_slice(key.as_bytes());
     }
 
+    /// Returns the bytes of an envelope's id, without checking them.
+    #[inline]
+    pub fn peek_id(bytes: &[u8]) -> Option<&[u8]> {
+        let mut rest = bytes.get(size_of::<MessageId>()..)?;
+        let len = rest.try_get_u16_le().ok()?;
+        rest.get(..usize::from(len))
+    }
+
     /// Reads an envelope. `None`: it is malformed.
     #[inline]
     pub fn decode(mut bytes: &'a [u8]) -> Option<Self> {

@@ -46,20 +46,31 @@ thread_local! {
     static BINDING: RefCell<Binding> = const { RefCell::new(Binding::None) };
 }
 
-/// Restores the former binding, even after a panic.
-struct Restore(Binding);
+/// Exchanges a binding with that of the thread, and again when it is dropped, even after a panic.
+struct Exchanged<'a>(&'a mut Binding);
 
-impl Drop for Restore {
+impl<'a> Exchanged<'a> {
+    #[inline]
+    fn new(binding: &'a mut Binding) -> Self {
+        current(|present| std::mem::swap(present, binding));
+        Self(binding)
+    }
+}
+
+impl Drop for Exchanged<'_> {
+    #[inline]
     fn drop(&mut self) {
-        BINDING.set(std::mem::take(&mut self.0));
+        current(|present| std::mem::swap(present, self.0));
     }
 }
 
 /// Runs `work` with this binding, and returns that too.
 #[inline]
-pub(super) fn with<T>(binding: Binding, work: impl FnOnce() -> T) -> (T, Binding) {
-    let _former = Restore(BINDING.replace(binding));
-    (work(), BINDING.take())
+pub(super) fn with<T>(mut binding: Binding, work: impl FnOnce() -> T) -> (T, Binding) {
+    let exchanged = Exchanged::new(&mut binding);
+    let result = work();
+    drop(exchanged);
+    (result, binding)
 }
 
 /// Uses the present binding. `work` must not run the application's code.

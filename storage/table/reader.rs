@@ -75,6 +75,12 @@ impl<'a> Reader<'a> {
         self.find(id.as_bytes())
     }
 
+    /// Lets the processor load the committed record of an entity, ahead of its lookup or its next write.
+    #[inline]
+    pub fn warm_up_entity(&self, id: &[u8]) {
+        self.rows().buffer.entities.warm_up(id);
+    }
+
     /// Returns whether a key of the key-value store can be looked up without files.
     pub fn has_value_in_memory(&self, key: &[u8]) -> bool {
         let is_cached = |stored: &Arc<Stored>| {

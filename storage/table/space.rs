@@ -6,7 +6,8 @@ use std::hash::Hash;
 use std::ops::Bound;
 use std::sync::OnceLock;
 
-use indexmap::IndexSet;
+use indexmap::{Equivalent, IndexSet};
+use tumen_base::cache_hint::will_use;
 use tumen_core::entities::EntityRecord;
 use tumen_core::table::Row;
 
@@ -95,6 +96,14 @@ impl<R: AnyRow> Space<R> {
         self.rows.get(key)
     }
 
+    /// Lets the processor load the row of a key. Several such calls overlap, because none waits for its row.
+    #[inline]
+    pub(super) fn warm_up(&self, key: &[u8]) {
+        if let Some(row) = self.rows.get(&SameHash(key)) {
+            will_use(row.as_ref());
+        }
+    }
+
     /// The row of a key, or its deletion.
     #[inline]
     pub(super) fn find(&self, key: &[u8]) -> Option<&R> {
@@ -133,6 +142,16 @@ impl<R: AnyRow> Space<R> {
     /// All rows and deletions in order, without keeping a tree.
     pub(super) fn to_sorted(&self) -> Vec<&R> {
         sorted(self.writes().collect())
+    }
+}
+
+/// Finds the row that a lookup of this key would compare first. That is almost always the key's own.
+#[derive(Hash)]
+struct SameHash<'a>(&'a [u8]);
+
+impl<R: AnyRow> Equivalent<R> for SameHash<'_> {
+    fn equivalent(&self, _: &R) -> bool {
+        true
     }
 }
 

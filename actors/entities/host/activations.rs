@@ -1,12 +1,14 @@
 //! The active entities of a partition. A message looks its entity up once, and then knows its place.
 
 use std::collections::VecDeque;
+use std::hash::BuildHasher;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hashbrown::HashTable;
 use slab::Slab;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -32,7 +34,15 @@ pub(super) struct Place(usize);
 #[derive(Default)]
 pub(super) struct Activations {
     all: Slab<Activation>,
-    by_id: foldhash::HashMap<Arc<str>, Place>,
+    /// The places by the hashes of their entities' ids.
+    by_id: HashTable<Indexed>,
+    hasher: foldhash::fast::RandomState,
+}
+
+struct Indexed {
+    /// With it, the index is resized without a look at the entities.
+    hash: u64,
+    place: Place,
 }
 
 /// An active entity.
@@ -112,9 +122,8 @@ impl Activations {
         now: Instant,
     ) -> Place {
         kind.counters.active.fetch_add(1, Ordering::Relaxed);
-        let id: Arc<str> = id.into();
         let place = Place(self.all.insert(Activation {
-            id: Arc::clone(&id),
+            id: id.into(),
             kind,
             len: 0,
             hosting,
@@ -130,23 +139,39 @@ impl Activations {
             stop: None,
             awaited_by: Vec::new(),
         }));
-        self.by_id.insert(id, place);
+        let hash = self.hasher.hash_one(id.as_bytes());
+        self.by_id.insert_unique(hash, Indexed { hash, place }, |it| it.hash);
         self[place].set_stored(stored);
         place
     }
 
     pub(super) fn remove(&mut self, place: Place) {
-        self.by_id.remove(&self.all.remove(place.0).id);
+        let hash = self.hasher.hash_one(self.all.remove(place.0).id.as_bytes());
+        if let Ok(entry) = self.by_id.find_entry(hash, |it| it.place == place) {
+            entry.remove();
+        }
         // This frees the memory of a burst. The distance between the two factors keeps the map from resizing all the time.
         if self.by_id.capacity() > 8 * self.by_id.len().max(16) {
-            self.by_id.shrink_to(2 * self.by_id.len());
+            self.by_id.shrink_to(2 * self.by_id.len(), |it| it.hash);
             self.all.shrink_to_fit();
         }
     }
 
     #[inline]
     pub(super) fn find(&self, id: &str) -> Option<Place> {
-        self.by_id.get(id).copied()
+        let hash = self.hasher.hash_one(id.as_bytes());
+        self.by_id.find(hash, |it| it.hash == hash && *self[it.place].id == *id).map(|it| it.place)
+    }
+
+    /// Lets the processor load what the handlers of these entities will read.
+    pub(super) fn warm_up<'a>(&self, ids: impl Iterator<Item = &'a [u8]> + Clone) {
+        let found = ids.filter_map(|id| {
+            let hash = self.hasher.hash_one(id);
+            self.by_id.find(hash, |it| it.hash == hash).map(|it| &self[it.place])
+        });
+        // The second pass needs the addresses that the first one loads. Within a pass the loads overlap.
+        found.clone().for_each(will_use);
+        found.for_each(Activation::warm_up);
     }
 
     pub(super) fn get(&self, id: &str) -> Option<&Activation> {
@@ -190,10 +215,10 @@ impl IndexMut<Place> for Activations {
 }
 
 impl Activation {
-    /// Lets the processor load what a handler will read.
+    /// Lets the processor load what it points to.
     #[inline]
-    pub(super) fn warm_up(&self) {
-        will_use(self);
+    fn warm_up(&self) {
+        will_use(&*self.id);
         if let Some(entity) = self.entity.as_deref() {
             will_use(entity);
         }

@@ -114,6 +114,9 @@ impl EntityHost {
         // The loop needs a bound, because a deferred entity is ready again at once.
         for nth in 1..=self.letters_left {
             let may_begin = self.letters_left > 0 && self.may_begin_letters();
+            if may_begin && nth % BATCH_LEN == 1 {
+                self.warm_up(self.mail.inboxes.ready().take(BATCH_LEN).map(str::as_bytes));
+            }
             let Some(id) = may_begin.then(|| self.mail.inboxes.take_ready()).flatten() else { break };
             let Some(letter) = self.mail.next_of(&id) else { continue };
             let (kind, _) = split_id(&id).unwrap_or_default();

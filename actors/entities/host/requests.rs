@@ -34,7 +34,13 @@ impl EntityHost {
         let mut reads = Vec::new();
         let has_only_letters = batch.iter().all(|delivery| delivery.message == DELIVER);
         let mut for_files = Vec::new();
-        for (nth, mut delivery) in (1..).zip(batch) {
+        let mut rest = batch.into_iter();
+        for nth in 1..=rest.len() {
+            if nth % BATCH_LEN == 1 {
+                let calls = rest.as_slice().iter().take(BATCH_LEN).filter(|it| it.message == CALL);
+                self.warm_up(calls.filter_map(|call| Envelope::peek_id(&call.body)));
+            }
+            let Some(mut delivery) = rest.next() else { break };
             // These requests look at running handlers, so the calls before them must have begun.
             if nth % BATCH_LEN == 0 || [RESTORE, WAITERS, ORDER, DROP_ALL].contains(&delivery.message) {
                 self.run_batch();

@@ -45,10 +45,17 @@ impl EntityHost {
         }
     }
 
+    /// Lets the processor load the memory of the entities whose handlers are next. One by one, each would wait for its own.
+    pub(super) fn warm_up<'a>(&self, ids: impl Iterator<Item = &'a [u8]> + Clone) {
+        let reader = self.partition.records.read();
+        ids.clone().for_each(|id| reader.warm_up_entity(id));
+        drop(reader);
+        self.active.warm_up(ids);
+    }
+
     /// Finds or creates the activation of an entity.
     pub(super) fn activate(&mut self, id: &str, kind: &str) -> Result<Place, CallError> {
         if let Some(place) = self.active.find(id) {
-            self.active[place].warm_up();
             return Ok(place);
         }
         if self.active.len() >= ACTIVE_MAX {

@@ -119,6 +119,11 @@ impl Inboxes {
         }
     }
 
+    /// The entities that [`Self::take_ready`] returns next.
+    pub fn ready(&self) -> impl Iterator<Item = &str> + Clone {
+        self.ready.iter().map(|id| &**id)
+    }
+
     /// Takes out the next entity whose first letter may begin.
     pub fn take_ready(&mut self) -> Option<Arc<str>> {
         let id = self.ready.pop_front()?;
