@@ -26,6 +26,8 @@ use tumen_lab::history::{Call, Reply};
 const ALONE_FOR: Duration = Duration::from_secs(1);
 /// Maximum time to kill a process.
 const KILLED_WITHIN: Duration = Duration::from_millis(200);
+/// The pause grows to 32 times this as a node keeps failing. With the default it outlasts the wait for a healthy cluster.
+const FAILBACK_PAUSE: &str = "250ms";
 
 fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
@@ -53,7 +55,7 @@ fn nodes_that_are_restarted_at_random_by_their_own_command_lines_stay_one_cluste
 fn restart_at_random(seed: u64, seconds: u64) {
     let (mode, disks) = KINDS[seed as usize % KINDS.len()];
     eprintln!("seed {seed}: {mode}, {} disks, {seconds} s", if disks { "with" } else { "without" });
-    let mut cluster = quick_start::prepare(&["--mode", mode], disks);
+    let mut cluster = quick_start::prepare(&["--mode", mode, "--failback-pause", FAILBACK_PAUSE], disks);
     run(&mut cluster, seed, mode != "async", |cluster, kept| {
         let mut chance = Chance::new(seed);
         let begun = Instant::now();
@@ -84,8 +86,7 @@ fn restart_at_random(seed: u64, seconds: u64) {
 #[test]
 fn the_quick_start_stays_one_cluster_with_all_keys_when_node_1_is_killed_and_started_again_at_once() {
     let kills = env_number("TUMEN_QUICK_START_KILLS", 1);
-    // The failback pause grows with each kill of the same node, and soon outlasts the wait for a healthy cluster.
-    let flags: &[&str] = if kills > 1 { &["--failback-pause", "0s"] } else { &[] };
+    let flags: &[&str] = if kills > 1 { &["--failback-pause", FAILBACK_PAUSE] } else { &[] };
     let mut cluster = quick_start::prepare(flags, false);
     run(&mut cluster, 1, false, |cluster, kept| {
         for _ in 0..kills {
