@@ -2,6 +2,7 @@
 //! restarted, drained, undrained, added and removed, and clients write.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
@@ -35,7 +36,9 @@ struct Truth {
 /// Writing clients and the comparison of the views, which run until the end of the test.
 struct Watch {
     truth: Arc<Mutex<Truth>>,
-    looks: JoinHandle<usize>,
+    /// Number of comparisons in which all views of a node were right.
+    compared: Arc<AtomicUsize>,
+    looks: JoinHandle<()>,
     writes: JoinHandle<Vec<usize>>,
 }
 
@@ -44,9 +47,12 @@ impl Watch {
         let truth = Arc::<Mutex<Truth>>::default();
         let looked = Arc::clone(&truth);
         let written = Arc::clone(&truth);
+        let compared = Arc::<AtomicUsize>::default();
+        let counted = Arc::clone(&compared);
         Self {
             truth,
-            looks: std::thread::spawn(move || compare(&looked)),
+            compared,
+            looks: std::thread::spawn(move || compare(&looked, &counted)),
             writes: std::thread::spawn(move || write(&written)),
         }
     }
@@ -71,22 +77,27 @@ impl Watch {
                 truth.asked.insert(node.name.clone(), node.http.clone());
             }
         }
+        let before = self.compared.load(Ordering::SeqCst);
         sleep(REST);
+        // On a slow machine the next action would begin before any view was compared.
+        wait_until("the views are compared", PATIENCE, || {
+            let count = self.compared.load(Ordering::SeqCst) - before;
+            check(count >= 2 || self.looks.is_finished(), || format!("{count} comparisons"))
+        });
     }
 }
 
-/// Checks all views of all queried nodes. Returns the number of comparisons.
+/// Checks all views of all queried nodes, and counts the comparisons.
 ///
 /// # Panics
 /// A view is wrong for too long.
-fn compare(truth: &Mutex<Truth>) -> usize {
+fn compare(truth: &Mutex<Truth>, compared: &AtomicUsize) {
     let http = Http::new();
-    let mut compared = 0;
     let mut wrong: BTreeMap<String, usize> = BTreeMap::new();
     loop {
         let now = truth.lock().unwrap().clone();
         if now.over {
-            return compared;
+            return;
         }
         for (name, node) in &now.asked {
             let seen = look(&http, node, &now);
@@ -96,7 +107,7 @@ fn compare(truth: &Mutex<Truth>) -> usize {
             }
             match seen {
                 Ok(()) => {
-                    compared += 1;
+                    compared.fetch_add(1, Ordering::SeqCst);
                     wrong.remove(name);
                 }
                 Err(why) => {
@@ -225,8 +236,9 @@ fn every_view_shows_the_actions_on_the_nodes_within_a_second() {
     let flags = ["--mode", "sync", "--partitions", "16", "--health-interval", "500ms"];
     let mut cluster = Cluster::start(3, Options::default().disks().flags(&flags));
     let watch = Watch::start();
-    (0..3).for_each(|number| watch.done(&cluster, number, Some("up")));
     let name = |number: usize| format!("node-{}", number + 1);
+    (0..3).for_each(|number| watch.begin(&name(number)));
+    (0..3).for_each(|number| watch.done(&cluster, number, Some("up")));
 
     for number in 0..3 {
         watch.begin(&name(number));
@@ -269,7 +281,8 @@ fn every_view_shows_the_actions_on_the_nodes_within_a_second() {
     }
 
     watch.truth.lock().unwrap().over = true;
-    let compared = watch.looks.join().unwrap();
+    watch.looks.join().unwrap();
+    let compared = watch.compared.load(Ordering::SeqCst);
     let acknowledged = watch.writes.join().unwrap();
     eprintln!("{compared} looks, {} keys", acknowledged.len());
     assert!(compared >= 20 && acknowledged.len() >= 100, "{compared} looks, {} keys", acknowledged.len());
