@@ -130,6 +130,16 @@ struct LogSource {
     last: LogPosition,
     requested_at: Moment,
     retries: u8,
+    /// Sequence number of the last state snapshot that has replaced the own log while this was the source. Zero: none has.
+    installed: u64,
+}
+
+impl LogSource {
+    /// True if an answer at this position belongs to a request from before that snapshot. The own log no longer has the
+    /// position, and that is no sign of different logs.
+    const fn is_outdated(&self, position: LogPosition) -> bool {
+        position.sequence < self.installed
+    }
 }
 
 /// State machine of the primary of one partition under one epoch.
@@ -282,7 +292,9 @@ impl<E: Payload> Primary<E> {
         header: StateSnapshotHeader,
     ) -> (bool, Vec<Effect<E>>) {
         let mut effects = Vec::new();
-        if self.phase != Phase::Adopting || self.source.is_none() || header.fence != self.fence {
+        let Some(source) = &mut self.source else { return (false, effects) };
+        if self.phase != Phase::Adopting || header.fence != self.fence || source.is_outdated(header.position)
+        {
             return (false, effects);
         }
         let Ok(installed) = self.own.install_snapshot(&header) else {
@@ -290,6 +302,9 @@ impl<E: Payload> Primary<E> {
             self.discard(&mut effects);
             return (false, effects);
         };
+        if installed {
+            source.installed = header.position.sequence;
+        }
         self.fetch(now, &mut effects);
         self.advance(now, &mut effects);
         (installed, effects)

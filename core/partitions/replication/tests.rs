@@ -422,6 +422,36 @@ fn a_replica_with_given_up_entries_is_discarded_and_writes_nothing() {
 }
 
 #[test]
+fn answers_from_before_a_fetched_snapshot_discard_no_replica() {
+    let at = |sequence| LogPosition::new(Epoch(1), sequence);
+    let snapshot = |sequence| StateSnapshotHeader {
+        fence: fence(2),
+        store_id: Life(1),
+        in_sync_store_id: Some(Life(1)),
+        position: at(sequence),
+    };
+    let tail = |prev| Reply::Tail {
+        fence: fence(2),
+        replica: id("b", 1),
+        prev,
+        entries: vec![Entry { epoch: Epoch(1), body: Body::Data(data()) }],
+    };
+    let own = empty("a", 1, AckPolicy::WithoutDisk);
+    let mut primary = nominated(Config::default(), own, record(2, &[("a", 1), ("b", 1), ("c", 1)]));
+    primary.handle_reply(NOW, sealed(id("b", 1), &[], 2, at(12)));
+    let (is_installed, _) = primary.handle_state_snapshot(NOW, snapshot(11));
+    assert!(is_installed);
+
+    assert_eq!(primary.handle_state_snapshot(NOW, snapshot(6)), (false, Vec::new()));
+    assert_eq!(primary.handle_reply(NOW, tail(LogPosition::ZERO)), []);
+    assert_eq!(primary.phase(), Phase::Adopting);
+
+    primary.handle_reply(NOW, tail(at(11)));
+    assert_eq!(primary.phase(), Phase::Opening);
+    assert!(primary.own_replica().contains(at(12)));
+}
+
+#[test]
 fn a_primary_without_a_disk_keeps_the_entries_that_its_slowest_replica_lacks() {
     let mut primary = serving(Config::default());
     primary.handle_reply(NOW, sealed(id("c", 1), &[], 1, LogPosition::ZERO));

@@ -160,7 +160,7 @@ impl<E: Payload> Primary<E> {
             }
             return;
         }
-        self.source = Some(LogSource { id, last, requested_at: now, retries: 0 });
+        self.source = Some(LogSource { id, last, requested_at: now, retries: 0, installed: 0 });
         self.fetch(now, effects);
     }
 
@@ -212,6 +212,9 @@ impl<E: Payload> Primary<E> {
         effects: &mut Vec<Effect<E>>,
     ) {
         let Some(source) = self.source.as_mut().filter(|source| source.id == *replica) else { return };
+        if source.is_outdated(prev) {
+            return;
+        }
         let before = (self.own.last(), self.own.matched());
         match self.own.accept(&self.fence, prev, entries) {
             Ok(()) => {
