@@ -205,6 +205,11 @@ impl Primary {
         &self.working.sessions
     }
 
+    /// True if a handler has begun. The log may lack its changes, which the working state has.
+    pub(crate) fn is_handling(&self) -> bool {
+        !self.handlers.is_empty()
+    }
+
     pub(crate) fn uncommitted_len(&self) -> usize {
         self.log.len() - self.commit_index
     }

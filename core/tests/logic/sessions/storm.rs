@@ -448,6 +448,12 @@ impl Storm {
             assert!(self.open_tickets[client].is_empty(), "every request ends");
         }
         self.primary().advance_commit_index(usize::MAX);
+        // The last step may have begun a handler. Its step is committed by now, so it returns.
+        if self.primary().is_handling() {
+            let now = self.now;
+            self.primary().work(now);
+            self.primary().advance_commit_index(usize::MAX);
+        }
     }
 
     /// Checks that the replica equals the primary when both have applied the same entries.
