@@ -122,13 +122,13 @@ fn missing(cluster: &Cluster, keys: &[String]) -> Vec<String> {
 }
 
 /// Repeatedly kills all nodes during writes and checks that all acknowledged writes exist.
-fn kill_all(mode: &str) {
+fn kill_all(nodes: usize, mode: &str) {
     let mut cluster =
-        Cluster::start(3, Options::default().disks().flags(&["--mode", mode, "--partitions", "16"]));
+        Cluster::start(nodes, Options::default().disks().flags(&["--mode", mode, "--partitions", "16"]));
     let mut kept = Vec::new();
     for round in 0..tumen_harness::quick_or_long(1, 3) {
         kept.extend(write_during(&mut cluster, round, |cluster| {
-            (0..3).for_each(|number| cluster.kill9(number));
+            (0..nodes).for_each(|number| cluster.kill9(number));
         }));
         cluster.start_all();
         cluster.wait_until_settled();
@@ -141,7 +141,14 @@ fn kill_all(mode: &str) {
 
 #[test]
 fn after_all_processes_are_killed_sync_keeps_all_acknowledged_writes() {
-    kill_all("sync");
+    kill_all(3, "sync");
+}
+
+/// Without other replicas, the workers of several partitions share one write of the journal.
+#[test]
+fn a_single_node_that_is_killed_keeps_all_acknowledged_writes() {
+    kill_all(1, "sync");
+    kill_all(1, "async");
 }
 
 /// Copies a data directory while its node does not write.

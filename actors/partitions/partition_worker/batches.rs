@@ -59,7 +59,7 @@ impl PartitionWorker {
             context.now = self.lease_guard.now();
         }
         let handled = self.handle_replicated(&mut state.worker, slot, log, batch, &mut context).await;
-        log.flush();
+        log.flush_together().await;
         handled
     }
 

@@ -239,6 +239,18 @@ impl WorkerLog {
         self.services.driver.perform(&self.replica, out);
     }
 
+    /// As [`Self::flush`]. Among many partitions a batch has about one call, and without a frame for other replicas each would
+    /// need a write of the journal. So the workers that are ready at the same time share one.
+    pub(crate) async fn flush_together(&self) {
+        let storage = &self.services.storage;
+        let waits_only_for_journal =
+            || self.replica.lock_primary().is_some_and(|primary| primary.waits_only_for_journal(self.kind));
+        if storage.disk().is_some() && waits_only_for_journal() {
+            storage.write_journal_together(&self.replica).await;
+        }
+        self.flush();
+    }
+
     /// Logs changes that were made outside any request.
     ///
     /// # Errors

@@ -329,6 +329,14 @@ impl PrimaryState {
         (end.sequence <= self.logic.commit_index() || self.replies_immediately(kind)).then_some(end)
     }
 
+    /// Returns whether the journal lacks entries, and replies of this kind wait for nothing else.
+    pub(crate) fn waits_only_for_journal(&self, kind: KindIndex) -> bool {
+        let needs_no_peer = self.log_mode == Mode::Async
+            || self.replies_immediately(kind)
+            || (self.log_mode == Mode::Sync && self.logic.record().write_quorum() == 1);
+        needs_no_peer && self.logic.has_writes()
+    }
+
     /// Holds replies that changed nothing until the present end of the log is committed. See [`Self::finish_request`].
     pub(crate) fn finish_reads(&mut self, kind: KindIndex, reads: Vec<Answer>) {
         let depends_on = self.logic.own_replica().last();

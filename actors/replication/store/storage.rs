@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::store_rollback::is_rolled_back;
 use tumen_core::ids::PartitionId;
@@ -22,6 +23,8 @@ pub(crate) struct ReplicaStorage {
     local: Arc<LocalNode>,
     replicas: Arc<ReplicaTable>,
     disk: Option<Arc<Disk>>,
+    /// The replicas whose workers are in [`Self::write_journal_together`].
+    gathered: Mutex<Vec<Arc<LocalReplica>>>,
 }
 
 impl ReplicaStorage {
@@ -30,7 +33,7 @@ impl ReplicaStorage {
         replicas: &Arc<ReplicaTable>,
         disk: Option<Arc<Disk>>,
     ) -> Self {
-        Self { local: Arc::clone(local), replicas: Arc::clone(replicas), disk }
+        Self { local: Arc::clone(local), replicas: Arc::clone(replicas), disk, gathered: Mutex::default() }
     }
 
     pub(in crate::replication) const fn disk(&self) -> Option<&Arc<Disk>> {
@@ -58,6 +61,18 @@ impl ReplicaStorage {
             self.handle_disk_failed(disk, error);
         }
         result.is_ok()
+    }
+
+    /// Lets the other tasks run that are ready, and writes the changes of all replicas that came here meanwhile with one append.
+    /// This only saves writes. The caller still needs [`Self::write_journal`], which then finds nothing to add.
+    pub(in crate::replication) async fn write_journal_together(&self, replica: &Arc<LocalReplica>) {
+        self.gathered.lock().push(Arc::clone(replica));
+        tokio::task::yield_now().await;
+        let gathered = std::mem::take(&mut *self.gathered.lock());
+        if !gathered.is_empty() {
+            // After a failure every later write fails too, and so no reply leaves.
+            self.write_journal(&gathered);
+        }
     }
 
     /// The store of the replicas, if there is a disk.
