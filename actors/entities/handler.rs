@@ -113,7 +113,7 @@ impl HandlerRun {
             Instance::Live(entity) => entity,
             Instance::NotLoaded(scope) => {
                 oversight
-                    .run(Activity::Start, 0, activate(oversight, *scope, stored.clone()).boxed())
+                    .run(Activity::Start, 0, activate(oversight, scope, stored.clone()).boxed())
                     .await??
             }
         };
@@ -124,7 +124,7 @@ impl HandlerRun {
 
 async fn activate(
     oversight: &Oversight,
-    scope: EntityScope,
+    scope: Box<EntityScope>,
     stored: Option<EntityRecord>,
 ) -> Result<Object, CallError> {
     oversight.kind.counters.activations.fetch_add(1, Ordering::Relaxed);
@@ -183,7 +183,7 @@ async fn handle(
 
 /// Runs a handler on another object and drops the result, as a primary does that fails before its entry is replicated.
 async fn run_in_vain(kind: &EntityKind, scope: EntityScope, stored: Option<EntityRecord>, trigger: Trigger) {
-    if let Ok(mut entity) = kind.code.load(scope, stored).await
+    if let Ok(mut entity) = kind.code.load(Box::new(scope), stored).await
         && entity.handle(Trigger::Activate).await.is_ok()
     {
         drop(entity.handle(trigger).await);

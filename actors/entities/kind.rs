@@ -125,7 +125,7 @@ pub trait EntityType: Send + Sync + 'static {
     /// Creates the live object of a stored entity, or of a new one.
     fn load(
         &self,
-        scope: EntityScope,
+        scope: Box<EntityScope>,
         stored: Option<EntityRecord>,
     ) -> BoxFuture<'_, Result<Box<dyn LiveEntity>, CallError>>;
 

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::requests::{EXPORT, Envelope, QUERY};
@@ -89,8 +90,10 @@ impl Records {
         for group in batch.chunks(LOOKUPS_TOGETHER) {
             let queries: [_; LOOKUPS_TOGETHER] =
                 std::array::from_fn(|at| Envelope::decode(&group.get(at)?.body));
+            let ids: SmallVec<[_; LOOKUPS_TOGETHER]> =
+                queries.iter().flatten().map(|query| query.id.as_bytes()).collect();
             let reader = self.read();
-            queries.iter().flatten().for_each(|query| reader.warm_up_entity(query.id.as_bytes()));
+            reader.warm_up_entities(&ids);
             let stored = queries.each_ref().map(|query| {
                 match query.as_ref().map_or(Lookup::Found(None), |query| reader.entity(query.id)) {
                     Lookup::Found(Some(record)) if record.has_collections() && reader.has_files() => None,

@@ -200,9 +200,17 @@ impl<F: Future + Unpin> Future for Run<'_, F> {
 }
 
 impl Guard<'_> {
-    /// Returns whether the first poll needs no check of the lease.
+    /// Returns whether the first poll needs no further check of the lease.
     #[inline]
     fn begin(&mut self) -> Result<bool, Interrupted> {
+        let may_poll = match self.activity {
+            _ if !self.needs_lease => true,
+            Activity::Message(_) | Activity::Timer => true,
+            // Entities start by the thousand and rarely wait, so they become waiters only when they do.
+            Activity::Start => self.entity.is_some() && self.watched.overseer().has_or_awaits_lease(),
+            Activity::HandOver | Activity::Stop | Activity::Other => false,
+        };
+        // A replacement precedes the next lease, so it is read after the lease.
         self.check_replaced()?;
         if let Some(work) = self.work() {
             self.watched
@@ -214,7 +222,7 @@ impl Guard<'_> {
         if let Some(injector) = self.watched.overseer().0.injector.get() {
             self.inject(injector)?;
         }
-        Ok(!self.needs_lease || matches!(self.activity, Activity::Message(_) | Activity::Timer))
+        Ok(may_poll)
     }
 
     /// Returns the work while the node looks for the cause of a crash. The worker of entities does that itself.

@@ -28,8 +28,8 @@ pub(super) enum Binding {
     Table { table: Table, record: EntityRecord, seen: Option<SeenItems> },
     /// The state is loaded, and its collections take their items from here.
     Copied(CopiedItems),
-    /// The state is encoded after a handler.
-    Saving(Saving),
+    /// The state is encoded after a handler. Boxed, because each change of the binding would copy it.
+    Saving(Box<Saving>),
 }
 
 /// Receives the collections of a state, and their changes.
@@ -112,9 +112,9 @@ pub(crate) fn saving<E>(
     table: &Table,
     seen: Option<SeenItems>,
     encode: impl FnOnce() -> Result<Vec<u8>, E>,
-) -> Result<Saving, E> {
+) -> Result<Box<Saving>, E> {
     let saving = Saving { table: table.clone(), saved: EncodedState::default(), changed: Vec::new(), seen };
-    match with(Binding::Saving(saving), encode) {
+    match with(Binding::Saving(Box::new(saving)), encode) {
         (bytes, Binding::Saving(mut saving)) => {
             saving.saved.bytes = bytes?;
             Ok(saving)

@@ -205,11 +205,12 @@ struct TypedKind<E> {
 impl<E: Entity> EntityType for TypedKind<E> {
     fn load(
         &self,
-        scope: EntityScope,
+        scope: Box<EntityScope>,
         stored: Option<EntityRecord>,
     ) -> BoxFuture<'_, Result<Box<dyn LiveEntity>, CallError>> {
         Box::pin(async move {
-            let cx = EntityContext { scope, node: self.node.wait().await, timers: Timers::new() };
+            let node = self.node.wait().await;
+            let cx = EntityContext { scope: *scope, node, timers: Timers::new() };
             let (state, surplus) = match &stored {
                 Some(record) => state::load::<E>(record, &cx.scope.table)?,
                 None => (E::create(cx.key()), Surplus::default()),

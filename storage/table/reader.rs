@@ -75,10 +75,9 @@ impl<'a> Reader<'a> {
         self.find(id.as_bytes())
     }
 
-    /// Lets the processor load the committed record of an entity, ahead of its lookup or its next write.
-    #[inline]
-    pub fn warm_up_entity(&self, id: &[u8]) {
-        self.rows().buffer.entities.warm_up(id);
+    /// Lets the processor load the committed records of entities, ahead of their lookups or their next writes.
+    pub fn warm_up_entities(&self, ids: &[&[u8]]) {
+        self.rows().buffer.entities.warm_up(ids);
     }
 
     /// Returns whether a key of the key-value store can be looked up without files.

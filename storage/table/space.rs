@@ -7,12 +7,16 @@ use std::ops::Bound;
 use std::sync::OnceLock;
 
 use indexmap::{Equivalent, IndexSet};
+use smallvec::SmallVec;
 use tumen_base::cache_hint::will_use;
 use tumen_core::entities::EntityRecord;
 use tumen_core::table::Row;
 
 /// Memory of a row besides its bytes.
 pub(super) const ROW_OVERHEAD: usize = 56;
+
+/// The usual batch of lookups needs no allocation.
+type Batch<T> = SmallVec<[T; 64]>;
 
 /// A row: it borrows as its key, and `as_ref` returns all its bytes.
 pub(super) trait AnyRow: Borrow<[u8]> + AsRef<[u8]> + Clone + Hash + Ord {
@@ -96,12 +100,13 @@ impl<R: AnyRow> Space<R> {
         self.rows.get(key)
     }
 
-    /// Lets the processor load the row of a key. Several such calls overlap, because none waits for its row.
-    #[inline]
-    pub(super) fn warm_up(&self, key: &[u8]) {
-        if let Some(row) = self.rows.get(&SameHash(key)) {
-            will_use(row.as_ref());
-        }
+    /// Lets the processor load the rows of these keys.
+    pub(super) fn warm_up(&self, keys: &[&[u8]]) {
+        // Each pass needs what the former one loads. Within a pass the loads overlap, because no branch has to wait for them.
+        let indexes: Batch<usize> =
+            keys.iter().filter_map(|key| self.rows.get_index_of(&SameHash(key))).collect();
+        let rows: Batch<&[u8]> = indexes.iter().map(|index| self.rows[*index].as_ref()).collect();
+        rows.iter().copied().for_each(will_use);
     }
 
     /// The row of a key, or its deletion.

@@ -10,12 +10,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use hashbrown::HashTable;
 use slab::Slab;
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_base::cache_hint::will_use;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Number;
 
+use super::handler_batch::BATCH_LEN;
 use super::lanes::Work;
 use super::shares::Shares;
 use super::tasks::EntityTasks;
@@ -164,14 +166,15 @@ impl Activations {
     }
 
     /// Lets the processor load what the handlers of these entities will read.
-    pub(super) fn warm_up<'a>(&self, ids: impl Iterator<Item = &'a [u8]> + Clone) {
-        let found = ids.filter_map(|id| {
+    pub(super) fn warm_up(&self, ids: &[&[u8]]) {
+        let place_of = |id: &&[u8]| {
             let hash = self.hasher.hash_one(id);
-            self.by_id.find(hash, |it| it.hash == hash).map(|it| &self[it.place])
-        });
-        // The second pass needs the addresses that the first one loads. Within a pass the loads overlap.
-        found.clone().for_each(will_use);
-        found.for_each(Activation::warm_up);
+            self.by_id.find(hash, |it| it.hash == hash).map(|it| it.place)
+        };
+        // Each pass needs what the former one loads. Within a pass the loads overlap.
+        let places: SmallVec<[Place; BATCH_LEN]> = ids.iter().filter_map(place_of).collect();
+        places.iter().for_each(|place| will_use(&self[*place]));
+        places.iter().for_each(|place| self[*place].warm_up());
     }
 
     pub(super) fn get(&self, id: &str) -> Option<&Activation> {

@@ -20,11 +20,11 @@ use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::ActorName;
 
 use super::activations::{Cause, Place};
-use super::handler_batch::{Admitted, Ended, Running};
+use super::handler_batch::{Admitted, Ended, EndedCall, Running};
 use super::lanes::{Lane, Work};
 use super::verdicts::Verdict;
 use super::{EntityHost, verdicts};
-use crate::calls::delivery::{Answer, Delivery};
+use crate::calls::delivery::Delivery;
 use crate::crashes::Noting;
 use crate::entities::busy_keys;
 use crate::entities::handler::{HandlerResult, HandlerRun, Instance, Update};
@@ -224,7 +224,7 @@ impl EntityHost {
                     self.partition.watched.overseer().record_late_reply(&ActorName::entity(&activation.id));
                 }
                 delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
-                request = Some(Answer { delivery: *delivery, reply });
+                request = Some(EndedCall { delivery, reply });
                 activation.running = Some(Cause::Logging);
             }
             (_, Err(why)) if matches!(activation.running, Some(Cause::Reminder)) => refusal = Some(why),

@@ -8,14 +8,14 @@ use futures_util::stream::FuturesUnordered;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::mail::Moves;
 use tumen_core::partitions::entry::Changes;
-use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::transaction::Transaction;
 
 use super::activations::{Activation, Activations, Cause, Place};
 use super::lanes::{Lane, Lanes};
 use super::mail::{Mail, MailEntry};
 use super::partition::Partition;
-use crate::calls::delivery::Answer;
+use crate::calls::delivery::{Answer, Delivery};
 use crate::entities::handler::HandlerResult;
 use crate::entities::kind::Trigger;
 use crate::entities::object::Object;
@@ -49,8 +49,7 @@ pub(super) struct Admitted {
 /// A handler that has ended and is not logged yet.
 pub(super) struct Ended {
     pub(super) place: Place,
-    /// The call, and its reply.
-    pub(super) request: Option<Answer>,
+    pub(super) request: Option<EndedCall>,
     pub(super) changes: Changes,
     pub(super) record: Option<EntityRecord>,
     /// The letters that the handler adds and removes.
@@ -61,6 +60,12 @@ pub(super) struct Ended {
     pub(super) refusal: Option<CallError>,
     /// False if the entity's next timer has to wait for the alarm. A timer that always sets the next one would never end.
     pub(super) allows_timers: bool,
+}
+
+/// A call and its reply. The delivery stays in its box, because it is as large as all the rest of [`Ended`].
+pub(super) struct EndedCall {
+    pub(super) delivery: Box<Delivery>,
+    pub(super) reply: Reply,
 }
 
 impl HandlerBatch {
@@ -155,7 +160,10 @@ impl HandlerBatch {
         // One lock covers the batch, so no handler may run until it is released.
         let mut log = partition.lock_log();
         for ended in &mut all {
-            let answer = ended.request.take();
+            let answer = ended
+                .request
+                .take()
+                .map(|EndedCall { delivery, reply }| Answer { delivery: *delivery, reply });
             let changes = std::mem::take(&mut ended.changes);
             let logged = match ended.moves.take() {
                 None => log.finish(answer, changes),

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::request::CallError;
 
 use super::EntityHost;
 use super::activations::{Cause, Place};
+use super::handler_batch::BATCH_LEN;
 use super::lanes::Work;
 use super::partition::SLEEP_MAX;
 use crate::calls::delivery::Delivery;
@@ -46,11 +48,10 @@ impl EntityHost {
     }
 
     /// Lets the processor load the memory of the entities whose handlers are next. One by one, each would wait for its own.
-    pub(super) fn warm_up<'a>(&self, ids: impl Iterator<Item = &'a [u8]> + Clone) {
-        let reader = self.partition.records.read();
-        ids.clone().for_each(|id| reader.warm_up_entity(id));
-        drop(reader);
-        self.active.warm_up(ids);
+    pub(super) fn warm_up<'a>(&self, ids: impl Iterator<Item = &'a [u8]>) {
+        let ids: SmallVec<[_; BATCH_LEN]> = ids.collect();
+        self.partition.records.read().warm_up_entities(&ids);
+        self.active.warm_up(&ids);
     }
 
     /// Finds or creates the activation of an entity.
