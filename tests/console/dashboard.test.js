@@ -182,8 +182,8 @@ function frameOf100Nodes(seconds) {
   };
 }
 
-test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => {
-  const refusals = [410, 503];
+/** Opens the page of a made-up node. `stream` answers each request for its frames. */
+async function openMadeUp(t, stream) {
   const [server, address] = await listen(({ url }, response) => {
     if (url.startsWith("/singletons")) return response.end('{"children": []}');
     if (url.startsWith("/cluster/tree")) return response.end('{"nodes": [{"node": "node-42", "root": null, "error": "it is unreachable"}]}');
@@ -191,13 +191,22 @@ test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => 
       const file = url === "/" ? "/console/index.html" : url;
       return response.setHeader("content-type", `text/${file.split(".")[1].replace("js", "javascript")}`).end(source(`src/http${file}`));
     }
-    if (refusals.length > 0) return response.writeHead(refusals.shift()).end();
-    let seconds = 0;
-    const timer = setInterval(() => response.write(`data: ${JSON.stringify(frameOf100Nodes(seconds++))}\n\n`), 1000);
-    response.on("close", () => clearInterval(timer));
+    stream(response);
   });
   t.after(() => server.close().closeAllConnections());
-  const page = await open(t, `http://${address}/`);
+  return open(t, `http://${address}/`);
+}
+
+const sendFrame = (response, frame) => response.write(`data: ${JSON.stringify(frame)}\n\n`);
+
+test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => {
+  const refusals = [410, 503];
+  const page = await openMadeUp(t, (response) => {
+    if (refusals.length > 0) return response.writeHead(refusals.shift()).end();
+    let seconds = 0;
+    const timer = setInterval(() => sendFrame(response, frameOf100Nodes(seconds++)), 1000);
+    response.on("close", () => clearInterval(timer));
+  });
   await shows(page, "rate", /99,000 in all/);
   await shows(page, "rate-chart", /^100,000\s+50,000\s+0\s+\d+ s ago\s+\d+ s ago\s+now$/);
   await shows(page, "latency-chart", /^2 ms\s+1 ms\s+0\s/);
@@ -208,6 +217,21 @@ test("the page reconnects after 410 and 503, and shows 100 nodes", async (t) => 
   await checkViews(page, "100-nodes");
   await page.getByLabel("Filter nodes").fill("zone-0");
   assert.equal(await page.locator("#nodes tbody tr").count(), 34);
+  assert.deepEqual(page.faults, []);
+});
+
+test("a failover has its arrow although a frame has shown the primary as lost", async (t) => {
+  const steps = [["node-1", "primary"], ["node-1", "lost"], ["node-2", "primary"], ["node-2", "lost"]];
+  const page = await openMadeUp(t, (response) => {
+    // The steps repeat, because an arrow stays for only a few seconds.
+    let seconds = 0;
+    const timer = setInterval(() => {
+      const step = steps[seconds % steps.length];
+      sendFrame(response, { ...frameOf100Nodes(seconds++), map: [["partition-0", 1, [step]]] });
+    }, 200);
+    response.on("close", () => clearInterval(timer));
+  });
+  await page.locator('#moves path[d^="M0.5 0.5V"]').first().waitFor({ state: "attached" });
   assert.deepEqual(page.faults, []);
 });
 

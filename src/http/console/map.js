@@ -16,8 +16,10 @@ const MOVE_MS = 4000;
 
 let drawn = { partitions: [] };
 let selected;
+/** The last primary of each partition. Frames between a failure and its failover show none. */
+const primaries = new Map();
 
-const primaryOf = (partition) => partition?.roles.find(([, role]) => role === "primary")?.[0];
+const primaryOf = (partition) => partition.roles.find(([, role]) => role === "primary")?.[0];
 
 export function showMap({ map, cluster, loads }) {
   const copies = new Set(Object.entries(loads).flatMap(([node, load]) => load.receiving.map((name) => `${node} ${name}`)));
@@ -32,7 +34,7 @@ export function showMap({ map, cluster, loads }) {
   const rows = new Map(nodes.map((node, row) => [node.name, row]));
   showFrame(nodes, partitions.length);
   showCells(partitions, rows);
-  showMoves(drawn.partitions, partitions, rows);
+  showMoves(partitions, rows);
   drawn = { map, cluster, copiesKey, partitions };
   select(selected);
 }
@@ -62,9 +64,13 @@ function showCells(partitions, rows) {
 }
 
 /** Draws an arrow from each former primary to the new one. */
-function showMoves(before, after, rows) {
-  const arrows = after.map((partition, column) => {
-    const [from, to] = [before[column], partition].map((one) => rows.get(primaryOf(one)));
+function showMoves(partitions, rows) {
+  const arrows = partitions.map((partition, column) => {
+    const former = primaries.get(partition.name);
+    const present = primaryOf(partition) ?? former;
+    primaries.set(partition.name, present);
+    const from = rows.get(former);
+    const to = rows.get(present);
     if (from === undefined || to === undefined || from === to) return "";
     const head = 0.2 * Math.sign(to - from);
     return `M${column + 0.5} ${from + 0.5}V${to + 0.5 - 2 * head}m-.25 ${-head}l.25 ${head}l.25 ${-head}`;
