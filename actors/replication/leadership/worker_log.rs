@@ -239,8 +239,8 @@ impl WorkerLog {
         self.services.driver.perform(&self.replica, out);
     }
 
-    /// As [`Self::flush`]. Among many partitions a batch has about one call, and without a frame for other replicas each would
-    /// need a write of the journal. So the workers that are ready at the same time share one.
+    /// As [`Self::flush`]. If replies wait only for the journal, the workers that are ready at the same time share one write.
+    /// Among many partitions a batch has about one call, so each call would otherwise need a write of its own.
     pub(crate) async fn flush_together(&self) {
         let storage = &self.services.storage;
         let waits_only_for_journal =

@@ -63,8 +63,8 @@ impl ReplicaStorage {
         result.is_ok()
     }
 
-    /// Lets the other tasks run that are ready, and writes the changes of all replicas that came here meanwhile with one append.
-    /// This only saves writes. The caller still needs [`Self::write_journal`], which then finds nothing to add.
+    /// Yields to the other tasks, and then appends the changes of all replicas that were passed here meanwhile with one write.
+    /// It reports no failure, so the caller still needs [`Self::write_journal`] before a reply leaves.
     pub(in crate::replication) async fn write_journal_together(&self, replica: &Arc<LocalReplica>) {
         self.gathered.lock().push(Arc::clone(replica));
         tokio::task::yield_now().await;
