@@ -42,12 +42,12 @@ pub(crate) enum Workload {
 /// Running clients. Dropping it stops them.
 #[derive(Debug)]
 pub(crate) struct LoadGenerator {
-    shared: Arc<Shared>,
+    traffic: Arc<Traffic>,
     clients: Mutex<Vec<JoinHandle<()>>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct Traffic {
     workload: Workload,
     /// The nodes' HTTP addresses, and whether each node is assumed to be up.
     nodes: Vec<(String, AtomicBool)>,
@@ -86,7 +86,7 @@ impl LoadGenerator {
         workload: Workload,
         nodes: impl IntoIterator<Item = String>,
     ) -> std::io::Result<Self> {
-        let shared = Arc::new(Shared {
+        let traffic = Arc::new(Traffic {
             workload,
             nodes: nodes.into_iter().map(|node| (node, AtomicBool::new(true))).collect(),
             stopping: AtomicBool::new(false),
@@ -98,21 +98,21 @@ impl LoadGenerator {
             last_failure: Mutex::default(),
         });
         let start = |number| {
-            let shared = Arc::clone(&shared);
-            std::thread::Builder::new().name(format!("client-{number}")).spawn(move || shared.run(number))
+            let traffic = Arc::clone(&traffic);
+            std::thread::Builder::new().name(format!("client-{number}")).spawn(move || traffic.run(number))
         };
         let clients = (0..CLIENTS).map(start).collect::<std::io::Result<_>>()?;
-        Ok(Self { shared, clients: Mutex::new(clients) })
+        Ok(Self { traffic, clients: Mutex::new(clients) })
     }
 
     /// Marks a node as up, so that clients use it again.
     pub(crate) fn mark_up(&self, node: usize) {
-        self.shared.nodes[node].1.store(true, Ordering::Relaxed);
+        self.traffic.nodes[node].1.store(true, Ordering::Relaxed);
     }
 
     /// Returns the statistics so far. Requests in flight count only as sent.
     pub(crate) fn counts(&self) -> RequestCounts {
-        let Shared { sent, ok, failed, repeated, redirected, last_failure, .. } = &*self.shared;
+        let Traffic { sent, ok, failed, repeated, redirected, last_failure, .. } = &*self.traffic;
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let last_failure = last_failure.lock().clone();
         // The results are read first, so that there are never more results than requests.
@@ -135,11 +135,11 @@ impl LoadGenerator {
     }
 
     fn stop_clients(&self) {
-        self.shared.stopping.store(true, Ordering::Relaxed);
+        self.traffic.stopping.store(true, Ordering::Relaxed);
         let clients = std::mem::take(&mut *self.clients.lock());
         for client in clients {
             if client.join().is_err() {
-                self.shared.record_failure("a client panicked".into());
+                self.traffic.record_failure("a client panicked".into());
             }
         }
     }
@@ -151,7 +151,7 @@ impl Drop for LoadGenerator {
     }
 }
 
-impl Shared {
+impl Traffic {
     fn run(&self, number: usize) {
         let client = HttpClient::new();
         let mut turn = number;

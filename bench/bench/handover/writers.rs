@@ -26,12 +26,12 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 /// Running clients. Dropping it stops them.
 #[derive(Debug)]
 pub(super) struct Writers {
-    shared: Arc<Shared>,
+    progress: Arc<Progress>,
     clients: Vec<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct Progress {
     stopping: AtomicBool,
     done: AtomicU64,
     failed: AtomicU64,
@@ -86,27 +86,27 @@ impl Writers {
             let cut_over = Duration::ZERO;
             Mutex::new(Gap { last: Instant::now(), epoch: None, longest, cut_over })
         };
-        let shared = Arc::new(Shared {
+        let progress = Arc::new(Progress {
             stopping: AtomicBool::new(false),
             done: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             gaps: (0..partitions).map(|_| gap()).collect(),
         });
         let start = |(number, key): (usize, String)| {
-            let shared = Arc::clone(&shared);
+            let progress = Arc::clone(&progress);
             let node = nodes[number % nodes.len()].clone();
-            let run = move || shared.run(number, &node, &key);
+            let run = move || progress.run(number, &node, &key);
             std::thread::Builder::new().name(format!("writer-{number}")).spawn(run)
         };
         let keys = keys("probe", partitions, 1).into_iter().flatten();
         let clients = keys.enumerate().map(start).collect::<std::io::Result<_>>()?;
-        Ok(Self { shared, clients })
+        Ok(Self { progress, clients })
     }
 
     /// Starts a measurement of gaps.
     pub(super) fn begin_window(&self) {
         let now = Instant::now();
-        for gap in &self.shared.gaps {
+        for gap in &self.progress.gaps {
             let mut gap = gap.lock();
             gap.longest = Duration::ZERO;
             gap.cut_over = Duration::ZERO;
@@ -119,7 +119,7 @@ impl Writers {
     pub(super) fn end_window(&self, partitions: &[usize]) -> Vec<WriteGaps> {
         let now = Instant::now();
         let longest = |partition: &usize| {
-            let mut gap = self.shared.gaps[*partition].lock();
+            let mut gap = self.progress.gaps[*partition].lock();
             gap.extend(now);
             WriteGaps { longest: gap.longest, cut_over: gap.cut_over }
         };
@@ -129,14 +129,14 @@ impl Writers {
     /// Stops the clients. Returns the numbers of acknowledged and of failed writes.
     pub(super) fn stop(mut self) -> (u64, u64) {
         self.end();
-        (self.shared.done.load(Ordering::Relaxed), self.shared.failed.load(Ordering::Relaxed))
+        (self.progress.done.load(Ordering::Relaxed), self.progress.failed.load(Ordering::Relaxed))
     }
 
     fn end(&mut self) {
-        self.shared.stopping.store(true, Ordering::Relaxed);
+        self.progress.stopping.store(true, Ordering::Relaxed);
         for client in self.clients.drain(..) {
             if client.join().is_err() {
-                self.shared.failed.fetch_add(1, Ordering::Relaxed);
+                self.progress.failed.fetch_add(1, Ordering::Relaxed);
             }
         }
     }
@@ -148,7 +148,7 @@ impl Drop for Writers {
     }
 }
 
-impl Shared {
+impl Progress {
     fn run(&self, partition: usize, node: &str, key: &str) {
         let client = HttpClient::new();
         let mut number = 0_u64;
