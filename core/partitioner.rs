@@ -257,13 +257,18 @@ fn span(low: u64, high: u64) -> u128 {
 /// Parses decimal digits. It allocates memory only for an error.
 fn parse_rank(key: &[u8]) -> Result<u64, KeyError> {
     let digits = key.iter().try_fold(0_u64, |rank, byte| {
-        let digit = byte.is_ascii_digit().then(|| u64::from(byte - b'0'))?;
-        rank.checked_mul(10)?.checked_add(digit)
+        if !byte.is_ascii_digit() {
+            return None;
+        }
+        rank.checked_mul(10)?.checked_add(u64::from(byte - b'0'))
     });
-    digits.filter(|_| !key.is_empty()).ok_or_else(|| {
-        let shown = String::from_utf8_lossy(&key[..key.len().min(SHOWN_MAX)]).into_owned();
-        KeyError::InvalidRank(if key.len() > SHOWN_MAX { shown + "…" } else { shown })
-    })
+    if !key.is_empty()
+        && let Some(rank) = digits
+    {
+        return Ok(rank);
+    }
+    let shown = String::from_utf8_lossy(&key[..key.len().min(SHOWN_MAX)]).into_owned();
+    Err(KeyError::InvalidRank(if key.len() > SHOWN_MAX { shown + "…" } else { shown }))
 }
 
 impl fmt::Display for Partitioner {

@@ -120,7 +120,8 @@ fn find_victim(
         let (runs, directory): (String, String) = nodes.caller.execute(&BenchCommand::Where { child })?;
         let victim = nodes.others.iter().position(|other| runs == format!("node-{}", other.id()));
         let directory_dies = runs == directory;
-        if let Some(victim) = victim.filter(|_| if directory_dies { wants_shared } else { wants_separate }) {
+        let is_wanted = if directory_dies { wants_shared } else { wants_separate };
+        if is_wanted && let Some(victim) = victim {
             return Ok(Some((child, victim, directory_dies)));
         }
     }

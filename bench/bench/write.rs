@@ -292,8 +292,8 @@ impl Cluster {
 
     /// The data directories of the nodes.
     fn data_dirs(&self) -> impl Iterator<Item = PathBuf> {
-        let nodes = self.fleet.nodes().iter().filter(|_| self.disks);
-        nodes.map(|node| self.fleet.dir().join(&node.name))
+        let nodes = if self.disks { self.fleet.nodes() } else { &[] };
+        nodes.iter().map(|node| self.fleet.dir().join(&node.name))
     }
 
     pub(super) fn forget(self) {

@@ -64,7 +64,9 @@ impl AcceptedLosses {
         for member in members.iter_mut() {
             member.info.services.retain(|service| !service.starts_with(RECORD_PREFIX));
         }
-        if let Some(first) = members.first_mut().filter(|_| !self.0.is_empty()) {
+        if !self.0.is_empty()
+            && let Some(first) = members.first_mut()
+        {
             let losses: Vec<String> = self.0.iter().map(Loss::encode).collect();
             first.info.services.push(format!("{RECORD_PREFIX}{}", losses.join(",")));
             first.info.services.sort();

@@ -479,8 +479,11 @@ impl Coordinator {
     /// Returns the members that this leader keeps from becoming primaries. Empty on other nodes.
     pub fn paused_failbacks(&self, now: Moment) -> Vec<PausedFailback> {
         let is_deciding = self.leadership.is_leader() && self.config.rebalance == RebalancePolicy::Auto;
-        let snapshot = self.control.snapshot.as_ref().filter(|_| is_deciding);
-        snapshot.map_or_else(Vec::new, |snapshot| self.primaries.failbacks().describe_pauses(now, snapshot))
+        if is_deciding && let Some(snapshot) = &self.control.snapshot {
+            self.primaries.failbacks().describe_pauses(now, snapshot)
+        } else {
+            Vec::new()
+        }
     }
 
     /// Reason why the last planning failed, if it did.

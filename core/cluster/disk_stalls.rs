@@ -72,7 +72,7 @@ impl DiskWatch {
         } else {
             self.working_for = self.working_for.saturating_add(1);
             let is_recovering = self.working_for < self.recovery || self.is_slow();
-            self.stall = self.stall.filter(|_| is_recovering).map(|_| Stall::Recovering);
+            self.stall = if self.stall.is_some() && is_recovering { Some(Stall::Recovering) } else { None };
         }
         self.stall
     }

@@ -89,10 +89,12 @@ impl Draft {
             };
             let present_primary =
                 |old: &Assignment| previous.primary(old).map(|member| member.name().clone());
-            for (row, old) in rows.iter_mut().zip(&group.assignments).filter(|_| group.spec.replicated) {
-                let first = row.first().is_some_and(|name| stays(old, name));
-                if let Some(primary) = present_primary(old).filter(|name| !first && stays(old, name)) {
-                    put_first(row, primary);
+            if group.spec.replicated {
+                for (row, old) in rows.iter_mut().zip(&group.assignments) {
+                    let first = row.first().is_some_and(|name| stays(old, name));
+                    if let Some(primary) = present_primary(old).filter(|name| !first && stays(old, name)) {
+                        put_first(row, primary);
+                    }
                 }
             }
             let mut load: BTreeMap<&NodeName, u32> = eligible.iter().map(|m| (m.name(), 0)).collect();
@@ -106,8 +108,8 @@ impl Draft {
                 if row.first().is_some_and(|name| stays(old, name)) {
                     continue;
                 }
-                let others =
-                    old.members.iter().map(|replica| &replica.node).filter(|_| group.spec.replicated);
+                let counted = if group.spec.replicated { &old.members[..] } else { &[] };
+                let others = counted.iter().map(|replica| &replica.node);
                 let best = (row.iter().chain(others).filter_map(leads))
                     .min_by_key(|m| {
                         (
@@ -163,8 +165,9 @@ impl Draft {
     pub fn prefer_primary(&mut self, previous: &Snapshot, partition: PartitionId, node: &NodeName) {
         let may_lead = self.member(node.as_str()).is_some_and(|member| member.status.may_lead());
         let group = previous.groups.iter().position(|group| group.id == partition.group);
-        if let Some(row) =
-            group.filter(|_| may_lead).and_then(|at| self.rows[at].get_mut(partition.index as usize))
+        if may_lead
+            && let Some(at) = group
+            && let Some(row) = self.rows[at].get_mut(partition.index as usize)
         {
             if !row.contains(node) && !row.is_empty() {
                 // The node takes the place of the former primary.

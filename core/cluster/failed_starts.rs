@@ -147,7 +147,9 @@ impl FailedStarts {
             self.last_failure_at = Some(now);
         }
         for (worker, stage) in others.values().flat_map(|report| &report.workers) {
-            if let Some(failure) = self.failures.get_mut(worker).filter(|_| *stage != Stage::Moved) {
+            if *stage != Stage::Moved
+                && let Some(failure) = self.failures.get_mut(worker)
+            {
                 failure.seen_at = now;
             }
         }

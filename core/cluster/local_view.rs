@@ -157,7 +157,8 @@ impl<'a> LocalView<'a> {
 
     /// The member that serves a partition, if anybody does: its primary, unless the partition is lost.
     pub fn served_by(&self, partition: PartitionId, assignment: &Assignment) -> Option<&'a Member> {
-        self.primary(assignment).filter(|_| !self.is_lost(partition, assignment))
+        let primary = self.primary(assignment)?;
+        if self.is_lost(partition, assignment) { None } else { Some(primary) }
     }
 
     /// Returns the leader `last_known`, the last one that the node learned of. A node that is cut off returns it only if it

@@ -324,7 +324,8 @@ impl Membership {
         }
         let was_down = self.marked_down.remove(node).is_some();
         let known = self.known_nodes.get(node).map(|known| known.identity.info().address.clone());
-        if let Some(address) = address.or(known.filter(|_| was_down))
+        let address = if was_down { address.or(known) } else { address };
+        if let Some(address) = address
             && !self.sessions.contains_key(node)
         {
             self.effects.push(Effect::Dial { node: node.clone(), address });

@@ -360,8 +360,9 @@ impl Snapshot {
     fn validate_replicas(&self, assignment: &Assignment) -> Option<()> {
         for (at, copy) in assignment.copies.iter().enumerate() {
             self.members.get(*copy as usize)?;
-            let once = !assignment.copies[..at].contains(copy);
-            once.then_some(())?;
+            if assignment.copies[..at].contains(copy) {
+                return None;
+            }
         }
         Some(())
     }

@@ -266,7 +266,10 @@ impl Topics {
     pub fn handle_unsent(&mut self, now: Moment, to: &NodeName, topic: &Topic) -> Vec<Effect> {
         let is_retained = |state: &TopicState| state.released || state.values.contains_key(&self.this.node);
         let must_resend = self.topics.get(topic).is_some_and(is_retained);
-        let Some(unsent) = self.sessions.get_mut(to).filter(|_| must_resend) else { return Vec::new() };
+        if !must_resend {
+            return Vec::new();
+        }
+        let Some(unsent) = self.sessions.get_mut(to) else { return Vec::new() };
         unsent.insert(topic.clone());
         if self.wake.is_some() {
             return Vec::new();

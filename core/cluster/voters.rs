@@ -246,7 +246,8 @@ fn rank_candidates<'a>(
         let member = members.iter().find(|member| member.name == *name);
         // A member that has not reported its store id yet may still have the voting store.
         let unreported = member.is_none_or(|member| member.store_id.is_none());
-        let priority = match member.filter(|_| unreported).map(|member| member.status) {
+        let status = if unreported { member.map(|member| member.status) } else { None };
+        let priority = match status {
             Some(Status::Up) if *store_id == leader => VotePriority::Leader,
             Some(Status::Up) => VotePriority::Voter,
             Some(Status::Leaving) => leaving(name),

@@ -129,7 +129,10 @@ impl<'a> ExportPart<'a> {
                 is_valid &=
                     !matches!(tray, None | Some(Tray::Outbox(_))) && Letter::decode(row.value()).is_some();
             })?;
-            return split_id(id).filter(|_| is_valid).map(|_| Self::Letter { id, change });
+            if !is_valid {
+                return None;
+            }
+            return split_id(id).map(|_| Self::Letter { id, change });
         }
         let Some(mut change) = bytes.strip_prefix(&[ITEMS]) else {
             return EntityRecord::decode(bytes).map(Self::Record);

@@ -98,7 +98,10 @@ impl EntityRecord {
     /// Checks and copies the bytes of a record. `None`: they are damaged, or have a later format.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let is_known = bytes.len() >= HEADER_LEN && matches!(bytes[0], FORMAT | WITH_COLLECTIONS);
-        let record = is_known.then(|| Self(bytes.into()))?;
+        if !is_known {
+            return None;
+        }
+        let record = Self(bytes.into());
         if record.has_collections() {
             bytes.get(record.state_end()..)?.get(..COLLECTIONS_HEADER_LEN)?;
         }
@@ -166,7 +169,10 @@ impl EntityRecord {
 
     /// Identity of the [copy](super::export) from which the entity was restored. 0 after its next handler.
     pub fn mark(&self) -> u64 {
-        let mark = self.0[self.state_end()..].first_chunk().filter(|_| self.has_collections());
+        if !self.has_collections() {
+            return 0;
+        }
+        let mark = self.0[self.state_end()..].first_chunk();
         mark.map_or(0, |mark| u64::from_le_bytes(*mark))
     }
 

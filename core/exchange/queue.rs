@@ -185,7 +185,10 @@ impl MessageQueue {
     /// The retry delay has passed. Returns the batch that was not accepted, if there is one.
     pub(super) fn handle_retry(&mut self) -> Option<Arc<Batch>> {
         let was_waiting = std::mem::take(&mut self.waits_for_retry);
-        self.in_flight.as_ref().filter(|_| was_waiting).map(|sent| Arc::clone(&sent.batch))
+        if !was_waiting {
+            return None;
+        }
+        self.in_flight.as_ref().map(|sent| Arc::clone(&sent.batch))
     }
 
     /// The result of the batch is unknown. After a delay a new stream announces everything again, and repeats the

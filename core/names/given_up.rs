@@ -47,7 +47,10 @@ impl GivenUp {
 
     /// Reads an entry of the metadata, if it is such a record.
     pub fn decode(key: &Name, value: &[u8]) -> Option<Self> {
-        let record: Self = is_key(key).then(|| encoding::decode(value).ok())??;
+        if !is_key(key) {
+            return None;
+        }
+        let record: Self = encoding::decode(value).ok()?;
         (key_of(&record.name) == *key).then_some(record)
     }
 }

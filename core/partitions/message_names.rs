@@ -49,7 +49,8 @@ impl MessageId {
 }
 
 fn only<'a>(mut found: impl Iterator<Item = (MessageId, &'a str)>) -> Option<MessageId> {
-    found.next().filter(|_| found.next().is_none()).map(|(id, _)| id)
+    let (id, _) = found.next()?;
+    if found.next().is_none() { Some(id) } else { None }
 }
 
 /// A type's name without crates and modules: `Put<Vec<Item>>` for `shop::Put<alloc::vec::Vec<shop::Item>>`.

@@ -117,7 +117,7 @@ impl Refusal {
     pub fn of(error: &CallError) -> Option<Self> {
         match error {
             CallError::Rejected(text) => Self::parse(text),
-            CallError::WorkerFailed(text) => Self::parse(text).filter(|_| text.ends_with(MARK)),
+            CallError::WorkerFailed(text) if text.ends_with(MARK) => Self::parse(text),
             _ => None,
         }
     }

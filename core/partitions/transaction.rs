@@ -77,7 +77,7 @@ impl<'a> Transaction<'a> {
     pub fn reserve(&mut self, moves: &Moves) -> Result<(), CallError> {
         let growth = moves.growth();
         self.grow(Part::Entities, growth)?;
-        self.changes.has_room(growth + MOVES_OVERHEAD).then_some(()).ok_or_else(too_long)
+        if self.changes.has_room(growth + MOVES_OVERHEAD) { Ok(()) } else { Err(too_long()) }
     }
 
     /// True if it adds more than it deletes. A full node refuses only such writes, so that its users can make room.

@@ -106,7 +106,10 @@ fn shown(tag: u8, key: &[u8]) -> String {
         Some((first, [_, ..])) => format!("\"{}\"...", first.escape_ascii()),
         _ => format!("\"{}\"", key.escape_ascii()),
     };
-    match key.split_first_chunk().filter(|_| tag == ITEM) {
+    if tag != ITEM {
+        return quoted(key);
+    }
+    match key.split_first_chunk() {
         Some((id, [_, item @ ..])) => format!("{} of collection {}", quoted(item), CollectionId(*id)),
         Some((id, [])) => format!("collection {}", CollectionId(*id)),
         None => quoted(key),

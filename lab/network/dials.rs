@@ -25,7 +25,10 @@ impl State {
         let origin = self.origin;
         let now = Instant::now();
         let it = &mut self.nodes[node];
-        let Some(due) = it.dial_schedule.next_due().filter(|_| it.started && it.alive) else { return };
+        if !it.started || !it.alive {
+            return;
+        }
+        let Some(due) = it.dial_schedule.next_due() else { return };
         let at = (origin + due.since(epoch())).max(now);
         if it.dials_at.is_none_or(|planned| at < planned || planned < now) {
             it.dials_at = Some(at);

@@ -314,7 +314,9 @@ impl State {
 
     pub(super) fn notify(&mut self, node: usize, event: Event) {
         let it = &self.nodes[node];
-        if let Some(subscriber) = it.subscriber.clone().filter(|_| it.alive) {
+        if it.alive
+            && let Some(subscriber) = it.subscriber.clone()
+        {
             self.calls.push(Call::Notify(subscriber, event));
         }
     }

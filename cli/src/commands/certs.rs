@@ -53,7 +53,10 @@ fn host(text: &str) -> Result<String, &'static str> {
     };
     let is_valid =
         text.parse::<IpAddr>().is_ok() || text.strip_prefix("*.").unwrap_or(text).split('.').all(is_label);
-    is_valid.then(|| text.to_owned()).ok_or("write a host name or an IP address, without scheme and port")
+    if !is_valid {
+        return Err("write a host name or an IP address, without scheme and port");
+    }
+    Ok(text.to_owned())
 }
 
 fn validity(expiry: &Expiry) -> String {

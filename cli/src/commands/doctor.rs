@@ -322,8 +322,10 @@ fn findings(
     let equals = leaving.is_empty()
         && weights.windows(2).all(|pair| pair[0] == pair[1])
         && programs.windows(2).all(|pair| pair[0] == pair[1]);
-    let counts = || stats.partitions_per_node.values().filter(|_| equals && served == stats.total_partitions);
-    if let (Some(least), Some(most)) = (counts().min(), counts().max())
+    let counts = || stats.partitions_per_node.values();
+    if equals
+        && served == stats.total_partitions
+        && let (Some(least), Some(most)) = (counts().min(), counts().max())
         && most - least > 1
         && stats.partitions_per_node.len() == weights.len()
     {
@@ -434,7 +436,10 @@ fn setting_finding(difference: &str) -> Finding {
 
 /// Reports violations of invariants that the contacted node has detected.
 fn violation_finding(report: &Invariants) -> Option<Finding> {
-    let first = report.seen.first().filter(|_| report.violations > 0)?;
+    if report.violations == 0 {
+        return None;
+    }
+    let first = report.seen.first()?;
     let what = format!(
         "{} violations of invariants were detected, the first one of {}: {}.",
         report.violations, first.invariant, first.seen

@@ -91,8 +91,9 @@ struct FileResult {
 
 pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     let begun = Instant::now();
-    let Some(dir) = args.dir.as_ref().filter(|_| !args.abandon) else {
-        return abandon(client, args.common.json);
+    let dir = match &args.dir {
+        Some(dir) if !args.abandon => dir,
+        _ => return abandon(client, args.common.json),
     };
     let archive = Archive::open(dir)?;
     let files = &archive.manifest.files;
@@ -144,7 +145,9 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     let begin = serde_json::to_vec(&begin).map_err(std::io::Error::from)?;
     let begin = || client.post_bytes::<UnfinishedRestore>("/restore", &begin).map(|begun| begun.value);
     let written = begin().and_then(|mut unfinished| {
-        if let Some(replacement) = replacement.filter(|_| unfinished.stage == RestoreStage::Data) {
+        if let Some(replacement) = replacement
+            && unfinished.stage == RestoreStage::Data
+        {
             replacement.delete(&scope, unfinished.id)?;
             // Under the next id the primaries refuse a deletion that arrives late.
             unfinished = begin()?;

@@ -93,7 +93,9 @@ pub(super) fn status_line(entries: &[SetAside]) -> Option<(&'static str, String)
 fn remove(client: &Client, args: &RemoveArgs, mut entries: Vec<SetAside>) -> Result<(), CliError> {
     entries.retain(|entry| args.all || args.name.as_ref() == Some(&entry.name));
     entries.retain(|entry| args.node.as_ref().is_none_or(|node| *node == entry.node));
-    if let Some(name) = args.name.as_ref().filter(|_| entries.is_empty()) {
+    if entries.is_empty()
+        && let Some(name) = &args.name
+    {
         let message = format!("nothing is set aside under the name {name:?}; see `tumen set-aside list`");
         return Err(CliError::Rejected(ErrorBody::unchanged("not_found", message).error));
     }

@@ -102,10 +102,12 @@ fn export(client: &Client, file: Option<&Path>, no_data: bool) -> Result<(), Cli
     let mut state = client.get::<ClusterState>("/state")?.value;
     state.check().map_err(|why| client.unexpected(why.to_string()))?;
     let missing = Missing::new(client, state.partitions.len() as u32);
-    for (id, partition) in (0..).map(PartitionId::user).zip(&state.partitions).filter(|_| !no_data) {
-        let mut kv = KvState { partition: partition.id.clone(), ..KvState::default() };
-        missing.read(id, "kv", || read_partition(client, &mut kv, &missing))?;
-        state.kv.push(kv);
+    if !no_data {
+        for (id, partition) in (0..).map(PartitionId::user).zip(&state.partitions) {
+            let mut kv = KvState { partition: partition.id.clone(), ..KvState::default() };
+            missing.read(id, "kv", || read_partition(client, &mut kv, &missing))?;
+            state.kv.push(kv);
+        }
     }
     let missing = missing.list();
     if !missing.is_empty() {
@@ -250,12 +252,13 @@ fn pieces<'a>(entries: impl Iterator<Item = &'a KvEntry>) -> Vec<Vec<KvEntry>> {
     let mut room = 0;
     for entry in entries {
         let len = entry.key.0.len() + entry.value.0.len() + entry.content_type.len();
-        match pieces.last_mut().filter(|_| len <= room) {
-            Some(piece) => piece.push(entry.clone()),
-            None => {
-                pieces.push(vec![entry.clone()]);
-                room = PIECE_LEN;
-            }
+        if len <= room
+            && let Some(piece) = pieces.last_mut()
+        {
+            piece.push(entry.clone());
+        } else {
+            pieces.push(vec![entry.clone()]);
+            room = PIECE_LEN;
         }
         room = room.saturating_sub(len + 64);
     }

@@ -30,8 +30,8 @@ impl Coordinator {
         let members = self.control.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.members);
         let mut effects =
             self.probes.dial_silent(now.moment, members, self.me.name(), &self.known_nodes, &self.config);
-        if let Some(snapshot) =
-            self.control.snapshot.clone().filter(|_| now.moment >= self.proposals.paused_until())
+        if let Some(snapshot) = self.control.snapshot.clone()
+            && now.moment >= self.proposals.paused_until()
         {
             stop_expecting_returns(&mut self.departures, &snapshot);
             self.departures.schedule_removals(now.moment, &self.config, &snapshot, &self.known_nodes);

@@ -80,7 +80,10 @@ impl RebalanceFollowUp {
 
     /// Time at which the follow-up is due, if no event comes first.
     pub(super) fn due_at(&self) -> Option<Moment> {
-        self.in_sync_since.filter(|_| self.is_needed).map(|since| since + BATCH_DELAY)
+        if !self.is_needed {
+            return None;
+        }
+        self.in_sync_since.map(|since| since + BATCH_DELAY)
     }
 }
 

@@ -47,9 +47,10 @@ impl Lagging {
         snapshot: &Snapshot,
         members: &[Member],
     ) -> Cow<'a, Snapshot> {
-        let Some(reports) = self.reports.as_ref().filter(|_| self.any_lags(members)) else {
+        let Some(reports) = &self.reports else { return promotable };
+        if !self.any_lags(members) {
             return promotable;
-        };
+        }
         // `None`: the member lags everywhere.
         let nothing = BTreeSet::new();
         let serving: BTreeMap<_, _> = (members.iter().filter(|member| member.status.may_serve()))

@@ -143,7 +143,9 @@ impl LeaseChange {
     pub(super) fn record_first(&self, founding: &Founding, members: &mut [Member]) {
         let started_with = longest_own_lease(members);
         let inherited = Setting::new(Origin::Inherited, self.config.length);
-        let setting = if let Some(former) = self.former.filter(|_| founding.generation != Generation::ZERO) {
+        let setting = if let Some(former) = self.former
+            && founding.generation != Generation::ZERO
+        {
             former
         } else if !all_follow(members) {
             inherited
@@ -179,7 +181,11 @@ impl LeaseChange {
         // A voter that is rolled back must be refused before leases are longer than its wait.
         let outlasts_older = present.target > Setting::new(present.origin, present.length).of_older_nodes();
         let may_complete = !outlasts_older || nodes.all_applied(previous, self.since);
-        begun.or_else(|| grantor.next_step(now).filter(|_| may_complete)).unwrap_or(present)
+        match begun {
+            Some(first_step) => first_step,
+            None if may_complete => grantor.next_step(now).unwrap_or(present),
+            None => present,
+        }
     }
 
     /// Returns the first step of a change, if one is wanted.

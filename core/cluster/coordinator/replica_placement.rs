@@ -52,7 +52,9 @@ fn left_out<'a>(
     }
     let mut needed = 0;
     // Without replicated state there is no copy to keep.
-    if let Some(previous) = previous.filter(|_| spec.replicated) {
+    if spec.replicated
+        && let Some(previous) = previous
+    {
         needed = previous.rows().map(<[u32]>::len).min().unwrap_or(0).min(spec.replication as usize);
         let holds = |at: u32| previous.rows().any(|row| row.contains(&at));
         idle.sort_by_cached_key(|member| {

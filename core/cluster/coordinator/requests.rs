@@ -143,8 +143,10 @@ impl Coordinator {
     /// Returns the result of a requested change of the lease, once.
     pub fn take_lease_outcome(&mut self) -> Option<Result<(), AskError>> {
         let is_current = self.leadership.ready_term().is_some() && !self.proposals.awaits_snapshot();
-        self.lease_change
-            .take_outcome(self.control.snapshot.as_ref().filter(|_| is_current)?, &self.known_nodes)
+        if !is_current {
+            return None;
+        }
+        self.lease_change.take_outcome(self.control.snapshot.as_ref()?, &self.known_nodes)
     }
 
     /// Returns whether a setting is being changed, or members have not yet applied the snapshot that changed it.

@@ -144,11 +144,10 @@ impl SettingChange {
     /// These partitions were not released in time for a snapshot that changes a setting. The snapshot continues without the
     /// change, because a partition that kept its epoch would keep the former mode.
     pub(super) fn abandon_unreleased(&mut self, draft: &mut Draft, snapshot: &Snapshot, late: &[Handover]) {
-        let Some(Handover { partition, from, .. }) =
-            late.first().filter(|_| !draft.renewed_groups.is_empty())
-        else {
+        if draft.renewed_groups.is_empty() {
             return;
-        };
+        }
+        let Some(Handover { partition, from, .. }) = late.first() else { return };
         self.abandon(AskError::NotReleased { partition: *partition, node: from.node.clone() });
         draft.renewed_groups.clear();
         draft.specs = snapshot.groups.iter().map(|group| group.spec.clone()).collect();

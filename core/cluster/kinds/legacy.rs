@@ -74,12 +74,11 @@ impl KnownKinds {
 
     /// Returns whether a node may become a member: it reads the data of this snapshot's cluster as the right kinds.
     pub fn admits(&self, snapshot: &Snapshot, node: &NodeInfo) -> bool {
-        let peer = self.peers.get(&node.id).filter(|_| !node.has(Feature::KindNames));
-        peer.is_none_or(|peer| {
-            !self
-                .numbering_of(snapshot)
-                .is_ok_and(|numbering| numbering.is_misread_by(node, &peer.replicated))
-        })
+        let Some(peer) = self.peers.get(&node.id) else { return true };
+        if node.has(Feature::KindNames) {
+            return true;
+        }
+        !self.numbering_of(snapshot).is_ok_and(|numbering| numbering.is_misread_by(node, &peer.replicated))
     }
 
     /// Derives the numbering of a node that no longer runs, by this program or else by that of a peer. This node may be a

@@ -62,6 +62,6 @@ impl Contacts {
     /// Returns the electors' last contact after a victory. It does so once, because a second grantor of the same term must
     /// also wait for the grants of the first.
     pub fn take_last_contact(&mut self, term: Term) -> Option<Moment> {
-        self.of_electors.take_if(|_| term == self.candidacy)
+        if term == self.candidacy { self.of_electors.take() } else { None }
     }
 }

@@ -290,7 +290,9 @@ impl Grantor {
 
     /// Grants by this setting from now on.
     pub(crate) fn adopt(&mut self, setting: Setting) {
-        if let Some(state) = self.leader_state.as_mut().filter(|_| setting.length < self.setting.length) {
+        if setting.length < self.setting.length
+            && let Some(state) = &mut self.leader_state
+        {
             state.longer_until = state.lease_ends.values().copied().fold(state.longer_until, Moment::max);
         }
         if let Some(state) = &mut self.leader_state {
@@ -309,7 +311,10 @@ impl Grantor {
 
     /// Returns the second step of a change of the lease, if the next snapshot may record it.
     pub fn next_step(&self, now: Moment) -> Option<Setting> {
-        let state = self.ready_leader_state().filter(|_| self.setting.is_changing())?;
+        let state = self.ready_leader_state()?;
+        if !self.setting.is_changing() {
+            return None;
+        }
         let Setting { origin, length, bound, target, .. } = self.setting;
         if length > target {
             // An older member has interrupted the change.

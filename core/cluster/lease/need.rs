@@ -100,7 +100,10 @@ impl Need {
     }
 
     fn for_round_trips(&self, count: usize) -> Duration {
-        let fastest = self.round_trips.iter().take(count).min().filter(|_| self.round_trips.len() >= count);
+        if self.round_trips.len() < count {
+            return Duration::ZERO;
+        }
+        let fastest = self.round_trips.iter().take(count).min();
         fastest.map_or(Duration::ZERO, |fastest| *fastest * ROUND_TRIPS_PER_LEASE)
     }
 }

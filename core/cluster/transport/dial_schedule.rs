@@ -198,7 +198,10 @@ impl DialSchedule {
     /// known node, the end of that node was reported instead.
     pub fn handle_cause(&mut self, now: Moment, target: &Target, cause: &str) -> Option<UnreachableAddress> {
         let entry = self.entries.get_mut(target)?;
-        let reported = entry.attempts.handle_failed(now, cause).then(|| entry.unreached(now, cause))?;
+        if !entry.attempts.handle_failed(now, cause) {
+            return None;
+        }
+        let reported = entry.unreached(now, cause);
         let is_known =
             matches!(target, Target::Seed(_)) && self.node_addresses().contains(&*reported.address);
         (!is_known).then_some(reported)
@@ -218,7 +221,10 @@ impl DialSchedule {
         let known = self.node_addresses();
         let failing = |(target, entry): (&Target, &Entry)| {
             let is_known = matches!(target, Target::Seed(_)) && known.contains(&*entry.address);
-            Some(entry.unreached(now, entry.attempts.cause().filter(|_| !is_known)?))
+            if is_known {
+                return None;
+            }
+            Some(entry.unreached(now, entry.attempts.cause()?))
         };
         self.entries.iter().filter_map(failing).collect()
     }

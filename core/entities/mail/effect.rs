@@ -28,7 +28,10 @@ pub fn is_effect(receiver: &str) -> bool {
 /// Returns the name under which the effects of one kind share a backlog. `None`: the receiver is an entity.
 #[inline]
 pub fn queue_of(receiver: &str) -> Option<&str> {
-    let (kind, _) = is_effect(receiver).then(|| receiver.split_once('/'))??;
+    if !is_effect(receiver) {
+        return None;
+    }
+    let (kind, _) = receiver.split_once('/')?;
     kind.rsplit_once(':').map(|(queue, _)| queue)
 }
 

@@ -165,7 +165,10 @@ impl Marks {
     }
 
     fn change(&self) -> Option<ItemChanges> {
-        let mut change = (*self != Self::default()).then(|| ItemChanges::new(MARKS))?;
+        if *self == Self::default() {
+            return None;
+        }
+        let mut change = ItemChanges::new(MARKS);
         for (source, mark) in &self.accepted {
             let mut value = SmallVec::<[u8; 64]>::from_slice(&mark.0.to_be_bytes());
             if let Some(Tally { count, gap }) = self.tallies.get(source) {

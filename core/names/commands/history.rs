@@ -101,6 +101,7 @@ impl History {
     /// Nodes that the next instance avoids, the worst first. A child that keeps failing therefore tries all nodes in turn.
     pub(super) fn avoided_nodes(&self) -> impl Iterator<Item = &NodeBoot> {
         // Once a start has failed, the node that the child came from is as good as any other.
-        self.moved_from.iter().filter(|_| self.failure.is_none()).chain(&self.failed_on)
+        let moved_from = if self.failure.is_none() { self.moved_from.as_ref() } else { None };
+        moved_from.into_iter().chain(&self.failed_on)
     }
 }

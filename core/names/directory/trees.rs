@@ -32,7 +32,9 @@ impl Directory {
         record: &Record,
         mut changes: Vec<Change>,
     ) -> Result<Vec<Change>, Refused> {
-        if let Some(claim) = self.get(&record.name).filter(|_| changes.is_empty()) {
+        if changes.is_empty()
+            && let Some(claim) = self.get(&record.name)
+        {
             match (&record.link, self.tree_record(&record.name).map(|present| present.link)) {
                 (None, None) => {}
                 (None, Some(_)) => return Ok(changes),
@@ -53,12 +55,16 @@ impl Directory {
         if let Action::Enrol(id) = action {
             let is_new = self.child(name, *version).is_some() && record.is_none_or(|it| it.phase.has_ended());
             let root = Record::new(name.clone(), *id, None);
-            return is_new.then(|| self.validate_new_record(&root)).into_iter().collect();
+            return Ok(if is_new { vec![self.validate_new_record(&root)?] } else { Vec::new() });
         }
         let key = tree::key_of(name);
         let is_current = self.meta(&key).is_some_and(|meta| meta.number == *version);
-        let Some(mut record) = record.filter(|_| is_current) else { return Ok(Vec::new()) };
-        let stage = Stage::of(self.get(name).and_then(Claim::child).filter(|_| !record.phase.has_ended()));
+        if !is_current {
+            return Ok(Vec::new());
+        }
+        let Some(mut record) = record else { return Ok(Vec::new()) };
+        let child = if record.phase.has_ended() { None } else { self.get(name).and_then(Claim::child) };
+        let stage = Stage::of(child);
         let mut stop = None;
         match action {
             Action::End if stage == Stage::Gone => {
@@ -117,7 +123,10 @@ impl Directory {
                 Some(put(&Record { phase, ..record }))
             }
             Change::ChildAdded { name, .. } => {
-                let record = self.tree_record(name).filter(|_| self.get(name).is_none())?;
+                let record = self.tree_record(name)?;
+                if self.get(name).is_some() {
+                    return None;
+                }
                 if !is_own {
                     return self.removal(&record);
                 }
@@ -137,7 +146,9 @@ impl Directory {
     fn validate_new_record(&self, record: &Record) -> Result<Change, Refused> {
         let key = tree::key_of(&record.name);
         // Another name with the same hash has the key.
-        if let Some(meta) = self.meta(&key).filter(|_| self.tree_record(&record.name).is_none()) {
+        if let Some(meta) = self.meta(&key)
+            && self.tree_record(&record.name).is_none()
+        {
             return Err(Refused::AlreadyRegistered { name: key, holder: None, number: meta.number });
         }
         let value = record.encode();

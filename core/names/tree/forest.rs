@@ -215,7 +215,7 @@ impl Forest {
 
     fn plan_without_owner(&self, id: &FamilyId, led: &BTreeSet<PartitionId>) -> Plan {
         let is_restored = id.id.is_none();
-        let adopter = self.get(&id.owner).filter(|_| is_restored);
+        let adopter = if is_restored { self.get(&id.owner) } else { None };
         let action = adopter.map_or(Action::End, |owner| Action::Bind(Some(owner.record.id)));
         let members = self.members_in(&self.families[id], led).filter(|entry| entry.stage != Stage::Ending);
         Plan {

@@ -434,7 +434,10 @@ impl SessionClient {
 
     fn end_if_stale(&mut self, now: Moment) -> Option<Effect> {
         let leave = self.is_stale(now) && self.sent.len() == self.former_len && !self.waiting.is_empty();
-        let left = leave.then(|| self.open.take()).flatten()?;
+        if !leave {
+            return None;
+        }
+        let left = self.open.take()?;
         Some(Effect::End { session: left.id })
     }
 

@@ -106,7 +106,7 @@ fn row_key(key: KeyDigest) -> [u8; 17] {
 
 /// The time at which the row of an idempotency key was written. `None`: it is another row.
 pub fn time_of_key(row: &Row) -> Option<u64> {
-    (row.key().first() == Some(&KEY)).then(|| time_in(row)).flatten()
+    if row.key().first() == Some(&KEY) { time_in(row) } else { None }
 }
 
 /// The time in the row of a key or of the clock.

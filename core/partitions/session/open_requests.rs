@@ -223,8 +223,10 @@ impl OpenRequests {
 
     /// Returns the note to log at `position`, if the next entry is the first one of this running request.
     pub fn note_before(&self, sessions: &Sessions, keyed: &Keyed, position: LogPosition) -> Option<Entry> {
-        let (_, note) =
-            self.running_notes.get(&keyed.key).filter(|_| !sessions.keys.contains_key(&keyed.key))?;
+        let (_, note) = self.running_notes.get(&keyed.key)?;
+        if sessions.keys.contains_key(&keyed.key) {
+            return None;
+        }
         Some(note.entry(keyed.key, LogPosition::new(position.epoch, position.sequence + 1)))
     }
 

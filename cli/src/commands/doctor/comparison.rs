@@ -114,7 +114,7 @@ pub(super) fn correct(found: &mut Vec<Finding>, cluster: &Cluster, survey: &Surv
         cluster.leader.is_none() || survey.views.get(&survey.contacted).is_some_and(|it| !has_lease(it));
     let runs = |finding: &Finding| finding.node.as_ref().is_some_and(|name| survey.running.contains(name));
     found.retain(|finding| finding.code != "node_unreachable" || !runs(finding));
-    if let Some(NodeView { name, leader: Some(leader), .. }) = serving.filter(|_| is_cut_off) {
+    if is_cut_off && let Some(NodeView { name, leader: Some(leader), .. }) = serving {
         found.retain(|finding| !matches!(finding.code, "no_leader" | "unserved" | "too_few_copies"));
         let what = format!(
             "The contacted node {} is cut off from the leader {leader}. The cluster continues without it: {name} is ready.",

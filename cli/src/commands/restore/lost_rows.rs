@@ -106,7 +106,9 @@ fn choose(list: SetAsideList, names: &[String]) -> Result<Vec<SetAside>, CliErro
             "See `tumen set-aside list`",
         ));
     }
-    if let Some(node) = list.unanswered.first().filter(|_| names.is_empty()) {
+    if names.is_empty()
+        && let Some(node) = list.unanswered.first()
+    {
         return Err(refused(
             &format!("{node} may have newer rows"),
             "Repeat the command, or name the entries to use",

@@ -189,8 +189,9 @@ impl<E: Payload> Primary<E> {
         };
         changes.extend(gone_member.cloned().map(removal));
         changes.extend(self.member_to_retire().cloned().map(Change::Retire));
-        let too_many = record.members.len() > self.wanted_nodes.len();
-        changes.extend(surplus_member.filter(|_| too_many).cloned().map(Change::Retire));
+        if record.members.len() > self.wanted_nodes.len() {
+            changes.extend(surplus_member.cloned().map(Change::Retire));
+        }
         changes
     }
 

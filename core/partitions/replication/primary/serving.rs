@@ -65,11 +65,14 @@ impl<E: Payload> Primary<E> {
         entries_max: usize,
         bytes_max: usize,
     ) -> Option<Request<E>> {
+        if !self.is_replicating() {
+            return None;
+        }
         let end = self.own.log.end();
         // In `async`, `commit_index()` covers entries that a failover may replace, and a replica could not cut those.
         let commit_index = self.quorum_index;
         let window = self.config.window_entries;
-        let fence = self.is_replicating().then_some(self.fence)?;
+        let fence = self.fence;
         let peer = self.peers.iter_mut().find(|peer| peer.node == *node)?;
         if !has_room(peer, end, window) {
             return None;
@@ -85,12 +88,17 @@ impl<E: Payload> Primary<E> {
     /// A message with only the commit index for the replica on this node, if the replica does not have it yet and no
     /// entries wait for it. If further appends follow soon, it may as well travel with them.
     pub fn take_commit_update(&mut self, now: Moment, node: &NodeName) -> Option<Request<E>> {
+        if !self.is_replicating() {
+            return None;
+        }
         let end = self.own.log.end();
         let commit_index = self.quorum_index;
-        let fence = self.is_replicating().then_some(self.fence)?;
+        let fence = self.fence;
         let peer = self.peers.iter_mut().find(|peer| peer.node == *node)?;
         let needs_commit_index = peer.lacks_commit_index(commit_index) && peer.next > end;
-        (peer.stage == Stage::Streaming && needs_commit_index).then_some(())?;
+        if peer.stage != Stage::Streaming || !needs_commit_index {
+            return None;
+        }
         peer.append(now, fence, &self.own.log, commit_index, &self.record, BatchLimits::NO_ENTRIES)
     }
 
@@ -153,7 +161,7 @@ impl<E: Payload> Primary<E> {
         let has_ended = self.has_ended();
         let is_target =
             |peer: &&mut Peer| peer.node == *node && matches!(peer.stage, Stage::StateSnapshot(_));
-        if let Some(peer) = self.peers.iter_mut().find(is_target).filter(|_| !has_ended) {
+        if !has_ended && let Some(peer) = self.peers.iter_mut().find(is_target) {
             peer.stage = Stage::Probing;
             // The state may have arrived although its answer did not, so the replica reports its log again.
             peer.sealed = false;

@@ -172,12 +172,12 @@ impl<E: Payload> ReplicaLog<E> {
 
     /// The write that a promise waits for: a seal, or an answer with entries that another node fetches.
     pub(in super::super) fn write_for_promise(&self) -> Option<WriteNumber> {
-        self.write_of_all_changes().filter(|_| self.promises_after_disk())
+        if self.promises_after_disk() { self.write_of_all_changes() } else { None }
     }
 
     /// The write that the acknowledgement of an entry waits for.
     pub(super) fn write_for_ack(&self) -> Option<WriteNumber> {
-        self.write_of_all_changes().filter(|_| self.acks == AckPolicy::AfterDisk)
+        if self.acks == AckPolicy::AfterDisk { self.write_of_all_changes() } else { None }
     }
 }
 
