@@ -108,7 +108,10 @@ impl Crashes {
     #[cold]
     pub(crate) fn note<T>(&self, work: &Work<'_>, noting: Noting, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
         let is_suspect = self.has_verdicts() && self.shared.verdicts.load().suspects(work);
-        let process = self.process().filter(|_| is_suspect || self.takes_note(noting));
+        let process = match self.process() {
+            Some(process) if is_suspect || self.takes_note(noting) => Some(process),
+            _ => None,
+        };
         let began = is_suspect.then(Instant::now);
         let note = process.and_then(|process| process.file.note(Attempt { work, is_suspect }));
         let polled = poll();

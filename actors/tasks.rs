@@ -127,7 +127,8 @@ impl Tasks {
     pub(crate) fn take_news(&self) -> Option<News> {
         self.update(|state| match state.inbox.take(self) {
             Some(message) => Some(News::Message(message)),
-            None => state.exit.take_if(|_| state.inbox.is_empty()).map(News::Exit),
+            None if state.inbox.is_empty() => state.exit.take().map(News::Exit),
+            None => None,
         })
     }
 

@@ -101,7 +101,8 @@ pub(crate) fn begin(step: Step, name: &str, parent: Option<&TraceContext>) -> (S
         }
     };
     // The parent of a call is the present span, which may be one of the application.
-    let exported = EXPORTER.get().and_then(|exporter| exporter(&span, parent.filter(|_| step != Step::Call)));
+    let exported_parent = if step == Step::Call { None } else { parent };
+    let exported = EXPORTER.get().and_then(|exporter| exporter(&span, exported_parent));
     let is_exported = exported.is_some();
     let context = exported.unwrap_or_else(|| {
         let span_id = random_u64().max(1);

@@ -43,7 +43,10 @@ impl ClusterKinds {
     /// [`problem`](Self::problem).
     pub fn numbering(&self) -> Option<Numbering> {
         let inner = self.lock();
-        inner.known.adopted().filter(|_| inner.problem.is_none()).map(|adopted| adopted.numbering.clone())
+        if inner.problem.is_some() {
+            return None;
+        }
+        inner.known.adopted().map(|adopted| adopted.numbering.clone())
     }
 
     /// Reason why this node, as a member, can't use its replicas of the users' partitions.
@@ -75,7 +78,9 @@ impl ClusterKinds {
     pub(crate) fn handle_snapshot(&self, snapshot: &Snapshot) {
         let mut inner = self.lock();
         let problem = Arc::make_mut(&mut inner.known).handle_snapshot(snapshot, &self.me).err();
-        if let Some(error) = problem.as_ref().filter(|_| problem != inner.problem) {
+        if let Some(error) = &problem
+            && problem != inner.problem
+        {
             tracing::error!(%error, "kinds in the cluster's data are unknown, this node serves none of them");
         }
         inner.problem = problem;

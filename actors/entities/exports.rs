@@ -62,7 +62,9 @@ impl Pages {
         if from == self.last_from + self.last.len() as u64 && !self.is_broken {
             let mut page = Vec::new();
             let mut len = 0;
-            while let Some(part) = self.parts.next_if(|_| len < len_max) {
+            while len < len_max
+                && let Some(part) = self.parts.next()
+            {
                 // The parts before an error are used up, so a repeated request would get a page without them.
                 let part = part.inspect_err(|_| self.is_broken = true)?;
                 len += part.len();
@@ -136,7 +138,10 @@ impl Exports {
     fn keep(&self, mark: u64, until: Instant, pages: Arc<Mutex<Pages>>) {
         let mut all = self.lock();
         let first = all.iter().min_by_key(|(_, kept)| kept.until).map(|(mark, _)| *mark);
-        if let Some(first) = first.filter(|_| all.len() >= COPIES_MAX && !all.contains_key(&mark)) {
+        if let Some(first) = first
+            && all.len() >= COPIES_MAX
+            && !all.contains_key(&mark)
+        {
             all.remove(&first);
         }
         all.insert(mark, Kept { until, pages });

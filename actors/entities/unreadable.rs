@@ -48,7 +48,7 @@ impl UnreadableEntities {
 
     /// Returns the id after which the next entities have to be read from a table with files, if a round is due.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<String> {
-        self.after.take_if(|_| self.unsaved.is_empty() && now >= self.next_round)
+        if self.unsaved.is_empty() && now >= self.next_round { self.after.take() } else { None }
     }
 
     /// Reads the entities of one round from the files.
@@ -93,9 +93,10 @@ impl UnreadableEntities {
         if now >= self.next_round {
             let mut len = 0;
             for _ in 0..CHECKED_AT_ONCE {
-                let Some(place) = self.unchecked.checked_sub(1).filter(|_| len < CHECKED_LEN_MAX) else {
+                if len >= CHECKED_LEN_MAX {
                     break;
-                };
+                }
+                let Some(place) = self.unchecked.checked_sub(1) else { break };
                 self.unchecked = place;
                 // The record is cloned, because the check runs the application's code and must not hold the table's lock.
                 let Some(stored) = table.read().entity_at(place).cloned() else { continue };

@@ -323,8 +323,8 @@ impl Primary {
 
     /// `is_own`: the changes come from the agent.
     fn commit_all(&mut self, changes: &[Change], is_own: bool) -> Result<(), CallError> {
-        if let Some(conflict_handling) =
-            self.context.conflict_handling.as_ref().filter(|_| !changes.is_empty())
+        if let Some(conflict_handling) = &self.context.conflict_handling
+            && !changes.is_empty()
         {
             let at = conflict_handling.clock.unix();
             if at.0 >= self.directory.clock().0 + CLOCK_EVERY_MS {

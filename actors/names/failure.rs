@@ -21,10 +21,7 @@ pub enum NameFailure {
     #[error("the directory did not answer: {0}")]
     Call(#[from] CallError),
     /// No member has a factory for this kind of child. Nothing was recorded.
-    #[error(
-        "no node has a factory for children of the kind {kind}{}",
-        .known.is_empty().then(String::new).unwrap_or_else(|| format!("; known kinds: {}", list(.known)))
-    )]
+    #[error("no node has a factory for children of the kind {kind}{}", describe_known(.known))]
     NoSuchKind {
         /// The kind.
         kind: Kind,
@@ -60,6 +57,9 @@ pub enum NameFailure {
     NoSuchActor,
 }
 
-fn list(kinds: &[Kind]) -> String {
-    kinds.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+fn describe_known(kinds: &[Kind]) -> String {
+    if kinds.is_empty() {
+        return String::new();
+    }
+    format!("; known kinds: {}", kinds.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
 }

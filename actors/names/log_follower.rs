@@ -103,9 +103,10 @@ impl LogFollower {
             // The table is cleared before this task is stopped. A late reply must not fill it with the former cluster's names.
             let snapshots = &self.peers.snapshots;
             let is_current = snapshots.cluster() == Some(cluster) && !snapshots.has_left(cluster);
-            match reply.filter(|_| is_current) {
-                Some(reply) => partial = self.handle_reply(directory, partial, reply),
-                None => upkeep::sleep(RETRY_AFTER).await,
+            if is_current && let Some(reply) = reply {
+                partial = self.handle_reply(directory, partial, reply);
+            } else {
+                upkeep::sleep(RETRY_AFTER).await;
             }
         }
     }

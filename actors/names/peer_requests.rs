@@ -235,7 +235,8 @@ impl Serve for PeerRequests {
             // The task ends in bounded time, and the data lane limits the number of open requests.
             task::spawn(async move {
                 let answer = if fits(&this) {
-                    Some(this.handle_request(request).await).filter(|_| fits(&this))
+                    let answer = this.handle_request(request).await;
+                    if fits(&this) { Some(answer) } else { None }
                 } else {
                     tokio::time::sleep(OTHER_CLUSTER_DELAY).await;
                     None

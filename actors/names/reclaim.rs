@@ -307,7 +307,7 @@ impl Reclaimer {
         while let Some(request) = self.build_request(one) {
             let snapshot = self.peers.snapshots.newest();
             let has_trees = || snapshot.is_none_or(|it| it.oldest_release() >= Release::V0_1_5);
-            let record = one.record.clone().filter(|_| has_trees());
+            let record = if one.record.is_some() && has_trees() { one.record.clone() } else { None };
             if let Some(link) = one.link()
                 && (record.is_none() || !self.may_join_owner(&one.name, link).await)
             {

@@ -87,14 +87,18 @@ impl Trees {
             }
         }
         self.directories.catch_up(directory_of(name), deadline).await?;
-        while let Some(entry) = self.table.tree_entry(name).filter(|_| Instant::now() < deadline) {
+        while let Some(entry) = self.table.tree_entry(name)
+            && Instant::now() < deadline
+        {
             let Some(present) = &entry.record.link else { break };
             let claim = self.table.claim(name);
             let same =
                 claim.as_ref().and_then(Claim::child).filter(|it| is_same_child(&it.spec, &wanted.spec));
             if entry.stage == Stage::Ending {
                 // The name is free in a moment.
-            } else if let Some(child) = same.filter(|_| present.matches(&link)) {
+            } else if let Some(child) = same
+                && present.matches(&link)
+            {
                 // The owner doesn't wait for a restart, whose pause may be longer than its own start may take.
                 if child.restarts > 0 || entry.stage == Stage::Running {
                     return Ok(());
@@ -214,8 +218,10 @@ impl Trees {
             self.send(enrolment(&owner.name, &claim), deadline).await?;
         }
         // The claim is checked after the record is read, so that the id is not that of a successor.
-        let entry = self.table.tree_entry(&owner.name).filter(|_| self.claim_of(owner).is_some());
-        let record = entry.ok_or(TreeFailure::OwnerEnds)?.record;
+        let record = self.table.tree_entry(&owner.name).ok_or(TreeFailure::OwnerEnds)?.record;
+        if self.claim_of(owner).is_none() {
+            return Err(TreeFailure::OwnerEnds);
+        }
         let depth = record.link.map_or(0, |link| link.depth).saturating_add(1);
         if depth > DEPTH_MAX {
             return Err(TreeFailure::TooDeep);

@@ -170,8 +170,8 @@ impl Admission {
         let mut inner = founder.lock();
         for address in std::mem::take(&mut inner.vacant_addresses) {
             let is_data_gone = |member: &KnownMember| {
-                let record = self.members_store.as_ref().filter(|_| member.durable);
-                record.is_some_and(|record| record.is_data_gone(member))
+                member.durable
+                    && self.members_store.as_ref().is_some_and(|record| record.is_data_gone(member))
             };
             let gone =
                 inner.logic.members().iter().find(|member| member.address == address).map(is_data_gone);

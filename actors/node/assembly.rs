@@ -153,7 +153,8 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         Arc::clone(&identity),
     );
     let raft = Arc::new(raft.await?);
-    let members_store = settings.state_dir.filter(|_| settings.is_findable).map(|dir| {
+    let state_dir = if settings.is_findable { settings.state_dir } else { None };
+    let members_store = state_dir.map(|dir| {
         let data_dir = settings.data_dir.as_deref();
         MembersStore::new(
             dir,

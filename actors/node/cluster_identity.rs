@@ -39,7 +39,7 @@ impl Greeter {
             protocol: PROTOCOL,
             cluster: self.identity.cluster_name.clone(),
             // A caller that has outlived its cluster must not keep the nodes from founding the next one.
-            member_of: self.identity.cluster_summary().filter(|_| !self.identity.info.is_caller()),
+            member_of: if self.identity.info.is_caller() { None } else { self.identity.cluster_summary() },
             info: self.identity.info.clone(),
             groups: self.groups(),
             modes: self.modes.clone(),
@@ -256,9 +256,11 @@ impl ClusterIdentity {
             // Nodes repeat which side they belong to, so the last value is current.
             return self.cluster_id().is_some_and(|ours| ours != theirs);
         }
-        let ours = self.cluster_id().filter(|_| !self.lease_guard.is_leaving());
-        ours.is_some_and(|ours| ours != theirs)
-            && !self.snapshots.newest().is_some_and(|snapshot| snapshot.names(id))
+        let Some(ours) = self.cluster_id() else { return false };
+        if self.lease_guard.is_leaving() {
+            return false;
+        }
+        ours != theirs && !self.snapshots.newest().is_some_and(|snapshot| snapshot.names(id))
     }
 
     /// Returns true if a node belongs to another side of this node's cluster.

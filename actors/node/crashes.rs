@@ -42,19 +42,16 @@ impl Runtime {
 
 /// Returns the place of a node's notes. `None`: the next run could not find them.
 pub(super) fn file_of(settings: &Settings) -> Option<PathBuf> {
+    if let Some(dir) = &settings.data_dir {
+        return Some(dir.join("attempts"));
+    }
+    if !settings.is_findable {
+        return None;
+    }
+    // Nodes of several clusters may share the state directory.
     let Settings { cluster, name, address, .. } = settings;
-    let in_state_dir = || {
-        // Nodes of several clusters may share this directory.
-        let node = fingerprint(format!("{cluster}+{name}+{address}").as_bytes());
-        Some(
-            settings
-                .state_dir
-                .as_ref()
-                .filter(|_| settings.is_findable)?
-                .join(format!("{node:016x}.attempts")),
-        )
-    };
-    settings.data_dir.as_ref().map(|dir| dir.join("attempts")).or_else(in_state_dir)
+    let node = fingerprint(format!("{cluster}+{name}+{address}").as_bytes());
+    Some(settings.state_dir.as_ref()?.join(format!("{node:016x}.attempts")))
 }
 
 /// Reads what the last run has left, and starts the tasks. None of the application's code has run yet.
@@ -137,7 +134,9 @@ async fn follow(parts: Arc<NodeParts>, alerted: Arc<Notify>, lost_votes: LostVot
         prune_file(&parts);
         let write = crashes.update(|findings| findings.next_write(parts.clock.unix()));
         let has_work = write.is_some() || crashes.is_alert();
-        if let Some((key, value)) = write.filter(|_| parts.view.leader().is_some()) {
+        if let Some((key, value)) = write
+            && parts.view.leader().is_some()
+        {
             match parts.configuration.write(key.clone(), ExpectedVersion::Anything, value, WRITE_WITHIN).await
             {
                 Ok(_) => crashes.update(|findings| findings.handle_written(&key)),

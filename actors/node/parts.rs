@@ -87,10 +87,10 @@ impl NodeParts {
             known.cluster != snapshot.cluster && !known.names(&self.id) && snapshot.names(&self.id)
         };
         let _guard = self.runtime.lock_delivery();
-        let is_founder = self.identity.is_lone_founder();
-        let Some(known) = self.view.snapshots.newest().filter(is_other).filter(|_| !is_founder) else {
+        if self.identity.is_lone_founder() {
             return;
-        };
+        }
+        let Some(known) = self.view.snapshots.newest().filter(is_other) else { return };
         if self.identity.stored_cluster().is_some_and(|ours| ours.id == known.cluster) {
             // This node has data of that cluster, which may exist on no other node.
             return;

@@ -38,8 +38,8 @@ pub(super) async fn follow_connectivity(parts: Arc<NodeParts>) {
     while !parts.lifecycle.is_stopping() {
         ticks.tick().await;
         let snapshot = parts.view.snapshots.newest();
-        if let Some(snapshot) =
-            snapshot.as_ref().filter(|_| parts.clock.now().since(reported_at) >= REPORT_LINKS_EVERY)
+        if let Some(snapshot) = &snapshot
+            && parts.clock.now().since(reported_at) >= REPORT_LINKS_EVERY
         {
             reported_at = parts.clock.now();
             link_reports.refresh(&parts, snapshot);

@@ -134,7 +134,9 @@ impl StartReports {
         } else if let Err(error) = parts.hub.retain(topic, codec::pack(&report)) {
             return tracing::debug!(%error, "report about failed starts not published, retrying");
         }
-        if let Some(partition) = report.trial.filter(|_| self.published.trial.is_none()) {
+        if let Some(partition) = report.trial
+            && self.published.trial.is_none()
+        {
             tracing::info!(partition, "requesting one partition, to try the start of its workers again");
         }
         self.published = report;

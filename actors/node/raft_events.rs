@@ -178,7 +178,7 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
     }
     // While openraft waits for the disk, it does not learn of a newer leader.
     let is_outdated = parts.view.leader_term() > leadership.term && parts.raft.store().writes().is_waiting;
-    if let Some(leader) = leadership.leader.as_ref().filter(|_| !is_outdated) {
+    if !is_outdated && let Some(leader) = &leadership.leader {
         parts.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::Leader(leader.clone()));
     }
 }

@@ -230,7 +230,7 @@ pub(super) async fn recover(
     if !not_stopped.is_empty() {
         return Err(NotRecovered::NotStopped(not_stopped));
     }
-    if let Some(node) = survey.better.clone().filter(|_| !gives_up) {
+    if !gives_up && let Some(node) = survey.better.clone() {
         let partitions = survey.remains.iter().filter(|one| one.better.is_some()).count();
         return Err(NotRecovered::Better { node, partitions });
     }
@@ -390,9 +390,10 @@ fn begin_joining(parts: &Arc<NodeParts>, theirs: Lineage, version: Version) {
 /// Leaves this node's cluster on an operator's order: the node sets its data aside, and joins the other cluster that it
 /// met. Returns false, and changes nothing, if it met none or is leaving its cluster already.
 pub(super) fn join_rival(parts: &Arc<NodeParts>) -> bool {
-    let Some(rival) = parts.admission.rival().filter(|_| parts.runtime.lease_guard.force_leaving()) else {
+    let Some(rival) = parts.admission.rival() else { return false };
+    if !parts.runtime.lease_guard.force_leaving() {
         return false;
-    };
+    }
     let aside = lineage(parts).and_then(|lineage| set_aside_dir(parts, lineage));
     tracing::warn!(
         ours = %rival.ours, theirs = %rival.theirs, aside = ?aside,

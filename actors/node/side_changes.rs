@@ -58,7 +58,10 @@ pub(super) fn handle_peer_side(
 ) {
     parts.identity.record_peer_cluster(peer, side.clone());
     parts.sides.update_candidates();
-    let Some(theirs) = side.filter(|_| !parts.runtime.lease_guard.is_leaving()) else { return };
+    let Some(theirs) = side else { return };
+    if parts.runtime.lease_guard.is_leaving() {
+        return;
+    }
     if let Some(left_at) = parts.view.snapshots.left_at(theirs.id) {
         // The side that this node left lists it as a member until it notices. Only after that may this node return to it.
         if lists_me || theirs.version < left_at {

@@ -275,7 +275,10 @@ async fn hand_over_vote(parts: &NodeParts) {
         let is_excluded = parts.view.is_excluded_from_voters(name, &current);
         let no_longer_votes =
             !current.voters.contains_key(&store_id) && (current.voters_committed || is_excluded);
-        let Some(snapshot) = snapshot.filter(|_| !no_longer_votes) else { return };
+        if no_longer_votes {
+            return;
+        }
+        let Some(snapshot) = snapshot else { return };
         let member_states = store_ids.member_states(parts, &consensus, &snapshot).await;
         if !voters::waits_for_successors(
             &member_states,

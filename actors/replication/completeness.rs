@@ -91,7 +91,10 @@ impl Completeness {
         is_selected: impl Fn(&NodeName) -> bool,
     ) -> (usize, usize) {
         let index = snapshot.member_index(self.local.me.as_str()).map(|at| at as u32);
-        let Some(index) = index.filter(|_| !self.replicas.kinds().is_empty()) else { return (0, 0) };
+        let Some(index) = index else { return (0, 0) };
+        if self.replicas.kinds().is_empty() {
+            return (0, 0);
+        }
         let now = self.local.now();
         let leaving = self.local.departures().leaving(snapshot);
         let mut complete = 0;

@@ -211,7 +211,9 @@ impl Repairs {
     ) -> Result<(), TableError> {
         let partition = replica.partition;
         let table = replica.table();
-        if let Some(error) = table.fault().filter(|_| attempts.next_at == attempts.first_at) {
+        if let Some(error) = table.fault()
+            && attempts.next_at == attempts.first_at
+        {
             self.damage.report(partition, DamageReport::of(&error));
         }
         on_thread(&table, Table::check_faults).await?;

@@ -75,8 +75,10 @@ impl Leadership {
 
     /// This boot becomes primary of a partition, as this snapshot says.
     pub(crate) fn become_primary(&self, snapshot: &Snapshot, fence: Fence) {
-        let has_log = self.replicas.has_log(snapshot, fence.partition);
-        let Some(assignment) = snapshot.assignment(fence.partition).filter(|_| has_log) else { return };
+        if !self.replicas.has_log(snapshot, fence.partition) {
+            return;
+        }
+        let Some(assignment) = snapshot.assignment(fence.partition) else { return };
         let replica = self.replicas.get_or_create(fence.partition);
         if uncounted::is_given_up(snapshot, &replica) {
             // The epoch is released once the replica is set aside.
@@ -124,9 +126,10 @@ impl Leadership {
 
     /// Cancels the opening of a partition whose epoch must be released.
     pub(crate) fn stop_opening(&self, partition: PartitionId, epoch: Epoch) {
-        let Some(replica) = self.replicas.get(partition).filter(|_| !self.replicas.kinds().is_empty()) else {
+        let Some(replica) = self.replicas.get(partition) else { return };
+        if self.replicas.kinds().is_empty() {
             return;
-        };
+        }
         let status = *replica.primary_status().borrow();
         if let Some(fence) = status.fence.filter(|fence| fence.epoch == epoch)
             && status.phase.is_some_and(|phase| phase < Phase::Serving)
@@ -138,9 +141,10 @@ impl Leadership {
     /// Releases a partition. It accepts no further changes, and waits up to 1.5 s until all earlier ones
     /// are committed.
     pub(crate) async fn release(&self, partition: PartitionId, epoch: Epoch) {
-        let Some(replica) = self.replicas.get(partition).filter(|_| !self.replicas.kinds().is_empty()) else {
+        let Some(replica) = self.replicas.get(partition) else { return };
+        if self.replicas.kinds().is_empty() {
             return;
-        };
+        }
         let mut status = replica.primary_status();
         let Some(fence) = status.borrow().fence.filter(|fence| fence.epoch == epoch) else { return };
         self.begin_release(&replica, &fence);

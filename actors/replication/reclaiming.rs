@@ -86,7 +86,10 @@ impl Reclaimer {
                 return Ok(());
             }
             let usage = replica.disk_usage();
-            if let Some(disk) = disk.filter(|_| usage.can_cut_log && replica.request_state_write()) {
+            if let Some(disk) = disk
+                && usage.can_cut_log
+                && replica.request_state_write()
+            {
                 self.state_writer.write_state(disk, replica).await;
                 replaced_len += usage.state_len;
             }

@@ -441,7 +441,7 @@ impl LocalReplica {
 
     /// A snapshot says how many replicas the operator wants.
     pub(crate) fn handle_replication(&self, now: Moment, snapshot: &Snapshot, out: &mut ReplicaActions) {
-        let group = snapshot.group(self.partition.group).filter(|_| snapshot.has_tables());
+        let group = if snapshot.has_tables() { snapshot.group(self.partition.group) } else { None };
         self.tell_primary(out, |logic| {
             logic.handle_replication(now, group.map(|group| group.spec.replication))
         });

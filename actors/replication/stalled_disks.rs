@@ -101,7 +101,7 @@ impl StalledDisks {
     /// The snapshot to apply again, if a list has changed.
     fn take_change(&self) -> Option<Arc<Snapshot>> {
         let mut stalled = self.state.lock();
-        std::mem::take(&mut stalled.has_changed).then(|| stalled.snapshot.clone()).flatten()
+        if std::mem::take(&mut stalled.has_changed) { stalled.snapshot.clone() } else { None }
     }
 
     fn handle_applied(&self, snapshot: &Arc<Snapshot>) {

@@ -29,7 +29,9 @@ impl StateParts {
         let mut parts = VecDeque::from(self.0);
         std::iter::from_fn(move || {
             let mut chunk = Self::default();
-            while let Some(part) = parts.front_mut().filter(|_| chunk.len() < len) {
+            while let Some(part) = parts.front_mut()
+                && chunk.len() < len
+            {
                 chunk.0.push(part.split_to(part.len().min(len - chunk.len())));
                 parts.pop_front_if(|part| part.is_empty());
             }

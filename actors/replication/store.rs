@@ -275,7 +275,9 @@ impl Disk {
         }
         let has_tables = snapshot.has_tables();
         let mut snapshot = Arc::clone(snapshot);
-        if let Some(numbering) = numbering.filter(|_| Numbering::recorded_in(&snapshot).is_none()) {
+        if let Some(numbering) = numbering
+            && Numbering::recorded_in(&snapshot).is_none()
+        {
             let mut completed = Snapshot::clone(&snapshot);
             numbering.record_in(completed.members.iter_mut().map(|member| &mut member.info));
             snapshot = Arc::new(completed.sealed());

@@ -94,7 +94,7 @@ impl Purpose {
             Self::CatchUp => replica.must_send_snapshot(fence, to),
             Self::Takeover => replica.sealed_fence() == *fence,
         };
-        is_needed.then_some(()).ok_or(TransferError::NotNeeded)
+        if is_needed { Ok(()) } else { Err(TransferError::NotNeeded) }
     }
 }
 

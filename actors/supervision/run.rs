@@ -272,7 +272,7 @@ impl Guard<'_> {
         });
         let is_stop_hook = self.activity.is_stop_hook();
         let mut waiting = instance.waiting.lock();
-        let kill_at = waiting.kill_at.filter(|_| !is_stop_hook);
+        let kill_at = if is_stop_hook { None } else { waiting.kill_at };
         let waiter = &mut waiting.waiters[key];
         waiter.waker.clone_from(cx.waker());
         // A replacement precedes the next lease, so it is read after the lease.

@@ -366,7 +366,8 @@ impl Polls {
     }
 
     pub(super) fn entity(&self) -> Option<Arc<str>> {
-        self.entity.lock().clone().filter(|_| self.is_of_entity.load(Ordering::Relaxed))
+        let entity = self.entity.lock();
+        if self.is_of_entity.load(Ordering::Relaxed) { entity.clone() } else { None }
     }
 }
 

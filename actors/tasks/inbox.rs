@@ -147,7 +147,10 @@ impl Tasks {
         // The owner refuses in its own task. Only a late answer comes from a thread without a runtime.
         let runtime = Handle::try_current().ok();
         let is_paused = self.update(|state| state.inbox.put_back(sent, runtime.is_some()));
-        let Some(runtime) = runtime.filter(|_| is_paused) else { return };
+        if !is_paused {
+            return;
+        }
+        let Some(runtime) = runtime else { return };
         let tasks = self.clone();
         task::spawn_on(&runtime, async move {
             upkeep::sleep(LEASE_CHECK_EVERY).await;

@@ -117,7 +117,10 @@ impl Alive {
             Err(why) => Err(Interrupted::Failed(format!("its {noun} {name:?} failed: {why}"))),
         };
         let owner = self.tasks.update(|state| {
-            let owner = state.owner.as_ref().filter(|_| self.is_member_of(state))?.name();
+            if !self.is_member_of(state) {
+                return None;
+            }
+            let owner = state.owner.as_ref()?.name();
             if !state.is_closed && !self.tasks.signal().is_stopping() {
                 state.close();
                 state.exit = Some(exit.clone());

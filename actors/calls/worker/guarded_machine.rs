@@ -80,7 +80,8 @@ impl StateMachine for GuardedMachine {
     }
 
     fn replay(&self) -> Option<(&StoredState, &[Change])> {
-        self.machine.replay().filter(|_| self.broken_by.is_none())
+        let replay = self.machine.replay();
+        if self.broken_by.is_none() { replay } else { None }
     }
 
     fn attach_to_table(&mut self, table: &Table) -> Option<Part> {

@@ -95,8 +95,8 @@ async fn confirm_once(shared: Arc<Shared>, raft: Arc<Raft>) -> bool {
         (shared.majority_round_trip().unwrap_or_default() * 2).clamp(shortest, shortest * GROWTH_MAX);
     let asked = tokio::time::timeout(patience, raft.ensure_linearizable()).await;
     // The answer counts only if the term is still the same.
-    let vote =
-        before.filter(|_| matches!(asked, Ok(Ok(_)))).filter(|vote| leading_vote(&raft) == Some(*vote));
+    let is_confirmed = matches!(asked, Ok(Ok(_)));
+    let vote = if is_confirmed { before.filter(|vote| leading_vote(&raft) == Some(*vote)) } else { None };
     let Some(vote) = vote else {
         tracing::debug!(?asked, "leadership not confirmed by a majority, retrying");
         return false;

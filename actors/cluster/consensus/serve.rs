@@ -70,10 +70,13 @@ async fn serve(
             shared.cast(ConsensusMsg::RivalStands);
             let response = raft.vote(rpc).await.map_err(|error| failed(&error))?;
             let silence = shared.connections.contacts.lock().silence(shared.clock.now());
-            Ok(match silence.filter(|_| shared.connections.exchange.port.has_lease_setting(from)) {
-                Some(silence) => Reply::VoteAfterSilence { response, silence },
-                None => Reply::Vote(response),
-            })
+            if let Some(silence) = silence
+                && shared.connections.exchange.port.has_lease_setting(from)
+            {
+                Ok(Reply::VoteAfterSilence { response, silence })
+            } else {
+                Ok(Reply::Vote(response))
+            }
         }
         Request::Snapshot(rpc) => {
             let end = rpc.offset.saturating_add(rpc.data.len() as u64);

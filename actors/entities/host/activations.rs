@@ -243,7 +243,7 @@ impl Activation {
 
     pub(super) fn next_timer(&self) -> Option<Instant> {
         let next = self.entity.as_ref().map_or_else(|| self.timers.next_due(), |entity| entity.next_timer());
-        next.filter(|_| self.stop.is_none())
+        if self.stop.is_none() { next } else { None }
     }
 
     /// Time until the entity is deactivated, unless it has timers.

@@ -37,7 +37,8 @@ impl EntityHost {
     /// Adds a call for a free entity to the batch, or answers it.
     pub(super) fn admit_call(&mut self, place: Place, mut delivery: Delivery) {
         let has_room = !self.lanes.is_full(self.active[place].kind.name, Work::Call);
-        if let Err(refusal) = self.admit(&delivery).and(has_room.then_some(()).ok_or(CallError::Overloaded)) {
+        let room = if has_room { Ok(()) } else { Err(CallError::Overloaded) };
+        if let Err(refusal) = self.admit(&delivery).and(room) {
             if matches!(refusal, CallError::Overloaded | CallError::Timeout { .. }) {
                 self.partition.watched.overseer().record_overload(&ActorName::entity(&self.active[place].id));
             }
@@ -170,7 +171,8 @@ impl EntityHost {
             _ => None,
         };
         // The letter leaves its inbox in the entry of its handler. Otherwise a failover could deliver it twice (O8).
-        let taken = letter.as_ref().filter(|_| !has_failed).map(|letter| (Tray::Inbox, letter.number));
+        let taken =
+            if has_failed { None } else { letter.as_ref().map(|letter| (Tray::Inbox, letter.number)) };
         let moves_with = |added: Vec<_>| {
             (taken.is_some() || !added.is_empty())
                 .then(|| Box::new(Moves { removed: taken.into_iter().collect(), added, ..Moves::default() }))

@@ -82,7 +82,8 @@ impl Couriers {
         // This sends the new batches. A receipt that arrives here may leave letters behind.
         let has_receipts = self.take_receipts(partition, mail, alarm);
         let report_at = mail.report(partition.records.table(), now);
-        let lanes = mail.outbox.lock().next_at().filter(|_| may_send).map(|at| partition.now.instant_of(at));
+        let next_at = mail.outbox.lock().next_at();
+        let lanes = if may_send { next_at.map(|at| partition.now.instant_of(at)) } else { None };
         let is_blocked = has_unsent || mail.quorum.is_refused() || mail.is_stale();
         if is_blocked && !has_lease {
             alarm.set_for_upkeep(LEASE_CHECK_EVERY);

@@ -66,7 +66,10 @@ impl Cuts {
 
     fn hold(&mut self, now: Instant, id: u64) -> u64 {
         let first = self.by_id.iter().min_by_key(|(_, cut)| cut.expires_at).map(|(id, _)| *id);
-        if let Some(first) = first.filter(|_| self.by_id.len() >= CUTS_MAX && !self.by_id.contains_key(&id)) {
+        if let Some(first) = first
+            && self.by_id.len() >= CUTS_MAX
+            && !self.by_id.contains_key(&id)
+        {
             self.by_id.remove(&first);
         }
         let new = || Cut { token: random_u64(), stage: Stage::Held, parts: None, expires_at: now + HELD_FOR };

@@ -68,8 +68,13 @@ impl EntityHost {
             self.couriers.send(&self.partition, &mut self.mail, &mut self.alarm, is_waiting_for_log);
         self.alarm
             .set([couriers, self.watches.expire(now), self.cuts.expire(now)].into_iter().flatten().min());
-        let effects = (self.phase == Phase::Serving && self.effects.are_due()).then_some(now);
-        effects.or_else(|| self.mail.next_at(&self.partition)).filter(|_| !is_waiting_for_log)
+        if is_waiting_for_log {
+            return None;
+        }
+        if self.phase == Phase::Serving && self.effects.are_due() {
+            return Some(now);
+        }
+        self.mail.next_at(&self.partition)
     }
 
     /// Reads the letters from the table again. Receipts for the batches under way are ignored, and running effects are dropped.
@@ -113,11 +118,13 @@ impl EntityHost {
         self.mail.inboxes.handle_time(self.partition.now.mail);
         // The loop needs a bound, because a deferred entity is ready again at once.
         for nth in 1..=self.letters_left {
-            let may_begin = self.letters_left > 0 && self.may_begin_letters();
-            if may_begin && nth % BATCH_LEN == 1 {
+            if self.letters_left == 0 || !self.may_begin_letters() {
+                break;
+            }
+            if nth % BATCH_LEN == 1 {
                 self.warm_up(self.mail.inboxes.ready().take(BATCH_LEN).map(str::as_bytes));
             }
-            let Some(id) = may_begin.then(|| self.mail.inboxes.take_ready()).flatten() else { break };
+            let Some(id) = self.mail.inboxes.take_ready() else { break };
             let Some(letter) = self.mail.next_of(&id) else { continue };
             let (kind, _) = split_id(&id).unwrap_or_default();
             // This comes before the activation, which may read a file.

@@ -135,7 +135,11 @@ impl Mail {
         let times = [
             self.inboxes.has_ready().then_some(partition.now.instant),
             self.inboxes.next_at().map(|at| partition.now.instant_of(at)),
-            self.next_delayed.filter(|_| !self.is_reading_delayed).map(|due| partition.wake_time(due)),
+            if self.is_reading_delayed {
+                None
+            } else {
+                self.next_delayed.map(|due| partition.wake_time(due))
+            },
         ];
         times.into_iter().flatten().min()
     }
@@ -344,7 +348,7 @@ impl Mail {
             self.hosting.backlogs.report(self.reporter, self.backlog(table));
             self.report_at = Some(now + REPORT_EVERY);
         }
-        self.report_at.filter(|_| self.has_changed)
+        if self.has_changed { self.report_at } else { None }
     }
 }
 

@@ -75,7 +75,10 @@ impl EntityHost {
         if has_dropped_letters(&self.partition, &self.mail) {
             self.mail.mark_stale();
         }
-        for (id, Replacement { former, record }) in replaced.into_iter().filter(|_| logged.is_ok()) {
+        if logged.is_err() {
+            return;
+        }
+        for (id, Replacement { former, record }) in replaced {
             // An active entity keeps its former state, and its next handler would overwrite the restored one.
             self.active.find(&id).into_iter().for_each(|place| self.remove(place));
             self.partition.records.handle_logged(former.as_ref(), &record);

@@ -163,8 +163,8 @@ impl StoredReminders {
 
 impl Window {
     fn valid<'a>(&'a self, reader: &'a Reader<'_>) -> impl Iterator<Item = &'a (UnixMillis, EntityRecord)> {
-        let records = self.records.iter().take_while(|_| self.checkpoints == reader.checkpoints());
-        records.filter(|(_, record)| !reader.is_unsaved(record.id()))
+        let valid_len = if self.checkpoints == reader.checkpoints() { self.records.len() } else { 0 };
+        self.records.iter().take(valid_len).filter(|(_, record)| !reader.is_unsaved(record.id()))
     }
 
     /// Drops what no longer counts.

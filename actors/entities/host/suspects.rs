@@ -45,9 +45,11 @@ impl Suspects {
 
     /// Returns whether the first reminder of an entity is held.
     pub(super) fn holds_reminder(&self, id: &str, reminders: &Reminders) -> bool {
-        reminders.first().filter(|_| self.crashes().is_alert()).is_some_and(|first| {
-            self.holds(&Work::of_entity(id, Activity::Timer, fingerprint(first.name.as_bytes())), first.due)
-        })
+        let Some(first) = reminders.first() else { return false };
+        if !self.crashes().is_alert() {
+            return false;
+        }
+        self.holds(&Work::of_entity(id, Activity::Timer, fingerprint(first.name.as_bytes())), first.due)
     }
 
     pub(super) fn holds_reminder_of(&self, record: &EntityRecord) -> bool {

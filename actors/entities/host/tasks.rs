@@ -174,7 +174,10 @@ impl Activation {
     }
 
     fn restart_at(&self) -> Option<Instant> {
-        self.tasks.as_ref()?.restart_at.filter(|_| self.stop.is_none())
+        if self.stop.is_some() {
+            return None;
+        }
+        self.tasks.as_ref()?.restart_at
     }
 
     /// An operator restarts the entity. That continues at its next turn, because a handler may still run.

@@ -129,14 +129,20 @@ impl EntityHost {
             let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
             let has_due_timer = activation.next_timer().is_some_and(|due| due <= self.partition.now.instant)
                 && !self.lanes.is_full(kind, Work::Timer);
-            let first = reminders.first().filter(|first| {
-                first.due <= self.partition.unix() && !self.lanes.is_full(kind, Work::Reminder)
-            });
-            let due = match first.filter(|_| !self.suspects.holds_reminder(&activation.id, &reminders)) {
-                Some(due) => Some((Cause::Reminder, Trigger::Reminder(due.name.clone()))),
-                None => has_due_timer.then_some((Cause::Timer, Trigger::Timer)),
+            let due = if let Some(first) = reminders.first()
+                && first.due <= self.partition.unix()
+                && !self.lanes.is_full(kind, Work::Reminder)
+                && !self.suspects.holds_reminder(&activation.id, &reminders)
+            {
+                Some((Cause::Reminder, Trigger::Reminder(first.name.clone())))
+            } else if has_due_timer {
+                Some((Cause::Timer, Trigger::Timer))
+            } else {
+                None
             };
-            if let Some((cause, trigger)) = due.filter(|_| self.may_begin_timers()) {
+            if let Some((cause, trigger)) = due
+                && self.may_begin_timers()
+            {
                 return self.begin(place, cause, trigger);
             }
         }

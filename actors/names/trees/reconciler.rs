@@ -105,7 +105,10 @@ impl Trees {
     /// A restored owner that has started no child yet has no record. It needs one to keep its restored children.
     fn enrolment_for(&self, plan: &Plan) -> Option<Order> {
         let ends_restored = plan.is_restored && plan.orders.iter().any(|order| order.action == Action::End);
-        let owner = plan.missing_owner.as_ref().filter(|_| ends_restored)?;
+        if !ends_restored {
+            return None;
+        }
+        let owner = plan.missing_owner.as_ref()?;
         Some(enrolment(owner, &self.table.claim(owner).filter(|claim| claim.child().is_some())?))
     }
 }

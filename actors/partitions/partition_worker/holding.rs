@@ -61,7 +61,10 @@ impl PartitionWorker {
 
     fn answer_without_instance(&self, state: &PartitionWorkerState, batch: Vec<Delivery>) {
         self.waiting.fetch_sub(batch.len(), Ordering::Relaxed);
-        let Some(slot) = state.slot.as_ref().filter(|_| !batch.is_empty()) else { return };
+        if batch.is_empty() {
+            return;
+        }
+        let Some(slot) = &state.slot else { return };
         let mut counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
         let now = self.lease_guard.now();
         let refusal = format!(

@@ -61,8 +61,13 @@ impl Router {
         if let Err(cycle) = self.check_cycle(&callers, &header) {
             return (table.version(), Err(cycle));
         }
-        let with_note = call.key_details.filter(|_| table.reads_key_notes(primary));
-        let with_note = with_note.map(|details| details.note.wrap(call.message, &call.body));
+        let with_note = if let Some(details) = call.key_details
+            && table.reads_key_notes(primary)
+        {
+            Some(details.note.wrap(call.message, &call.body))
+        } else {
+            None
+        };
         let (header, body) = with_note
             .as_ref()
             .map_or((header, &call.body), |body| (Header { message: WITH_NOTE, ..header }, body));

@@ -78,8 +78,10 @@ enum CallOutcome {
 impl Router {
     /// Returns a request number if the call needs one and need not wait for it.
     pub(super) fn try_acquire_slot(&self, call: &Call<'_>) -> Option<NumberedSlot<'_>> {
-        let partition =
-            self.partition_of_target(&call.target).filter(|_| call.options.idempotency_key.is_none())?;
+        let partition = self.partition_of_target(&call.target)?;
+        if call.options.idempotency_key.is_some() {
+            return None;
+        }
         let now = self.now();
         let session = self.shared.client_sessions.get_or_create(partition, now)?;
         let mut inner = session.lock();

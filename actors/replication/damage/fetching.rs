@@ -71,9 +71,10 @@ impl Repairs {
         replica: &Arc<LocalReplica>,
         laggards: &mut Laggards,
     ) -> Result<Fetched, TableError> {
-        let snapshot = self.local.newest_snapshot().filter(|_| self.replicas.is_confirmed());
-        let snapshot = snapshot
-            .ok_or_else(|| TableError::Postponed("this node does not know its cluster yet".into()))?;
+        let snapshot = match self.local.newest_snapshot() {
+            Some(snapshot) if self.replicas.is_confirmed() => snapshot,
+            _ => return Err(TableError::Postponed("this node does not know its cluster yet".into())),
+        };
         let mut gaps = on_thread(&replica.table(), Table::gaps).await?;
         let asked = gaps.missing.clone();
         let mut obstacles = Vec::new();

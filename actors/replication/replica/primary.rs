@@ -465,9 +465,10 @@ impl PrimaryState {
     ) {
         self.pending.shrink();
         let fence = *self.logic.fence();
-        let Some(sessions) = self.sessions.as_ref().filter(|_| self.logic.may_serve(&fence)) else {
+        let Some(sessions) = &self.sessions else { return };
+        if !self.logic.may_serve(&fence) {
             return;
-        };
+        }
         let mut entries = Vec::from_iter(self.open_requests.due_expiry(now, sessions).map(Entry::Expire));
         if let Some(rows) = &mut self.rows {
             rows.clock.handle_time(now + upkeep::skipped());
@@ -598,7 +599,10 @@ impl PrimaryState {
 
     /// Before the switch of formats: whether the sessions have room for another idempotency key.
     fn room_in_sessions(&self) -> Option<bool> {
-        let sessions = self.sessions.as_ref().filter(|_| !self.kinds.has_tables())?;
+        let sessions = self.sessions.as_ref()?;
+        if self.kinds.has_tables() {
+            return None;
+        }
         Some(!self.open_requests.are_keys_full(sessions))
     }
 

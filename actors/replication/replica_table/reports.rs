@@ -37,7 +37,7 @@ impl ReplicaTable {
     pub(crate) fn unreadable(&self) -> BTreeMap<PartitionId, String> {
         let problem = self.kinds().cluster_kinds().problem().map(|why| why.to_string());
         let unreadable = |replica: Arc<LocalReplica>| {
-            let problem = problem.clone().filter(|_| replica.partition.group == GroupId::Users);
+            let problem = if replica.partition.group == GroupId::Users { problem.clone() } else { None };
             Some((replica.partition, problem.or_else(|| replica.unreadable())?))
         };
         self.all().into_iter().filter_map(unreadable).collect()

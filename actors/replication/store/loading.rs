@@ -79,7 +79,8 @@ impl LoadedReplicas {
         clock: Clock,
     ) -> Result<Self, LoadError> {
         let replicated_kinds = ReplicatedKindsByGroup::new(kinds, cluster_kinds);
-        let Some(data_dir) = data_dir.filter(|_| !replicated_kinds.is_empty()) else {
+        let data_dir = if replicated_kinds.is_empty() { None } else { data_dir };
+        let Some(data_dir) = data_dir else {
             return Ok(Self {
                 disk: None,
                 replicas: BTreeMap::new(),
@@ -109,7 +110,7 @@ impl LoadedReplicas {
 impl LoadedReplicas {
     /// Cluster to which these replicas belong, if there are any.
     pub fn cluster(&self) -> Option<ClusterId> {
-        self.cluster.filter(|_| !self.replicas.is_empty())
+        if self.replicas.is_empty() { None } else { self.cluster }
     }
 }
 
@@ -527,7 +528,9 @@ impl Reader {
         let mut disk =
             Disk::new(self.store, journal, trimming, self.files, self.named_files, newest, rebuilt);
         // The missing records explain a newer mark at a peer, and no replica relies on them.
-        disk.mark_at_open.take_if(|_| self.segments.has_gap);
+        if self.segments.has_gap {
+            disk.mark_at_open = None;
+        }
         Ok(Contents { disk, replicas, cluster, cleanup })
     }
 
@@ -540,7 +543,8 @@ impl Reader {
         manifest.last = next_segment;
         manifest.records = records;
         // Until the disk has the new store ids, a crash must not bring back those that have ended.
-        manifest.machine_boot = self.dir.machine_boot().filter(|_| self.is_whole).unwrap_or_default();
+        manifest.machine_boot =
+            if self.is_whole { self.dir.machine_boot().unwrap_or_default() } else { String::new() };
         let mut batch = self.store.put_records_at_open(records, manifest.put(Batch::new()));
         if self.segments.has_gap {
             // As with the mark of this boot, the missing records explain a newer one at a peer.
@@ -564,10 +568,12 @@ impl Reader {
         let run = self.store.boot();
         let mut writes = Vec::new();
         let journal = Journal::with_run_files(self.dir.clone(), run)?;
-        for replica in replicas.values().filter(|_| !self.is_whole) {
-            let taken = replica.take_write(false, batch);
-            batch = taken.batch;
-            writes.extend(taken.ticket.map(|ticket| (Arc::clone(replica), ticket)));
+        if !self.is_whole {
+            for replica in replicas.values() {
+                let taken = replica.take_write(false, batch);
+                batch = taken.batch;
+                writes.extend(taken.ticket.map(|ticket| (Arc::clone(replica), ticket)));
+            }
         }
         let followed = JournalPosition { boot: run, records: 0 };
         self.store.write_blocking(&self.store.put_journal_position(Some(followed), batch))?;

@@ -45,7 +45,9 @@ impl Expiry {
                 let at = UnixTime::since_unix_epoch(Duration::from_secs(at));
                 verifier.verify(&chain[0], &chain[1..], at).is_ok()
             };
-            is_valid(now.as_secs()).then_some(())?;
+            if !is_valid(now.as_secs()) {
+                return None;
+            }
             let ends = chain.iter().enumerate().filter_map(|(index, one)| Some((not_after(one)?, index)));
             let first = ends.filter(|(at, _)| *at >= now.as_secs() && !is_valid(at + 1)).min();
             // The verifier ignores the dates of an authority, but other HTTPS clients do not.

@@ -58,7 +58,9 @@ impl State {
         let numbering = self.numbering.clone().unwrap_or_else(|| Numbering::new([]));
         let mut kinds = self.unregistered.clone();
         for (index, (kind, machine)) in self.kinds.iter().zip(&self.state_machines).enumerate() {
-            if let Some(part) = self.table_parts[index].filter(|_| with_rows == WithRows::Resident) {
+            if let Some(part) = self.table_parts[index]
+                && with_rows == WithRows::Resident
+            {
                 // The entry is written even without bytes. A program that lacks the kind then knows of it.
                 let bytes = Bytes::from(rows.encode_resident(part));
                 let data = (!bytes.is_empty()).then(|| KindData::of(StoredState { format: None, bytes }));

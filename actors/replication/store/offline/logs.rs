@@ -126,7 +126,9 @@ impl Logs {
     }
 
     fn add_record(&mut self, record: Bytes) {
-        if let Some(deleted) = records::partition_of(&record).filter(|_| record.len() == KEY_LEN) {
+        if let Some(deleted) = records::partition_of(&record)
+            && record.len() == KEY_LEN
+        {
             self.replicas.remove(&deleted);
         } else if let Some((partition, write, state)) = records::decode_write(record) {
             self.add_write(partition, write, state);

@@ -104,7 +104,9 @@ impl Sources<'_> {
     }
 
     pub(super) fn rows_by_keys(&self, partition: PartitionId) -> Option<Rows> {
-        (partition.group == GroupId::Users).then_some(())?;
+        if partition.group != GroupId::Users {
+            return None;
+        }
         let unnamed = self.unnamed.get_or_init(|| UnnamedFiles::read(&self.files, self.dir));
         unnamed.rows(|key| self.routing.partition_of(GroupId::Users, key) == Ok(partition))
     }
