@@ -26,11 +26,11 @@ const CALLS_PER_TICK: u32 = 512;
 /// One node's knowledge about code that ends the process. Cheap to clone; all clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Crashes {
-    shared: Arc<Shared>,
+    shared: Arc<CrashRecords>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct CrashRecords {
     /// True while there is a `caution`.
     is_noting: AtomicBool,
     /// True while there are `verdicts`.

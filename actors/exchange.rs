@@ -56,10 +56,10 @@ pub type Subscription = subscription::Subscription<Arc<Message>>;
 /// This node's part in the users' topics and groups. Cheap to clone.
 #[derive(Clone)]
 pub struct Exchange {
-    shared: Arc<Shared>,
+    shared: Arc<ExchangeParts>,
 }
 
-struct Shared {
+struct ExchangeParts {
     inner: Mutex<Inner>,
     transport: Transport,
     clock: Clock,
@@ -140,7 +140,7 @@ impl Exchange {
             group_watches: BTreeMap::new(),
             closed: false,
         };
-        let shared = Shared {
+        let shared = ExchangeParts {
             inner: Mutex::new(inner),
             transport,
             clock,
@@ -179,7 +179,7 @@ impl Exchange {
         members.sessions().subscribe("exchange", Arc::new(listener));
     }
 
-    fn upgrade(shared: &Weak<Shared>) -> Option<Self> {
+    fn upgrade(shared: &Weak<ExchangeParts>) -> Option<Self> {
         shared.upgrade().map(|shared| Self { shared })
     }
 

@@ -12,11 +12,11 @@ use crate::watch;
 /// The unfinished restore in this node's configuration. Cheap to clone; all clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct RestorePause {
-    shared: Arc<Shared>,
+    shared: Arc<PauseState>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct PauseState {
     blocks_calls: AtomicBool,
     blocks_timers: AtomicBool,
     restore: watch::Sender<Option<Restore>>,

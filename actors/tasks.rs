@@ -42,10 +42,10 @@ pub(crate) const NEWS_AT_ONCE: usize = 16;
 
 /// The linked tasks and actors of one instance. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Tasks(Arc<Shared>);
+pub struct Tasks(Arc<StateAndSignals>);
 
 #[derive(Default)]
-struct Shared {
+struct StateAndSignals {
     signal: StopSignal,
     /// The owner reads this after each message, so it has no lock.
     has_news: AtomicBool,
@@ -89,7 +89,7 @@ pub(crate) enum News {
 impl Tasks {
     /// Creates the tasks of an instance. `signal` asks them to finish.
     pub(crate) fn new(signal: StopSignal) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(StateAndSignals {
             signal,
             has_news: AtomicBool::new(false),
             state: Mutex::default(),

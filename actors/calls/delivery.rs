@@ -24,7 +24,7 @@ use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::keys::{KeyNote, WITH_NOTE};
 
 use super::call_details::{CallDetails, WITH_DETAILS};
-use super::mailbox::Place;
+use super::mailbox::MailboxPlace;
 use super::request_counters::PartitionCounters;
 use crate::codec;
 use crate::tasks::TaskMessage;
@@ -135,7 +135,7 @@ pub struct Delivery {
     /// True if the runtime refused the message. An idempotency key stays unused then.
     pub(crate) is_refused: bool,
     /// Its place in the mailbox of a child or a hosted actor, until its handler begins.
-    pub(crate) place: Option<Place>,
+    pub(crate) place: Option<MailboxPlace>,
     is_cast: bool,
     reply_target: Option<ReplyTarget>,
     is_begun: bool,

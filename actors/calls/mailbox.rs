@@ -1,4 +1,4 @@
-//! The limit of the messages that wait for a child or a hosted actor. Each message carries its [`Place`], so the count is right
+//! The limit of the messages that wait for a child or a hosted actor. Each message carries its [`MailboxPlace`], so the count is right
 //! wherever the message waits and however it ends.
 
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(crate) struct Mailbox {
 
 /// The place of one message in a mailbox. Dropping it frees the place.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct MailboxPlace {
     pub(crate) mailbox: Arc<Mailbox>,
     is_sampled: bool,
 }
@@ -37,14 +37,18 @@ impl Mailbox {
     }
 
     /// Takes a place for a call with this deadline, or for a cast. `None`: the mailbox is full.
-    pub(crate) fn reserve(self: Arc<Self>, deadline: Option<Instant>, overseer: &Overseer) -> Option<Place> {
+    pub(crate) fn reserve(
+        self: Arc<Self>,
+        deadline: Option<Instant>,
+        overseer: &Overseer,
+    ) -> Option<MailboxPlace> {
         let grow = |len| (len < MAILBOX_LEN_MAX).then_some(len + 1);
         let Ok(ahead) = self.len.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow) else {
             self.record_overload(overseer);
             return None;
         };
         let is_sampled = ahead > 0 && deadline.is_some_and(|deadline| self.sample(deadline, overseer));
-        Some(Place { mailbox: self, is_sampled })
+        Some(MailboxPlace { mailbox: self, is_sampled })
     }
 
     /// The actor, if it is watched.
@@ -73,7 +77,7 @@ impl Mailbox {
     }
 }
 
-impl Drop for Place {
+impl Drop for MailboxPlace {
     fn drop(&mut self) {
         if self.is_sampled {
             *self.mailbox.sampled_deadline.lock() = None;

@@ -26,11 +26,11 @@ use crate::watch;
 /// This node's replica of the configuration. Cheap to clone; all clones share the same data.
 #[derive(Clone, Default)]
 pub struct ConfigStore {
-    shared: Arc<Shared>,
+    shared: Arc<CurrentConfig>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct CurrentConfig {
     view: ArcSwap<ConfigView>,
     /// Stamp of that view, stored after the view.
     stamp: AtomicU64,
@@ -66,7 +66,7 @@ thread_local! {
 impl ConfigStore {
     /// Creates an empty store that passes each configuration to `restore_pause`, before any reader sees it.
     pub(crate) fn new(restore_pause: RestorePause) -> Self {
-        Self { shared: Arc::new(Shared { restore_pause, ..Shared::default() }) }
+        Self { shared: Arc::new(CurrentConfig { restore_pause, ..CurrentConfig::default() }) }
     }
 
     /// Returns the entry under a key. Never waits.

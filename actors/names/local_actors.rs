@@ -22,7 +22,7 @@ use tumen_core::supervision::ActorName;
 
 use super::conflicts::NameLost;
 use crate::calls::delivery::Delivery;
-use crate::calls::mailbox::{Mailbox, Place};
+use crate::calls::mailbox::{Mailbox, MailboxPlace};
 use crate::cluster::LeaseGuard;
 use crate::supervision::Watched;
 use crate::watch;
@@ -87,7 +87,7 @@ impl LocalActor {
 /// The right to put one message into an actor's mailbox.
 pub(super) struct Admission {
     deliver: Deliver,
-    place: Place,
+    place: MailboxPlace,
 }
 
 impl Admission {
@@ -105,10 +105,10 @@ impl Admission {
 /// All actors of this node that are reachable by name or number. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct LocalActors {
-    shared: Arc<Shared>,
+    shared: Arc<ActorsAndClaims>,
 }
 
-struct Shared {
+struct ActorsAndClaims {
     actors: DashMap<u64, LocalActor>,
     last_number: AtomicU64,
     /// Reasons for the end of the actors that ended last.
@@ -134,7 +134,7 @@ impl Drop for PendingClaim {
 impl Default for LocalActors {
     fn default() -> Self {
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(ActorsAndClaims {
                 actors: DashMap::new(),
                 last_number: AtomicU64::new(0),
                 exit_reasons: Mutex::default(),

@@ -60,10 +60,10 @@ const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(5);
 /// Sends messages to actors, and receives other nodes' messages to actors of this node. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Messenger {
-    shared: Arc<Shared>,
+    shared: Arc<MessengerParts>,
 }
 
-struct Shared {
+struct MessengerParts {
     me: NodeBoot,
     table: NameTable,
     actors: LocalActors,
@@ -90,7 +90,7 @@ impl Messenger {
         lease_guard: LeaseGuard,
         clock: Clock,
     ) -> Self {
-        let shared = Shared {
+        let shared = MessengerParts {
             links: Links::new(transport.clone(), clock),
             arrivals: Arrivals::new(table.clone(), actors.clone(), lease_guard.clone()),
             me,
@@ -127,7 +127,7 @@ impl Messenger {
 
     /// Waits until this node's casts have reached their mailboxes, at most for [`FLUSH_WITHIN`].
     pub(super) async fn flush_casts(&self) {
-        let Shared { queue_usage, links, .. } = &*self.shared;
+        let MessengerParts { queue_usage, links, .. } = &*self.shared;
         let begun = Instant::now();
         while (queue_usage.has_casts() || links.has_undelivered()) && begun.elapsed() < FLUSH_WITHIN {
             tokio::time::sleep(FLUSH_CHECK_EVERY).await;

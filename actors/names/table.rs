@@ -84,10 +84,10 @@ pub struct NameHolder {
 /// All names that this node knows. Cheap to clone; all clones share the table.
 #[derive(Clone)]
 pub struct NameTable {
-    shared: Arc<Shared>,
+    shared: Arc<ShardsAndWatchers>,
 }
 
-struct Shared {
+struct ShardsAndWatchers {
     shards: Box<[Shard]>,
     peers: Mutex<Peers>,
     events: broadcast::Sender<Arc<DirectoryEvent>>,
@@ -155,7 +155,7 @@ impl Default for NameTable {
         let shard = |_| Shard { inner: RwLock::default(), position: watch::Sender::new(LogPosition::ZERO) };
         let shards = (0..DIRECTORIES).map(shard).collect();
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(ShardsAndWatchers {
                 shards,
                 peers: Mutex::default(),
                 events: broadcast::Sender::new(EVENTS_MAX),

@@ -44,12 +44,12 @@ pub(super) struct ActorSettings {
 type StartResult = Result<ActorCell, ActorProcessingErr>;
 
 /// The place of an actor in the node's tree.
-struct Place {
+struct PlaceInTree {
     supervisor: ActorCell,
     record: RuntimeActor,
 }
 
-impl Place {
+impl PlaceInTree {
     async fn spawn<A: Actor<Arguments = (), Msg: fmt::Debug>>(
         self,
         actor: A,
@@ -74,7 +74,7 @@ pub(super) async fn start(
             let runtime = $runtime.clone();
             let record = RuntimeActor::new($name, parts.runtime.lease_guard.overseer());
             ChildSpec::new($name, move |supervisor| {
-                let place = Place { supervisor, record: record.clone() };
+                let place = PlaceInTree { supervisor, record: record.clone() };
                 task::in_runtime(runtime.clone(), $start(Arc::clone(&parts), Arc::clone(&actors), place))
             })
         }};
@@ -99,7 +99,7 @@ pub(super) async fn start(
     .await
 }
 
-async fn start_lease_keeper(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Place) -> StartResult {
+async fn start_lease_keeper(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: PlaceInTree) -> StartResult {
     let coordinator = parts.runtime.ports.coordinator.clone();
     let me = parts.id.clone();
     let to_self = Arc::new(move |frame| {
@@ -136,7 +136,11 @@ async fn start_lease_keeper(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place:
     Ok(keeper.get_cell())
 }
 
-async fn start_membership(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, place: Place) -> StartResult {
+async fn start_membership(
+    parts: Arc<NodeParts>,
+    actors: Arc<ActorSettings>,
+    place: PlaceInTree,
+) -> StartResult {
     let config = actors.membership.clone();
     let transport = parts.transport.clone();
     let membership = Membership::new(config, parts.members.clone(), transport, parts.clock)?;
@@ -144,13 +148,17 @@ async fn start_membership(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, pla
     Ok(membership.get_cell())
 }
 
-async fn start_pubsub(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Place) -> StartResult {
+async fn start_pubsub(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: PlaceInTree) -> StartResult {
     let pubsub = PubSub::new(parts.hub.clone(), parts.members.clone());
     let pubsub = place.spawn(pubsub).await?;
     Ok(pubsub.get_cell())
 }
 
-async fn start_coordinator(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, place: Place) -> StartResult {
+async fn start_coordinator(
+    parts: Arc<NodeParts>,
+    actors: Arc<ActorSettings>,
+    place: PlaceInTree,
+) -> StartResult {
     let info = parts.identity.info.clone();
     let config = actors.coordinator.clone();
     let strategies = Arc::clone(&actors.strategies);
@@ -176,7 +184,7 @@ async fn start_coordinator(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, pl
     Ok(coordinator.get_cell())
 }
 
-async fn start_manager(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, place: Place) -> StartResult {
+async fn start_manager(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, place: PlaceInTree) -> StartResult {
     let runtime = &parts.runtime;
     let lease_guard = runtime.lease_guard.clone();
     let replication = runtime.replication.clone();
@@ -208,7 +216,7 @@ async fn start_manager(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, place:
     Ok(manager.get_cell())
 }
 
-async fn start_router(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Place) -> StartResult {
+async fn start_router(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: PlaceInTree) -> StartResult {
     let router = RouterActor::new(parts.runtime.router.clone());
     let router = place.spawn(router).await?;
     parts.runtime.ports.router.attach(router.clone());
@@ -218,7 +226,7 @@ async fn start_router(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Place
     Ok(router.get_cell())
 }
 
-async fn start_registry(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Place) -> StartResult {
+async fn start_registry(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: PlaceInTree) -> StartResult {
     let registry = parts.runtime.names.registry_actor();
     let registry = place.spawn(registry).await?;
     parts.runtime.names.registry_port().attach(registry.clone());
@@ -231,7 +239,7 @@ async fn start_registry(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Pla
 async fn start_distributed_supervisor(
     parts: Arc<NodeParts>,
     _: Arc<ActorSettings>,
-    place: Place,
+    place: PlaceInTree,
 ) -> StartResult {
     let distributed_supervisor = parts.runtime.names.distributed_supervisor();
     let distributed_supervisor = place.spawn(distributed_supervisor).await?;
@@ -245,7 +253,7 @@ async fn start_distributed_supervisor(
 async fn start_health_monitor(
     parts: Arc<NodeParts>,
     actors: Arc<ActorSettings>,
-    place: Place,
+    place: PlaceInTree,
 ) -> StartResult {
     let here = Arc::downgrade(&parts);
     let there = Arc::downgrade(&parts);

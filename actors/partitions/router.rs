@@ -78,10 +78,10 @@ pub struct RunningWorkers {
 /// Sends messages to the workers of all partitions. Cheap to clone.
 #[derive(Clone)]
 pub struct Router {
-    shared: Arc<Shared>,
+    shared: Arc<RouterParts>,
 }
 
-struct Shared {
+struct RouterParts {
     me: NodeBoot,
     routing_table: ArcSwap<RoutingTable>,
     /// A copy of the table's fact, which each call reads twice. Loading the table costs two atomic writes.
@@ -109,7 +109,7 @@ impl Router {
         transport: Transport,
         built_in: Kinds,
     ) -> Self {
-        let shared = Shared {
+        let shared = RouterParts {
             me,
             routing_table: ArcSwap::default(),
             is_without_old_nodes: RoutingTable::default().all_know_movable_ids().into(),

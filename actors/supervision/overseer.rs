@@ -52,9 +52,9 @@ pub struct KindMailboxes {
 
 /// Watches the application's code on one node. Cheap to clone.
 #[derive(Clone)]
-pub struct Overseer(pub(super) Arc<Shared>);
+pub struct Overseer(pub(super) Arc<OverseerRecords>);
 
-pub(super) struct Shared {
+pub(super) struct OverseerRecords {
     /// The clock of the lease.
     lease_clock: Clock,
     lease_end: Arc<AtomicU64>,
@@ -76,7 +76,7 @@ pub(super) struct Shared {
 impl Overseer {
     /// Creates the overseer of the node whose lease guard maintains `lease_end`.
     pub(crate) fn new(clock: Clock, lease_end: Arc<AtomicU64>) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(OverseerRecords {
             lease_clock: clock,
             lease_end,
             is_lease_awaited: AtomicBool::new(false),

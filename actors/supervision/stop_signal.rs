@@ -7,10 +7,10 @@ use tokio::sync::Notify;
 
 /// Raised once, when an instance of an actor should stop. All clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct StopSignal(Arc<Shared>);
+pub struct StopSignal(Arc<StopFlag>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct StopFlag {
     /// Workers read this for each message, so it has no lock.
     is_raised: AtomicBool,
     raised: Notify,

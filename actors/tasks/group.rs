@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
-use super::{Shared, Tasks};
+use super::{StateAndSignals, Tasks};
 
 #[derive(Debug, Default)]
 pub(crate) struct TaskGroup(Mutex<Vec<Entry>>);
 
 #[derive(Clone, Debug)]
 struct Entry {
-    tasks: Weak<Shared>,
+    tasks: Weak<StateAndSignals>,
     stop_limit: Duration,
 }
 

@@ -16,7 +16,7 @@ use tumen_core::cluster::transport::Connection;
 
 use super::data_lane::DataLane;
 use super::handshake::Secret;
-use super::outbox::{Outbox, SYSTEM};
+use super::outbox::{OutgoingBatches, SYSTEM};
 use super::socket::Socket;
 use super::{DownReason, LaneError, Session};
 use crate::codec;
@@ -60,7 +60,7 @@ pub(super) struct Admission {
 pub(super) struct Link {
     pub(super) session: Session,
     pub(super) admission: Admission,
-    pub(super) outbox: Outbox,
+    pub(super) outbox: OutgoingBatches,
     pub(super) lane: OnceLock<Arc<DataLane>>,
     /// All connections of this session except the first.
     other_sockets: Mutex<Vec<Socket>>,
@@ -102,7 +102,7 @@ impl Link {
     pub(super) fn new(session: Session, admission: Admission, window: usize) -> Self {
         Self {
             session,
-            outbox: Outbox::new(admission.connection.id, window),
+            outbox: OutgoingBatches::new(admission.connection.id, window),
             admission,
             lane: OnceLock::new(),
             other_sockets: Mutex::default(),

@@ -25,7 +25,7 @@ pub(super) const FRAME_LEN_MAX: u64 = (super::CONTROL_LEN_MAX + 2 * BATCH_LEN) a
 pub(super) const SYSTEM: u8 = 0;
 
 /// Messages that wait to be sent, and the credit that the peer has returned.
-pub(super) struct Outbox {
+pub(super) struct OutgoingBatches {
     connection: u64,
     state: Mutex<State>,
     pub(super) wake: Notify,
@@ -40,7 +40,7 @@ struct State {
     receive_window: ReceiveWindow,
 }
 
-impl Outbox {
+impl OutgoingBatches {
     pub(super) fn new(connection: u64, window: usize) -> Self {
         let state = State {
             sealed: VecDeque::new(),
@@ -181,8 +181,8 @@ mod tests {
 
     #[test]
     fn messages_travel_together_in_order_and_credit_comes_back() {
-        let ours = Outbox::new(7, 100);
-        let theirs = Outbox::new(7, 100);
+        let ours = OutgoingBatches::new(7, 100);
+        let theirs = OutgoingBatches::new(7, 100);
         for body in ["one", "two", "three"] {
             ours.push(3, body.as_bytes()).unwrap();
         }
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn long_batches_are_sealed() {
-        let outbox = Outbox::new(1, 1 << 30);
+        let outbox = OutgoingBatches::new(1, 1 << 30);
         for _ in 0..10 {
             outbox.push(1, &[0; 50_000]).unwrap();
         }

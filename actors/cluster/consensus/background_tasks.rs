@@ -8,7 +8,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tumen_core::ids::Term;
 
 use super::round_trips::GROWTH_MAX;
-use super::shared::{ConsensusMsg, Shared, electorate};
+use super::shared::{ConsensusMsg, ConsensusParts, electorate};
 use super::status::Ack;
 use super::types::{Raft, Vote};
 use crate::task;
@@ -31,7 +31,7 @@ impl Drop for Task {
 }
 
 /// Publishes openraft's metrics, and reports changes of this node's standing to the actor.
-pub(super) async fn publish_metrics(shared: Arc<Shared>, raft: Arc<Raft>) {
+pub(super) async fn publish_metrics(shared: Arc<ConsensusParts>, raft: Arc<Raft>) {
     let mut metrics = raft.metrics();
     let mut reported = None;
     loop {
@@ -60,7 +60,7 @@ pub(super) async fn publish_metrics(shared: Arc<Shared>, raft: Arc<Raft>) {
 ///
 /// openraft itself reports how long ago a majority answered, but by a clock that stops while the process or the machine is
 /// frozen. So this task reads a clock that does not stop, before each request.
-pub(super) async fn confirm_leadership(shared: Arc<Shared>, raft: Arc<Raft>) {
+pub(super) async fn confirm_leadership(shared: Arc<ConsensusParts>, raft: Arc<Raft>) {
     let mut leadership = shared.published.leadership.subscribe();
     let mut confirming = JoinSet::new();
     loop {
@@ -84,7 +84,7 @@ pub(super) async fn confirm_leadership(shared: Arc<Shared>, raft: Arc<Raft>) {
 }
 
 /// Asks the majority once, and publishes its acknowledgement. Returns false if there is none.
-async fn confirm_once(shared: Arc<Shared>, raft: Arc<Raft>) -> bool {
+async fn confirm_once(shared: Arc<ConsensusParts>, raft: Arc<Raft>) -> bool {
     let before = leading_vote(&raft);
     let at = shared.clock.now();
     // A leader counts itself among the majority.
@@ -119,7 +119,7 @@ fn leading_vote(raft: &Raft) -> Option<Vote> {
 }
 
 /// Notifies the actor when another voter has more entries than this one.
-pub(super) async fn watch_log_behind(shared: Arc<Shared>) {
+pub(super) async fn watch_log_behind(shared: Arc<ConsensusParts>) {
     loop {
         shared.connections.log_behind.notified().await;
         shared.cast(ConsensusMsg::LogBehind);

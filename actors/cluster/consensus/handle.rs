@@ -17,7 +17,7 @@ use tumen_core::time::Moment;
 use super::rpc::{MESSAGE_LEN_MAX, RaftPort, Reply, Request, RequestError};
 use super::serve;
 use super::settings::{Settings, SettingsError};
-use super::shared::{ConsensusMsg, Shared};
+use super::shared::{ConsensusMsg, ConsensusParts};
 use super::status::{Ack, AppliedState, CommitError, Leadership, Metrics, VoterNotReady};
 use super::types::{Proposal, Raft, VoterNode};
 use crate::clock::Clock;
@@ -35,7 +35,7 @@ const PIECE_COST: u64 = 256 << 10;
 /// actor, and subscriptions continue.
 #[derive(Clone)]
 pub struct Handle {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<ConsensusParts>,
 }
 
 impl std::fmt::Debug for Handle {
@@ -53,7 +53,7 @@ impl Handle {
         clock: Clock,
     ) -> Result<Self, SettingsError> {
         settings.check()?;
-        Ok(Self { shared: Arc::new(Shared::new(settings, store, port, clock)) })
+        Ok(Self { shared: Arc::new(ConsensusParts::new(settings, store, port, clock)) })
     }
 
     /// Returns the store id under which this node votes, if it votes.

@@ -8,13 +8,13 @@ use tokio::sync::oneshot;
 use tumen_core::ids::{Life, NodeName};
 
 use super::rpc::{self, Message, Refusal, Reply, Request};
-use super::shared::{ConsensusMsg, Shared};
+use super::shared::{ConsensusMsg, ConsensusParts};
 use super::types::Raft;
 use crate::codec::FRAME_LEN_MAX;
 use crate::task;
 
 /// Handles a message. Never waits.
-pub(super) fn deliver(shared: &Arc<Shared>, from: &NodeName, body: &[u8]) {
+pub(super) fn deliver(shared: &Arc<ConsensusParts>, from: &NodeName, body: &[u8]) {
     match rpc::decode(body) {
         Err(error) => tracing::debug!(%from, %error, "malformed Raft message dropped"),
         Ok(Message::Reply { id, reply }) => shared.connections.exchange.handle_reply(from, id, reply),
@@ -38,7 +38,7 @@ pub(super) fn deliver(shared: &Arc<Shared>, from: &NodeName, body: &[u8]) {
 }
 
 async fn serve(
-    shared: &Shared,
+    shared: &ConsensusParts,
     from: &NodeName,
     store_id: Option<Life>,
     request: Request,
@@ -102,7 +102,7 @@ async fn serve(
 }
 
 async fn install_snapshot(
-    shared: &Shared,
+    shared: &ConsensusParts,
     raft: &Raft,
     rpc: openraft::raft::InstallSnapshotRequest<super::types::TypeConfig>,
 ) -> Result<Reply, Refusal> {

@@ -96,7 +96,7 @@ pub enum ConsensusMsg {
 
 impl ractor::Message for ConsensusMsg {}
 
-pub(super) struct Shared {
+pub(super) struct ConsensusParts {
     pub(super) settings: Settings,
     pub(super) store: Store,
     pub(super) clock: Clock,
@@ -133,7 +133,7 @@ struct LastLeader {
     message_at: AtomicU64,
 }
 
-impl Shared {
+impl ConsensusParts {
     pub(super) fn new(settings: Settings, store: Store, port: Arc<dyn RaftPort>, clock: Clock) -> Self {
         Self {
             settings,
@@ -307,7 +307,7 @@ pub(super) fn electorate(metrics: &RaftMetrics) -> Electorate {
 
 /// While this guard exists, this node leads without heartbeats and commits nothing.
 pub(super) struct TransferGuard<'a> {
-    shared: &'a Shared,
+    shared: &'a ConsensusParts,
     raft: Arc<Raft>,
 }
 

@@ -15,7 +15,7 @@ use tumen_core::ids::{Life, NodeName};
 use tumen_core::time::Moment;
 
 use super::handle::{Handle, voter_change_error};
-use super::shared::Shared;
+use super::shared::ConsensusParts;
 use super::status::{CommitError, VoterNotReady};
 use super::types::{Membership, Raft, VoterNode, voters_of};
 use crate::task;
@@ -100,7 +100,7 @@ fn learners(membership: &Membership) -> BTreeSet<u64> {
 }
 
 /// Completes interrupted joint changes, for as long as this node leads.
-pub(super) async fn complete_interrupted_changes(shared: Arc<Shared>, raft: Arc<Raft>) {
+pub(super) async fn complete_interrupted_changes(shared: Arc<ConsensusParts>, raft: Arc<Raft>) {
     let mut metrics = shared.published.metrics.subscribe();
     let mut leadership = shared.published.leadership.subscribe();
     loop {
@@ -132,6 +132,6 @@ pub(super) async fn complete_interrupted_changes(shared: Arc<Shared>, raft: Arc<
 }
 
 /// Waits a moment before the next attempt.
-async fn pause(shared: &Shared) {
+async fn pause(shared: &ConsensusParts) {
     tokio::time::sleep(Duration::max(shared.settings.heartbeat, Duration::from_millis(10))).await;
 }

@@ -31,7 +31,7 @@ const ACTIVATION_LEN: u64 = 400;
 
 /// The place of an entity while it is active. Another one may get it afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place(usize);
+pub(super) struct ActivationPlace(usize);
 
 #[derive(Default)]
 pub(super) struct Activations {
@@ -44,7 +44,7 @@ pub(super) struct Activations {
 struct Indexed {
     /// With it, the index is resized without a look at the entities.
     hash: u64,
-    place: Place,
+    place: ActivationPlace,
 }
 
 /// An active entity.
@@ -122,9 +122,9 @@ impl Activations {
         hosting: Arc<Hosting>,
         stored: Option<EntityRecord>,
         now: Instant,
-    ) -> Place {
+    ) -> ActivationPlace {
         kind.counters.active.fetch_add(1, Ordering::Relaxed);
-        let place = Place(self.all.insert(Activation {
+        let place = ActivationPlace(self.all.insert(Activation {
             id: id.into(),
             kind,
             len: 0,
@@ -147,7 +147,7 @@ impl Activations {
         place
     }
 
-    pub(super) fn remove(&mut self, place: Place) {
+    pub(super) fn remove(&mut self, place: ActivationPlace) {
         let hash = self.hasher.hash_one(self.all.remove(place.0).id.as_bytes());
         if let Ok(entry) = self.by_id.find_entry(hash, |it| it.place == place) {
             entry.remove();
@@ -160,7 +160,7 @@ impl Activations {
     }
 
     #[inline]
-    pub(super) fn find(&self, id: &str) -> Option<Place> {
+    pub(super) fn find(&self, id: &str) -> Option<ActivationPlace> {
         let hash = self.hasher.hash_one(id.as_bytes());
         self.by_id.find(hash, |it| it.hash == hash && *self[it.place].id == *id).map(|it| it.place)
     }
@@ -172,7 +172,7 @@ impl Activations {
             self.by_id.find(hash, |it| it.hash == hash).map(|it| it.place)
         };
         // Each pass needs what the former one loads. Within a pass the loads overlap.
-        let places: SmallVec<[Place; BATCH_LEN]> = ids.iter().filter_map(place_of).collect();
+        let places: SmallVec<[ActivationPlace; BATCH_LEN]> = ids.iter().filter_map(place_of).collect();
         places.iter().for_each(|place| will_use(&self[*place]));
         places.iter().for_each(|place| self[*place].warm_up());
     }
@@ -182,7 +182,7 @@ impl Activations {
     }
 
     /// The entity at a place that may have become free.
-    pub(super) fn at(&self, place: Place) -> Option<&Activation> {
+    pub(super) fn at(&self, place: ActivationPlace) -> Option<&Activation> {
         self.all.get(place.0)
     }
 
@@ -198,21 +198,21 @@ impl Activations {
         self.all.len()
     }
 
-    pub(super) fn places(&self) -> Vec<Place> {
-        self.all.iter().map(|(place, _)| Place(place)).collect()
+    pub(super) fn places(&self) -> Vec<ActivationPlace> {
+        self.all.iter().map(|(place, _)| ActivationPlace(place)).collect()
     }
 }
 
-impl Index<Place> for Activations {
+impl Index<ActivationPlace> for Activations {
     type Output = Activation;
 
-    fn index(&self, place: Place) -> &Activation {
+    fn index(&self, place: ActivationPlace) -> &Activation {
         &self.all[place.0]
     }
 }
 
-impl IndexMut<Place> for Activations {
-    fn index_mut(&mut self, place: Place) -> &mut Activation {
+impl IndexMut<ActivationPlace> for Activations {
+    fn index_mut(&mut self, place: ActivationPlace) -> &mut Activation {
         &mut self.all[place.0]
     }
 }

@@ -19,7 +19,7 @@ use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::ActorName;
 
-use super::activations::{Cause, Place};
+use super::activations::{ActivationPlace, Cause};
 use super::handler_batch::{Admitted, Ended, EndedCall, Running};
 use super::lanes::{Lane, Work};
 use super::verdicts::Verdict;
@@ -35,7 +35,7 @@ use crate::entities::store::malformed;
 
 impl EntityHost {
     /// Adds a call for a free entity to the batch, or answers it.
-    pub(super) fn admit_call(&mut self, place: Place, mut delivery: Delivery) {
+    pub(super) fn admit_call(&mut self, place: ActivationPlace, mut delivery: Delivery) {
         let has_room = !self.lanes.is_full(self.active[place].kind.name, Work::Call);
         let room = if has_room { Ok(()) } else { Err(CallError::Overloaded) };
         if let Err(refusal) = self.admit(&delivery).and(room) {
@@ -83,7 +83,7 @@ impl EntityHost {
     }
 
     /// Begins a handler of a free entity.
-    pub(super) fn begin(&mut self, place: Place, cause: Cause, trigger: Trigger) {
+    pub(super) fn begin(&mut self, place: ActivationPlace, cause: Cause, trigger: Trigger) {
         let activation = &mut self.active[place];
         let kind = Arc::clone(&activation.kind);
         let stored = activation.stored.clone();
@@ -153,7 +153,12 @@ impl EntityHost {
     }
 
     /// Prepares the log entry of a handler.
-    pub(super) fn handle_ended(&mut self, place: Place, result: HandlerResult, allows_timers: bool) {
+    pub(super) fn handle_ended(
+        &mut self,
+        place: ActivationPlace,
+        result: HandlerResult,
+        allows_timers: bool,
+    ) {
         let HandlerResult { mut reply, update, entity, mut ending } = result;
         if ending == Ending::Abandoned {
             return self.handle_abandoned(place, reply);
@@ -249,7 +254,7 @@ impl EntityHost {
     }
 
     /// Frees an entity without logging anything, so that the next primary runs its call, letter or reminder again.
-    fn handle_abandoned(&mut self, place: Place, reply: Reply) {
+    fn handle_abandoned(&mut self, place: ActivationPlace, reply: Reply) {
         // A reminder is still due, and would be abandoned again at once.
         self.schedule.pause(self.partition.now.instant);
         if let Some(Cause::Call(delivery)) = self.active[place].running.replace(Cause::Logging) {

@@ -11,7 +11,7 @@ use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::transaction::Transaction;
 
-use super::activations::{Activation, Activations, Cause, Place};
+use super::activations::{Activation, ActivationPlace, Activations, Cause};
 use super::lanes::{Lane, Lanes};
 use super::mail::{Mail, MailEntry};
 use super::partition::Partition;
@@ -37,18 +37,18 @@ type Handler = BoxFuture<'static, (Running, HandlerResult)>;
 
 /// Identifies a handler when it ends.
 pub(super) struct Running {
-    pub(super) place: Place,
+    pub(super) place: ActivationPlace,
     pub(super) lane: Lane,
 }
 
 pub(super) struct Admitted {
-    pub(super) place: Place,
+    pub(super) place: ActivationPlace,
     pub(super) trigger: Trigger,
 }
 
 /// A handler that has ended and is not logged yet.
 pub(super) struct Ended {
-    pub(super) place: Place,
+    pub(super) place: ActivationPlace,
     pub(super) request: Option<EndedCall>,
     pub(super) changes: Changes,
     pub(super) record: Option<EntityRecord>,
@@ -87,7 +87,7 @@ impl HandlerBatch {
         !self.ended.is_empty()
     }
 
-    pub(super) fn admit(&mut self, place: Place, trigger: Trigger) {
+    pub(super) fn admit(&mut self, place: ActivationPlace, trigger: Trigger) {
         self.admitted.push(Admitted { place, trigger });
     }
 
@@ -100,7 +100,7 @@ impl HandlerBatch {
         &mut self,
         lanes: &mut Lanes,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<(Place, HandlerResult)>> {
+    ) -> Poll<Option<(ActivationPlace, HandlerResult)>> {
         let ended = ready!(self.running.poll_next_unpin(cx));
         Poll::Ready(ended.map(|(Running { place, lane }, result)| {
             lanes.leave(lane);

@@ -8,7 +8,7 @@ use tumen_core::UnixMillis;
 use tumen_core::entities::mail::Letter;
 use tumen_core::entities::split_id;
 
-use super::activations::{Cause, InboxLetter, Place};
+use super::activations::{ActivationPlace, Cause, InboxLetter};
 use super::couriers::Couriers;
 use super::effects::Effects;
 use super::handler_batch::BATCH_LEN;
@@ -89,7 +89,7 @@ impl EntityHost {
     }
 
     /// Begins the handler of a free entity's next letter, if it has one that may begin.
-    pub(super) fn begin_letter(&mut self, place: Place) -> bool {
+    pub(super) fn begin_letter(&mut self, place: ActivationPlace) -> bool {
         let activation = &self.active[place];
         let Some(InboxLetter { number, bytes }) = self.mail.next_of(&activation.id) else { return false };
         if self.letters_left == 0 || activation.stop.is_some() || !self.may_begin_letters() {
@@ -150,7 +150,7 @@ impl EntityHost {
     }
 
     /// Counts a letter that its handler has taken or rejected.
-    pub(super) fn count_delivered(&self, place: Place, is_rejected: bool) {
+    pub(super) fn count_delivered(&self, place: ActivationPlace, is_rejected: bool) {
         let counters = &self.active[place].kind.counters;
         counters.delivered.fetch_add(1, Ordering::Relaxed);
         if is_rejected {

@@ -14,7 +14,7 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::requests::EXPORT;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::activations::Place;
+use super::activations::ActivationPlace;
 use super::partition::Partition;
 use super::stored_reminders::Fetched;
 use crate::alarm::Alarm;
@@ -37,12 +37,12 @@ pub(super) struct Reads {
 }
 
 struct Unloaded {
-    place: Place,
+    place: ActivationPlace,
     id: Arc<str>,
 }
 
 pub(super) struct Loaded {
-    pub(super) place: Place,
+    pub(super) place: ActivationPlace,
     pub(super) stored: Result<Option<EntityRecord>, TableError>,
 }
 
@@ -136,7 +136,7 @@ impl Reads {
     }
 
     /// Reads an entity's record, together with others of the same event.
-    pub(super) fn load(&mut self, place: Place, id: Arc<str>) {
+    pub(super) fn load(&mut self, place: ActivationPlace, id: Arc<str>) {
         self.unloaded.push(Unloaded { place, id });
     }
 

@@ -8,7 +8,7 @@ use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
 use tumen_core::table::merge;
 
-use super::activations::{Activations, Place};
+use super::activations::{ActivationPlace, Activations};
 use super::lanes::Lanes;
 use super::partition::Partition;
 use super::reads::{Finished, Reads};
@@ -39,7 +39,7 @@ pub(super) struct Schedule {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Check {
     at: Instant,
-    place: Place,
+    place: ActivationPlace,
 }
 
 /// Entities whose reminders were set by a wall clock that was ahead of the present one.
@@ -71,14 +71,19 @@ impl Schedule {
     }
 
     /// Replaces the time at which the host looks at an entity again.
-    pub(super) fn set_check(&mut self, active: &mut Activations, place: Place, at: Option<Instant>) {
+    pub(super) fn set_check(
+        &mut self,
+        active: &mut Activations,
+        place: ActivationPlace,
+        at: Option<Instant>,
+    ) {
         if let Some(former) = std::mem::replace(&mut active[place].check_at, at) {
             self.checks.remove(&Check { at: former, place });
         }
         self.checks.extend(at.map(|at| Check { at, place }));
     }
 
-    pub(super) fn due_checks(&self, now: Instant) -> Vec<Place> {
+    pub(super) fn due_checks(&self, now: Instant) -> Vec<ActivationPlace> {
         self.checks
             .iter()
             .take_while(|check| check.at <= now)

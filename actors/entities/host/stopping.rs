@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tumen_core::supervision::ActorName;
 
 use super::EntityHost;
-use super::activations::{Cause, Place};
+use super::activations::{ActivationPlace, Cause};
 use crate::alarm::Alarm;
 use crate::entities::kind::Trigger;
 use crate::supervision::{Count, Watched};
@@ -87,7 +87,7 @@ impl EntityHost {
         }
     }
 
-    pub(super) fn deactivate(&mut self, place: Place) {
+    pub(super) fn deactivate(&mut self, place: ActivationPlace) {
         if self.active.at(place).is_some_and(|activation| activation.entity.is_some()) {
             self.begin(place, Cause::Deactivation, Trigger::Deactivate);
         }

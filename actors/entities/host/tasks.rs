@@ -15,7 +15,7 @@ use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::supervision::{ActorName, Supervision};
 
 use super::EntityHost;
-use super::activations::{Activation, Cause, Place};
+use super::activations::{Activation, ActivationPlace, Cause};
 use super::partition::SLEEP_MAX;
 use crate::calls::delivery::Delivery;
 use crate::clock::random_u64;
@@ -51,7 +51,7 @@ struct EntityWaker {
 impl EntityHost {
     /// Starts or discards the tasks of a handler that is logged.
     #[inline]
-    pub(super) fn settle_tasks(&mut self, place: Place, has_succeeded: bool) {
+    pub(super) fn settle_tasks(&mut self, place: ActivationPlace, has_succeeded: bool) {
         let activation = &mut self.active[place];
         match activation.entity.as_mut().map(|entity| entity.scope().spawner.used().cloned()) {
             Some(Some(tasks)) => self.settle_used(place, tasks, has_succeeded),
@@ -64,7 +64,7 @@ impl EntityHost {
         }
     }
 
-    fn settle_used(&mut self, place: Place, tasks: Tasks, has_succeeded: bool) {
+    fn settle_used(&mut self, place: ActivationPlace, tasks: Tasks, has_succeeded: bool) {
         let mut linked = self.active[place].tasks.take().unwrap_or_else(|| self.link_tasks(place, tasks));
         linked.restart_at = None;
         self.active[place].tasks = Some(linked);
@@ -75,7 +75,7 @@ impl EntityHost {
         }
     }
 
-    fn link_tasks(&self, place: Place, tasks: Tasks) -> Box<EntityTasks> {
+    fn link_tasks(&self, place: ActivationPlace, tasks: Tasks) -> Box<EntityTasks> {
         let Activation { id, kind, .. } = &self.active[place];
         let host = self.alarm.context().waker().clone();
         let waker =
@@ -98,7 +98,7 @@ impl EntityHost {
     }
 
     /// Gives the tasks of a free entity a turn. Returns whether a handler has begun or was admitted.
-    pub(super) fn serve_tasks(&mut self, place: Place) -> bool {
+    pub(super) fn serve_tasks(&mut self, place: ActivationPlace) -> bool {
         let now = self.partition.now.instant;
         if self.active[place].restart_at().is_some_and(|at| at <= now) && self.may_begin_timers() {
             self.begin(place, Cause::Restart, Trigger::Restart);
@@ -129,7 +129,7 @@ impl EntityHost {
         false
     }
 
-    fn admit_from_task(&mut self, place: Place, mut delivery: Delivery) {
+    fn admit_from_task(&mut self, place: ActivationPlace, mut delivery: Delivery) {
         let Activation { id, kind, .. } = &self.active[place];
         let mut body = Vec::new();
         Envelope::begin(kind.name, &id[kind.name.len() + 1..], delivery.message, &mut body);
@@ -146,7 +146,7 @@ impl EntityHost {
     }
 
     /// Ends the tasks of a free entity, drops its object, and plans its next activation.
-    fn restart_tasks(&mut self, place: Place) {
+    fn restart_tasks(&mut self, place: ActivationPlace) {
         let now = self.partition.now.instant;
         let mut next = self.link_tasks(place, Tasks::default());
         let activation = &mut self.active[place];

@@ -9,7 +9,7 @@ use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::request::CallError;
 
 use super::EntityHost;
-use super::activations::{Cause, Place};
+use super::activations::{ActivationPlace, Cause};
 use super::handler_batch::BATCH_LEN;
 use super::lanes::Work;
 use super::partition::SLEEP_MAX;
@@ -55,7 +55,7 @@ impl EntityHost {
     }
 
     /// Finds or creates the activation of an entity.
-    pub(super) fn activate(&mut self, id: &str, kind: &str) -> Result<Place, CallError> {
+    pub(super) fn activate(&mut self, id: &str, kind: &str) -> Result<ActivationPlace, CallError> {
         if let Some(place) = self.active.find(id) {
             return Ok(place);
         }
@@ -85,7 +85,11 @@ impl EntityHost {
     }
 
     /// The record of an entity has arrived. It was busy meanwhile, so nothing has changed it.
-    pub(super) fn handle_loaded(&mut self, place: Place, stored: Result<Option<EntityRecord>, TableError>) {
+    pub(super) fn handle_loaded(
+        &mut self,
+        place: ActivationPlace,
+        stored: Result<Option<EntityRecord>, TableError>,
+    ) {
         self.active[place].running = None;
         match stored {
             Ok(stored) => {
@@ -113,7 +117,7 @@ impl EntityHost {
 
     /// Begins or admits the next handler of an entity, if it is free. Due reminders and timers, letters and queued
     /// calls take turns, so that none can block the others.
-    pub(super) fn advance(&mut self, place: Place, allows_timers: bool) {
+    pub(super) fn advance(&mut self, place: ActivationPlace, allows_timers: bool) {
         let activation = &mut self.active[place];
         if activation.running.is_some() {
             return;
@@ -199,7 +203,7 @@ impl EntityHost {
         });
     }
 
-    pub(super) fn remove(&mut self, place: Place) {
+    pub(super) fn remove(&mut self, place: ActivationPlace) {
         // Another entity may get this place, and a check for a free place would panic.
         self.schedule.set_check(&mut self.active, place, None);
         self.active.remove(place);

@@ -25,7 +25,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
 
 use crate::calls::delivery::Delivery;
-use crate::calls::mailbox::{Mailbox, Place};
+use crate::calls::mailbox::{Mailbox, MailboxPlace};
 use crate::names::messenger::dropped::DropReason;
 use crate::supervision::{Interrupted, Overseer, Watched};
 use crate::task;
@@ -64,7 +64,7 @@ struct Hosted {
 struct Followed {
     message: MessageId,
     deadline: Instant,
-    place: Option<Place>,
+    place: Option<MailboxPlace>,
     /// Set while the message is held back for an injected failure.
     held: Option<Box<Held>>,
     marker: Option<oneshot::Receiver<Vec<u8>>>,

@@ -8,7 +8,7 @@ use tumen_core::backoff::Backoff;
 use tumen_core::names::queue::{EnqueueError, NextAction, WaitPolicy};
 use tumen_core::names::{FencingToken, Name};
 
-use super::{Messenger, Shared};
+use super::{Messenger, MessengerParts};
 use crate::names::queue::{CloseReason, InFlight, NameQueue};
 
 /// The next instance receives nothing for this long if messages to the last one may still return. Messages from a node
@@ -25,7 +25,7 @@ const YIELDS_AFTER: u32 = 64;
 
 /// Task of one queue. It runs until no message waits.
 pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQueue>) {
-    let Shared { table, clock, wakeups, .. } = &*messenger.shared;
+    let MessengerParts { table, clock, wakeups, .. } = &*messenger.shared;
     let mut wakeups = wakeups.subscribe();
     let mut pause = RETRY_PAUSES.first;
     let mut retry_at = Instant::now() + pause;

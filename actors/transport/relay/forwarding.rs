@@ -179,18 +179,18 @@ pub(super) struct Forwarded {
 }
 
 /// The place of one request among them.
-struct Place(Arc<Forwarded>, usize);
+struct ForwardPermit(Arc<Forwarded>, usize);
 
 impl Forwarded {
-    fn reserve(self: &Arc<Self>, len: usize) -> Option<Place> {
+    fn reserve(self: &Arc<Self>, len: usize) -> Option<ForwardPermit> {
         let count = self.count.fetch_add(1, Ordering::Relaxed);
         let bytes = self.bytes.fetch_add(len, Ordering::Relaxed);
-        let place = Place(Arc::clone(self), len);
-        (count < FORWARDED_MAX && bytes < FORWARDED_BYTES_MAX).then_some(place)
+        let permit = ForwardPermit(Arc::clone(self), len);
+        (count < FORWARDED_MAX && bytes < FORWARDED_BYTES_MAX).then_some(permit)
     }
 }
 
-impl Drop for Place {
+impl Drop for ForwardPermit {
     fn drop(&mut self) {
         self.0.count.fetch_sub(1, Ordering::Relaxed);
         self.0.bytes.fetch_sub(self.1, Ordering::Relaxed);
@@ -350,7 +350,7 @@ mod tests {
     #[test]
     fn a_relay_limits_the_number_and_the_bytes_of_waiting_requests() {
         let forwarded = Arc::new(Forwarded::default());
-        let places: Vec<Place> = std::iter::from_fn(|| forwarded.reserve(1)).collect();
+        let places: Vec<ForwardPermit> = std::iter::from_fn(|| forwarded.reserve(1)).collect();
         assert_eq!(places.len(), FORWARDED_MAX);
         drop(places);
         let largest = forwarded.reserve(DATA_LEN_MAX);
