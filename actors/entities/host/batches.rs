@@ -84,58 +84,19 @@ impl EntityHost {
 
     /// Begins a handler of a free entity.
     pub(super) fn begin(&mut self, place: ActivationPlace, cause: Cause, trigger: Trigger) {
-        let activation = &mut self.active[place];
+        let activation = &self.active[place];
         let kind = Arc::clone(&activation.kind);
         let stored = activation.stored.clone();
         let id = Arc::clone(&activation.id);
-        let clock = self.partition.lease_guard.clock();
-        // This comes before the object is taken, because a rollback restores the object's timers from it.
-        activation.timers.begin(activation.entity.as_deref(), matches!(cause, Cause::Timer));
-        let mut instance = match activation.entity.take() {
-            Some(entity) => Instance::Live(entity),
-            None => Instance::NotLoaded(Box::new(EntityScope {
-                id: Arc::clone(&id),
-                fence: self.partition.slot.fence(),
-                clock,
-                log: self.partition.log.clone(),
-                table: self.partition.records.table().clone(),
-                reminders: stored.as_ref().map(EntityRecord::reminders).unwrap_or_default(),
-                is_deleted: false,
-                former_timers: activation.timers.timers(),
-                has_handler_begun: false,
-                has_rejected: false,
-                post: Post::new(self.mail.outbox.clone()),
-                stop_signal: self.stop_signal.clone(),
-                spawner: activation.spawner(),
-            })),
-        };
-        let mut callers = CallChain::EMPTY;
-        match &cause {
-            Cause::Call(delivery) => {
-                kind.counters.calls.fetch_add(1, Ordering::Relaxed);
-                callers = delivery.callers.clone();
-                activation.used_at = self.partition.now.instant;
-            }
-            Cause::Letter(letter) => {
-                busy_keys::sample_letter(&kind, &id, self.partition.now.instant);
-                if let Some(trace) = Letter::decode(&letter.bytes).and_then(|letter| letter.trace_context()) {
-                    callers = callers.with_trace(trace);
-                }
-                activation.used_at = self.partition.now.instant;
-            }
-            Cause::Reminder => {
-                kind.counters.reminders.fetch_add(1, Ordering::Relaxed);
-                // This comes before the handler, which may set a reminder with the same name.
-                instance.scope().reminders.handle_fired(clock.unix());
-            }
-            Cause::Loading | Cause::Logging | Cause::Timer | Cause::Restart | Cause::Deactivation => {}
-        }
+        let mut instance = self.take_instance(place, &cause);
+        let callers = self.record_cause(place, &cause, &mut instance);
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_letter = matches!(cause, Cause::Letter(_));
         let is_message = is_letter || matches!(cause, Cause::Call(_));
         // A letter may add to a fuller backlog than a call, so that backlogs can drain through each other.
         instance.scope().post.allowed = if is_letter { Fill::Full } else { Fill::Open };
         let lane = Lane { kind: kind.name, work: cause.work() };
+        let activation = &mut self.active[place];
         activation.shares.begin(lane.work, self.partition.now.instant);
         // This comes before the first poll, because `handle_ended` reads the cause.
         activation.running = Some(cause);
@@ -150,6 +111,60 @@ impl EntityHost {
             Poll::Ready((_, result)) => self.handle_ended(place, result, is_message),
             Poll::Pending => self.batch.push_running(&mut self.lanes, lane, handler),
         }
+    }
+
+    /// Takes the object of an entity, or collects what is needed to load it.
+    #[inline]
+    fn take_instance(&mut self, place: ActivationPlace, cause: &Cause) -> Instance {
+        let activation = &mut self.active[place];
+        // This comes before the object is taken, because a rollback restores the object's timers from it.
+        activation.timers.begin(activation.entity.as_deref(), matches!(cause, Cause::Timer));
+        match activation.entity.take() {
+            Some(entity) => Instance::Live(entity),
+            None => Instance::NotLoaded(Box::new(EntityScope {
+                id: Arc::clone(&activation.id),
+                fence: self.partition.slot.fence(),
+                clock: self.partition.lease_guard.clock(),
+                log: self.partition.log.clone(),
+                table: self.partition.records.table().clone(),
+                reminders: activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default(),
+                is_deleted: false,
+                former_timers: activation.timers.timers(),
+                has_handler_begun: false,
+                has_rejected: false,
+                post: Post::new(self.mail.outbox.clone()),
+                stop_signal: self.stop_signal.clone(),
+                spawner: activation.spawner(),
+            })),
+        }
+    }
+
+    /// Counts the cause of a handler, and records it in the entity. Returns the call chain of the handler.
+    #[inline]
+    fn record_cause(&mut self, place: ActivationPlace, cause: &Cause, instance: &mut Instance) -> CallChain {
+        let activation = &mut self.active[place];
+        let mut callers = CallChain::EMPTY;
+        match cause {
+            Cause::Call(delivery) => {
+                activation.kind.counters.calls.fetch_add(1, Ordering::Relaxed);
+                callers = delivery.callers.clone();
+                activation.used_at = self.partition.now.instant;
+            }
+            Cause::Letter(letter) => {
+                busy_keys::sample_letter(&activation.kind, &activation.id, self.partition.now.instant);
+                if let Some(trace) = Letter::decode(&letter.bytes).and_then(|letter| letter.trace_context()) {
+                    callers = callers.with_trace(trace);
+                }
+                activation.used_at = self.partition.now.instant;
+            }
+            Cause::Reminder => {
+                activation.kind.counters.reminders.fetch_add(1, Ordering::Relaxed);
+                // This comes before the handler, which may set a reminder with the same name.
+                instance.scope().reminders.handle_fired(self.partition.unix());
+            }
+            Cause::Loading | Cause::Logging | Cause::Timer | Cause::Restart | Cause::Deactivation => {}
+        }
+        callers
     }
 
     /// Prepares the log entry of a handler.
