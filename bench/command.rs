@@ -400,6 +400,7 @@ fn format_writes(figures: &write::Figures) -> String {
             table.add_row([name, count, rate, at(10), at(50), at(100)]);
         }
     }
+
     format!(
         "{table}\nthe disk's own fsyncs: {:.0} a second\n{} rounds, {} thread per process, {} keys, {} partitions",
         figures.fsync_per_s, figures.rounds, figures.threads, figures.keys, figures.partitions

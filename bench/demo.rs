@@ -276,8 +276,10 @@ impl Demo {
         } else {
             screen.print("a single node is not killed, because no other node could take over");
         }
+
         screen.end();
         summary.add_counts(load.stop());
+
         // The audit that runs now may have begun before the last transfer.
         let audits = auditor.results().audits + 2;
         summary.bank = fleet.wait_until("the bank is audited", || {

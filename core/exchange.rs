@@ -199,17 +199,20 @@ impl Exchange {
             self.topics.retain(|_, state| !state.is_idle());
         }
         self.counts.published += 1;
+
         // Owed positions and values go first, because they are older than this message.
         let has_unsent = |(_, peer): &(&NodeName, &Peer)| !peer.queue.unsent_topics.is_empty();
         let nodes: Vec<NodeName> =
             self.peers.iter().filter(has_unsent).map(|(node, _)| node.clone()).collect();
         nodes.iter().for_each(|node| self.queue_unsent_topics(node));
+
         let state = self.topics.entry(topic.clone()).or_default();
         if state.last_published.number == 0 {
             self.last_series += 1;
             state.last_published.series = self.last_series;
         }
         state.last_published.number += 1;
+
         let mut report = PublishReport { local: state.subscribers.len(), ..PublishReport::default() };
         let mut effects = Vec::with_capacity(state.subscribers.len() + state.remote_subscribers.len());
         if !state.remote_subscribers.is_empty() {
@@ -237,20 +240,24 @@ impl Exchange {
                     });
                     effects.extend(unconfirmed);
                 }
+
                 if !was_due && peer.queue.is_due() {
                     effects.push(Effect::BatchReady(node.clone()));
                 }
             }
         }
+
         if state.subscribers.is_empty() && !retain {
             return Ok((report, effects));
         }
+
         let publisher = self.this.clone();
         let message = Arc::new(Message { topic: topic.clone(), publisher, retained: retain, body });
         for to in &state.subscribers {
             effects.push(Effect::Deliver { to: *to, event: Event::Message(Arc::clone(&message)) });
         }
         self.counts.delivered += state.subscribers.len() as u64;
+
         if retain {
             let former = state
                 .own_value

@@ -121,6 +121,7 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
     let [mut ours, ..] = pairs;
     print_step("measuring the control lane during a copy of 1 GiB");
     figures.control = ours.caller.execute(&BenchCommand::Control { copied: COPY_LEN })?;
+
     print_step("sending calls to a frozen node");
     ours.echo.freeze()?;
     figures.flood = ours.caller.execute(&BenchCommand::Flood { millis: millis(FLOOD) })?;

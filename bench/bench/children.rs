@@ -63,13 +63,16 @@ pub(crate) fn measure() -> Result<Figures, ProcessError> {
     let start = |nodes: &mut ThreeNodes, from, count| {
         nodes.caller.execute::<f64>(&BenchCommand::Start { from, count, outstanding: OUTSTANDING })
     };
+
     print_step("starting children");
     start(&mut nodes, 0, SINGLETONS)?;
+
     let mut moves = Vec::new();
     for child in 0..MOVES {
         moves.push(nodes.caller.execute::<f64>(&BenchCommand::Move { child })?);
     }
     (figures.move_ms, figures.move_worst_ms) = median_and_max(&moves);
+
     let mut singleton_times = Vec::new();
     let mut with_directory_times = Vec::new();
     for _ in 0..20 * KILLS {
@@ -81,6 +84,7 @@ pub(crate) fn measure() -> Result<Figures, ProcessError> {
         else {
             break;
         };
+
         print_step(if directory_dies {
             "killing the node of a singleton and of its directory"
         } else {
@@ -89,9 +93,11 @@ pub(crate) fn measure() -> Result<Figures, ProcessError> {
         let (_, ms): (u64, f64) = kill_and_replace(&mut nodes, victim, child, 1)?;
         if directory_dies { with_directory_times.push(ms) } else { singleton_times.push(ms) }
     }
+
     (figures.singleton_ms, figures.singleton_worst_ms) = median_and_max(&singleton_times);
     (figures.with_directory_ms, figures.with_directory_worst_ms) = median_and_max(&with_directory_times);
     drop(nodes);
+
     let mut all = Vec::new();
     for _ in 0..MANY_KILLS {
         // Each round uses a new cluster, because after a kill the remaining nodes would run more than their share.
@@ -101,9 +107,11 @@ pub(crate) fn measure() -> Result<Figures, ProcessError> {
         print_step(&format!("{moved} children reply again after {ms:.1} ms"));
         all.push((ms, moved as f64));
     }
+
     figures.children = median(all.iter().map(|(_, moved)| *moved)) as u64;
     let all: Vec<f64> = all.into_iter().map(|(ms, _)| ms).collect();
     (figures.children_ms, figures.children_worst_ms) = median_and_max(&all);
+
     let mut nodes = ThreeNodes::start()?;
     let took = start(&mut nodes, 0, STARTS)?;
     figures.starts_per_s = (STARTS as f64 / took).round();

@@ -95,6 +95,7 @@ pub(crate) fn measure() -> Result<Figures, ConfigError> {
     for node in others.iter_mut().chain([&mut leader]) {
         node.peer.execute::<()>(&BenchCommand::Connect)?;
     }
+
     let mut fsync_times = measure_fsyncs()?;
     let measure_sets =
         |node: &mut DiskNode| node.peer.execute::<Percentiles>(&BenchCommand::Set { count: SETS });
@@ -103,6 +104,7 @@ pub(crate) fn measure() -> Result<Figures, ConfigError> {
     let on_leader = measure_sets(&mut leader)?;
     let on_follower = measure_sets(&mut others[0])?;
     fsync_times.extend(measure_fsyncs()?);
+
     let fsync = Percentiles::of(fsync_times);
     figures.fsync_p50_us = fsync.p50_us;
     figures.fsync_p99_us = fsync.p99_us;
@@ -111,8 +113,10 @@ pub(crate) fn measure() -> Result<Figures, ConfigError> {
     figures.set_elsewhere_p50_us = on_follower.p50_us;
     figures.set_elsewhere_p99_us = on_follower.p99_us;
     figures.set_in_fsyncs = round_to_hundredths(on_leader.p50_us / fsync.p50_us);
+
     let took: f64 = leader.peer.execute(&BenchCommand::SetMany { count: MANY, outstanding: OUTSTANDING })?;
     figures.sets_per_s_32 = (MANY as f64 / took).round();
+
     let mut read =
         |keys, parsed| leader.peer.execute::<f64>(&BenchCommand::ReadConfig { keys, times: READS, parsed });
     figures.read_ns = round_to_hundredths(read(100, true)?);

@@ -86,6 +86,7 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
     for operation in [Operation::Write, Operation::MethodWrite] {
         entities.caller.execute::<f64>(&BenchCommand::EachEntity { operation, count: KEYS })?;
     }
+
     let [mut calls, mut queries, mut writes, mut method_queries, mut method_writes]: [Vec<LoadResult>; 5] =
         Default::default();
     let mut messages = Vec::new();
@@ -96,6 +97,7 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
             millis: TURN_MS,
             timed: false,
         })?);
+
         let mut turns = [
             (Operation::Query, &mut queries),
             (Operation::MethodQuery, &mut method_queries),
@@ -110,6 +112,7 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
         for (operation, runs) in turns {
             runs.push(entities.caller.execute(&BenchCommand::LoadEntities { operation, millis: TURN_MS })?);
         }
+
         for (hops, rates) in [(HOPS, &mut messages), (1, &mut transfers)] {
             rates.push(
                 SENT as f64 / entities.caller.execute::<f64>(&BenchCommand::Send { count: SENT, hops })?,
@@ -117,11 +120,14 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
         }
     }
     drop((workers, entities));
+
     print_step("methods of workers and children");
     let worker_methods_ratio = methods::measure(Actor::Worker, rounds, threads)?;
     let child_methods_ratio = methods::measure(Actor::Child, rounds, threads)?;
+
     print_step("one message at a time, on three nodes");
     let message_ms = round_to_hundredths(1e3 * super::tables::message_seconds(threads)?);
+
     let messages_ratio = median(messages.iter().zip(&writes).map(|(sent, calls)| sent / calls.rate()));
     let rate = |runs: &[LoadResult]| median(runs.iter().map(LoadResult::rate)).round();
     Ok(Figures {

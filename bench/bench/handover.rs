@@ -138,6 +138,7 @@ fn measure_on(fleet: &Fleet, size: Size) -> Result<Figures, DemoError> {
         megabytes(size.partition_bytes)
     ));
     fill(&others, size).map_err(DemoError::Unexpected)?;
+
     let writers = Writers::start(&others, size.partitions)?;
     let mut write_gaps = Vec::new();
     let mut rates = Vec::new();
@@ -148,6 +149,7 @@ fn measure_on(fleet: &Fleet, size: Size) -> Result<Figures, DemoError> {
         fleet.kill(victim);
         fleet.wait_until_ready()?;
         fleet.wait(PAUSE)?;
+
         let before = query_cluster(fleet, &others[0])?;
         writers.begin_window();
         let begun = Instant::now();
@@ -168,14 +170,17 @@ fn measure_on(fleet: &Fleet, size: Size) -> Result<Figures, DemoError> {
         fleet.wait(PAUSE)?;
         write_gaps.extend(writers.end_window(&moved_partitions(&before, &query_cluster(fleet, &others[0])?)));
     }
+
     print_step("copying the same amount over a bare socket");
     let raw = raw_copy(size.partition_bytes.saturating_mul(u64::from(size.partitions)))?;
+
     print_step("writing while nothing moves");
     writers.begin_window();
     fleet.wait(window.min(Duration::from_secs(20)))?;
     let all: Vec<usize> = (0..size.partitions as usize).collect();
     let quiet = writers.end_window(&all);
     let (writes, writes_failed) = writers.stop();
+
     rates.sort_by(f64::total_cmp);
     let rate = rates.get(rates.len() / 2).copied().unwrap_or(0.0);
     let pauses = sorted(&write_gaps, |waited| waited.cut_over);

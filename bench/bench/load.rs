@@ -136,6 +136,7 @@ pub(super) async fn load<C: Caller>(
             })
         })
         .collect();
+
     tokio::time::sleep(time).await;
     stopping.store(true, Ordering::Relaxed);
     let mut calls = 0;
@@ -146,6 +147,7 @@ pub(super) async fn load<C: Caller>(
         times.extend(longer);
     }
     let seconds = begun.elapsed().as_secs_f64();
+
     times.sort_unstable();
     let at = |index: usize| times.get(index).map_or(0.0, |time| time.as_secs_f64() * 1e6);
     Ok(LoadResult { calls, seconds, p50_us: at(times.len() / 2), p99_us: at(times.len() * 99 / 100) })

@@ -142,11 +142,13 @@ pub(crate) fn measure(rounds: usize) -> Result<Figures, ProcessError> {
         subscribers: LISTENERS * SUBSCRIBERS,
         ..Figures::default()
     };
+
     print_step("starting processes");
     let mut ours = BenchProcesses::start_tumen()?;
     let mut pg = BenchProcesses::start_pg()?;
     ours.turn(MESSAGES / 10)?;
     pg.turn(MESSAGES_PG / 10)?;
+
     let mut rates = Vec::new();
     let mut pg_rates = Vec::new();
     let mut ratios = Vec::new();
@@ -158,11 +160,13 @@ pub(crate) fn measure(rounds: usize) -> Result<Figures, ProcessError> {
         pg_rates.push(pg_rate);
         ratios.push(rate / pg_rate);
     }
+
     figures.broadcasts_per_s_worst = rates.iter().copied().fold(f64::INFINITY, f64::min).round();
     figures.broadcasts_per_s = median(rates.into_iter()).round();
     figures.pg_broadcasts_per_s = median(pg_rates.into_iter()).round();
     figures.ratio_to_pg = round_to_hundredths(median(ratios.into_iter()));
     figures.lost = ours.lost;
+
     print_step("measuring single calls");
     let mut all = Vec::new();
     let mut pg_all = Vec::new();
@@ -170,6 +174,7 @@ pub(crate) fn measure(rounds: usize) -> Result<Figures, ProcessError> {
         all.push(ours.publisher.execute::<Percentiles>(&BenchCommand::AskAll { count: ASKS })?);
         pg_all.push(pg.publisher.execute::<Percentiles>(&BenchCommand::AskAll { count: ASKS })?);
     }
+
     let of = |times: &[Percentiles], of: fn(&Percentiles) -> f64| {
         round_to_hundredths(median(times.iter().map(of)))
     };

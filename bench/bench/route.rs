@@ -96,6 +96,7 @@ pub(crate) fn plan(partitions: u32, nodes: u32) -> Snapshot {
         },
         status: Status::Up,
     };
+
     let assignment = |p: u32| Assignment {
         epoch: Epoch(1),
         revision: Revision::ZERO,
@@ -112,6 +113,7 @@ pub(crate) fn plan(partitions: u32, nodes: u32) -> Snapshot {
     };
     let users =
         GroupPlan { id: GroupId::Users, spec, assignments: (0..partitions).map(assignment).collect() };
+
     Snapshot {
         cluster: ClusterId(1),
         name: ClusterName::new("bench").expect("a valid name"),

@@ -68,6 +68,7 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
         let mut cluster = Cluster::start(1, threads)?;
         let rooms = APPENDS.div_ceil(len);
         cluster.execute(Order::Fill { rooms, len })?;
+
         let before = cluster.cost();
         cluster.execute(Order::Append { count: APPENDS, each: len })?;
         let after = cluster.cost();
@@ -106,6 +107,7 @@ pub(crate) fn measure(rounds: usize, threads: usize) -> Result<Figures, ProcessE
             pauses.push([begun.elapsed().as_secs_f64(), cluster.execute(Order::CallAll)?]);
         }
     }
+
     let millis = |nth: usize| {
         pauses.each_ref().map(|all| round_to_hundredths(median(all.iter().map(|it| 1e3 * it[nth]))))
     };

@@ -57,6 +57,7 @@ pub(crate) fn issue(
     let authority_key =
         tumen::text::read_file(&path).map_err(|why| AuthorityError::NoAuthority { path, why })?;
     let authority_key = KeyPair::from_pem(&authority_key)?;
+
     let files = files_of(dir, name, "");
     let staged = files_of(dir, name, ".new");
     if name.eq_ignore_ascii_case("ca") {
@@ -65,6 +66,7 @@ pub(crate) fn issue(
     if !replaces {
         check_absent(&files, "add --force to renew it")?;
     }
+
     let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut params = valid_for(days, CertificateParams::new([hosts, &local].concat())?);
     for node in nodes {
@@ -75,11 +77,13 @@ pub(crate) fn issue(
     params.extended_key_usages = vec![ServerAuth, ClientAuth];
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
+
     let key = KeyPair::generate()?;
     let certificate =
         params.signed_by(&key, &Issuer::new(authority_params(&authority_key), authority_key))?;
     write(&staged.key, &key.serialize_pem())?;
     write(&staged.cert, &certificate.pem())?;
+
     let checked = match Credentials::read(&staged, &nodes[0]).map(|read| read.expiry) {
         Ok(expiry) if expiry.left().is_none() => Err(AuthorityError::Expired(expiry)),
         read => read.map_err(AuthorityError::Mismatch),

@@ -68,11 +68,13 @@ pub fn certify(problem: &Problem<'_>, layout: &Layout) -> Certificate {
     let new = node_table.numbered_rows(problem, Some(layout));
     let old = node_table.numbered_rows(problem, problem.previous);
     let shares = node_table.replica_shares();
+
     let moved = count_moved(problem, layout);
     let mut bound = shares.min_moves(&count_by_node(&node_table, old.iter().flatten()));
     if moved > bound {
         bound = bound.max(prices::lower_bound(&node_table, &shares, &old, &new));
     }
+
     let loads = count_by_node(&node_table, new.iter().flatten());
     let is_off_share = |(node, load): (usize, &u32)| *load < shares.floor[node] || *load > shares.ceil(node);
     Certificate {
@@ -105,12 +107,14 @@ fn primaries(
             former_counts[*node] += 1;
         }
     }
+
     let caps: Vec<u32> = (node_table.may_be_primary.iter().zip(loads))
         .map(|(may, load)| if *may { *load } else { 0 })
         .collect();
     let shares = Shares::of_pool(&node_table.weights, &caps, u64::from(problem.partitions));
     certificate.primary_bound =
         (shares.min_moves(&former_counts) + had_primary).saturating_sub(u64::from(problem.partitions));
+
     let mut primary_counts = vec![0; node_table.names.len()];
     for name in (0..problem.partitions).filter_map(|partition| layout.primary(partition)) {
         if let Some(node) = node_table.names.get(name) {
@@ -163,6 +167,7 @@ impl<'a> NodeTable<'a> {
             problem.nodes.iter().filter(|node| node.weight > 0).map(|node| (&node.name, node)).collect();
         let away: BTreeSet<&NodeName> = problem.copies_only.iter().collect();
         let replicas_per_partition = problem.replication.min(live.len() as u32);
+
         let mut numbers = BTreeMap::new();
         let mut zones = Vec::new();
         let mut zone_sizes = Vec::new();
@@ -175,11 +180,13 @@ impl<'a> NodeTable<'a> {
             zone_sizes[zone] += 1;
             zones.push(zone);
         }
+
         let room = |cap: u32| zone_sizes.iter().map(|size: &u32| u64::from(*size.min(&cap))).sum::<u64>();
         let mut zone_cap = 1;
         while room(zone_cap) < u64::from(replicas_per_partition) {
             zone_cap += 1;
         }
+
         Self {
             weights: live.values().map(|node| node.weight).collect(),
             may_be_primary: live.keys().map(|name| !away.contains(name)).collect(),
@@ -196,6 +203,7 @@ impl<'a> NodeTable<'a> {
     fn numbered_rows(&self, problem: &Problem<'_>, layout: Option<&Layout>) -> Vec<Vec<usize>> {
         let numbers: Vec<Option<usize>> =
             layout.map_or(&[][..], Layout::nodes).iter().map(|name| self.names.get(name).copied()).collect();
+
         (0..problem.partitions)
             .map(|partition| {
                 let mut row = Vec::new();

@@ -228,6 +228,7 @@ impl ControlState {
         if based_on != version || previous.is_some_and(|previous| previous.steps != outline.steps()) {
             return Outcome::Conflict { version };
         }
+
         let checked = match (previous, loss) {
             (Some(previous), Some((partition, survivors))) => {
                 self.check_accepted_loss(outline, previous, partition, survivors)
@@ -235,6 +236,7 @@ impl ControlState {
             (None, Some((partition, _))) => Err(snapshot::Invalid::Members { partition }.into()),
             (previous, None) => self.check_next(outline.complete(previous)),
         };
+
         match checked {
             Ok(snapshot) => {
                 let version = snapshot.version;
@@ -250,6 +252,7 @@ impl ControlState {
             let refused = |update: &InSyncUpdate| Err(InSyncUpdateRefused::NoPartition(update.partition));
             return Outcome::InSyncUpdated(updates.iter().map(refused).collect());
         };
+
         let mut next = Snapshot::clone(current);
         let outcomes: Vec<_> = updates.iter().map(|update| apply_in_sync_update(&mut next, update)).collect();
         if outcomes.iter().any(Result::is_ok) {
@@ -283,6 +286,7 @@ impl ControlState {
         let founding = self.founding.as_ref().ok_or(Invalid::NotFounded)?;
         let after_loss = previous.with_loss_accepted(partition, survivors)?;
         let snapshot = outline.complete(Some(&after_loss));
+
         snapshot.validate()?;
         founding.check_matches(&snapshot)?;
         if snapshot.epoch_of(partition) == after_loss.epoch_of(partition) {
@@ -303,6 +307,7 @@ fn apply_in_sync_update(snapshot: &mut Snapshot, update: &InSyncUpdate) -> Resul
     if (update.epoch, update.revision) != (epoch, revision) {
         return Err(InSyncUpdateRefused::Outdated { epoch, revision });
     }
+
     let next = assignment.record().changed(&update.change)?;
     assignment.revision = next.revision;
     assignment.members = next.members;
@@ -340,12 +345,14 @@ impl Founding {
         if snapshot.order() != (Version::ZERO.next(), 0) {
             return mismatch("the first version");
         }
+
         let is_agreed =
             |(group, (id, spec)): (&GroupPlan, &(GroupId, GroupSpec))| group.id == *id && group.spec == *spec;
         let same_count = snapshot.groups.len() == self.groups.len();
         if !same_count || !snapshot.groups.iter().zip(&self.groups).all(is_agreed) {
             return mismatch("a group's specification");
         }
+
         for (partition, assignment) in snapshot.partitions() {
             let served = !assignment.copies.is_empty();
             if assignment.epoch != (if served { Epoch::ZERO.next() } else { Epoch::ZERO }) {

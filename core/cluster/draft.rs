@@ -80,6 +80,7 @@ impl Draft {
         let find =
             |name: &NodeName| members.binary_search_by(|m| m.name().cmp(name)).ok().map(|at| &members[at]);
         let leads = |name: &NodeName| find(name).filter(|member| member.status.may_lead());
+
         for (group, rows) in previous.groups.iter().zip(rows) {
             let may_promote = |old: &Assignment, name: &NodeName| {
                 !group.spec.replicated || old.members.is_empty() || old.is_in_sync(name)
@@ -89,6 +90,7 @@ impl Draft {
             };
             let present_primary =
                 |old: &Assignment| previous.primary(old).map(|member| member.name().clone());
+
             if group.spec.replicated {
                 for (row, old) in rows.iter_mut().zip(&group.assignments) {
                     let first = row.first().is_some_and(|name| stays(old, name));
@@ -97,6 +99,7 @@ impl Draft {
                     }
                 }
             }
+
             let mut load: BTreeMap<&NodeName, u32> = eligible.iter().map(|m| (m.name(), 0)).collect();
             for (row, old) in rows.iter().zip(&group.assignments) {
                 let primary = row.first().filter(|name| stays(old, name));
@@ -104,10 +107,12 @@ impl Draft {
                     *count += 1;
                 }
             }
+
             for (row, old) in rows.iter_mut().zip(&group.assignments) {
                 if row.first().is_some_and(|name| stays(old, name)) {
                     continue;
                 }
+
                 let counted = if group.spec.replicated { &old.members[..] } else { &[] };
                 let others = counted.iter().map(|replica| &replica.node);
                 let best = (row.iter().chain(others).filter_map(leads))
@@ -122,6 +127,7 @@ impl Draft {
                     })
                     .map(|member| member.name().clone());
                 let in_sync = best.clone().filter(|name| may_promote(old, name));
+
                 // A departing primary stays until another replica is in sync, because no other node has its data.
                 let departing_primary = || {
                     let serves = |name: &NodeName| find(name).is_some_and(|member| member.status.may_serve());
@@ -133,6 +139,7 @@ impl Draft {
                     let others = eligible.iter().filter(|m| m.info.weight > 0 && !row.contains(m.name()));
                     others.min_by_key(|m| (load[m.name()], m.name())).map(|member| member.name().clone())
                 };
+
                 let Some(first) = in_sync.or_else(departing_primary).or(best).or_else(without_replica) else {
                     continue;
                 };

@@ -214,6 +214,7 @@ impl Greeting {
                 found.push(SettingMismatch { setting: setting.to_owned(), ours, theirs });
             }
         };
+
         compare("consistency", self.consistency.to_string(), theirs.consistency.to_string());
         if self.needs_same_lease(theirs) {
             let mut length = format!("{:?}", theirs.lease.length);
@@ -227,6 +228,7 @@ impl Greeting {
             compare("lease length", format!("{:?}", self.lease.length), length);
         }
         compare("lease drift", self.lease.drift_ppm.to_string(), theirs.lease.drift_ppm.to_string());
+
         // In a founded cluster the committed settings take precedence, and a node that was started with others joins all the
         // same.
         let founding = self.member_of.is_none() && theirs.member_of.is_none();
@@ -240,12 +242,14 @@ impl Greeting {
             }
             compare("partitioner", a.partitioner.to_string(), b.partitioner.to_string());
         }
+
         for (kind, ours) in &self.modes {
             let Some((_, theirs)) = theirs.modes.iter().find(|(other, _)| other == kind) else { continue };
             let shown =
                 |mode: &Option<Mode>| mode.map_or_else(|| "the cluster's".into(), |mode| mode.to_string());
             compare(&format!("mode of {kind}"), shown(ours), shown(theirs));
         }
+
         // A disposable cluster yields, and takes the other's numbering.
         if let Some(adopted) = self.numbering()
             && !self.member_of.as_ref().is_some_and(ClusterSummary::is_disposable)
@@ -254,12 +258,14 @@ impl Greeting {
             let setting = "the list of replicated workers, which only tumen 0.1.2 or later can change,";
             compare(setting, adopted.numbering.to_string(), theirs.replicated_kinds().to_string());
         }
+
         // An older leader would make a caller a voter.
         if self.info.is_caller() && theirs.info.release() < Release::V0_1_4 {
             let setting =
                 "the version of tumen, which must be 0.1.4 or later on all nodes before a caller joins,";
             compare(setting, "that of a caller".to_owned(), "older".to_owned());
         }
+
         found.extend(self.format_mismatch(theirs));
         found
     }

@@ -206,6 +206,7 @@ impl Monitor {
         self.forget_departed(seen);
         let partitions = partitions::partition_health(seen);
         let balance = self.balance_of(seen.plan);
+
         let mut found = node_problems(seen);
         found
             .extend(partitions::partition_problems(&partitions, seen.lag_limit, |code| self.is_raised(code)));
@@ -216,6 +217,7 @@ impl Monitor {
         found.extend(balance_problems(&balance).into_iter().filter(|reason| !is_explained(reason)));
         found.extend_from_slice(reported);
         self.record_findings(seen.now, !seen.leased, found);
+
         let reasons: Vec<Reason> =
             self.findings.values().filter(|one| one.is_raised).map(|one| one.reason.clone()).collect();
         let assessment = Arc::new(Assessment {
@@ -227,6 +229,7 @@ impl Monitor {
             lag_limit: seen.lag_limit,
             reasons,
         });
+
         let changes = change::between(self.last.as_deref(), &assessment);
         self.last = Some(Arc::clone(&assessment));
         (assessment, changes)
@@ -279,12 +282,14 @@ impl Monitor {
             let finding = self.findings.entry(reason.key()).or_insert_with(new);
             finding.reason = reason;
             finding.last_found = now;
+
             if !finding.is_raised {
                 finding.is_raised =
                     now.since(finding.first_found) >= finding.reason.raised_after(&config, cut_off);
                 finding.flaps = !cut_off;
             }
         }
+
         self.findings.retain(|_, one| {
             let gone_for = now.since(one.last_found);
             one.last_found == now
@@ -307,6 +312,7 @@ fn node_problems(seen: &Seen<'_>) -> Vec<Reason> {
     if !seen.led {
         found.push(Reason::NoLeader);
     }
+
     for member in snapshot.servers().filter(|member| *member.name() != seen.me.node) {
         let node = member.name().clone();
         match member.status {
@@ -336,6 +342,7 @@ fn balance_problems(balance: &[(GroupId, Balance)]) -> Vec<Reason> {
     let primaries = judged().map(|one| one.primary_moves).sum();
     let copies = judged().map(|one| one.copy_moves).sum();
     let zones = judged().map(|one| u64::from(one.zone_violations)).sum();
+
     let reasons = [
         (primaries, Reason::PrimariesUneven { moves: primaries }),
         (copies, Reason::CopiesUneven { moves: copies }),
@@ -356,6 +363,7 @@ fn node_health(seen: &Seen<'_>, reasons: &[Reason]) -> Vec<NodeHealth> {
             if place == 0 && served { *primaries += 1 } else { *replicas += 1 }
         }
     }
+
     let node = |(member, (primaries, replicas)): (&Member, (u64, u64))| {
         let own = |reason: &&Reason| matches!(reason, Reason::NoLease) && member.id() == seen.me;
         let about = |reason: &&Reason| reason.node() == Some(member.name()) || own(reason);
@@ -365,9 +373,11 @@ fn node_health(seen: &Seen<'_>, reasons: &[Reason]) -> Vec<NodeHealth> {
             Membership::Lost => Status::Critical,
             _ => reasons.iter().map(Reason::status).max().unwrap_or_default(),
         };
+
         let id = member.id().clone();
         let membership = member.status;
         NodeHealth { id, status, membership, reasons, primaries, replicas }
     };
+
     snapshot.members.iter().zip(counts).map(node).collect()
 }

@@ -42,11 +42,13 @@ impl LeaseWatch {
         if cluster != self.cluster || cluster.is_none() {
             *self = Self { cluster, ..Self::default() };
         }
+
         if leased {
             self.had_lease = true;
             self.unleased_since = None;
             return false;
         }
+
         let since = *self.unleased_since.get_or_insert(now);
         let limit = if self.had_lease { CUT_OFF_AFTER } else { NEVER_LEASED_AFTER };
         cluster.is_some() && now.since(since) >= limit
@@ -176,6 +178,7 @@ impl<'a> LocalView<'a> {
         if !self.cut_off && self.lost.is_empty() && restarted().next().is_none() {
             return self.snapshot.hash;
         }
+
         let mut all = StableHasher::new();
         all.write_u64(self.snapshot.hash);
         for (partition, epoch) in self.lost {
@@ -183,6 +186,7 @@ impl<'a> LocalView<'a> {
             all.write_u64(u64::from(partition.index));
             all.write_u64(epoch.0);
         }
+
         if self.cut_off {
             all.write_str("cut off");
             for member in self.snapshot.members.iter().filter(|member| !self.is_present(member)) {

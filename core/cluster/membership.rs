@@ -179,6 +179,7 @@ impl Membership {
             let must = format!("at most {IDENTITY_LEN_MAX} bytes in all: addresses, zone and services");
             return Err(ConfigError { knob: "node", value: format!("{len} bytes long"), must });
         }
+
         let info = Arc::new(info);
         let mut rng = SeededRng(seed);
         let view = View::alone(info.clone(), now);
@@ -203,11 +204,13 @@ impl Membership {
             view: Arc::new(view),
             effects: Vec::new(),
         };
+
         membership.digest.hash = membership.swim.identity().hash();
         membership.schedule_sync(now);
         if let Some(former) = former {
             membership.take_over(now, former);
         }
+
         let effects = membership.take_effects(now);
         Ok((membership, effects))
     }
@@ -223,6 +226,7 @@ impl Membership {
         if self.sessions.get(name).is_some_and(|session| session.boot > boot) {
             return self.take_effects(now);
         }
+
         self.sessions.insert(name.clone(), Session { boot, busy_until: now, list_sent_at: None });
         self.send_hello(name.clone());
         self.take_effects(now)
@@ -233,6 +237,7 @@ impl Membership {
         if self.has_left || self.sessions.get(&peer.node).is_none_or(|session| session.boot != peer.boot) {
             return self.take_effects(now);
         }
+
         self.sessions.remove(&peer.node);
         if let Some(known) = self.known_nodes.get(&peer.node)
             && known.identity.boot() == peer.boot
@@ -246,6 +251,7 @@ impl Membership {
             self.schedule(now + self.config.suspicion, Timer::SessionLost { identity, incarnation });
             self.apply_swim_changes(now, Cause::Session);
         }
+
         self.take_effects(now)
     }
 
@@ -263,6 +269,7 @@ impl Membership {
             return Ok(self.take_effects(now));
         }
         self.check_rate(now, from)?;
+
         match Packet::read(packet)? {
             Packet::Swim(gossip) => self.receive_gossip(now, from, &gossip)?,
             Packet::Hello(hello) => self.receive_hello(now, from, &hello)?,
@@ -279,6 +286,7 @@ impl Membership {
             }
             Packet::Leave(raw) => self.receive_leave(now, from, raw)?,
         }
+
         Ok(self.take_effects(now))
     }
 
@@ -287,6 +295,7 @@ impl Membership {
         // If the call was too early, the wake-up is requested again.
         self.requested_wake = None;
         self.postpone_timers(now);
+
         while let Some(entry) = self.timers.first_entry()
             && entry.key().0 <= now
         {
@@ -313,6 +322,7 @@ impl Membership {
                 }
             }
         }
+
         self.take_effects(now)
     }
 
@@ -322,6 +332,7 @@ impl Membership {
         if self.has_left || node == self.name() {
             return self.take_effects(now);
         }
+
         let was_down = self.marked_down.remove(node).is_some();
         let known = self.known_nodes.get(node).map(|known| known.identity.info().address.clone());
         let address = if was_down { address.or(known) } else { address };
@@ -330,6 +341,7 @@ impl Membership {
         {
             self.effects.push(Effect::Dial { node: node.clone(), address });
         }
+
         self.update_view(node);
         self.take_effects(now)
     }
@@ -357,6 +369,7 @@ impl Membership {
             self.swim.actions.sends.clear();
             let to_all = self.sessions.keys().cloned();
             self.effects.extend(to_all.map(|to| Effect::Send { to, packet: goodbye.clone() }));
+
             self.has_left = true;
             self.timers.clear();
         }

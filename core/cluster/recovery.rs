@@ -237,6 +237,7 @@ impl ControlState {
                 .collect();
             GroupPlan { id: group.id, spec: group.spec.clone(), assignments }
         };
+
         let mut members = vec![Member { info: survivor.clone(), status: Status::Up }];
         former_snapshot.switch_stage().record_in(&mut members);
         if let Some(lease) = lease::Setting::recorded_in(former_snapshot) {
@@ -246,6 +247,7 @@ impl ControlState {
         if !former_snapshot.members.iter().all(|member| member.info.shows(Mark::InMemory)) {
             losses_after_recovery(former_snapshot, held).record_in(&mut members);
         }
+
         let snapshot = Snapshot {
             generation,
             version: Version(former_snapshot.version.0 + LEAP),
@@ -256,6 +258,7 @@ impl ControlState {
             computed_at: now,
             ..former_snapshot.clone()
         };
+
         let founded_at = self.founding.as_ref().map_or(UnixMillis(0), |founding| founding.founded_at);
         let founding = Founding {
             id: former_snapshot.cluster,

@@ -295,6 +295,7 @@ impl Snapshot {
             hash.write_u64(number);
         }
         hash.write_str(self.leader.as_str());
+
         hash.write_u64(self.members.len() as u64);
         for Member { info, status } in &self.members {
             hash.write_str(info.name().as_str());
@@ -308,6 +309,7 @@ impl Snapshot {
             hash.write_u64(u64::from(info.protocol));
             hash.write_u64(*status as u64);
         }
+
         for group in &self.groups {
             hash.write_u64(group.id as u64);
             hash.write_u64(u64::from(group.spec.partitions));
@@ -316,6 +318,7 @@ impl Snapshot {
             hash.write_u64(group.spec.mode as u64);
             hash.write_str(&group.spec.partitioner.to_string());
             hash.write_u64(u64::from(group.spec.replicated));
+
             for assignment in &group.assignments {
                 hash.write_u64(assignment.epoch.0);
                 hash.write_u64(assignment.revision.0);
@@ -329,6 +332,7 @@ impl Snapshot {
                 }
             }
         }
+
         hash.finish()
     }
 
@@ -383,6 +387,7 @@ impl Snapshot {
         if self.term < previous.term {
             return refuse(format!("term {} after {}", self.term, previous.term));
         }
+
         for group in &previous.groups {
             let same = |new: &GroupPlan| {
                 new.spec.partitions == group.spec.partitions && new.spec.partitioner == group.spec.partitioner
@@ -391,6 +396,7 @@ impl Snapshot {
                 return refuse(format!("the group {:?} changed its partitions", group.id));
             }
         }
+
         for (partition, new) in self.partitions() {
             let Some(old) = previous.assignment(partition) else { continue };
             let former_primary = previous.primary(old).map(Member::id);
@@ -406,6 +412,7 @@ impl Snapshot {
             if new.epoch != wanted && !renewed {
                 return refuse(format!("{partition} has epoch {} after {}", new.epoch, old.epoch));
             }
+
             let revision = if new.epoch == old.epoch { old.revision } else { Revision::ZERO };
             if (&new.members, new.high, new.revision) != (&old.members, old.high, revision) {
                 return Err(Invalid::Members { partition });

@@ -225,6 +225,7 @@ fn rank_candidates<'a>(
     let leaving = |name: &NodeName| {
         if departures.stops_or_leaves(name) { VotePriority::Leaving } else { VotePriority::Drained }
     };
+
     let mut candidates = Vec::new();
     let mut seen = BTreeSet::new();
     for member in members {
@@ -242,6 +243,7 @@ fn rank_candidates<'a>(
             candidates.push(Candidate { priority, store_id, name: &member.name, zone: member.zone.as_ref() });
         }
     }
+
     for (store_id, name) in present.iter().filter(|(store_id, _)| !seen.contains(store_id)) {
         let member = members.iter().find(|member| member.name == *name);
         // A member that has not reported its store id yet may still have the voting store.

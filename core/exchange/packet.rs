@@ -159,6 +159,7 @@ pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<Entry>, PacketError
     let Ok(kind) = batch.try_get_u8() else { return Ok(None) };
     let flags = |batch: &mut Bytes| batch.try_get_u8().map_err(|_| CUT_OFF);
     let number = |batch: &mut Bytes| batch.try_get_u64_le().map_err(|_| CUT_OFF);
+
     Ok(Some(match kind {
         SUBSCRIBERS => {
             let subscription = number(batch)?;
@@ -183,6 +184,7 @@ pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<Entry>, PacketError
             if body_len > MESSAGE_LEN_MAX || topic_len == 0 || number == 0 {
                 return Err(PacketError("a message"));
             }
+
             let bytes = take(batch, topic_len + 4 + body_len)?;
             let is = |flag| flags & flag != 0;
             let retained = is(RETAINED);

@@ -213,6 +213,7 @@ impl Exchange {
             // The batch belongs to an abandoned stream, or arrived twice.
             return Ok((BatchReply::Accepted(Vec::new()).write(), effects));
         }
+
         if stream > peer.incoming_stream {
             if number != 0 {
                 return Ok((BatchReply::Restart.write(), effects));
@@ -224,10 +225,12 @@ impl Exchange {
                 self.peers.insert(from.node.clone(), peer);
             }
         }
+
         let Some(peer) = self.peers.get_mut(&from.node).filter(|peer| peer.next_batch == number) else {
             return Ok((BatchReply::Restart.write(), effects));
         };
         peer.next_batch += 1;
+
         let mut counts = Vec::new();
         while let Some(entry) = packet::read_entry(&mut batch)? {
             match entry {
@@ -255,6 +258,7 @@ impl Exchange {
                 }
             }
         }
+
         Ok((BatchReply::Accepted(counts).write(), effects))
     }
 
@@ -295,6 +299,7 @@ impl Exchange {
         if topic.as_str() != name || state.subscribers.is_empty() {
             return Ok(0);
         }
+
         let count = state.subscribers.len();
         let known = state
             .last_received
@@ -312,11 +317,13 @@ impl Exchange {
                 Some(0)
             }
         };
+
         // A message that already arrived may still be the current value, because its node counted as gone in the
         // meantime.
         if missed.is_none() && !entry.retained {
             return Ok(count);
         }
+
         let message = Arc::new(Message {
             topic: topic.clone(),
             publisher: from.clone(),
@@ -336,6 +343,7 @@ impl Exchange {
                     .insert(from.node.clone(), RemoteValue { value: Arc::clone(&message), position });
             }
         }
+
         let Some(missed) = missed else { return Ok(count) };
         for to in &state.subscribers {
             if missed > 0 {
@@ -344,6 +352,7 @@ impl Exchange {
             }
             effects.push(Effect::Deliver { to: *to, event: Event::Message(Arc::clone(&message)) });
         }
+
         self.counts.delivered += count as u64;
         self.counts.missed += missed;
         Ok(count)

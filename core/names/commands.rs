@@ -249,6 +249,7 @@ impl StartCommands {
     /// changes sends each node one batch for all of them.
     pub fn record_applied(&mut self, now: Moment, directory: &Directory, change: &Change) {
         self.changed_troubles.extend(self.given_up.handle_applied(directory, change));
+
         match change {
             Change::NodeRemoved { node } => {
                 self.removing.remove(node);
@@ -453,6 +454,7 @@ impl StartCommands {
         let (Some((number, child)), Some(task)) = (found, self.tasks.get(name).copied()) else {
             return self.drop_task(name);
         };
+
         let serves = child.status.node().is_some_and(|node| self.serves(node));
         let mut next = Task { due: now + self.config.retry_every, is_unplaced: false, ..task };
         match &child.status {
@@ -486,6 +488,7 @@ impl StartCommands {
             ChildStatus::Starting { .. } | ChildStatus::Stopping { .. } => {}
             ChildStatus::Running { .. } => return self.drop_task(name),
         }
+
         self.put_task(name, next);
     }
 

@@ -343,12 +343,14 @@ impl RunningChildren {
             return Vec::new();
         }
         *newest_batch = position;
+
         let mut effects = Vec::new();
         for command in commands {
             // The directory already knows instances that were kept running here.
             for (name, number) in command.names() {
                 effects.extend(self.handle_adopted(name, directory, number));
             }
+
             match command {
                 ChildCommand::Start { name, number, spec, handed } => {
                     let id = InstanceId { directory, number };
@@ -383,6 +385,7 @@ impl RunningChildren {
                         };
                         effects.push(Effect::Report { directory, report });
                     }
+
                     let missing = registered.into_iter().filter(|(name, actor)| !holds(name, *actor));
                     effects.extend(missing.map(|(name, actor)| Effect::Report {
                         directory,

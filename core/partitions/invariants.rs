@@ -232,6 +232,7 @@ impl InvariantChecker {
             let eligible: Vec<_> = holders.map(ReplicaLocation::of).collect();
             let wanted = group.spec.replication;
             let spread_over_zones = group.spec.strategy == "balanced";
+
             for (index, assignment) in (0..).zip(&group.assignments) {
                 let partition = PartitionId { group: group.id, index };
                 let counts =
@@ -287,9 +288,11 @@ impl InvariantChecker {
             has_duplicates
                 .then(|| format!("{partition} has {} replicas on {} nodes", locations.len(), nodes.len())),
         );
+
         if !is_settled {
             return;
         }
+
         let expected = (wanted as usize).min(eligible.len());
         let other = nodes.len() != expected;
         self.record_check(
@@ -302,6 +305,7 @@ impl InvariantChecker {
                 )
             }),
         );
+
         if spread_over_zones {
             let most = most_in_one_zone(locations);
             let least = least_in_one_zone(eligible, locations.len());
@@ -321,6 +325,7 @@ impl InvariantChecker {
             Invariant::LedgerBalanced,
             unbalanced.then(|| format!("{partition}: more requests ended than were open: {counts:?}")),
         );
+
         if is_idle {
             let open = counts.open();
             let what = || format!("{partition} has {open} open requests without calls");
@@ -384,6 +389,7 @@ impl InvariantChecker {
                 )
             }));
         }
+
         violations.into_iter().for_each(|violation| self.record_check(Invariant::EpochMonotone, violation));
     }
 
@@ -430,6 +436,7 @@ impl ServingHistory {
             let until = at.until.min(new.until);
             format!("{partition} is served by {other} and by {boot} from {from} to {until}")
         });
+
         let is_continued = |(last, at): &&mut (NodeBoot, ServingInterval)| {
             last == boot && at.from <= new.from && new.from <= at.until
         };

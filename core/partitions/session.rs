@@ -470,6 +470,7 @@ impl Sessions {
                 hash.write_u64(stable_hash(&scratch));
             }
         };
+
         hash.write_u64(self.sessions.len() as u64);
         for (id, session) in &self.sessions {
             position(&mut hash, id.0);
@@ -481,6 +482,7 @@ impl Sessions {
                 result(&mut hash, recorded);
             }
         }
+
         hash.write_u64(self.keys.len() as u64);
         for (digest, key) in &self.keys {
             wide(&mut hash, digest.0);
@@ -488,6 +490,7 @@ impl Sessions {
             position(&mut hash, key.first_seen);
             result(&mut hash, &key.result);
         }
+
         hash.finish()
     }
 }

@@ -31,6 +31,7 @@ pub(crate) fn test_snapshot(
         };
         Member { info, status: *status }
     };
+
     let assignment = |(replicas, epoch): &(Vec<u32>, u64)| Assignment {
         epoch: Epoch(*epoch),
         copies: replicas.clone(),
@@ -47,6 +48,7 @@ pub(crate) fn test_snapshot(
         };
         GroupPlan { id: *id, spec, assignments: partitions.iter().map(assignment).collect() }
     };
+
     let snapshot = Snapshot {
         cluster: ClusterId(1),
         name: ClusterName::new("test").unwrap(),

@@ -42,13 +42,16 @@ impl<'a> Transaction<'a> {
         if former.is_some_and(|former| former.as_bytes() == record.as_bytes()) {
             return Ok(());
         }
+
         self.clear(former.into_iter().flat_map(EntityRecord::collections).filter(|id| !record.owns(*id)))?;
+
         let len = if record.is_deletion() { 0 } else { record.as_bytes().len() };
         let former_len = former.map_or(0, |former| former.as_bytes().len());
         self.deleted += former_len.saturating_sub(len);
         if len == 0 && former_len > 0 {
             self.deleted += DELETED_LEN;
         }
+
         self.add(Part::Entities, Payload::Entity(record.clone()), len.saturating_sub(former_len))
     }
 

@@ -232,6 +232,7 @@ impl Search {
                 (Call::Delete, Some(Reply::Existed(false))) => (StateRequirement::Equals(ABSENT), None),
                 (Call::Delete, _) => (StateRequirement::Anything, Some(ABSENT)),
             };
+
             match (reply, sets) {
                 (Some((replied_at, _)), _) => {
                     completed.push(CompletedOperation {
@@ -246,6 +247,7 @@ impl Search {
                 (None, None) => {}
             }
         }
+
         let states = values.0.len() + 2;
         let mut need_counts = vec![0; states];
         let mut source_counts = vec![0; states];
@@ -258,6 +260,7 @@ impl Search {
             }
         }
         pending.iter().for_each(|operation: &PendingOperation| source_counts[operation.sets as usize] += 1);
+
         completed.sort_by_key(|operation| (operation.called_at, operation.replied_at, operation.at));
         pending.sort_by_key(|operation| operation.called_at);
         Self {
@@ -280,6 +283,7 @@ impl Search {
         if let Some(lost) = (0..).zip(&self.need_counts).find_map(|(state, _)| self.lost_state(state)) {
             return Outcome::Contradiction { placed: 0, blocked: self.operations_that_need(lost) };
         }
+
         let mut frames: Vec<Frame> = Vec::new();
         let mut effort = 0;
         let mut furthest = None;
@@ -288,6 +292,7 @@ impl Search {
             if self.placed.len() == self.completed.len() {
                 return Outcome::Explained { effort };
             }
+
             if self.is_new() {
                 if effort == effort_max {
                     return Outcome::LimitReached { effort };
@@ -302,6 +307,7 @@ impl Search {
                 }
                 frames.push(self.frame(choices));
             }
+
             loop {
                 match self.try_next(&mut frames) {
                     StepResult::Placed => break,

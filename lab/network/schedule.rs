@@ -58,6 +58,7 @@ impl State {
                 _ => return,
             },
         };
+
         if !self.nodes[node].alive {
             return;
         }
@@ -65,6 +66,7 @@ impl State {
             self.nodes[node].missed.push(action);
             return;
         }
+
         self.trace_arrival(&action);
         match action {
             ScheduledEvent::Dials { node, at } => self.dial(node, at),

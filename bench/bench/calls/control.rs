@@ -54,11 +54,13 @@ pub(super) async fn measure(node: &Node, copied: u64) -> Result<ControlLatency, 
         Ok(())
     })
     .await?;
+
     let copying = tokio::spawn(send_bytes(transport.clone(), echo.clone(), copied));
     let (during, took) = measure_until(transport, &echo, &mut pongs, async {
         copying.await.map_err(|why| why.to_string()).flatten()
     })
     .await?;
+
     Ok(ControlLatency {
         control_ms_alone: median_ms(&idle),
         control_worst_ms_alone: max_ms(&idle),
@@ -86,6 +88,7 @@ async fn measure_until(
             Ok(Some(())) => times.push(sent.elapsed()),
             _ => return Err("no pong arrived".into()),
         }
+
         tokio::select! {
             biased;
             done = &mut done => {

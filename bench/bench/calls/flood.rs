@@ -66,6 +66,7 @@ pub(super) async fn flood(nodes: &CallingNode, time: Duration) -> Result<FloodFi
     let stopping = Arc::new(AtomicBool::new(false));
     let total = Arc::new(Mutex::new(CallOutcomes::default()));
     let (start, started) = watch::channel(false);
+
     let callers: Vec<_> = (0..CALLERS)
         .map(|number| {
             let nodes = nodes.clone();
@@ -83,6 +84,7 @@ pub(super) async fn flood(nodes: &CallingNode, time: Duration) -> Result<FloodFi
                     *outcomes.counts.entry(outcome).or_default() += 1;
                     tokio::time::sleep(PAUSE).await;
                 }
+
                 let mut total = total.lock().await;
                 outcomes
                     .counts
@@ -92,6 +94,7 @@ pub(super) async fn flood(nodes: &CallingNode, time: Duration) -> Result<FloodFi
             })
         })
         .collect();
+
     tokio::time::sleep(Duration::from_millis(200)).await;
     let before = resident_mb();
     start.send_replace(true);
@@ -101,10 +104,12 @@ pub(super) async fn flood(nodes: &CallingNode, time: Duration) -> Result<FloodFi
         tokio::time::sleep(SAMPLE_EVERY).await;
         peak = peak.max(resident_mb());
     }
+
     stopping.store(true, Ordering::Relaxed);
     for caller in callers {
         caller.await.map_err(|why| why.to_string())?;
     }
+
     let total = total.lock().await;
     let count = |outcome| total.counts.get(&outcome).copied().unwrap_or_default();
     Ok(FloodFigures {

@@ -63,12 +63,14 @@ async fn forward(stream: TcpStream, to: &[String]) -> std::io::Result<()> {
     let (reading, writing) = stream.into_split();
     let caller = spawn_writer(writing);
     let unanswered = Arc::<Mutex<HashSet<u64>>>::default();
+
     let mut echoes = Vec::new();
     for address in to {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (reading, writing) = stream.into_split();
         echoes.push(spawn_writer(writing));
+
         let caller = caller.clone();
         let unanswered = Arc::clone(&unanswered);
         tokio::spawn(read_frames(reading, move |id, body| {
@@ -78,6 +80,7 @@ async fn forward(stream: TcpStream, to: &[String]) -> std::io::Result<()> {
             }
         }));
     }
+
     tokio::spawn(read_frames(reading, move |id, body| {
         unanswered.lock().insert(id);
         for echo in &echoes {

@@ -32,6 +32,7 @@ pub(in crate::bench) async fn run_commands(
         None => builder,
     };
     let node = builder.start().await.map_err(|why| why.to_string())?;
+
     write_result(&Ok(node.address()))?;
     while let Some(command) = commands.recv().await {
         match command {

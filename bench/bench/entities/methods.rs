@@ -45,9 +45,11 @@ pub(in crate::bench) async fn run_commands(
     let builder = builder.listen("127.0.0.1:0").partitions(64).replication(1).min_nodes(2);
     let node =
         builder.worker::<EchoWorker>(|w| w.handles::<Echo>()).start().await.map_err(|why| why.to_string())?;
+
     if to.is_some() {
         return reject_commands(node.address(), commands).await;
     }
+
     let names: Result<Arc<[ChildRef<EchoChild>]>> =
         (0..CHILDREN).map(|number| ChildRef::named(number.to_string())).collect();
     let names = names.map_err(|why| why.to_string())?;

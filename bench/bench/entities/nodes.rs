@@ -164,9 +164,11 @@ pub(in crate::bench) async fn run_commands(
     let builder = builder.entity::<Busy>(|e| e.handles::<Numbers>().queries::<Numbers>()).register::<Twin>();
     let node =
         builder.entity::<Idle>(|e| e.handles::<Numbers>()).start().await.map_err(|why| why.to_string())?;
+
     if to.is_some() {
         return reject_commands(node.address(), commands).await;
     }
+
     let busy: Arc<[_]> = (0..KEYS).map(|number| node.entity(key(number))).collect();
     let twins: Arc<[_]> = (0..KEYS).map(|number| node.entity(key(number))).collect();
     let client = |operation| Client {
@@ -175,6 +177,7 @@ pub(in crate::bench) async fn run_commands(
         twins: Arc::clone(&twins),
         operation,
     };
+
     write_result(&Ok(node.address()))?;
     while let Some(command) = commands.recv().await {
         match command {

@@ -74,6 +74,7 @@ pub(in crate::bench) async fn run_commands(
         None => builder,
     };
     let node = builder.start().await.map_err(to_text)?;
+
     let topic = node.topic::<String>("bench").map_err(to_text)?;
     let group = node.group::<Say>("bench").map_err(to_text)?;
     let counters = MessageCounters::new();
@@ -88,6 +89,7 @@ pub(in crate::bench) async fn run_commands(
             members.push((member, hosted));
         }
     }
+
     write_result(&Ok(node.address()))?;
     while let Some(command) = commands.recv().await {
         match command {

@@ -203,6 +203,7 @@ async fn execute(node: &Node, order: Order) -> Result<f64, String> {
             let runner = |number: u64| node.entity::<Runner>(number.to_string());
             let begun = Instant::now();
             runner(hops).run(SystemTime::now(), hops).await.map_err(|why| why.to_string())?;
+
             let mut seconds = Vec::new();
             while (seconds.len() as u64) < hops {
                 match runner(seconds.len() as u64).took().await.map_err(|why| why.to_string())? {

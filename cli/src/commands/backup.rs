@@ -87,6 +87,7 @@ pub(super) fn create(
         interrupted.remove();
         "interrupted; the incomplete backup was removed".into()
     });
+
     let written = fill(&archive).and_then(|manifest| {
         let manifest = Manifest { begun_at_ms, ended_at_ms: now_ms(), ..manifest }.with_versions();
         archive.complete(&manifest).map(|()| manifest)
@@ -95,6 +96,7 @@ pub(super) fn create(
         archive.remove();
         CliError::Backup(format!("{why}; the incomplete backup was removed"))
     })?;
+
     let printed = match json {
         true => print_line(serde_json::to_string(&manifest).map_err(io::Error::from)?),
         false => print_line(file_table(&manifest.files)),
@@ -108,6 +110,7 @@ pub(super) fn create(
             missing_text(&manifest.missing)
         )));
     }
+
     printed?;
     if !json {
         let bytes = HumanBytes(manifest.files.iter().map(|file| file.bytes).sum());

@@ -71,12 +71,14 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     let unready = not_ready_reason(client)?;
     // A member of a cluster no longer needs the addresses that it joined through.
     let seeds = if unready.is_some() { unreached_seeds(client)? } else { Vec::new() };
+
     let mut found = findings(&cluster, &stats, count(&lost), &config, unready.as_deref(), &seeds);
     if !found.iter().any(|finding| matches!(finding.code, "too_few_copies" | "drain_lacks_nodes")) {
         found.extend(missing_replicas(client)?);
     }
     comparison::correct(&mut found, &cluster, &survey);
     add_unstable_links(client, &mut found)?;
+
     // A cut link is the cause of other problems, so it precedes them.
     found.splice(..0, differences);
     found.splice(..0, stalled_disks(&survey));
@@ -89,11 +91,13 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     if found.iter().any(|finding| finding.code == "disk_stalled") {
         found.retain(|finding| finding.code != "uneven");
     }
+
     if let Some(reason) = super::health::reasons(client, "unknown_data")?.pop() {
         let advice = "Deploy a version that knows the data; the log names its kind. To drop a field, declare it with \
                       #[serde(default, skip_serializing)].";
         found.push(Finding::new("unknown_data", format!("Versions differ: {}.", reason.message), advice));
     }
+
     found.splice(..0, quorums::findings(client)?);
     found.extend(salvage::finding(client, !lost.is_empty())?);
     if !lost.is_empty() {
@@ -109,11 +113,13 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         let advice = "First save the data of the cluster that you remove: `tumen backup DIR`.";
         found.insert(0, Finding::new("two_clusters", what, advice));
     }
+
     // An older format is no problem: an operator keeps it for as long as the upgrade may be taken back.
     let older_format = data_format(client)?.filter(|format| format.advice.is_some());
     // Neither is a long lease that no user chose, but it explains slow failovers.
     let long_lease =
         settings::lease(client)?.filter(|lease| matches!(&*lease.reason, "lengthened" | "inherited"));
+
     if json {
         let mut report = serde_json::json!({ "findings": found });
         if !survey.not_asked.is_empty() {
@@ -133,6 +139,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         for Finding { what, advice, .. } in &found {
             print_line(format_args!("{what}\n  {advice}"))?;
         }
+
         if let Some(format) = older_format.as_ref().and_then(format_text) {
             print_line(format_args!("note: the data format is {format}"))?;
         }
@@ -143,6 +150,7 @@ pub(super) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
             print_line(format_args!("note: the view of {name} is missing: {why}"))?;
         }
     }
+
     Ok(if found.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -243,6 +251,7 @@ fn findings(
         let advice = "Start a node there, or correct the address in --join or --known-nodes and restart the contacted node.";
         add("seed_unreached", what, advice);
     }
+
     // Before the first snapshot no node is a member, and all running nodes count as joining. More nodes do not help a node
     // that cannot reach the existing ones.
     let up =
@@ -251,6 +260,7 @@ fn findings(
     let programs: Vec<_> = up.clone().filter(|node| node.weight > 0).map(|node| &node.services).collect();
     let servers = up.filter(|node| !node.services.iter().any(|service| service == "+caller"));
     let nodes = u32::try_from(servers.count()).unwrap_or(u32::MAX);
+
     if cluster.leader.is_none() && cluster.id.is_none() && !seeds.is_empty() {
         let advice =
             "The node joins by itself as soon as another node answers at one of the addresses above.";
@@ -264,6 +274,7 @@ fn findings(
                       good, `tumen cluster recover` shows the data of a survivor and continues the cluster from it.";
         add("no_leader", "The cluster has no leader.".into(), advice);
     }
+
     if stats.total_partitions == 0 && nodes < config.min_nodes {
         let what = format!(
             "There are no partitions yet: {nodes} nodes are up, but min_nodes is {}.",
@@ -280,12 +291,14 @@ fn findings(
             "Wait until the cluster has a leader. If it gets none, read the nodes' logs.",
         );
     }
+
     let served: u32 = stats.partitions_per_node.values().sum();
     let unserved = stats.total_partitions.saturating_sub(served + lost);
     if unserved > 0 {
         let what = format!("{unserved} partitions are not served.");
         add("unserved", what, "`tumen partitions` lists them. Start a node that has their replicas.");
     }
+
     let holders = u32::try_from(weights.len()).unwrap_or(u32::MAX);
     let storing = |states: &[&str]| -> Vec<&str> {
         let nodes = cluster.nodes.iter().filter(|node| node.weight > 0 && states.contains(&&*node.state));
@@ -310,6 +323,7 @@ fn findings(
             add("too_few_copies", what + ".", advice);
         }
     }
+
     if u64::from(config.partitions) < 4 * u64::from(holders) {
         let what =
             format!("{} partitions cannot be distributed evenly over {holders} nodes.", config.partitions);
@@ -319,6 +333,7 @@ fn findings(
             "Choose at least four partitions per node when you found the next cluster.",
         );
     }
+
     let equals = leaving.is_empty()
         && weights.windows(2).all(|pair| pair[0] == pair[1])
         && programs.windows(2).all(|pair| pair[0] == pair[1]);
@@ -332,6 +347,7 @@ fn findings(
         let what = format!("The primaries are distributed unevenly: one node has {least}, another {most}.");
         add("uneven", what, "Wait until all moves are complete, then run `tumen rebalance`.");
     }
+
     for node in
         cluster.nodes.iter().filter(|node| matches!(node.state.as_str(), "lost" | "away" | "restarted"))
     {
@@ -345,6 +361,7 @@ fn findings(
                       serves nothing until it reaches a majority.";
         found.push(Finding::new("node_unreachable", what, advice).about(&node.name));
     }
+
     found.extend(unready.map(not_ready_finding));
     found
 }

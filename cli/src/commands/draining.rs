@@ -61,6 +61,7 @@ pub(super) fn drain(client: &Client, args: &DrainArgs) -> Result<ExitCode, CliEr
         show(&done, common.json, |done| handed_over(done, node, *leave))?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let mut progress = parse_as::<DrainProgress>(client, response)?;
     let bar = Bar::new(common.json || *no_wait);
     let mut responded_at = Instant::now();
@@ -74,11 +75,13 @@ pub(super) fn drain(client: &Client, args: &DrainArgs) -> Result<ExitCode, CliEr
             print_error(&remaining_text(&progress.value));
             return Ok(ExitCode::FAILURE);
         }
+
         bar.show(&progress.value);
         if progress.value.children > 0 && begun.elapsed() >= explain_at {
             explain_at = begun.elapsed() + explain_at.min(EXPLAIN_EVERY);
             bar.note(&children_text(&progress.value));
         }
+
         std::thread::sleep(POLL_EVERY);
         match client.get(&path) {
             Ok(newest) => (progress, responded_at) = (newest, Instant::now()),
@@ -90,6 +93,7 @@ pub(super) fn drain(client: &Client, args: &DrainArgs) -> Result<ExitCode, CliEr
             Err(_) => {}
         }
     }
+
     bar.end();
     show(&progress, common.json, progress_text)?;
     Ok(ExitCode::SUCCESS)

@@ -27,10 +27,12 @@ pub(super) fn run(client: &Client, args: &WatchArgs) -> Result<(), CliError> {
         let query = after.map(|id| format!("?after={}", encoded(id))).unwrap_or_default();
         format!("{}/events{query}", args.entity.path())
     };
+
     let mut last = args.after.map(|id| id.to_string());
     let mut left = args.count;
     let mut stream = client.events(&path(last.as_ref()))?;
     let json = args.entity.common.json;
+
     while left != Some(0) {
         let cause = match stream.next() {
             Some(Ok(StreamEvent { name, data, .. })) if name == "failed" => {
@@ -67,6 +69,7 @@ pub(super) fn run(client: &Client, args: &WatchArgs) -> Result<(), CliError> {
             Some(Err(why)) => why.to_string(),
             None => format!("{} ended the stream", client.base()),
         };
+
         print_error(&format!("{cause}; reconnecting"));
         stream = reconnect(client, &path(last.as_ref()))?;
     }

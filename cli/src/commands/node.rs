@@ -75,6 +75,7 @@ pub(super) async fn run_node(config: Config, has_bank: bool) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     // Log lines go to stderr. stdout is reserved for the line that reports that the node is ready.
     if let Err(why) = logs::init(config.log, &config.log_filter) {
         print_error(&why);
@@ -82,11 +83,13 @@ pub(super) async fn run_node(config: Config, has_bank: bool) -> ExitCode {
     for warning in config.warnings() {
         tracing::warn!("{warning}");
     }
+
     // `kv` is left out in `available` mode, because it cannot merge two values that both sides of a network partition wrote
     // to a key.
     let available = config.consistency.is_available();
     let builder = Node::configured(config).echo();
     let builder = if has_bank { tumen_bench::demo::with_bank(builder) } else { builder };
+
     let starting = tokio::spawn(end_while_starting(while_starting));
     let started = if available { builder } else { builder.kv() }.start().await;
     starting.abort();
@@ -97,6 +100,7 @@ pub(super) async fn run_node(config: Config, has_bank: bool) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     child_process::TRANSPORT.get_or_init(|| node.runtime().transport().clone());
     let starting_node = node.clone();
     let ready = tokio::spawn(async move {
@@ -104,9 +108,11 @@ pub(super) async fn run_node(config: Config, has_bank: bool) -> ExitCode {
             print_ready(&starting_node);
         }
     });
+
     let ended = node.run(signals).await;
     ready.abort();
     logs::finish();
+
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

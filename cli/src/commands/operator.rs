@@ -212,6 +212,7 @@ impl OperatorCommand {
     fn execute(&self) -> Result<ExitCode, CliError> {
         let Some(common) = self.common() else { return ignore_broken_pipe(self.run_without_node()) };
         let client = Client::new(common)?;
+
         let done = match self {
             Self::Status(_) => status(&client, common.json),
             Self::Nodes(_) => nodes(&client, common.json),
@@ -272,6 +273,7 @@ impl OperatorCommand {
             Self::Health(args) => return ignore_broken_pipe(health::run(&client, args)),
             Self::Doctor(_) => return ignore_broken_pipe(doctor::run(&client, common.json)),
         };
+
         ignore_broken_pipe(done.map(|()| ExitCode::SUCCESS))
     }
 
@@ -349,6 +351,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         #[serde(skip_serializing_if = "Option::is_none")]
         lease: Option<tumen::http::shapes::ClusterLease>,
     }
+
     let response = client.get::<Cluster>("/cluster")?;
     let nodes = all_nodes(&response);
     let cluster = response.value;
@@ -363,6 +366,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let failback_paused = health::reasons(client, "failback_paused")?;
     let storage = storage::of_cluster(client)?;
     let set_aside = set_aside::of_cluster(client)?.entries;
+
     if json {
         let because = unready.as_deref();
         let lost = lost.iter().map(|partition| &*partition.id).collect();
@@ -385,6 +389,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
         };
         return Ok(print_line(serde_json::to_string(&status).map_err(io::Error::from)?)?);
     }
+
     let stats = client.get::<PartitionStats>("/partitions/stats")?.value;
     let Cluster { name, id, version, term, leader, mode, .. } = &cluster;
     // Nodes of older versions count lost partitions as served.
@@ -403,6 +408,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     for [label, value] in lines {
         print_line(format_args!("{label:<12}{value}"))?;
     }
+
     if let Some(format) = format.as_ref().and_then(format_text) {
         print_line(format_args!("{:<12}{format}", "format"))?;
     }
@@ -421,6 +427,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     for reason in failback_paused {
         print_line(format_args!("{:<12}{}", "failback", reason.message))?;
     }
+
     if let Some(two_clusters) = two_clusters {
         print_line(format_args!("{:<12}{two_clusters}", "CONFLICT"))?;
     }
@@ -487,6 +494,7 @@ fn nodes(client: &Client, json: bool) -> Result<(), CliError> {
         let all = serde_json::json!({ "nodes": cluster.nodes, "count": cluster.nodes.len() });
         return Ok(print_line(all)?);
     }
+
     let stats = client.get::<PartitionStats>("/partitions/stats")?.value;
     let of = |counts: &BTreeMap<String, u32>, node: &Node| {
         counts.get(&node.name).map_or_else(String::new, u32::to_string)
@@ -507,6 +515,7 @@ fn nodes(client: &Client, json: bool) -> Result<(), CliError> {
             node.boot.clone(),
         ]
     });
+
     let headings = [
         "NODE",
         "STATE",

@@ -91,6 +91,7 @@ fn survey_text(found: &Recovery) -> String {
     if !found.knows_configuration {
         lines.push(format!("{:<12}this node does not have it; it starts empty", "config"));
     }
+
     let mut counts: BTreeMap<Kept, usize> = BTreeMap::new();
     for partition in &found.partitions {
         *counts.entry(partition.kept).or_default() += 1;
@@ -98,6 +99,7 @@ fn survey_text(found: &Recovery) -> String {
     for (kept, count) in counts {
         lines.push(format!("{:<12}{}", format!("{count} of {}", found.partitions.len()), kept_text(kept)));
     }
+
     let is_incomplete = |one: &&RemainingPartition| one.kept != Kept::All || one.newer_on.is_some();
     let mut incomplete: Vec<&RemainingPartition> = found.partitions.iter().filter(is_incomplete).collect();
     // Sorted by severity, then by number.
@@ -119,6 +121,7 @@ fn survey_text(found: &Recovery) -> String {
     if incomplete.len() > LISTED_MAX {
         lines.push(format!("and {} more; --json lists all", incomplete.len() - LISTED_MAX));
     }
+
     if let Some(better) = &found.better_node {
         lines.push(format!(
             "{better} has newer data, or fewer damaged files; send this command to that node (--http)"

@@ -95,9 +95,11 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
         Some(dir) if !args.abandon => dir,
         _ => return abandon(client, args.common.json),
     };
+
     let archive = Archive::open(dir)?;
     let files = &archive.manifest.files;
     check_whole(&archive, args)?;
+
     let hosted = contents(client)?.kinds;
     let known: BTreeSet<&str> = files
         .iter()
@@ -106,16 +108,19 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
         .chain(SUBJECTS)
         .collect();
     check_without(&args.without, &Vec::from_iter(known))?;
+
     let bytes = files.iter().map(|file| file.bytes).sum();
     let checking = bar(bytes, "checksums {bar:30} {bytes}/{total_bytes}");
     files.iter().try_for_each(|file| archive.check(file, |len| checking.inc(len)))?;
     checking.finish_and_clear();
+
     // Names are not restored, because they belong to the actors that registered them.
     let is_wanted = |file: &&FileInfo| {
         file.subject.as_deref() != Some("names") && !args.without.iter().any(|name| name == file.about())
     };
     let files: Vec<&FileInfo> = files.iter().filter(is_wanted).collect();
     check_kinds(client, &hosted, &files)?;
+
     let scope = Scope::new(client, args)?;
     let source = std::path::absolute(dir).unwrap_or_else(|_| dir.clone()).display().to_string();
     let begin = scope.begin(&archive.manifest.name(), &source, args);
@@ -126,6 +131,7 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     }
     let replacement = args.replace.then(|| Replacement::new(client, &archive, &hosted, args)).transpose()?;
     check_records(client, &archive, &files, &scope, args.replace)?;
+
     if args.dry_run {
         let wanted: Vec<FileInfo> = files.into_iter().cloned().collect();
         if args.common.json {
@@ -139,9 +145,11 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
             "all checksums match, and the backup can be restored into this cluster; nothing was changed",
         )?);
     }
+
     let counts = FileResults::default();
     let interrupted = Arc::clone(&counts);
     on_interrupt(move || format!("interrupted: {}", interrupted_text(&interrupted)));
+
     let begin = serde_json::to_vec(&begin).map_err(std::io::Error::from)?;
     let begin = || client.post_bytes::<UnfinishedRestore>("/restore", &begin).map(|begun| begun.value);
     let written = begin().and_then(|mut unfinished| {
@@ -154,6 +162,7 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
         }
         write_files(client, &archive, &files, &scope, unfinished, &counts)
     });
+
     written.map_err(|why| match unfinished(client) {
         Ok(None) => why,
         Ok(Some(_)) => CliError::Backup(format!("{why}; {}", interrupted_text(&counts))),
@@ -162,6 +171,7 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
             interrupted_text(&counts)
         )),
     })?;
+
     let counts = counts.lock().clone();
     if !args.partition.is_empty() && files.iter().any(|file| has_entities(file)) {
         print_error(
@@ -171,6 +181,7 @@ pub(super) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     if args.common.json {
         return Ok(print_line(serde_json::json!({ "restored": counts, "dry_run": false }))?);
     }
+
     let left: u64 = counts.iter().map(|count| count.left).sum();
     if left > 0 {
         print_line(format_args!(
@@ -383,6 +394,7 @@ fn check_others(
             );
             continue;
         }
+
         let mut records = archive.records(file, piece_len(file))?;
         let mut different = 0;
         let mut example = None;
@@ -396,6 +408,7 @@ fn check_others(
             format!("{different} entries of {} have other values here, such as {key:?}", file.about())
         }));
     }
+
     if conflicts.is_empty() || overwrite {
         return Ok(());
     }

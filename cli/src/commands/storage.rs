@@ -28,6 +28,7 @@ pub(super) fn lines(storage: &ClusterStorage) -> Vec<(&'static str, String)> {
     nodes().flat_map(|node| &node.kinds).for_each(|(kind, len)| *kinds.entry(kind).or_default() += len);
     let mut kinds = Vec::from_iter(kinds);
     kinds.sort_by_key(|(_, len)| Reverse(*len));
+
     let mut lines = Vec::new();
     if let Some((partition, len)) =
         nodes().flat_map(|node| &node.largest_partitions).max_by_key(|(_, len)| **len)
@@ -43,6 +44,7 @@ pub(super) fn lines(storage: &ClusterStorage) -> Vec<(&'static str, String)> {
             format!("{total} in all replicas{kinds}; the largest is {partition} with {}", ByteSize(*len)),
         ));
     }
+
     let files = ByteSize(nodes().map(|node| node.file_bytes).sum());
     if files.0 > 0 {
         let hits: u64 = nodes().map(|node| node.cache_hits).sum();
@@ -51,6 +53,7 @@ pub(super) fn lines(storage: &ClusterStorage) -> Vec<(&'static str, String)> {
         let cached = ByteSize(nodes().map(|node| node.cache_bytes).sum());
         lines.push(("files", format!("{files} on all nodes, {cached} cached{}", rate.unwrap_or_default())));
     }
+
     let mut by_room = Vec::from_iter(&storage.nodes);
     by_room.sort_by_key(|(_, node)| node.resources.values().map(|resource| resource.room_bytes).min());
     for (name, node) in by_room.into_iter().filter(|(_, node)| node.stored_bytes > 0).take(NAMED_MAX) {

@@ -81,8 +81,10 @@ fn comparison_table(sync: &FullSync) -> String {
             hash(&replica.hash),
         ]
     };
+
     let rows = sync.partitions.iter().flat_map(|of| of.copies.iter().map(move |one| replica_row(of, one)));
     let headings = ["PARTITION", "PRIMARY", "AT", "HASH", "REPLICA", "STATE", "AT", "HASH"];
+
     let replicas: usize = sync.partitions.iter().map(|of| of.copies.len()).sum();
     let verdict = match (sync.equal, sync.differs) {
         (true, _) => {
@@ -100,6 +102,7 @@ fn comparison_table(sync: &FullSync) -> String {
                 + "not all replicas could be compared; `tumen doctor` names damaged ones"
         }
     };
+
     format!("{}\n{verdict}{}", table(headings, rows), unreachable_text(&sync.unreachable))
 }
 

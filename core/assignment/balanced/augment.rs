@@ -66,6 +66,7 @@ fn find_chain(
     for (node, zone) in (0..).zip(&draft.live.zones) {
         unreached.0[if *zone == UNCAPPED_ZONE { zones } else { *zone as usize }].push(node);
     }
+
     let mut predecessors: Predecessors = vec![None; draft.load.len()];
     let mut visited = vec![false; draft.partitions as usize];
     let mut queue = Vec::new();
@@ -77,6 +78,7 @@ fn find_chain(
         visited[partition as usize] = true;
         reach_nodes(draft, partition, START, &mut unreached, &mut predecessors, &mut queue);
     }
+
     let mut at = 0;
     while at < queue.len() {
         let node = queue[at];
@@ -84,6 +86,7 @@ fn find_chain(
         if draft.load[node as usize] < draft.target[node as usize] {
             return Some((predecessors, node));
         }
+
         for partition in &draft.partitions_by_node[node as usize] {
             let zone = draft.live.zones[node as usize];
             if zone != UNCAPPED_ZONE {

@@ -273,11 +273,13 @@ impl ReplicaFlow<'_, '_> {
     fn relax_neighbours(&mut self, queue: &mut VertexQueue, vertex: Vertex) {
         let label = self.label_of(vertex);
         self.steps += 1;
+
         match vertex {
             Vertex::Node(node) => {
                 if self.within_bounds[node as usize] < self.draft.quota.ceil[node as usize] {
                     self.relax(queue, Vertex::Pivot, label + STEP);
                 }
+
                 self.steps += self.draft.partitions_by_node[node as usize].len() as u64;
                 for at in 0..self.draft.partitions_by_node[node as usize].len() {
                     let partition = self.draft.partitions_by_node[node as usize][at];
@@ -302,6 +304,7 @@ impl ReplicaFlow<'_, '_> {
                         self.label_members(queue, partition, list, label);
                     }
                 }
+
                 // A zone that is not full has the distance of its row.
                 for slot in 0..if self.labels.zones.is_empty() { 0 } else { self.draft.row_width } {
                     let zone = self.zone_at(partition, slot as u32);

@@ -106,6 +106,7 @@ impl Shortages<'_> {
             let full = short.iter().filter(|(_, it)| it.refusal.is_some());
             remedies.avoided = full.map(|(node, _)| (*node).clone()).collect();
         }
+
         let mut least_slack = u64::MAX;
         let mut refusing = BTreeSet::new();
         for (partition, assignment) in self.snapshot.partitions().filter(|(it, _)| it.group == GroupId::Users)
@@ -118,6 +119,7 @@ impl Shortages<'_> {
                 if !is_active && !assignment.copies.contains(index) {
                     continue;
                 }
+
                 let its_len =
                     || self.tables.get(node).and_then(|it| it.get(&partition.index)).copied().unwrap_or(0);
                 let is_left_out = remedies.avoided.contains(node)
@@ -139,6 +141,7 @@ impl Shortages<'_> {
                         continue;
                     }
                 }
+
                 least_slack = least_slack.min(*slack);
                 let limit = remedies.limits.partitions.entry(partition).or_default();
                 // The reserve takes the writes during a handover, but not for ever.
@@ -150,6 +153,7 @@ impl Shortages<'_> {
                 }
             }
         }
+
         let writers = self.snapshot.members.len().max(1) as u64;
         remedies.limits.allowance = (least_slack / CHECKS_FOR_SLACK / writers).max(ALLOWANCE_MIN);
         let reason = |(node, report): &(NodeName, Report)| {

@@ -27,9 +27,11 @@ impl Coordinator {
         let Some(term) = self.leadership.ready_term() else { return Vec::new() };
         self.primaries.advance(now.moment, &self.config, &mut self.follow_up);
         self.retry_late_releases(now.moment);
+
         let members = self.control.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.members);
         let mut effects =
             self.probes.dial_silent(now.moment, members, self.me.name(), &self.known_nodes, &self.config);
+
         if let Some(snapshot) = self.control.snapshot.clone()
             && now.moment >= self.proposals.paused_until()
         {
@@ -38,6 +40,7 @@ impl Coordinator {
             let obsolete = obsolete_weights(&self.known_nodes, &self.weights);
             effects.extend(self.departures.propose(now.moment, term, &self.control.configuration, obsolete));
         }
+
         if !self.proposals.awaits_snapshot() && now.moment >= self.proposals.paused_until() {
             match self.control.snapshot.clone() {
                 None => effects.extend(self.create_partitions(now, term)),
@@ -59,6 +62,7 @@ impl Coordinator {
                 }
             }
         }
+
         effects.extend(self.proposals.propose_in_sync_updates());
         effects.extend(self.next_wake(now.moment).map(Effect::WakeAt));
         effects
@@ -86,6 +90,7 @@ impl Coordinator {
         if !wanted || present.len() < self.config.min_nodes || now.moment < self.planning_paused_until {
             return Vec::new();
         }
+
         let snapshot = match self.first_snapshot(&founding, present, term, now.unix) {
             Ok(snapshot) => snapshot,
             Err(error) => return self.pause_planning(now.moment, &error),
@@ -104,6 +109,7 @@ impl Coordinator {
         self.format_switch.record_first(founding, &mut members);
         self.kinds.record_first(&mut members);
         self.lease_change.record_first(founding, &mut members);
+
         let mut snapshot = Snapshot {
             cluster: founding.id,
             name: founding.name.clone(),
@@ -117,6 +123,7 @@ impl Coordinator {
             computed_at: unix,
             hash: 0,
         };
+
         self.strategies.assign_first(&mut snapshot, founding, &self.departures, &self.primaries)?;
         Ok(snapshot.sealed())
     }
@@ -140,13 +147,16 @@ impl Coordinator {
             }
             return self.repair_primaries(now, term, snapshot, statuses.members);
         }
+
         if self.pending_draft.is_some() {
             return self.advance_draft(now, term, snapshot);
         }
+
         let effects = self.draft_change(now, term, snapshot);
         if !effects.is_empty() || self.pending_draft.is_some() {
             return effects;
         }
+
         if now.moment >= self.planning_paused_until
             && let Some(draft) = self.primaries.replace_impaired(snapshot)
         {
@@ -155,11 +165,13 @@ impl Coordinator {
                 return effects;
             }
         }
+
         let stage = self.format_switch.next_stage(now.moment, snapshot, &snapshot.members, &self.known_nodes);
         let switches = stage != snapshot.switch_stage();
         let lease =
             self.lease_change.next(now.moment, &self.grantor, snapshot, &snapshot.members, &self.known_nodes);
         let changes_lease = lease != self.grantor.setting() || Setting::recorded_in(snapshot).is_none();
+
         // A primary that released a partition for an abandoned draft serves it again under a new epoch.
         if released_partitions(snapshot, &self.grantor, &self.losses).is_empty()
             && !self.kinds.are_missing_in(snapshot)
@@ -180,6 +192,7 @@ impl Coordinator {
         if self.known_nodes.is_dead(member.id()) {
             return true;
         }
+
         let last_request = self.known_nodes.get_boot(member.id()).and_then(|seen| seen.last_lease_request);
         let silent =
             self.leadership.proves_silence(now, member.name(), last_request, self.grantor.setting().bound);
@@ -195,6 +208,7 @@ impl Coordinator {
             self.follow_up.end_once_settled(snapshot);
         }
         self.setting_change.advance(snapshot, &self.known_nodes);
+
         let mut joining = joining_nodes(
             now.moment,
             snapshot,
@@ -207,9 +221,11 @@ impl Coordinator {
         joining.retain(|info| self.lease_change.admits(now.moment, info));
         let ids: Vec<NodeBoot> = joining.iter().map(|info| info.id.clone()).collect();
         let closes_at = self.window.observe(now.moment, ids, &self.config.window);
+
         if now.moment < self.planning_paused_until {
             return Vec::new();
         }
+
         let admitted = if closes_at.is_some_and(|at| at <= now.moment) { joining } else { Vec::new() };
         let node_returned =
             admitted.iter().any(|info| !info.is_caller() && self.departures.has_gone(info.name()));
@@ -226,6 +242,7 @@ impl Coordinator {
             // The members record the format. After a restart of all nodes they can expire before the new boots are admitted.
             return Vec::new();
         }
+
         // Callers come and go without a move.
         let changed = !have_same_servers(&snapshot.members, &members);
         let follow_up_due = self.follow_up.is_due(now.moment, snapshot);
@@ -238,10 +255,12 @@ impl Coordinator {
         if members == snapshot.members && !places_replicas && !self.setting_change.is_due() {
             return Vec::new();
         }
+
         // A snapshot that changes a mode moves neither replicas nor primaries, and does not affect the rebalance follow-up.
         if changed || places_replicas {
             self.follow_up.schedule(balancing);
         }
+
         let draft = if balancing {
             match self.draft_balanced(snapshot, members) {
                 Ok(draft) => draft,
@@ -259,6 +278,7 @@ impl Coordinator {
             self.primaries.promote(&mut draft, snapshot, |_| true);
             draft
         };
+
         if draft.matches(snapshot) {
             self.rebalance_requested = false;
             return Vec::new();
@@ -294,6 +314,7 @@ impl Coordinator {
             self.pending_draft = Some(pending);
             return interim.map_or_else(Vec::new, |draft| self.propose_draft(now, term, snapshot, &draft));
         }
+
         let late = pending.end_wait(snapshot, &self.primaries, &mut self.setting_change);
         self.late_releases.record(now.moment, &late, self.follow_up.balances());
         if !late.is_empty() {
@@ -303,6 +324,7 @@ impl Coordinator {
                 return self.pending_draft.insert(pending).request_releases();
             }
         }
+
         let all_released = late.is_empty();
         self.window.close(now.moment);
         if all_released {
@@ -329,11 +351,13 @@ impl Coordinator {
             snapshot,
             released_partitions(snapshot, &self.grantor, &self.losses),
         );
+
         let waits = self.primaries.failbacks().waiting_filter(&draft.members);
         let continuing = move |member: &Member| {
             !waits(member) && snapshot.member(member.name().as_str()).is_some_and(|m| m.id() == member.id())
         };
         self.primaries.promote(&mut draft, snapshot, continuing);
+
         let blocked = still_serving(now.moment, &self.grantor, draft.handovers(snapshot));
         blocked.iter().for_each(|handover| draft.keep_partition(snapshot, handover.partition));
         self.propose_draft(now, term, snapshot, &draft)
@@ -350,6 +374,7 @@ impl Coordinator {
             computed_at: now.unix,
             ..snapshot.clone()
         };
+
         if let Err(why) = self.kinds.record(snapshot, &mut next) {
             if self.proposals.record_error(why.to_string()) {
                 self.kinds_failure = Some(why);
@@ -357,12 +382,14 @@ impl Coordinator {
             self.proposals.pause_until(now.moment + UNKNOWN_KINDS_PAUSE);
             return Vec::new();
         }
+
         let stage = self.format_switch.next_stage(now.moment, snapshot, &next.members, &self.known_nodes);
         stage.record_in(&mut next.members);
         let lease =
             self.lease_change.next(now.moment, &self.grantor, snapshot, &next.members, &self.known_nodes);
         lease.record_in(&mut next.members);
         AcceptedLosses::recorded_in(snapshot).record_in(&mut next.members);
+
         let Some(outline) = self.proposals.begin(now.moment, &mut self.grantor, snapshot, next.sealed())
         else {
             return Vec::new();
@@ -379,6 +406,7 @@ impl Coordinator {
             .filter_map(|member| self.departures.expiry(member, &self.known_nodes, &self.config));
         let probes = self.probes.next_dials(members, self.me.name(), &self.known_nodes, &self.config);
         let pauses = [self.proposals.paused_until(), self.planning_paused_until];
+
         (lease_ends
             .chain(expiries)
             .chain(probes)

@@ -103,6 +103,7 @@ pub(super) fn replace_replicas(
     let can_receive = |member: &&Member| {
         member.status == Status::Up && member.info.weight > 0 && departures.get(member.id()).is_none()
     };
+
     for ((group, rows), spec) in snapshot.groups.iter().zip(rows).zip(specs) {
         let left_out = left_out(departures, group.id, spec, members, Some(&layout_of(snapshot, group)));
         let receivers: Vec<&Member> =
@@ -114,12 +115,14 @@ pub(super) fn replace_replicas(
                 *load += 1;
             }
         }
+
         for (row, old) in rows.iter_mut().zip(&group.assignments) {
             let wanted = spec.replication as usize;
             let had = old.copies.len().max(old.high as usize);
             let enough = if node_returned { wanted } else { had.min(wanted) };
             row.retain(|name| !leaving.contains(&name));
             row.truncate(wanted);
+
             while row.len() < enough {
                 let zone_of = |name: &NodeName| {
                     let member = members.binary_search_by(|member| member.name().cmp(name)).ok()?;
@@ -132,6 +135,7 @@ pub(super) fn replace_replicas(
                 // Lowest load relative to the weight, without fractions.
                 let load_of =
                     |receiver: &Member| load[receiver.name()] * 1_000_000 / u64::from(receiver.info.weight);
+
                 let free = receivers.iter().filter(|receiver| !row.contains(receiver.name()));
                 let Some(best) = free
                     .min_by_key(|receiver| (same_zone_count(receiver), load_of(receiver), receiver.name()))
@@ -143,6 +147,7 @@ pub(super) fn replace_replicas(
                 }
                 row.push(best.name().clone());
             }
+
             keep_drained_replicas(row, enough, snapshot, old, &drained);
         }
     }

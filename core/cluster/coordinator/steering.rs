@@ -46,6 +46,7 @@ impl<'a> Steering<'a> {
             if !row.first().is_some_and(|first| applies(old, first)) {
                 continue;
             }
+
             let handicap = |node: &Contender<'_>| self.handicap(node, partition, old);
             let in_row = row.iter().filter_map(|name| self.contenders.get(name));
             let Some(best) = in_row.min_by_key(|node| handicap(node)) else { continue };
@@ -56,6 +57,7 @@ impl<'a> Steering<'a> {
                     let is_new = !self.holds(old, node.member.name());
                     (handicap(node), !self.is_primary(node, old), is_new, load.relative(node.member))
                 });
+
             if let Some(fitter) = fitter
                 && let Some(at) = self.replica_to_replace(row, fitter.member, old)
             {
@@ -104,6 +106,7 @@ impl<'a> Steering<'a> {
                         load.relative(node.member),
                     )
                 });
+
             if let Some(fitter) = fitter {
                 load.shift(first.member.name(), fitter.member.name());
                 put_first(row, fitter.member.name().clone());

@@ -589,6 +589,7 @@ impl fmt::Display for Reason {
             count => format!("{count} partitions (such as {})", one.first),
         };
         let are = |count: u64| if count == 1 { "is" } else { "are" };
+
         match self {
             Self::NoPlan => f.write_str("this node has no snapshot yet"),
             Self::NotMember => f.write_str("this node is not a member yet"),

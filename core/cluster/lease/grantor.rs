@@ -236,6 +236,7 @@ impl Grantor {
             if kept {
                 continue;
             }
+
             let epoch = old.epoch;
             if !self.allows_new_epoch(now, holder, partition, epoch) {
                 return Err(ProposalError::Partition { holder: holder.clone(), partition, epoch });
@@ -244,6 +245,7 @@ impl Grantor {
                 expired.insert(holder.clone());
             }
         }
+
         for member in previous.members.iter().filter(|member| member.status.may_serve()) {
             let stays = next
                 .member(member.name().as_str())
@@ -251,11 +253,13 @@ impl Grantor {
             if stays {
                 continue;
             }
+
             if !self.is_lease_over(now, member.id()) {
                 return Err(ProposalError::Member { holder: member.id().clone() });
             }
             expired.insert(member.id().clone());
         }
+
         let Some(state) = self.leader_state.as_mut().filter(|state| state.first_snapshot.is_some()) else {
             return Err(ProposalError::NotReady);
         };

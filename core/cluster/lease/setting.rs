@@ -126,6 +126,7 @@ impl Setting {
             self.target.as_nanos(),
             self.started_with.map(|length| length.as_nanos().to_string()).unwrap_or_default()
         );
+
         for member in members {
             member.info.services.retain(|service| !service.starts_with(RECORD_PREFIX));
             member.info.services.push(record.clone());

@@ -79,6 +79,7 @@ impl Config {
         let refuse = |knob, value: String, must: String| -> Result<(), ConfigError> {
             Err(ConfigError { knob, value, must })
         };
+
         let times = [
             ("probe_interval", self.probe_interval),
             ("probe_rtt", self.probe_rtt),
@@ -93,6 +94,7 @@ impl Config {
                 return refuse(knob, format!("{time:?}"), "from 1 ms to 30 days".into());
             }
         }
+
         let at_least = |knob, time: Duration, least: Duration, neighbour: &str| {
             if time < least {
                 return refuse(knob, format!("{time:?}"), format!("at least {least:?} ({neighbour})"));
@@ -105,6 +107,7 @@ impl Config {
         at_least("gossip_interval", self.gossip_interval, self.news_window, "news_window")?;
         at_least("forget_after", self.forget_after, self.suspicion * 4, "four times suspicion")?;
         at_least("forget_after", self.forget_after, self.sync_interval * 4, "four times sync_interval")?;
+
         for (knob, count) in
             [("indirect_probes", self.indirect_probes), ("gossip_fanout", self.gossip_fanout)]
         {

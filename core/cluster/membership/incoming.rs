@@ -42,6 +42,7 @@ impl Membership {
             let newer_boot = known.identity.boot() < hello.identity.boot;
             newer_boot || known.identity.revival() < hello.identity.revival && hello.known_count <= 1
         });
+
         let update = Update::alive(hello.identity, hello.incarnation);
         if self.is_new(&update) {
             let identity = hello.identity.decode()?;
@@ -51,6 +52,7 @@ impl Membership {
             self.swim.apply(vec![Member::new(identity, update.incarnation, update.state)], true)?;
             self.apply_swim_changes(now, Cause::Packet { from: from.as_str() });
         }
+
         let entry = self.known_nodes.get(from);
         if entry
             .is_some_and(|known| known.state != State::Alive && known.identity.boot() == hello.identity.boot)
@@ -59,6 +61,7 @@ impl Membership {
             self.send_members(from, false, std::slice::from_ref(from));
             return Ok(());
         }
+
         // The first node that a newcomer contacts sends it the whole list, and announces the newcomer to all others. If the
         // newcomer knows as much as others do, another node has introduced it and announces it.
         if is_unknown && hello.known_count <= 1 {
@@ -67,6 +70,7 @@ impl Membership {
         if hello.known_count <= 1 && hello.digest != self.digest.hash {
             self.send_list(now, from, false);
         }
+
         // Two clusters met, or the newcomer was introduced a moment ago and will have received the rest by then.
         let behind = u64::from(hello.known_count) * 2 < u64::from(self.digest.count);
         if hello.known_count > 1

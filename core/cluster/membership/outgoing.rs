@@ -198,6 +198,7 @@ impl Membership {
             foca::State::Suspect => State::Suspected,
             foca::State::Down => State::Down,
         };
+
         let before = self.known_nodes.get(&name).cloned();
         let known = match &before {
             Some(before) if before.identity == identity => {
@@ -213,18 +214,21 @@ impl Membership {
                 KnownNode { identity, incarnation, state, since: now, source, dialled }
             }
         };
+
         if self.marked_down.get(&name).is_some_and(|boot| *boot != known.identity.boot()) {
             self.marked_down.remove(&name);
         }
         if self.sessions.get(&name).is_some_and(|session| session.boot < known.identity.boot()) {
             self.schedule_update(now, name.clone());
         }
+
         let (removed_hash, removed_count) = before.as_ref().map_or((0, 0), KnownNode::digest_part);
         let (added_hash, added_count) = known.digest_part();
         self.digest.hash = self.digest.hash.wrapping_sub(removed_hash).wrapping_add(added_hash);
         self.digest.count = self.digest.count - removed_count + added_count;
         self.known_nodes.insert(name.clone(), known);
         self.update_view(&name);
+
         if let Some(known) = self.known_nodes.get_mut(&name)
             && known.state.is_alive()
             && !known.dialled

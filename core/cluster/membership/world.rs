@@ -196,6 +196,7 @@ impl World {
     fn step(&mut self) {
         let Some(((at, _), event)) = self.queue.pop_first() else { return };
         self.now = at;
+
         match event {
             Event::Wake { node, boot } => {
                 if let Some(until) = self.frozen(node) {

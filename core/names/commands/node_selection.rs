@@ -53,11 +53,13 @@ impl StartCommands {
         else {
             return Err(Moment::MAX);
         };
+
         let assigned = |node| Change::Assigned { name: name.clone(), number, node };
         let refused = |why: String| {
             let reason = Reason::StartFailed(why);
             Change::Released { name: name.clone(), number, reason }
         };
+
         let is_first = self.is_first_start(name, child);
         match self.pick_node(directory, name, child, &child.spec.placing) {
             Selection::Node(node) => Ok(assigned(node)),
@@ -92,6 +94,7 @@ impl StartCommands {
         let Some(child) = directory.get(name).and_then(|claim| claim.child()) else {
             return (None, Vec::new());
         };
+
         match self.pick_node(directory, name, child, &child.spec.placing) {
             Selection::Node(node) => (Some(node), Vec::new()),
             Selection::NoNode(_) => (None, Vec::new()),
@@ -140,12 +143,14 @@ impl StartCommands {
                 "no member with a factory for {kind} accepts children at present"
             ));
         }
+
         let Some(history) = history else { return self.ask_placement(directory, name, placing, &all) };
         if let Some(node) = history.stays_on(self.config.local_restarts)
             && all.iter().any(|it| it.node == node)
         {
             return Selection::Node(node.clone());
         }
+
         let mut preferred = all.clone();
         for node in history.avoided_nodes() {
             if preferred.len() > 1 {
@@ -172,6 +177,7 @@ impl StartCommands {
         let number = directory.get(name).map_or(0, |claim| claim.number.0);
         let members = self.members.len();
         let request = PlacementRequest { name, number, candidates, there, members };
+
         match self.placements.pick(placing, &request) {
             Ok(Some(at)) => match candidates.get(at) {
                 Some(candidate) => Selection::Node(candidate.node.clone()),

@@ -67,6 +67,7 @@ impl StartCommands {
             let command = ChildCommand::Stop { name, number, moves: false };
             return self.send_batches([(from.clone(), vec![command])].into());
         };
+
         match &child.status {
             ChildStatus::Starting { .. } => {
                 let change = Change::Started { name: name.clone(), number, actor };
@@ -121,6 +122,7 @@ impl StartCommands {
         if self.pending_changes.get(&name) == Some(&number) {
             return Vec::new();
         }
+
         let handed = end.state_for_successor(child);
         let is_start = matches!(end, End::NotStarted(_));
         let failure = |mut why: String| {
@@ -130,6 +132,7 @@ impl StartCommands {
         let released = |reason| Change::Released { name: name.clone(), number, reason };
         let unassigned =
             |reason| Change::Unassigned { name: name.clone(), number, reason, handed: handed.clone() };
+
         let is_first = self.is_first_start(&name, child);
         let change = match (&child.status, end) {
             (ChildStatus::Stopping { moves: false, .. }, _) => released(Reason::Normal),
@@ -177,6 +180,7 @@ impl StartCommands {
                 }
             }
         };
+
         // The record comes first, so that no failover leaves a child given up without one.
         let record = self.record_given_up(directory, &change).map(Effect::Commit);
         record.into_iter().chain(self.commit_change(name, number, change)).collect()

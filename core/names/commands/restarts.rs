@@ -51,6 +51,7 @@ impl StartCommands {
             let change = record.and_then(|it| directory.validate_start(name, &it.spec, &it.value).ok()?);
             return change.map(Effect::Commit).into_iter().collect();
         };
+
         if claim.child().is_some_and(|child| child.status == ChildStatus::Waiting)
             && let Some(task) = self.tasks.get(name).copied()
         {
@@ -72,12 +73,14 @@ impl StartCommands {
             let spec = Arc::clone(spec);
             return Some(ChildTrouble { spec, trouble: Trouble::GivenUp, detail, can_restart: *is_complete });
         };
+
         let child = claim.child()?;
         let spec = Arc::clone(&child.spec);
         if self.tasks.get(name)?.is_unplaced && !self.is_first_start(name, child) {
             let detail = self.why_unplaced(directory, name, child)?;
             return Some(ChildTrouble { spec, trouble: Trouble::LacksKind, detail, can_restart: false });
         }
+
         let history = self.histories.get(name)?;
         let Failure { node, is_start, why, .. } = history.failure()?;
         let pauses_long = self.policy_of(child).pause(history.consecutive(), 0) > Duration::from_secs(1);
@@ -107,6 +110,7 @@ impl StartCommands {
         let history = self.histories.entry(name.clone()).or_default();
         let since = *history.first_start_failed_at.get_or_insert(now);
         history.handle_failed(now, failure, None);
+
         let (next, _) = self.pick_with_fallback(directory, name);
         let is_untried = next.is_some_and(|next| self.histories[name].avoided_nodes().all(|it| *it != next));
         if is_untried && now.since(since) < FIRST_START_RETRIES_FOR {
@@ -130,10 +134,12 @@ impl StartCommands {
         let policy = self.policy_of(child);
         let history = self.histories.entry(name.clone()).or_default();
         history.handle_failed(now, failure, limit);
+
         if let Some(RestartLimit { restarts_max, window }) = limit.filter(|limit| history.exceeds(*limit)) {
             let why = format!("after {restarts_max} restarts within {window:?}: {why} (on {})", node.node);
             return Change::Released { name: name.clone(), number, reason: Reason::GivenUp(why) };
         }
+
         let mut jitter = StableHasher::new();
         jitter.write_u64(stable_hash(name.as_bytes()));
         jitter.write_u64(number.0);

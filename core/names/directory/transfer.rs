@@ -43,6 +43,7 @@ impl Directory {
         }
         check_len(value)?;
         spec.as_ref().map_or(Ok(()), |spec| check_len(&spec.args))?;
+
         let Some(claim) = self.get(name) else {
             self.check_capacity()?;
             return Ok(TransferCheck::Accepted(vec![transferred_change(transferred, None)]));
@@ -50,6 +51,7 @@ impl Directory {
         if claim.holder() == Some(holder) {
             return Ok(TransferCheck::Accepted(Vec::new()));
         }
+
         match &claim.owner {
             // The holder's node is no longer a member, but the directory has not applied its removal yet.
             Owner::Actor(present) if !is_member(&present.node) => {

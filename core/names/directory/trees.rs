@@ -111,6 +111,7 @@ impl Directory {
                 let record = self.tree_record(name)?;
                 let is_terminated = Stage::of(Some(self.child(name, *number)?)) == Stage::Ending;
                 let has_failed = matches!(reason, Reason::Crashed(_) | Reason::GivenUp(_) | Reason::NodeDown);
+
                 let phase = if has_failed && !is_terminated && record.rules().escalates {
                     let mut why = format!("its child {name} failed: {reason}");
                     why.truncate(why.floor_char_boundary(crate::names::commands::FAILURE_LEN_MAX));

@@ -206,12 +206,14 @@ impl<E: Payload> Primary<E> {
             opening_sequence: 0,
             quorum_index: 0,
         };
+
         let mut effects = Vec::new();
         let is_nominated = primary.record.epoch == fence.epoch && primary.own.seal(fence).is_ok();
         if !is_nominated {
             primary.depose(&mut effects);
             return (primary, effects);
         }
+
         // This follows the seal, or it could name a write that lacks the new fence (R3).
         primary.own_seal_write = primary.own.write_for_promise();
         primary.update_peers();
@@ -232,6 +234,7 @@ impl<E: Payload> Primary<E> {
             }
             return effects;
         }
+
         let Some(at) = self.peers.iter().position(|peer| peer.node == reply.replica().node) else {
             return effects;
         };
@@ -239,6 +242,7 @@ impl<E: Payload> Primary<E> {
         let peer = &mut self.peers[at];
         // A replica with a new store id first reports itself with `Sealed`.
         let is_known = peer.id.as_ref() == Some(reply.replica());
+
         match reply {
             Reply::Sealed { replica, former_store_ids, last, commit_position, .. } => {
                 peer.record_report(replica, former_store_ids, last, commit_position);
@@ -270,6 +274,7 @@ impl<E: Payload> Primary<E> {
             | Reply::StateSnapshot { .. }
             | Reply::Refused { .. } => return effects,
         }
+
         self.advance(now, &mut effects);
         effects
     }

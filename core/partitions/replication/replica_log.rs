@@ -121,6 +121,7 @@ impl<E: Payload> ReplicaLog<E> {
     pub fn restore(stored: SavedReplica<E>, acks: AckPolicy, is_complete: bool, new_store_id: Life) -> Self {
         let mut log = Log::new(stored.start);
         stored.entries.into_iter().for_each(|entry| log.push(entry));
+
         let mut id = stored.id;
         let mut former_store_ids = stored.former_store_ids;
         if !is_complete && acks != AckPolicy::AfterDisk {
@@ -128,6 +129,7 @@ impl<E: Payload> ReplicaLog<E> {
             let surplus = former_store_ids.len().saturating_sub(FORMER_MAX);
             former_store_ids.drain(..surplus);
         }
+
         let end = log.end();
         Self {
             id,
@@ -151,6 +153,7 @@ impl<E: Payload> ReplicaLog<E> {
         if let Err(sealed_fence) = self.seal(fence) {
             return self.reply_refused(fence, sealed_fence);
         }
+
         match request {
             Request::Seal { .. } => self.reply_sealed(),
             Request::Append { store_id, .. } | Request::Fetch { store_id, .. }
@@ -186,6 +189,7 @@ impl<E: Payload> ReplicaLog<E> {
         if header.store_id != self.id.life {
             return (false, self.reply_sealed());
         }
+
         match self.install_snapshot(&header) {
             Ok(installed) => (installed, self.reply_acked()),
             Err(LogMismatch) => (false, self.reply_behind(header.position)),
@@ -207,6 +211,7 @@ impl<E: Payload> ReplicaLog<E> {
         {
             return false;
         }
+
         self.snapshot_position = position;
         let start =
             position.sequence.saturating_sub(keep).max(self.log.start_of_last_bytes(position, KEEP_LEN_MAX));
@@ -232,6 +237,7 @@ impl<E: Payload> ReplicaLog<E> {
         if fence.partition != self.sealed_fence.partition || self.sealed_fence.supersedes(&fence) {
             return Err(self.sealed_fence);
         }
+
         if fence.supersedes(&self.sealed_fence) {
             self.sealed_fence = fence;
             // The log has matched that of the former primary, and may differ from that of the new one.
@@ -254,6 +260,7 @@ impl<E: Payload> ReplicaLog<E> {
         {
             return Err(LogMismatch);
         }
+
         let mut sequence = prev.sequence;
         for entry in entries {
             sequence += 1;
@@ -266,6 +273,7 @@ impl<E: Payload> ReplicaLog<E> {
             }
             self.log.push(entry);
         }
+
         self.matched = self.matched.max(sequence);
         Ok(())
     }
@@ -277,6 +285,7 @@ impl<E: Payload> ReplicaLog<E> {
         if header.fence != self.sealed_fence {
             return Err(LogMismatch);
         }
+
         let replaces = !self.log.contains(position);
         if replaces {
             // An older state would take back entries that are committed here.
@@ -289,6 +298,7 @@ impl<E: Payload> ReplicaLog<E> {
             // The disk has only the former log, which must not count for acknowledgements of the new one (R8).
             self.writes.truncate_after(0);
         }
+
         self.matched = self.matched.max(position.sequence);
         Ok(replaces)
     }
@@ -379,6 +389,7 @@ impl<E: Payload> ReplicaLog<E> {
                 Reply::StateSnapshot { header, replica }
             }
         };
+
         DeferredReply { after: self.write_for_promise(), reply }
     }
 }

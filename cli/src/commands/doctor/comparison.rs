@@ -112,6 +112,7 @@ pub(super) fn correct(found: &mut Vec<Finding>, cluster: &Cluster, survey: &Surv
     let serving = survey.views.values().filter(|view| view.name != survey.contacted).find(serves);
     let is_cut_off =
         cluster.leader.is_none() || survey.views.get(&survey.contacted).is_some_and(|it| !has_lease(it));
+
     let runs = |finding: &Finding| finding.node.as_ref().is_some_and(|name| survey.running.contains(name));
     found.retain(|finding| finding.code != "node_unreachable" || !runs(finding));
     if is_cut_off && let Some(NodeView { name, leader: Some(leader), .. }) = serving {
@@ -122,6 +123,7 @@ pub(super) fn correct(found: &mut Vec<Finding>, cluster: &Cluster, survey: &Surv
         );
         found.insert(0, Finding::new("node_cut_off", what, REJOINS).about(&survey.contacted));
     }
+
     let voters = || cluster.nodes.iter().filter(|node| node.votes);
     let has_majority =
         2 * voters().filter(|node| survey.running.contains(&node.name)).count() > voters().count();

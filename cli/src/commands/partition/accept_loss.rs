@@ -54,6 +54,7 @@ fn run_for_all(client: &Client, json: bool, args: &AcceptLossArgs) -> Result<(),
             Err(error) => return Err(error),
         }
     }
+
     if args.dry_run || previews.is_empty() {
         if json {
             print_line(json!({ "partitions": previews }))?;
@@ -62,9 +63,11 @@ fn run_for_all(client: &Client, json: bool, args: &AcceptLossArgs) -> Result<(),
         }
         return failure.map_or(Ok(()), Err);
     }
+
     if !args.yes {
         confirm(&previews, "all")?;
     }
+
     let mut done: Vec<LossReport> = Vec::new();
     for preview in &previews {
         match client.post(&path(&preview.partition), &json!({})) {
@@ -79,6 +82,7 @@ fn run_for_all(client: &Client, json: bool, args: &AcceptLossArgs) -> Result<(),
             }
         }
     }
+
     if json {
         print_line(json!({ "partitions": done }))?;
     } else {

@@ -63,6 +63,7 @@ pub(in crate::commands) fn run(
 ) -> Result<(), CliError> {
     let entries = choose(list, &args.names)?;
     let is_paused = check_cluster(client)?;
+
     let dir = args.work_dir.join(format!("lost-rows-{}-{}", now_ms(), std::process::id()));
     let dir = std::path::absolute(&dir).map_err(file_error(&dir))?;
     private_files::create_dir_all(&dir).map_err(|why| {
@@ -72,6 +73,7 @@ pub(in crate::commands) fn run(
     on_interrupt(move || {
         format!("interrupted, and the application may pause; repeat the command, and then remove {shown}")
     });
+
     let mut pause = None;
     let compared = download(client, args, &entries, &dir).and_then(|lost| {
         if !args.dry_run && (is_paused || !lost.is_empty()) {
@@ -89,10 +91,12 @@ pub(in crate::commands) fn run(
         };
         refused(&why.to_string(), advice)
     })?;
+
     if let Some(pause) = pause {
         write(client, &pause, &dir.join(BACKUP_DIR), || mark_restored(client, args, &entries))?;
     }
     fs::remove_dir_all(&dir).map_err(file_error(&dir))?;
+
     Ok(match args.common.json {
         true => print_line(serde_json::json!(report)),
         false => print_line(report.text(args)),

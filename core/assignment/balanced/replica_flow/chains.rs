@@ -108,12 +108,14 @@ impl ReplicaFlow<'_, '_> {
             flow.label_of(next) == label + STEP + cost && !walk.visited[flow.index(next)]
         };
         self.steps += 1;
+
         match vertex {
             Vertex::Node(node) => {
                 let spare = self.within_bounds[node as usize] < self.draft.quota.ceil[node as usize];
                 if spare && fits(walk, self, Vertex::Pivot, 0) {
                     return Some(Vertex::Pivot);
                 }
+
                 while let Some(partition) =
                     self.draft.partitions_by_node[node as usize].get(walk.next_index[node as usize])
                 {

@@ -154,6 +154,7 @@ impl<E: Payload> Primary<E> {
                 record.members.iter().map(|member| self.successor_of(member)).collect();
             return all.map(Change::Renew).into_iter().collect();
         }
+
         let mut changes = Vec::from_iter(self.lowering());
         let (restored, new_replicas): (Vec<ReplicaId>, Vec<ReplicaId>) =
             self.ready_replicas().partition(|new| record.life_on(&new.node).is_some());
@@ -171,6 +172,7 @@ impl<E: Payload> Primary<E> {
                 changes.push(Change::Swap(ReplicaId { node: new.node.clone(), life: store_id }, new));
             }
         }
+
         let others = || record.members.iter().filter(|member| member.node != self.own.id().node);
         // The one with the shortest log goes first, because W of the remaining members must have the committed entries.
         let gone_members = others().filter(|member| self.gone_nodes.contains(&member.node));
@@ -183,6 +185,7 @@ impl<E: Payload> Primary<E> {
                 _ => changes.push(Change::Add(new)),
             }
         }
+
         let removal = |replica: ReplicaId| match self.leaving_nodes.contains(&replica.node) {
             true => Change::Retire(replica),
             false => Change::Drop(replica),

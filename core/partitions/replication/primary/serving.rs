@@ -46,6 +46,7 @@ impl<E: Payload> Primary<E> {
         if pending >= self.config.pending_entries_max {
             return Err(AppendError::Overloaded(pending));
         }
+
         self.own.push(Entry { epoch: self.fence.epoch, body: Body::Data(data) });
         Ok(LogPosition::new(self.fence.epoch, self.own.log.end()))
     }
@@ -68,6 +69,7 @@ impl<E: Payload> Primary<E> {
         if !self.is_replicating() {
             return None;
         }
+
         let end = self.own.log.end();
         // In `async`, `commit_index()` covers entries that a failover may replace, and a replica could not cut those.
         let commit_index = self.quorum_index;
@@ -77,6 +79,7 @@ impl<E: Payload> Primary<E> {
         if !has_room(peer, end, window) {
             return None;
         }
+
         let room = usize::try_from(window - peer.in_flight()).unwrap_or(usize::MAX);
         let limits = BatchLimits { entries: entries_max.min(room), bytes: bytes_max };
         let first = peer.next;
@@ -91,6 +94,7 @@ impl<E: Payload> Primary<E> {
         if !self.is_replicating() {
             return None;
         }
+
         let end = self.own.log.end();
         let commit_index = self.quorum_index;
         let fence = self.fence;
@@ -127,6 +131,7 @@ impl<E: Payload> Primary<E> {
             let lag = self.progress().map(|(_, acked)| position.sequence.saturating_sub(acked)).max();
             keep = keep.min(lag.unwrap_or(0));
         }
+
         if !self.own.cut_log(position, keep, self.needed_after(position)) {
             return Err(StateSnapshotRejected);
         }
@@ -143,6 +148,7 @@ impl<E: Payload> Primary<E> {
         let needed_after = following.map(|(_, acked)| acked).min().unwrap_or(u64::MAX);
         self.own
             .drop_saved_entries(kept_len, needed_after.min(self.needed_after(self.own.snapshot_position())));
+
         if self.own.log.start().sequence == start {
             return Vec::new();
         }
@@ -205,12 +211,14 @@ impl<E: Payload> Primary<E> {
         if !self.is_replicating() {
             return;
         }
+
         let next = self.pending.as_ref().map_or(u64::MAX, |pending| self.quorum_index_of(&pending.next));
         let quorum_index = self.quorum_index_of(&self.record).min(next);
         if quorum_index >= self.opening_sequence && quorum_index > self.quorum_index {
             self.quorum_index = quorum_index;
             self.own.advance_commit_index(now, quorum_index);
         }
+
         if self.phase == Phase::Opening && self.quorum_index >= self.opening_sequence {
             self.phase = Phase::Serving;
             let opening = LogPosition::new(self.fence.epoch, self.opening_sequence);
@@ -232,12 +240,14 @@ impl<E: Payload> Primary<E> {
         if quorum > len || len > MEMBERS_MAX {
             return 0;
         }
+
         for (at, member) in ends.iter_mut().zip(&record.members) {
             *at = match member == self.own.id() {
                 true => self.own.acknowledged_index(),
                 false => self.peer_of(member).map_or(0, |peer| peer.acked),
             };
         }
+
         ends[..len].sort_unstable();
         ends[len - quorum]
     }

@@ -118,6 +118,7 @@ impl<E: Payload> Primary<E> {
         if self.phase != Phase::Sealing {
             return;
         }
+
         if self.record.is_unopened() {
             // If all data were given up, this node's replica must not keep any either.
             match self.own.commit_position() == LogPosition::ZERO {
@@ -129,6 +130,7 @@ impl<E: Payload> Primary<E> {
             }
             return;
         }
+
         let members = &self.record.members;
         let sealed: Vec<&ReplicaId> = members.iter().filter(|member| self.has_sealed(member)).collect();
         let mut reports: Vec<_> = sealed.iter().filter_map(|member| self.last_entry_of(member)).collect();
@@ -143,6 +145,7 @@ impl<E: Payload> Primary<E> {
             self.renewing = true;
             effects.push(Effect::Renewing { lost });
         }
+
         let Some((last, id)) = reports.into_iter().max() else { return };
         // Entries that are committed here but missing on all members were given up in an accepted loss. If the stores
         // of all members were lost at once, the entries were not given up, and this replica may be the only one that
@@ -151,6 +154,7 @@ impl<E: Payload> Primary<E> {
         if has_newer && !self.renewing {
             return self.discard(effects);
         }
+
         self.phase = Phase::Adopting;
         // A log with that entry also has all entries before it.
         if has_newer || self.own.contains(last) {
@@ -160,6 +164,7 @@ impl<E: Payload> Primary<E> {
             }
             return;
         }
+
         self.source = Some(LogSource { id, last, requested_at: now, retries: 0, installed: 0 });
         self.fetch(now, effects);
     }
