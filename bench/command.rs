@@ -327,6 +327,7 @@ fn format_calls(figures: &calls::Figures) -> String {
         let rate = |rate: f64| format!("{:.0} k/s", rate / 1e3);
         table.add_row([what.to_owned(), format!("{rtt:.1} µs"), rate(few), rate(many)]);
     }
+
     let control = &figures.control;
     let flood = &figures.flood;
     format!(
@@ -481,6 +482,7 @@ fn format_assign(rows: &[assign::Row]) -> String {
         "cold",
         "uneven",
     ]);
+
     for row in rows {
         let c = &row.certificate;
         table.add_row([

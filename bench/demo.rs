@@ -303,8 +303,10 @@ impl Demo {
         let keys = keys_of(before, name);
         let others = fleet.http_except(victim);
         let probes = Probes::prepare(&others, &keys)?;
+
         let killed_at = fleet.kill(victim).unwrap_or_else(Instant::now);
         screen.print(&format!("killed {name}, the primary of {} partitions", keys.len()));
+
         let outages = probes.run(killed_at).unwrap_or_default();
         if let (Some(median), Some(worst)) = (outages.get(outages.len() / 2), outages.last()) {
             let median = millis(*median);
@@ -318,6 +320,7 @@ impl Demo {
         } else if !keys.is_empty() {
             screen.print("no other node serves some of its keys");
         }
+
         fleet.wait_until_ready()?;
         let after = self.wait_for_cluster(fleet)?;
         summary.add_change(self.change(&format!("{name} was killed"), Some(before), &after)?);
@@ -339,12 +342,14 @@ impl Demo {
         let begun = Instant::now();
         fleet.launch(victim)?;
         fleet.wait_until_ready()?;
+
         let after = fleet.wait_until("the primaries are balanced", || {
             let observed = self.query_cluster(fleet)?;
             let change = self.compute_change("", Some(before), &observed)?;
             let balanced = change.certificate.imbalance_primaries <= 1;
             if balanced { Ok(observed) } else { Err(format!("{}", change.certificate)) }
         })?;
+
         let took = millis(begun.elapsed());
         load.mark_up(victim);
         summary.return_ms = Some(took);

@@ -254,6 +254,7 @@ impl Supervisor {
             child.state = State::Gone;
             return Verdict::Ignore;
         }
+
         let failed = matches!(exit, Exit::Failed(_));
         let should_restart = match child.restart {
             Restart::Permanent => true,
@@ -264,6 +265,7 @@ impl Supervisor {
             child.state = State::Gone;
             return Verdict::Ignore;
         }
+
         if child.state == State::Running && now.since(child.started_at) >= self.policy.window {
             child.failures = 0;
         }
@@ -271,6 +273,7 @@ impl Supervisor {
         child.failures = child.failures.saturating_add(1);
         let name = child.name.clone();
         let failures = child.failures;
+
         while self.restarts.front().is_some_and(|at| now.since(*at) >= self.policy.window) {
             self.restarts.pop_front();
         }
@@ -280,6 +283,7 @@ impl Supervisor {
                 TooManyRestarts { child: name, exit: exit.clone(), restarts, window: self.policy.window };
             return Verdict::Escalate { stop: self.handle_stop(), why };
         }
+
         self.restarts.push_back(now);
         self.start_at = self.start_at.max(now + self.policy.backoff(failures));
         Verdict::Restart { stop: self.stop_later_children(id), at: self.start_at, start: self.pending() }

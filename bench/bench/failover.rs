@@ -95,6 +95,7 @@ pub(crate) fn measure(load: Duration, mode: Mode) -> Result<Figures, DemoError> 
         memory_mb: idle_memory_mb()?,
         ..Figures::default()
     };
+
     let mut boots = Vec::new();
     for _ in 1..BOOTS {
         print_step("starting a cluster");
@@ -108,11 +109,13 @@ pub(crate) fn measure(load: Duration, mode: Mode) -> Result<Figures, DemoError> 
 
     print_step(&format!("load on the cluster for {load:?}"));
     under_load(&fleet, load, &mut figures)?;
+
     (figures.kill_ms, figures.kill_worst_ms) =
         outages(&fleet, "killing a node that is not the leader", KILLS, kill(false))?;
     (figures.leader_ms, figures.leader_worst_ms) =
         outages(&fleet, "killing the leader", LEADER_KILLS, kill(true))?;
     (figures.freeze_ms, figures.freeze_worst_ms) = outages(&fleet, "freezing a node", FREEZES, freeze)?;
+
     let lease: ClusterLease = fleet.wait_until("a node returns its lease", || {
         HttpClient::new().get_json(&fleet.nodes()[0].http, "/cluster/lease")
     })?;
@@ -157,6 +160,7 @@ fn outages(
         print_step(&format!("{what} ({round} of {rounds})"));
         let before = wait_for_cluster(fleet)?;
         times.extend(cause_outage(fleet, &before)?);
+
         fleet.wait_until_ready()?;
         fleet.wait_until("the primaries are balanced", || {
             let observed = query_cluster(fleet)?;

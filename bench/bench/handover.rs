@@ -269,6 +269,7 @@ fn raw_copy(bytes: u64) -> Result<f64, DemoError> {
             }
         }
     })?;
+
     let begun = Instant::now();
     let mut socket = TcpStream::connect(address)?;
     let chunk = vec![0x5a; RAW_CHUNK];
@@ -279,6 +280,7 @@ fn raw_copy(bytes: u64) -> Result<f64, DemoError> {
         left -= len;
     }
     drop(socket);
+
     let read = reading.join().map_err(|_| DemoError::Panicked)??;
     Ok(read as f64 / begun.elapsed().as_secs_f64())
 }

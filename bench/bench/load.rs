@@ -98,6 +98,7 @@ where
             })
         })
         .collect();
+
     for task in tasks {
         task.await.map_err(|why| why.to_string())??;
     }

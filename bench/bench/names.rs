@@ -119,10 +119,12 @@ pub(crate) fn measure(names: u64) -> Result<Figures, ProcessError> {
         let times: (f64, f64) = caller.execute(&BenchCommand::LookUp { names, times: LOOKUPS })?;
         Ok::<_, ProcessError>((round_to_hundredths(times.0), round_to_hundredths(times.1)))
     };
+
     let before = nodes.memory();
     (figures.registrations_per_s, figures.visible_ms_10k) = nodes.register(0, 10_000)?;
     (figures.lookup_ns, figures.map_ns) = time_lookups(&mut nodes.caller, 10_000)?;
     (figures.registrations_per_s_100k, figures.visible_ms_100k) = nodes.register(10_000, 100_000)?;
+
     let mut registered = 110_000;
     let last = names - 100_000;
     while registered < last {
@@ -133,6 +135,7 @@ pub(crate) fn measure(names: u64) -> Result<Figures, ProcessError> {
     }
     (figures.registrations_per_s_many, _) = nodes.register(registered, names - registered)?;
     (figures.lookup_ns_many, figures.map_ns_many) = time_lookups(&mut nodes.caller, names)?;
+
     let growth = (nodes.memory() - before) * f64::from(1 << 20);
     figures.bytes_per_name = (growth / names as f64 / NODES as f64).round();
     Ok(figures)

@@ -54,10 +54,12 @@ impl ProcessPair {
             | Contestant::Pg
             | Contestant::Handover => (Role::Echo, Role::Caller),
         };
+
         let mut first = BenchProcess::start_with(contestant, first, threads, None, variables)?;
         let address: String = first.read_result()?;
         let mut second = BenchProcess::start_with(contestant, second, threads, Some(&address), variables)?;
         let _: String = second.read_result()?;
+
         let (mut caller, echo) = if first.role == Role::Caller { (first, second) } else { (second, first) };
         caller.execute::<()>(&BenchCommand::Connect)?;
         Ok(Self { caller, echo })
@@ -99,16 +101,19 @@ impl BenchProcess {
                 setting.also.map(|also| command.env_remove(also));
             }
             command.env_remove("TUMEN_CONFIG").envs(variables.to_vec());
+
             let contestant = contestant.to_string();
             let part = role.to_string();
             command.args(["bench-child", &contestant, &part, "--threads", &threads.to_string()]);
             if let Some(to) = to {
                 command.args(["--to", to]);
             }
+
             let mut child = ChildProcess::spawn(command.stdout(Stdio::piped()))?;
             let output = child.take_output().ok_or(io::ErrorKind::BrokenPipe)?;
             Ok((child, BufReader::new(output)))
         };
+
         let (child, output) = start().map_err(|why| ProcessError::Child { contestant, part: role, why })?;
         Ok(Self { contestant, role, child, output })
     }

@@ -50,6 +50,7 @@ pub(crate) fn measure(allocations: fn() -> u64) -> Figures {
     let keys: Vec<[u8; 16]> =
         (0..KEYS).map(|n| *format!("user:{n:011}").as_bytes().first_chunk().expect("16 bytes")).collect();
     let mut cache = Cache::new(Arc::clone(&table));
+
     let mut runs: Vec<f64> = Vec::with_capacity(RUNS);
     let before = allocations();
     for _ in 0..RUNS {
@@ -63,6 +64,7 @@ pub(crate) fn measure(allocations: fn() -> u64) -> Figures {
     }
     let allocations = allocations() - before;
     runs.sort_by(f64::total_cmp);
+
     let next = plan(1024, 3);
     // The first builds also pay for memory that the process has never touched.
     let publish_ms_1024 = median((0..RUNS).map(|_| {
@@ -70,6 +72,7 @@ pub(crate) fn measure(allocations: fn() -> u64) -> Figures {
         table.store(Arc::new(RoutingTable::new(&next)));
         start.elapsed().as_secs_f64() * 1e3
     }));
+
     Figures {
         partitions,
         key_len: 16,

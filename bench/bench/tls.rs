@@ -56,6 +56,7 @@ fn measure_in(dir: &Path, rounds: usize, threads: usize, issue: IssueCertificate
         ("TUMEN_TLS_KEY_FILE", files.key.into()),
         ("TUMEN_HTTP_TLS", "optional".into()),
     ];
+
     let mut figures = Figures::default();
     let mut add = |load, tls: &mut BenchProcess, plain: &mut BenchProcess| {
         for at_once in [64, 1024] {
@@ -73,8 +74,10 @@ fn measure_in(dir: &Path, rounds: usize, threads: usize, issue: IssueCertificate
         }
         Ok::<_, Error>(())
     };
+
     let pair = |variables| ProcessPair::start_with(Contestant::Tumen, threads, variables);
     add("calls", &mut pair(&variables)?.caller, &mut pair(&[])?.caller)?;
+
     let cluster = |variables| {
         Cluster::start(ReplicationSettings { mode: "sync".into(), copies: 3, disks: false }, variables)
     };

@@ -149,12 +149,14 @@ pub(crate) fn measure(rounds: usize, mode: Option<Mode>, steady: Option<u64>) ->
         partitions: PARTITIONS,
         ..Figures::default()
     };
+
     if let Some(writes) = steady {
         figures.rounds = 0;
         figures.fsync_per_s = fsyncs()?;
         figures.steady = steady::measure(writes, mode)?;
         return Ok(figures);
     }
+
     print_step("starting processes");
     let mut one_hop = BareRpc::one_hop()?;
     let mut two_hops = BareRpc::two_hops()?;
@@ -163,6 +165,7 @@ pub(crate) fn measure(rounds: usize, mode: Option<Mode>, steady: Option<u64>) ->
         let bare = if needs_two_hops { &mut two_hops } else { &mut one_hop };
         figures.modes.push(row(setting, rounds, bare)?);
     }
+
     let fsyncs = figures.modes.iter().filter_map(|row| row.fsync_per_s);
     figures.fsync_per_s = if fsyncs.clone().next().is_some() { median(fsyncs) } else { self::fsyncs()? };
     Ok(figures)
@@ -181,6 +184,7 @@ fn row(setting: ReplicationSettings, rounds: usize, bare: &mut BareRpc) -> Resul
     let fsync_per_s = if setting.disks { Some(fsyncs()?) } else { None };
     let mut cluster = Cluster::start(setting.clone(), &[])?;
     let mut row = Row { setting, fsync_per_s, rss_mb_before: cluster.memory(), ..Row::default() };
+
     let middle =
         |runs: &[LoadResult], of: fn(&LoadResult) -> f64| round_to_hundredths(median(runs.iter().map(of)));
     let rate = |runs: &[LoadResult]| median(runs.iter().map(LoadResult::rate)).round();
@@ -207,6 +211,7 @@ fn row(setting: ReplicationSettings, rounds: usize, bare: &mut BareRpc) -> Resul
             }
         }
     }
+
     row.rss_mb_after = cluster.memory();
     cluster.forget();
     Ok(row)
@@ -226,6 +231,7 @@ pub(super) fn compare(
     };
     turn(ours, WARM_UP)?;
     turn(theirs, WARM_UP)?;
+
     let mut of_ours = Vec::new();
     let mut of_theirs = Vec::new();
     for round in 0..rounds {
@@ -265,16 +271,19 @@ impl Cluster {
             ["--mode", &mode],
         ];
         let flags = flags.into_iter().flatten().map(str::to_owned).collect();
+
         let mut fleet =
             Fleet::new(NODES, flags, Arc::default())?.with_threads(THREADS).with_variables(variables);
         if disks {
             fleet = fleet.with_disks();
         }
         fleet.start()?;
+
         let to = Some(fleet.nodes()[0].cluster.as_str());
         let mut client = BenchProcess::start_with(Contestant::Kv, Role::Caller, THREADS, to, variables)?;
         let _: String = client.read_result()?;
         client.execute::<()>(&BenchCommand::Connect)?;
+
         // After this load every partition has a client session, and every replica is valid.
         client.execute::<LoadResult>(&BenchCommand::Load {
             outstanding: 64,

@@ -85,11 +85,13 @@ impl Change {
         let candidates: Vec<_> = candidates.collect::<Result<_, String>>()?;
         let not_up: Vec<NodeName> = candidates.iter().filter_map(|(_, away)| away.clone()).collect();
         let nodes: Vec<Candidate> = candidates.into_iter().map(|(candidate, _)| candidate).collect();
+
         let count = u32::try_from(after.partitions.len()).map_err(|why| why.to_string())?;
         let previous = before.map(ObservedCluster::layout).transpose()?;
         let mut problem = Problem::new(&nodes, count, replication);
         problem.previous = previous.as_ref();
         problem.copies_only = &not_up;
+
         Ok(Self {
             what,
             from_version: before.map_or(0, |before| before.cluster.version),

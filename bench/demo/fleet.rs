@@ -173,12 +173,14 @@ impl Fleet {
         let NodeAddresses { name, cluster, http } = &self.nodes[node];
         let log = File::options().append(true).create(true).open(self.log(name))?;
         let mut command = Command::new(std::env::current_exe()?);
+
         // Environment variables for the user's own nodes must not affect these nodes, except for the log filter.
         for setting in SETTINGS.iter().filter(|knob| knob.name != "log_filter") {
             command.env_remove(setting.variable());
             setting.also.map(|also| command.env_remove(also));
         }
         command.env_remove("TUMEN_CONFIG").envs(self.variables.clone());
+
         command.args(["node", "--end-with-stdin", "--name", name, "--listen", cluster, "--http", http]);
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != node);
         others.for_each(|(_, other)| {
@@ -190,6 +192,7 @@ impl Fleet {
         if self.disks {
             command.arg("--data-dir").arg(self.dir.join(name));
         }
+
         if let Some(threads) = self.threads {
             // The variable is read by tokio's default runtime.
             command.env("TOKIO_WORKER_THREADS", threads.to_string());
@@ -279,6 +282,7 @@ impl Fleet {
             if up != names {
                 return Err(format!("{http} reports {up:?} as up"));
             }
+
             let leader = cluster.leader.ok_or_else(|| format!("{http} knows no leader"))?;
             let current = (cluster.version, leader);
             match &seen {

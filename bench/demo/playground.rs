@@ -101,6 +101,7 @@ impl Playground {
             Action::CrashSingleton => return self.call(SABOTAGE, r#"{"hangs":false}"#),
             Action::HangSingleton => return self.call(SABOTAGE, r#"{"hangs":true}"#),
         }
+
         // As behind a load balancer, the clients use only nodes that can serve.
         if let Some(former) = self.load.take() {
             former.stop_without_waiting();
@@ -130,6 +131,7 @@ impl Playground {
             (Some(fault), None) => (fault, false),
             (Some(_), Some(_)) => return Err(DemoError::Refused(format!("heal {} first", addresses.name))),
         };
+
         match fault {
             Fault::Killed if begins => drop(self.fleet.kill(node)),
             Fault::Killed => {
@@ -148,6 +150,7 @@ impl Playground {
                     .map_err(DemoError::Refused)?;
             }
         }
+
         self.faults[node] = wanted;
         Ok(())
     }

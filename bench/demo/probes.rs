@@ -31,6 +31,7 @@ impl Probes {
         let (ready, all_ready) = mpsc::channel();
         let mut start_signals = Vec::new();
         let mut threads = Vec::new();
+
         for number in 0..count {
             let keys: Vec<String> = keys.iter().skip(number).step_by(count).cloned().collect();
             let (signal, start) = mpsc::channel();
@@ -40,6 +41,7 @@ impl Probes {
                 keys,
                 results: results.clone(),
             };
+
             let ready = ready.clone();
             let run = move || {
                 // The warm-up opens the connection and fills the node's caches, because both would otherwise delay the first
@@ -53,6 +55,7 @@ impl Probes {
             threads.push(std::thread::Builder::new().name(format!("probe-{number}")).spawn(run)?);
             start_signals.push(signal);
         }
+
         drop(ready);
         // The wait ends when the last client is ready.
         let _: Result<(), _> = all_ready.recv();

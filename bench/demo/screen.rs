@@ -63,6 +63,7 @@ impl Screen {
                 if updated_at.elapsed() < every {
                     continue;
                 }
+
                 updated_at = Instant::now();
                 let observed = query_cluster(&client, &fleet);
                 let (rate, counts) = rate_meter.update(&load);
@@ -72,6 +73,7 @@ impl Screen {
                 }
             }
         };
+
         // The demonstration also works without this thread.
         self.painter = std::thread::Builder::new().name("screen".into()).spawn(paint).ok();
     }

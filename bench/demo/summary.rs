@@ -91,6 +91,7 @@ impl fmt::Display for Summary {
         if let Some(back) = self.return_ms {
             writeln!(f, "it was back and the cluster balanced {back:.0} ms after its restart")?;
         }
+
         self.changes.iter().try_for_each(|change| writeln!(f, "{change}"))?;
         writeln!(f, "{}", self.bank)?;
         write!(

@@ -89,12 +89,14 @@ pub fn check(problem: &Problem<'_>, layout: &Layout) -> Result<(), Illegal> {
     if layout.len() != problem.partitions as usize {
         return Err(Illegal::Partitions { wanted: problem.partitions, found: layout.len() });
     }
+
     let eligibilities = eligibility_by_node(problem, layout);
     let wanted = problem.copies();
     for (partition, row) in (0..).zip(layout.rows()) {
         if row.len() != wanted as usize {
             return Err(Illegal::Copies { partition, wanted, found: row.len() });
         }
+
         for (at, index) in row.iter().enumerate() {
             let Some(eligibility) = eligibilities.get(*index as usize) else {
                 return Err(Illegal::Unlisted { partition, index: *index, nodes: eligibilities.len() });
@@ -109,6 +111,7 @@ pub fn check(problem: &Problem<'_>, layout: &Layout) -> Result<(), Illegal> {
                 return Err(Illegal::Twice { partition, node: node() });
             }
         }
+
         let eligibility_of = |index: &u32| eligibilities[*index as usize];
         if let Some(first) = row.first()
             && eligibility_of(first) == Eligibility::ReplicasOnly

@@ -37,6 +37,7 @@ impl Strategy for ConsistentHash {
         Ok(live.build_layout(problem.partitions, |partition, layout| {
             row.clear();
             in_zone.fill(0);
+
             let start = ring.partition_point(|(point, _)| *point < mix(u64::from(partition), 1));
             for (_, node) in ring[start..].iter().chain(&ring[..start]) {
                 if row.len() == live.replicas_per_partition as usize {
@@ -54,6 +55,7 @@ impl Strategy for ConsistentHash {
                 }
                 row.push(*node);
             }
+
             live.put_primary_first(&mut row);
             layout.push_row(&row);
         }))

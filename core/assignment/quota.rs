@@ -70,6 +70,7 @@ impl Quota {
         for (at, zone) in self.zones.iter().enumerate().filter(|(_, zone)| **zone != UNCAPPED_ZONE) {
             room[*zone as usize] = room[*zone as usize].saturating_sub(u64::from(rounded[at]));
         }
+
         let mut order: Vec<usize> = (0..rounded.len()).filter(|at| self.remainders[*at].0 > 0).collect();
         order.sort_by(|a, b| {
             let holds = |at: usize| held[at] > self.floor[at];
@@ -81,6 +82,7 @@ impl Quota {
                 .then_with(|| cross(rest_b, rest_a).cmp(&cross(rest_a, rest_b)))
                 .then_with(|| a.cmp(b))
         });
+
         for at in order {
             if missing == 0 {
                 break;
@@ -125,6 +127,7 @@ impl Distribution<'_> {
                     *sum += self.capped_share(*at, level);
                 }
             }
+
             let full = |zone: usize| sums[zone] > u128::from(zone_left[zone]) * u128::from(level.denominator);
             let full: Vec<bool> = (0..zone_left.len()).map(full).collect();
             if full.contains(&true) {
@@ -137,11 +140,13 @@ impl Distribution<'_> {
                 }
                 continue;
             }
+
             let over_cap: Vec<usize> =
                 active.iter().copied().filter(|at| self.exceeds_cap(*at, level)).collect();
             if over_cap.is_empty() {
                 return self.set_shares(&active, level);
             }
+
             for at in &over_cap {
                 let cap = self.claims[*at].cap;
                 self.set_exact_share(*at, cap);

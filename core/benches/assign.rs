@@ -45,6 +45,7 @@ fn table() {
 fn row(name: &str, size: Size, event: Event) {
     let strategy = strategies::by_name(name).expect("a strategy of the box");
     let scenario = scenarios::scenario(&*strategy, size, event).expect("a legal problem");
+
     let mut best = Duration::MAX;
     let mut layout = None;
     for _ in 0..if size.nodes < 100 { 50 } else { 7 } {
@@ -52,6 +53,7 @@ fn row(name: &str, size: Size, event: Event) {
         layout = Some(strategy.assign(&scenario.problem()).expect("an answer"));
         best = best.min(start.elapsed());
     }
+
     let figures = scenario.figures(&layout.expect("it ran"));
     let must = figures.unavoidable.map_or_else(|| "-".to_owned(), |must| must.to_string());
     let c = figures.certificate;

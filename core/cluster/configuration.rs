@@ -241,6 +241,7 @@ impl Configuration {
         if write.known < self.write_ids_kept_after() {
             return Err(Refused::Outdated { version: self.version });
         }
+
         let found = self.entries.get(&write.key).map(|entry| entry.version);
         let is_expected = match write.expected {
             ExpectedVersion::Anything => true,
@@ -251,12 +252,14 @@ impl Configuration {
         if !is_expected {
             return Err(Refused::Differs { found });
         }
+
         if write.value.is_none() && found.is_none() {
             return Ok(Written { version: self.version, changed: false });
         }
         if !self.has_room_for(write) {
             return Err(Refused::Full);
         }
+
         let version = self.version.next();
         let key = write.key.clone();
         let value = write.value.clone();

@@ -185,6 +185,7 @@ impl Coordinator {
         known_nodes.handle_connected(&me);
         let grantor = Grantor::new(config.lease);
         let lease_change = LeaseChange::new(config.lease);
+
         Self {
             me,
             config,
@@ -303,6 +304,7 @@ impl Coordinator {
             self.abandon_term();
             return Vec::new();
         }
+
         if self.leadership.lead(now.moment, term) {
             self.abandon_term();
             self.follow_up.handle_elected(now.moment, self.config.rebalance == RebalancePolicy::Auto);
@@ -318,10 +320,12 @@ impl Coordinator {
                 self.grantor.handle_crash_proof(member.id().clone());
             }
         }
+
         if is_ready && self.leadership.become_ready() {
             let newest = self.control.snapshot.as_deref().map_or(SnapshotId::ZERO, SnapshotId::from);
             self.grantor.handle_first_entry_applied(term, newest);
         }
+
         self.decide(now)
     }
 
@@ -359,6 +363,7 @@ impl Coordinator {
         if (new_order, config_version(control)) < (known_order, config_version(&self.control)) {
             return Vec::new();
         }
+
         if new_order > known_order && control.version() == self.control.version() {
             self.follow_up.handle_replicas_in_sync(now.moment);
         }
@@ -366,6 +371,7 @@ impl Coordinator {
             let previous = self.control.snapshot.as_deref();
             self.primaries.handle_snapshot(now, previous, next, &self.config, &mut self.follow_up);
         }
+
         self.control = control.clone();
         if self.departures.handle_configuration(&control.configuration) {
             self.weights = Weights::of(&control.configuration);
@@ -380,6 +386,7 @@ impl Coordinator {
             self.setting_change.handle_snapshot(&snapshot);
             self.format_switch.handle_snapshot(now.moment, &snapshot);
         }
+
         self.decide(now)
     }
 

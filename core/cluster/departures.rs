@@ -75,6 +75,7 @@ impl Departures {
         };
         let staying: BTreeSet<&NodeName> =
             snapshot.members.iter().filter(|m| stays(m)).map(Member::name).collect();
+
         let keeps_quorum = |assignment: &Assignment| {
             let remaining =
                 assignment.members.iter().filter(|replica| staying.contains(&replica.node)).count();
@@ -85,6 +86,7 @@ impl Departures {
             let is_joining = |name: &NodeName| staying.contains(name) && !assignment.is_in_sync(name);
             assignment.record().is_at_floor(floor) && !wanted.any(is_joining)
         };
+
         staying.is_empty()
             || snapshot.groups.iter().all(|group| {
                 let floor = floor.in_group(snapshot, group.id);

@@ -201,6 +201,7 @@ impl Draft {
                     let first = copies.first().map(|at| &self.members[*at as usize]);
                     let next_primary = first.filter(|member| member.status.may_serve()).map(Member::id);
                     let former_primary = previous.primary(old).map(Member::id);
+
                     let primary_changed =
                         next_primary != former_primary || self.renewed_groups.contains(&group.id);
                     let gets_new_epoch =
@@ -213,6 +214,7 @@ impl Draft {
                 })
                 .collect(),
         };
+
         let groups = previous.groups.iter().zip(&self.rows).zip(&self.specs);
         groups.map(|((group, rows), spec)| next_group(group, rows, spec)).collect()
     }

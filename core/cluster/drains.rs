@@ -130,12 +130,14 @@ impl Progress {
                 ..Self::none()
             });
         };
+
         let (stage, leave) = match departures.get(member.id()) {
             None => return Some(Self::none()),
             Some(Departure::Stop { .. }) => (Stage::Stopping, true),
             Some(Departure::Drain { leave: true }) => (Stage::Leaving, true),
             Some(Departure::Drain { leave: false }) => (Stage::Draining, false),
         };
+
         let mut progress = Self { stage, leaves: leave, ..Self::count(snapshot, &departures, member, leave) };
         progress.had = departures::ordered_moves(configuration, node);
         // The leader has not acted on the drain yet while the member's status is `Up`.
@@ -170,6 +172,7 @@ impl Progress {
         let receivers: Vec<bool> = snapshot.members.iter().map(can_receive).collect();
         let receiver_count = receivers.iter().filter(|can_receive| **can_receive).count();
         let own = snapshot.member_index(member.name().as_str());
+
         let mut progress = Self { has_receiver: receiver_count > 0, ..Self::none() };
         for group in &snapshot.groups {
             let wanted = group.spec.replication as usize;
@@ -178,6 +181,7 @@ impl Progress {
                 if !is_assigned && !assignment.is_in_sync(member.name()) {
                     continue;
                 }
+
                 let held = assignment.copies.iter().filter(|at| receivers[**at as usize]).count();
                 let moves_away = match leave {
                     true => receiver_count > 0,

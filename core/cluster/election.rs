@@ -208,13 +208,16 @@ impl Election {
         if self.wake_at()? > now {
             return None;
         }
+
         let alone = BTreeSet::from([self.me]);
         if (self.crash_proven && !self.stood_on_proof) || self.electorate.is_majority(&alone) {
             self.stood_on_proof = self.crash_proven;
             return Some(self.stand_for_election(now));
         }
+
         self.round += 1;
         self.pre_votes = Some(alone);
+
         // Some voters received the leader's last message a little later than this one, so it asks again soon. Questions
         // disturb no voter.
         let pause = match (self.crash_proven, self.called_at) {
@@ -226,6 +229,7 @@ impl Election {
         let longer = self.rounds_without_leader.saturating_sub(QUICK_ROUNDS).min(8);
         let pause = Backoff::new(pause, self.timing.lease.max(pause)).after(longer + 1);
         let pause = pause.max(self.round_trip.min(self.timing.lease * 4));
+
         self.rounds_without_leader = self.rounds_without_leader.saturating_add(1);
         self.next_attempt = now + pause + self.random_below(pause);
         Some(Effect::RequestPreVotes { round: self.round })

@@ -184,6 +184,7 @@ impl Greeting {
         if self.info.name() == theirs.info.name() {
             return Err(PeerRefusal::NameTaken(self.info.name().clone()));
         }
+
         match self.mismatches(theirs) {
             none if none.is_empty() => {}
             some => return Err(PeerRefusal::SettingsDiffer(some)),

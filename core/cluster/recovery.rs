@@ -130,6 +130,7 @@ pub fn remaining_partitions(
     };
     let mine = by_partition(me);
     let others = others.iter().map(|(node, held)| (node, by_partition(held))).collect::<Vec<_>>();
+
     let mut all = Vec::new();
     for group in snapshot.groups.iter().filter(|group| group.spec.replicated) {
         for (index, assignment) in (0..).zip(&group.assignments) {

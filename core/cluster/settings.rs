@@ -215,9 +215,11 @@ impl StartedWith {
         };
         let stronger = |stronger: bool| if stronger { Stronger } else { Harmless };
         let text = |number: u32| number.to_string();
+
         compare("partitions", self.partitions.map(text), text(in_force.partitions), Fixed);
         let partitioner = self.partitioner.as_ref().map(ToString::to_string);
         compare("partitioner", partitioner, in_force.partitioner.to_string(), Fixed);
+
         let known = Some(in_force.replication).max(lowered.replication);
         let more_replicas = self.replication > known;
         compare(
@@ -227,6 +229,7 @@ impl StartedWith {
             stronger(more_replicas),
         );
         compare("strategy", self.strategy.clone(), in_force.strategy.clone(), Harmless);
+
         let promises_more = self.mode > Some(in_force.mode).max(lowered.mode);
         let mode = self.mode.map(|mode| mode.to_string());
         compare("mode", mode, in_force.mode.to_string(), stronger(promises_more));

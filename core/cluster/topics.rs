@@ -138,12 +138,14 @@ impl Topics {
         if retain && !self.has_room(&self.this.node, topic.as_str(), body.len()) {
             return Err(PublishError::Full { topics: RETAINED_TOPICS_MAX, bytes: RETAINED_BYTES_MAX });
         }
+
         let state = self.topics.entry(topic.clone()).or_default();
         if state.last_published.number == 0 {
             self.series += 1;
             state.last_published.series = self.series;
         }
         state.last_published.number += 1;
+
         let message = Message { publisher: self.this.clone(), number: state.last_published.number, body };
         let packet = packet::message(self.instance, state.last_published.series, topic, retain, &message);
         if retain {
@@ -154,6 +156,7 @@ impl Topics {
                 unsent.remove(topic);
             }
         }
+
         let mut effects = vec![Effect::Broadcast { topic: topic.clone(), packet }];
         self.deliver(&mut effects, topic, &message);
         Ok(effects)
@@ -239,6 +242,7 @@ impl Topics {
         if from.node == self.this.node {
             return Err(PacketError::Malformed("from a node of this one's name"));
         }
+
         match Packet::read(packet)? {
             Packet::Begin { instance } => {
                 self.accept_instance(from, instance);
@@ -355,6 +359,7 @@ impl Topics {
             None if !retain => return Ok(Vec::new()),
             None => Topic(topic.into()),
         };
+
         let state = self.topics.entry(topic.clone()).or_default();
         let is_new = state.last_received.get(&from.node).is_none_or(|last| (series, number) > *last);
         // The node was gone, and its value with it. Now it is back.
@@ -362,6 +367,7 @@ impl Topics {
         if !is_new && !is_back {
             return Ok(Vec::new());
         }
+
         if is_new {
             state.last_received.insert(from.node.clone(), (series, number));
         }
@@ -369,6 +375,7 @@ impl Topics {
         if retain {
             state.values.insert(from.node.clone(), message.clone());
         }
+
         let mut effects = Vec::new();
         self.deliver(&mut effects, &topic, &message);
         Ok(effects)

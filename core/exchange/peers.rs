@@ -31,6 +31,7 @@ impl Exchange {
                 state.remote_values.remove(&peer.node);
             }
         }
+
         self.last_stream += 1;
         let queue = MessageQueue::new(self.last_stream, self.all_announcements());
         let new_peer = Peer {
@@ -119,6 +120,7 @@ impl Exchange {
         if !queue.is_due() {
             return None;
         }
+
         queue.take_batch(now, config.batch_len, |stream, number, announcements| {
             let mut head = BytesMut::with_capacity(HEADER_LEN);
             packet::put_header(&mut head, stream, number);
@@ -373,6 +375,7 @@ impl Exchange {
         if !retains {
             state.remote_values.remove(&from.node);
         }
+
         let known =
             state.last_received.get_mut(&from.node).filter(|it| it.publisher == *from && it.series == series);
         let Some(last) = known else {
@@ -383,6 +386,7 @@ impl Exchange {
             }
             return;
         };
+
         let missed = number.saturating_sub(last.number);
         if missed > 0 {
             last.number = number;

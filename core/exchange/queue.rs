@@ -145,10 +145,12 @@ impl MessageQueue {
         if !self.is_due() {
             return None;
         }
+
         self.must_start_stream = false;
         let stream = self.stream;
         let number = self.number;
         let head = head(stream, number, &mut self.announcements);
+
         let mut len = head.len();
         let mut messages = Vec::new();
         while let Some(next) = self.messages.front() {
@@ -159,6 +161,7 @@ impl MessageQueue {
             self.messages_len -= next.bytes.len();
             messages.extend(self.messages.pop_front());
         }
+
         self.number += 1;
         let batch = Arc::new(Batch { stream, number, head, messages });
         self.in_flight = Some(SentBatch { batch: Arc::clone(&batch), at: now });

@@ -202,6 +202,7 @@ impl StartCommands {
             paused_until: Moment::ZERO,
             redistribution_due: false,
         };
+
         for (name, _) in directory.iter().filter(|(_, claim)| claim.child().is_some()) {
             commands.update_task(now, directory, name);
         }
@@ -227,14 +228,17 @@ impl StartCommands {
             // children.
             self.audit_all(now, directory);
         }
+
         self.snapshot_version = version;
         self.members = members;
+
         // Children that wait for a node may find one now, and nodes that were unfit may have changed.
         for history in self.histories.values_mut() {
             history.unfit_nodes.clear();
         }
         let waiting: Vec<Name> = directory.waiting().filter(|name| self.is_unplaced(name)).cloned().collect();
         waiting.iter().for_each(|name| self.update_task(now, directory, name));
+
         self.redistribution_due = true;
         self.handle_tick(now, directory)
     }
@@ -303,6 +307,7 @@ impl StartCommands {
         let retry_at = now + self.config.commit_retry_after;
         self.paused_until = retry_at;
         self.redistribution_due |= matches!(change, Change::Stopping { moves: true, .. });
+
         match change {
             Change::NodeRemoved { node } => {
                 self.removing.remove(node);
@@ -363,9 +368,11 @@ impl StartCommands {
         if self.members.is_empty() {
             return Vec::new();
         }
+
         let departed =
             directory.nodes().filter(|node| !self.is_member(node) && !self.removing.contains(*node));
         let departed: Vec<NodeBoot> = departed.cloned().collect();
+
         let mut effects = Vec::new();
         for node in departed {
             // `NodeRemoved` keeps handed state and the records of trees, and replicas of all versions must apply it alike. So
@@ -378,6 +385,7 @@ impl StartCommands {
                 if handed.is_none() && directory.tree_record(name).is_none() {
                     continue;
                 }
+
                 has_own_changes = true;
                 let number = claim.number;
                 let reason = Reason::NodeDown;
@@ -387,6 +395,7 @@ impl StartCommands {
                 };
                 effects.extend(self.commit_change(name.clone(), number, change));
             }
+
             if !has_own_changes {
                 self.removing.insert(node.clone());
                 effects.push(Effect::Commit(Change::NodeRemoved { node }));
@@ -537,6 +546,7 @@ impl StartCommands {
             let Some(audit) = self.audits.get_mut(&node) else { continue };
             let from =
                 audit.audited_through.as_ref().map_or(Bound::Unbounded, |done| Bound::Excluded(done.clone()));
+
             let mut running = Vec::new();
             let mut held = Vec::new();
             let mut last = None;
@@ -549,6 +559,7 @@ impl StartCommands {
                     (Owner::Child(_), None) => {}
                 }
             }
+
             audit.requested_through = last;
             audit.due = now + self.config.retry_every;
             batches.entry(node).or_default().push(ChildCommand::Audit { running, registered: held });

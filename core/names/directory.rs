@@ -350,8 +350,10 @@ impl Directory {
             ChildStatus::Stopping { moves: false, .. } => return Vec::new(),
             ChildStatus::Stopping { node, .. } => (None, node.clone()),
         };
+
         let kind = Some(child.spec.kind.clone());
         self.update_child(name, |_, child| child.status = ChildStatus::Stopping { node, moves });
+
         let reason = if moves {
             self.tree_failure(name).map_or(Reason::Moved, Reason::Crashed)
         } else {
@@ -384,6 +386,7 @@ impl Directory {
             ChildStatus::Running { holder } => Some(holder.clone()),
             ChildStatus::Waiting | ChildStatus::Starting { .. } | ChildStatus::Stopping { .. } => None,
         };
+
         let kind = child.spec.kind.clone();
         self.update_child(name, |_, child| {
             child.status = ChildStatus::Waiting;
@@ -392,6 +395,7 @@ impl Directory {
                 child.handed = handed.clone();
             }
         });
+
         let event = |holder| DirectoryEvent::Unregistered {
             name: name.clone(),
             number,

@@ -251,6 +251,7 @@ impl<T> MessageQueue<T> {
         if instance < self.instance || is_rejecting && !policy.probes {
             return NextAction::Wait;
         }
+
         // A returned message follows those that stood before it, but has to precede those that stood behind it.
         let later_in_flight = *was_returned && self.highest_in_flight > number;
         if self.in_flight > 0 && (instance != self.instance || later_in_flight || is_rejecting) {
@@ -261,6 +262,7 @@ impl<T> MessageQueue<T> {
             self.last_executed = self.last_executed.max(self.highest_in_flight);
             self.rejected_by = None;
         }
+
         let Some(QueuedMessage { item, out_of_order, keeps_place, .. }) = self.remove(number) else {
             return NextAction::Wait;
         };

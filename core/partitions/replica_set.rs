@@ -166,6 +166,7 @@ impl Record {
             Change::Renew(replicas) => next.renew(replicas)?,
             Change::Lower(replicas) => next.high = self.lowered_high(*replicas).ok_or(Illegal::NotLower)?,
         }
+
         let left = next.members.len();
         let needed = next.write_quorum();
         if left < needed {
@@ -174,6 +175,7 @@ impl Record {
         if left > MEMBERS_MAX {
             return Err(Illegal::TooMany(left));
         }
+
         next.high = next.high.max(left as u32);
         next.revision = self.revision.next();
         Ok(next)

@@ -105,6 +105,7 @@ impl RoutingTable {
                 })
                 .collect(),
         };
+
         Self {
             version: snapshot.version,
             generation: snapshot.generation,

@@ -192,9 +192,11 @@ impl TransferQueue {
                 }
             }
         }
+
         for (at, before) in overtaken {
             self.waiting[at].overtaken += (started.len() - before) as u32;
         }
+
         let mut handovers = Vec::new();
         for at in started.into_iter().rev() {
             let Some(WaitingTransfer { handover, requested_at, .. }) = self.waiting.remove(at) else {

@@ -499,6 +499,7 @@ impl Search {
             if !free || !needs.allows(*sets) || !seen.insert((*sets, wanted)) {
                 continue;
             }
+
             chain.push(at);
             if first.allows(self.state) {
                 found(chain);

@@ -139,6 +139,7 @@ impl State {
         }
         ours.check_peer(&theirs).map_err(|refusal| (refusal, false))?;
         theirs.check_peer(&ours).map_err(|refusal| (refusal, true))?;
+
         for (at, peer, by_dialler) in [(other, dialler, false), (dialler, other, true)] {
             match self.check_name(at, peer) {
                 Verdict::Peers => {}

@@ -34,6 +34,7 @@ pub(super) async fn drive(network: Weak<Inner>, wake: Arc<Notify>) {
                 Err(std::mem::take(&mut state.calls))
             }
         };
+
         match next {
             Err(calls) => run_calls(&network, calls),
             Ok(next) => {
@@ -69,6 +70,7 @@ fn run_calls(network: &Arc<Inner>, calls: Vec<Call>) {
                 server.serve(&mut batch);
             }
         }));
+
         if outcome.is_err() {
             tracing::error!("message handler panicked, its message is lost");
         }
@@ -242,6 +244,7 @@ impl BulkTransfer {
         let (chunks, stream) = mpsc::channel(4);
         let (reply_to, reply) = oneshot::channel();
         server.serve_bulk(BulkStream::new(from, header, stream, reply_to));
+
         loop {
             let chunk = queue.recv().await.ok_or(LaneError::Lost { maybe_delivered: true })?;
             let (len, last) = match &chunk {
@@ -259,6 +262,7 @@ impl BulkTransfer {
                 break;
             }
         }
+
         let reply = tokio::select! {
             biased;
             reply = reply => reply.map_err(|_| LaneError::Unanswered)?,

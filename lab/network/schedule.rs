@@ -146,6 +146,7 @@ impl State {
         if body.len() > DATA_LEN_MAX {
             return Err((SendError::TooLong { len: body.len(), max: DATA_LEN_MAX }, done));
         }
+
         let settings = &self.nodes[node].settings;
         let Some(it) = self.links.get_mut(&link).map(|link| &mut link.ends[end]) else {
             return Err((SendError::NoSession, done));
@@ -156,6 +157,7 @@ impl State {
             self.nodes[node].counts.overloaded += 1;
             return Err((SendError::Overloaded, done));
         }
+
         let id = it.request_count;
         it.request_count += 1;
         it.request_bytes += body.len();
@@ -163,6 +165,7 @@ impl State {
         it.requests.insert(id, PendingRequest { done, len: body.len(), service, expiry });
         self.nodes[node].sent.add(body.len());
         self.schedule_at(expiry.at, ScheduledEvent::Expire { link, end, id });
+
         let destination = Destination { link, to: 1 - end, lane: Lane::Data };
         self.transmit(destination, ScheduledEvent::Request { link, end: 1 - end, service, id, within, body });
         Ok(())
@@ -214,12 +217,14 @@ impl State {
             self.nodes[from].unsent.push((destination, action));
             return;
         }
+
         let breaks = self.conditions.breaks_per_million;
         let latency = self.latency();
         if breaks > 0 && self.rng.random_range(0..1_000_000) < breaks {
             self.break_link(destination.link);
             return;
         }
+
         let cut = !self.can_reach(from, to);
         let sent_at = self.occupy(from, to, if cut { 0 } else { action.body_len() });
         let Some(end) = self.links.get_mut(&destination.link).map(|link| &mut link.ends[destination.to])
@@ -252,6 +257,7 @@ impl State {
         if before == Stage::Closed {
             return;
         }
+
         it.closed.send_replace(true);
         let requests = std::mem::take(&mut it.requests);
         let node = it.node;
@@ -259,6 +265,7 @@ impl State {
         for PendingRequest { done, .. } in requests.into_values() {
             self.calls.push(Call::Complete(done, Err(LaneError::Lost { maybe_delivered: true })));
         }
+
         let now = self.moment();
         let it = &mut self.nodes[node];
         it.links.remove(&session.peer.node);
@@ -267,6 +274,7 @@ impl State {
             self.notify(node, Event::SessionDown { peer: session.peer, session: session.number, reason });
         }
         self.schedule_dials(node);
+
         if self.links[&link].ends.iter().all(|end| end.stage == Stage::Closed) {
             self.links.remove(&link);
         } else {

@@ -112,10 +112,12 @@ pub(super) fn measure(size: Size) -> Result<TopicLatency, ProcessError> {
     let _: String = founder.read_result()?;
     let Size { partitions, partition_bytes } = size;
     let address: String = founder.execute(&BenchCommand::Fill { partitions, partition_bytes })?;
+
     founder.send(&BenchCommand::WatchHandover)?;
     let mut newcomer = start(Role::Echo, Some(&address))?;
     let _: String = newcomer.read_result()?;
     let _: String = newcomer.execute(&BenchCommand::Join { partitions })?;
+
     let during: RoundTripFigures = founder.read_result()?;
     let alone: RoundTripFigures = founder.execute(&BenchCommand::WatchAlone)?;
     Ok(TopicLatency {
@@ -230,6 +232,7 @@ async fn measure_handover(node: &Node) -> Result<RoundTripFigures, String> {
             return Err("the other node does not join".into());
         }
     }
+
     let begun = Instant::now();
     let snapshot_version = || node.snapshot().map(|snapshot| (snapshot.version, snapshot.steps));
     let mut settled = (snapshot_version(), Instant::now());
@@ -239,6 +242,7 @@ async fn measure_handover(node: &Node) -> Result<RoundTripFigures, String> {
         let (took, is_complete) =
             measure_round_trip(node, &mut pongs, number, PONG_WITHIN).await?.ok_or("no pong arrived")?;
         trips.push(RoundTrip { sent, took, stolen: stolen_time().unwrap_or_default() });
+
         let now = Instant::now();
         // Copying a replica without moving a primary does not change the snapshot.
         if settled.0 != snapshot_version() || !is_complete {
@@ -252,6 +256,7 @@ async fn measure_handover(node: &Node) -> Result<RoundTripFigures, String> {
         }
         tokio::time::sleep(PAUSE).await;
     }
+
     // Trips after the last change do not belong to the handover.
     trips.retain(|trip: &RoundTrip| trip.sent <= settled.1);
     let seconds = round_to_hundredths((settled.1 - begun).as_secs_f64());
@@ -298,6 +303,7 @@ async fn measure_round_trip(
     let number = number.to_string();
     let ping = [PING, number.as_bytes()].concat();
     node.runtime().hub().publish(&control(), ping.into()).map_err(|why| why.to_string())?;
+
     let reply = async {
         loop {
             match pongs.recv().await {

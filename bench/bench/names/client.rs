@@ -43,9 +43,11 @@ pub(in crate::bench) async fn run_commands(
         None => builder,
     };
     let node = builder.start().await.map_err(|why| why.to_string())?;
+
     let address = node.runtime().names().host(|delivery| delivery.reply(Ok(Bytes::new())));
     let client = Client { node, address };
     write_result(&Ok(client.node.address()))?;
+
     while let Some(command) = commands.recv().await {
         match command {
             BenchCommand::Connect => write_result(&client.node.ready().await.map_err(|why| why.to_string()))?,
@@ -111,6 +113,7 @@ impl Client {
                 && snapshot.groups.iter().all(has_all)
                 && self.node.runtime().voters().len() == nodes
         };
+
         // After all replicas exist, primaries may still move to their intended nodes.
         let snapshot_version = || self.node.snapshot().map(|plan| (plan.version, plan.steps));
         let mut settled = (snapshot_version(), Instant::now());

@@ -144,9 +144,11 @@ pub(in crate::bench) async fn run_commands(
         None => builder,
     };
     let node = builder.register::<Page>().start().await.map_err(|why| why.to_string())?;
+
     if to.is_some() {
         return reject_commands(node.address(), commands).await;
     }
+
     write_result(&Ok(node.address()))?;
     while let Some(command) = commands.recv().await {
         match command {

@@ -60,6 +60,7 @@ fn measure_cluster(writes: u64, setting: ReplicationSettings) -> Result<MemoryRu
         let command = BenchCommand::Many { outstanding: OUTSTANDING, count: part };
         let took: f64 = cluster.client.execute(&command)?;
         seconds += took;
+
         let now = take_sample(&cluster, at * 100 / PARTS);
         print_step(&format!(
             "{setting}: {} % of {writes}, {:.0}/s; memory {:?} MB, files {:?} MB",
@@ -70,6 +71,7 @@ fn measure_cluster(writes: u64, setting: ReplicationSettings) -> Result<MemoryRu
         ));
         seen.push(now);
     }
+
     let sum = |seen: &MemorySample| seen.rss_mb.iter().sum::<f64>();
     let warm = seen.get(WARM_PARTS).map_or(0.0, sum);
     let end = seen.last().map_or(0.0, sum);

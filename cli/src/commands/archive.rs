@@ -258,6 +258,7 @@ impl Archive {
             }
             _ => refused(why.to_string()),
         })?;
+
         #[derive(Deserialize)]
         struct Format {
             format: u32,
@@ -270,6 +271,7 @@ impl Archive {
                 "the backup has format {format}, but this version of tumen reads formats up to {FORMAT}; use a newer version"
             )));
         }
+
         let manifest: Manifest = serde_json::from_slice(&text).map_err(unreadable)?;
         for FileInfo { name, .. } in &manifest.files {
             if Path::new(name).file_name().is_none_or(|last| last != name.as_str()) {

@@ -46,6 +46,7 @@ pub(super) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
     let contents = contents(client)?;
     let known: Vec<&str> = contents.kinds.iter().map(|one| &*one.kind).chain(SUBJECTS).collect();
     check_without(&args.without, &known)?;
+
     let kinds: Vec<_> = contents.kinds.iter().filter(|one| !args.without.contains(&one.kind)).collect();
     let unsupported: Vec<&str> = kinds.iter().filter(|one| !one.backs_up).map(|one| &*one.kind).collect();
     if !unsupported.is_empty() {
@@ -57,6 +58,7 @@ pub(super) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
             without.join(" ")
         )));
     }
+
     let unregistered = client.get::<UnregisteredKinds>("/backup")?.value.unregistered;
     for kind in &unregistered {
         eprintln!(
@@ -64,6 +66,7 @@ pub(super) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
              `tumen data salvage` saves it from a stopped node"
         );
     }
+
     let kinds: Vec<&str> = kinds.iter().map(|one| &*one.kind).collect();
     create(&args.dir, args.common.json, |archive| {
         Ok(Manifest { unregistered, ..write(client, args, &contents, &kinds, archive)? })
@@ -172,6 +175,7 @@ fn write(
     let bar =
         bar(u64::from(partitions) * kinds.len() as u64, "{msg} {bar:30} {pos}/{len} partitions, {elapsed}");
     let reader = Reader { client, partitions, missing: Missing::new(client, partitions), bar: &bar };
+
     let mut files = Vec::new();
     for kind in kinds {
         bar.set_message((*kind).to_owned());
@@ -182,12 +186,14 @@ fn write(
         }
         files.push(FileInfo { kind: Some((*kind).to_owned()), ..file.finish()? });
     }
+
     for subject in SUBJECTS.into_iter().filter(|subject| !args.without.iter().any(|name| name == subject)) {
         bar.set_message(subject);
         let file = archive.file(&format!("{subject}.jsonl.gz"))?;
         reader.copy(&format!("/backup/{subject}?gaps=true"), &file)?;
         files.push(FileInfo { subject: Some(subject.to_owned()), ..file.finish()? });
     }
+
     bar.finish_and_clear();
     Ok(Manifest {
         cluster: contents.cluster.clone(),

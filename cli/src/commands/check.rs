@@ -31,12 +31,14 @@ pub(super) fn run(args: &CheckArgs) -> Result<ExitCode, CliError> {
         let warnings = [config.warnings(), &config.check_files()?].concat();
         Ok(warnings.iter().map(ToString::to_string).chain(expiry_warning(&config)).collect())
     });
+
     let (mut problems, warnings): (Vec<String>, Vec<String>) = match checked {
         Ok(warnings) => (Vec::new(), warnings),
         Err(errors) => (errors.problems().iter().map(ToString::to_string).collect(), Vec::new()),
     };
     problems.sort_by_key(|problem| line_of(problem, &args.file));
     let is_valid = problems.is_empty();
+
     if args.json {
         print_line(serde_json::json!({
             "file": args.file.display().to_string(), "valid": is_valid, "problems": problems, "warnings": warnings,
@@ -51,6 +53,7 @@ pub(super) fn run(args: &CheckArgs) -> Result<ExitCode, CliError> {
             count => print_line(format_args!("{file} has {count} problems; a node does not start with it"))?,
         }
     }
+
     Ok(if is_valid { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

@@ -165,6 +165,7 @@ impl Client {
                     .to_owned())
             }
         };
+
         let config = Agent::config_builder()
             .tls_config(https::trusting(&authorities.map_err(CliError::Tls)?))
             .http_status_as_error(false)
@@ -175,6 +176,7 @@ impl Client {
             .timeout_connect(Some(CONNECT_DEADLINE.min(args.timeout)))
             .build();
         let agent = Agent::new_with_config(config);
+
         let mut tokens = tokens(args)?;
         let token = if tokens.is_empty() { None } else { Some(tokens.remove(0)) };
         let mut client = Self { agent, base: args.http.clone(), token, timeout: args.timeout };
@@ -484,6 +486,7 @@ impl<R: io::Read, F: Fn(String) -> CliError> Iterator for EventData<R, F> {
                 Ok(_) => {}
                 Err(why) => return Some(Err((self.on_error)(why.to_string()))),
             }
+
             let line = String::from_utf8_lossy(&line);
             let line = line.trim_end_matches(['\r', '\n']);
             let (field, text) = line.split_once(':').unwrap_or((line, ""));

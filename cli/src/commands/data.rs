@@ -73,6 +73,7 @@ fn check(Source { dir, json }: &Source) -> Result<(), CliError> {
         *counts.entry(name).or_default() += piece.records;
         Ok(())
     })?;
+
     let dir = dir.display();
     if *json {
         print_line(serde_json::json!({ "readable": counts, "damage": damage, "missing": missing }))?;
@@ -87,6 +88,7 @@ fn check(Source { dir, json }: &Source) -> Result<(), CliError> {
             print_line(format_args!("{dir}: no damage"))?;
         }
     }
+
     if damage.is_empty() {
         return Ok(());
     }
@@ -126,6 +128,7 @@ fn write_files(dir: &Path, older_rows: OlderRows, archive: &NewArchive) -> Resul
     for (content, file) in open {
         files.push(finish(&content, file)?);
     }
+
     report.damage.iter().for_each(|what| print_error(&format!("damaged: {what}")));
     let mut manifest = Manifest { files, missing: report.missing, ..Manifest::default() };
     if let Some(snapshot) = report.snapshot {

@@ -159,6 +159,7 @@ fn progress_text(progress: &DrainProgress) -> String {
         "none" => format!("{head} is no longer drained"),
         other => format!("{head} is {other}"),
     };
+
     match progress.children_staying {
         0 => text,
         count => format!(

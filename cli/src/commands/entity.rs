@@ -187,6 +187,7 @@ fn list(client: &Client, args: &ListArgs) -> Result<(), CliError> {
             table(["KIND", "ENTITIES"], all.kinds.iter().map(|one| [one.kind.clone(), one.count.to_string()]))
         });
     };
+
     let mut keys = Vec::new();
     let mut more = true;
     while more && (keys.len() as u64) < args.limit {
@@ -197,9 +198,11 @@ fn list(client: &Client, args: &ListArgs) -> Result<(), CliError> {
         more = page.more && !page.keys.is_empty();
         keys.extend(page.keys);
     }
+
     if args.common.json {
         return Ok(print_line(serde_json::json!({ "keys": keys, "more": more }))?);
     }
+
     for key in &keys {
         // A key comes from the application's users, and must not control the terminal.
         print_line(if key.contains(char::is_control) { format!("{key:?}") } else { key.clone() })?;

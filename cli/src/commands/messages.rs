@@ -159,6 +159,7 @@ fn order(
         ids.push(found.id);
         Ok(())
     })?;
+
     let mut count = 0;
     for id in &ids {
         match carry_out(id) {
@@ -168,6 +169,7 @@ fn order(
             Err(why) => return Err(why),
         }
     }
+
     let text = if args.common.json {
         serde_json::json!({ done: count }).to_string()
     } else {

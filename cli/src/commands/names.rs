@@ -227,6 +227,7 @@ pub(super) fn run_names(client: &Client, json: bool, args: &NamesArgs) -> Result
             return show(&client.get(&path)?, json, worker_table);
         }
     };
+
     match command {
         MetaCommand::List(list) => show(&client.get(&list.path("/meta"))?, json, meta_table),
         MetaCommand::Get(NameArgs { name, .. }) => {

@@ -314,6 +314,7 @@ fn write_files(
         files.iter().partition(|file| file.subject.as_deref() == Some("children"));
     let writing =
         bar(files.iter().map(|file| file.records).sum(), "{msg} {bar:30} {pos}/{len} records, {elapsed}");
+
     if unfinished.stage == RestoreStage::Data {
         if data.iter().any(|file| has_entities(file)) && !archive.manifest.keeps_messages {
             match client.delete(&format!("/backup/messages?restore={}{}", unfinished.id, scope.query())) {
@@ -326,6 +327,7 @@ fn write_files(
             .try_for_each(|file| restore(client, archive, file, scope, &unfinished, counts, &writing))?;
         unfinished = client.post_bytes(&format!("/restore/children?restore={}", unfinished.id), b"")?.value;
     }
+
     children
         .iter()
         .try_for_each(|file| restore(client, archive, file, scope, &unfinished, counts, &writing))?;
@@ -449,6 +451,7 @@ fn restore(
         (None, false) => "&existing=keep",
     };
     let path = format!("{}?restore={id}{existing}{}", path(file), scope.query());
+
     let at = {
         let mut counts = counts.lock();
         counts.iter().position(|count| count.what == file.about()).unwrap_or_else(|| {
@@ -456,6 +459,7 @@ fn restore(
             counts.len() - 1
         })
     };
+
     send(client, archive, file, &path, |done, records| {
         let count = &mut counts.lock()[at];
         count.written += done.written;

@@ -99,8 +99,10 @@ fn export(client: &Client, file: Option<&Path>, no_data: bool) -> Result<(), Cli
     if !no_data {
         print_error(&EXPORT_WARNING);
     }
+
     let mut state = client.get::<ClusterState>("/state")?.value;
     state.check().map_err(|why| client.unexpected(why.to_string()))?;
+
     let missing = Missing::new(client, state.partitions.len() as u32);
     if !no_data {
         for (id, partition) in (0..).map(PartitionId::user).zip(&state.partitions) {
@@ -109,6 +111,7 @@ fn export(client: &Client, file: Option<&Path>, no_data: bool) -> Result<(), Cli
             state.kv.push(kv);
         }
     }
+
     let missing = missing.list();
     if !missing.is_empty() {
         state.format = INCOMPLETE_FORMAT;
@@ -118,6 +121,7 @@ fn export(client: &Client, file: Option<&Path>, no_data: bool) -> Result<(), Cli
         None => write(&export, &mut io::stdout().lock()),
         Some(path) => print_line(write_file(&export, path)?),
     };
+
     if export.missing.is_empty() {
         return Ok(printed?);
     }
@@ -134,12 +138,14 @@ fn write_file(export: &WithGaps<ClusterState>, path: &Path) -> Result<String, Cl
     let mut path = path.to_owned();
     while !export.missing.is_empty() && path.exists() && path.add_extension("incomplete") {}
     let at = |why: io::Error| CliError::File { path: path.clone(), why: why.to_string() };
+
     // The file is replaced only as a whole, so that an interrupted export leaves the old one intact.
     let partial = path.with_added_extension("partial");
     let mut to = BufWriter::new(File::create(&partial).map_err(at)?);
     write(export, &mut to).map_err(at)?;
     to.into_inner().map_err(|why| at(why.into_error()))?.sync_all().map_err(at)?;
     std::fs::rename(&partial, &path).map_err(at)?;
+
     let state = &export.data;
     let changed = match state.kv.iter().filter(|kv| !kv.exact).count() {
         inexact if inexact > 0 && export.missing.is_empty() => {
@@ -195,6 +201,7 @@ fn read_state(path: &Path, accepts_gaps: bool) -> Result<ClusterState, CliError>
     let text = read.map_err(|why| at(format!("the file {why}")))?;
     let mut state: ClusterState =
         serde_json::from_str(&text).map_err(|why| at(format!("the file is not an exported state: {why}")))?;
+
     if state.format == INCOMPLETE_FORMAT
         && let Ok(Gaps { missing, .. }) = serde_json::from_str(&text)
         && !missing.is_empty()
@@ -208,6 +215,7 @@ fn read_state(path: &Path, accepts_gaps: bool) -> Result<ClusterState, CliError>
         state.format = FORMAT;
     }
     drop(text);
+
     if state == ClusterState::default() {
         let why =
             "the JSON in this file is not an exported state; use a file written by `tumen state export`";
@@ -233,6 +241,7 @@ fn import(
     } else {
         &[true, false]
     };
+
     for dry_run in rounds {
         for entries in &pieces {
             let piece = Import { format: FORMAT, entries: entries.clone(), overwrite, dry_run: *dry_run };

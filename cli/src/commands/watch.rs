@@ -56,6 +56,7 @@ pub(super) fn follow(
                 None => break format!("{} ended the stream", client.base()),
             }
         };
+
         print_error(&format!("{cause}; reconnecting"));
         stream = reconnect(client, path)?;
     }

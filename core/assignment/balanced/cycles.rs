@@ -179,6 +179,7 @@ impl<'b, 'a> CycleSearch<'b, 'a> {
                 if place.is_some() {
                     self.relax(self.partition_vertex(partition), label, vertex);
                 }
+
                 let zone = place.map(|place| draft.live.zones[draft.row(partition)[place as usize] as usize]);
                 for node in draft.previous.row(partition) {
                     self.relax_node(partition, zone, *node, label, vertex);

@@ -30,6 +30,7 @@ pub(super) fn choose(draft: &LayoutDraft<'_>, problem: &Problem<'_>) -> Vec<u32>
     if draft.row_width == 0 {
         return Vec::new();
     }
+
     let mut candidates = PrimaryCandidates::of(draft, problem);
     // Each round except the last splits a group, so there are at most as many rounds as nodes.
     let primary_places = loop {
@@ -45,6 +46,7 @@ pub(super) fn choose(draft: &LayoutDraft<'_>, problem: &Problem<'_>) -> Vec<u32>
         );
         let obstacle = flow.run();
         let primary_places = flow.primary_places;
+
         match obstacle {
             Some(obstacle) if candidates.group_count < draft.live.len() => {
                 candidates.split_groups(draft, &primary_places, &obstacle);
@@ -52,6 +54,7 @@ pub(super) fn choose(draft: &LayoutDraft<'_>, problem: &Problem<'_>) -> Vec<u32>
             _ => break primary_places,
         }
     };
+
     (0..).zip(primary_places).map(|(partition, place)| draft.row(partition)[usize::from(place)]).collect()
 }
 
@@ -80,6 +83,7 @@ impl PrimaryCandidates {
             let has_candidate = row.iter().any(may_be_primary);
             let has_warm_candidate =
                 problem.warm_only && row.iter().any(|node| may_be_primary(node) && warm(node));
+
             costs.extend(row.iter().map(|node| {
                 let changed = i64::from(draft.previous.primaries[partition as usize] != *node);
                 match warm(node) {
@@ -91,6 +95,7 @@ impl PrimaryCandidates {
             }));
             costs.resize((partition as usize + 1) * draft.row_width, FORBIDDEN);
         }
+
         let nodes = draft.load.len();
         let rows = draft.partitions as usize;
         Self { costs, group_of_node: vec![0; nodes], group_of_row: vec![0; rows], group_count: 1 }
@@ -111,6 +116,7 @@ impl PrimaryCandidates {
                 possible_counts[*node as usize] += u32::from(*cost != FORBIDDEN);
             }
         }
+
         let mut low = possible_counts.clone();
         let mut high = possible_counts.clone();
         for group in 0..self.group_count {
@@ -142,10 +148,12 @@ impl PrimaryCandidates {
                 primary_counts[draft.row(partition)[place] as usize] += 1;
             }
         }
+
         for partition in 0..draft.partitions {
             if primary_places[partition as usize] != NO_PRIMARY {
                 continue;
             }
+
             let row = draft.row(partition);
             let costs = self.costs_of(draft, partition);
             let least = costs.iter().min().copied().unwrap_or(FORBIDDEN);

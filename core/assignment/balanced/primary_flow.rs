@@ -65,8 +65,10 @@ impl<'b> PrimaryFlow<'b> {
         for (partition, place) in (0..).zip(&primary_places) {
             partitions_by_primary[draft.row(partition)[usize::from(*place)] as usize].push(partition);
         }
+
         let mut nodes_by_group = vec![Vec::new(); groups];
         (0..).zip(group_of).for_each(|(node, group)| nodes_by_group[*group as usize].push(node));
+
         let count = |node: usize| partitions_by_primary[node].len() as u32;
         let within_bounds: Vec<u32> =
             (0..nodes).map(|node| count(node).clamp(low[node], high[node])).collect();
@@ -75,6 +77,7 @@ impl<'b> PrimaryFlow<'b> {
         let balance = |members: &Vec<u32>| members.iter().map(|node| -excess[*node as usize]).sum();
         let pivots: Vec<i64> = nodes_by_group.iter().map(balance).collect();
         excess.extend(pivots);
+
         let potentials = vec![0; nodes + groups];
         Self {
             draft,
@@ -227,11 +230,13 @@ impl<'b> PrimaryFlow<'b> {
             }
             return None;
         }
+
         let pivot = self.pivot_of(from);
         let spare = self.within_bounds[from as usize] < self.high[from as usize];
         if spare && !walk.visited[pivot as usize] && potential(from) == potential(pivot) {
             return Some((pivot, None));
         }
+
         while let Some(partition) = self.partitions_by_primary[from as usize].get(*index).copied() {
             let row = self.draft.row(partition);
             let costs = self.costs_of(partition);

@@ -109,6 +109,7 @@ fn try_take_replica(
     if surplus(draft, donor) == 0 || underfilled.is_empty() {
         return false;
     }
+
     let primary = forecast.primaries[partition as usize];
     let with_role = match pass {
         Pass::SurplusPrimary if primary == donor && forecast.has_too_many(primary) => true,
@@ -120,12 +121,14 @@ fn try_take_replica(
     if with_role && forecast.missing_primaries == 0 {
         return false;
     }
+
     let checks_max = if with_role { PRIMARY_CHECKS_MAX } else { usize::MAX };
     let fits = |receiver: u32| {
         (!with_role || forecast.has_too_few(receiver)) && draft.can_move(partition, donor, receiver)
     };
     let salt = mix(draft.hashes[donor as usize], u64::from(partition));
     let Some(receiver) = underfilled.pick(salt, checks_max, fits) else { return false };
+
     draft.replace_in_row(partition, donor, receiver);
     underfilled.record_replica(receiver);
     forecast.move_primary(partition, if with_role { primary } else { donor }, receiver);

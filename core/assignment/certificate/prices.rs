@@ -136,12 +136,14 @@ impl<'a> Market<'a> {
                 }
             })
             .collect();
+
         for node in old {
             let offer = offers[self.pool_of[*node]];
             if offer < self.prices[*node] && !row.contains(node) {
                 self.prices[*node] = offer;
             }
         }
+
         for (at, offer) in offers.into_iter().enumerate() {
             let mut fell = false;
             for (stale, node) in &self.pools[at].members {

@@ -23,11 +23,13 @@ impl Shares {
         let count = zones.iter().max().map_or(0, |last| last + 1);
         let mut pools = vec![Vec::new(); count];
         (0..).zip(zones).for_each(|(node, zone)| pools[*zone].push(node));
+
         let mut full: Vec<(Level, usize)> = (pools.iter().enumerate())
             .filter(|(_, pool)| pool.len() as u64 * u64::from(cap) > zone_cap)
             .map(|(zone, pool)| (level(weights, &caps, pool.clone(), zone_cap), zone))
             .collect();
         full.sort_by(|a, b| compare(a.0, b.0).then(a.1.cmp(&b.1)));
+
         let mut levels = vec![(0, 1); count];
         let mut remaining_nodes: Vec<usize> = (0..weights.len()).collect();
         let mut left: u64 = total;
@@ -41,6 +43,7 @@ impl Shares {
             left = left.saturating_sub(zone_cap);
             common = level(weights, &caps, remaining_nodes.clone(), left);
         }
+
         remaining_nodes.iter().for_each(|node| levels[zones[*node]] = common);
         let own: Vec<Level> = zones.iter().map(|zone| levels[*zone]).collect();
         Self { zones: zones.to_vec(), zone_cap, ..Self::from_levels(weights, &caps, &own, total) }

@@ -194,6 +194,7 @@ impl Shortages<'_> {
             None => wanted.collect(),
         };
         let needed = record.map_or(counted.len() / 2 + 1, Record::write_quorum);
+
         let working = counted.into_iter().filter(works);
         if working.clone().filter(|node| !full.contains(*node)).count() >= needed {
             Quorum::WithoutFullNodes

@@ -62,12 +62,14 @@ impl Watcher {
         if seen >= configuration.version {
             return Vec::new();
         }
+
         let mut events = Vec::new();
         let kept_after = configuration.kept_after().max(seen);
         if kept_after > seen {
             events.push(WatchEvent::Missed { count: kept_after.0 - seen.0 });
             events.extend(self.present_values(configuration, seen, kept_after));
         }
+
         let changes = configuration.changes_since(kept_after).into_iter().flatten();
         let matching = changes.filter(|change| {
             change.key.as_str().starts_with(&self.prefix) && !is_reserved(change.key.as_str())
@@ -77,6 +79,7 @@ impl Watcher {
             key: change.key.clone(),
             value: change.value.clone(),
         }));
+
         self.seen = Some(configuration.version);
         events
     }

@@ -120,16 +120,19 @@ impl DepartureTracker {
             let id = stable_hash(format!("{term}/{known}/{key}={value:?}").as_bytes());
             Write { id, known, key, expected, value }
         };
+
         let additions = requested.map(|(node, asked)| {
             let value = departures::value(asked.boot, asked.departure);
             write(departures::key(node), ExpectedVersion::Anything, Some(value))
         });
+
         let expired =
             self.remove_at.iter().filter(|(node, at)| **at <= now && !self.requested.contains_key(*node));
         let removals = expired.map(|(node, _)| departures::key(node)).chain(obsolete).filter_map(|key| {
             let version = configuration.get(key.as_str())?.version;
             Some(write(key, ExpectedVersion::Version(version), None))
         });
+
         let writes: Vec<Write> =
             additions.chain(removals).filter(|write| !self.proposed.contains(&write.key)).collect();
         self.proposed.extend(writes.iter().map(|write| write.key.clone()));

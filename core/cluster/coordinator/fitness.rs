@@ -72,16 +72,19 @@ pub(super) fn contenders<'a>(
     if reports.is_empty() && !Programs::differ(members) {
         return None;
     }
+
     let programs = Programs::of(members);
     let mut nodes_tried: BTreeMap<&WorkerId, usize> = BTreeMap::new();
     for worker in reports.values().flat_map(|report| report.workers.keys()) {
         *nodes_tried.entry(worker).or_default() += 1;
     }
+
     let mut weight_by_deficit: BTreeMap<usize, u64> = BTreeMap::new();
     for node in members.iter().map(|member| &member.info).filter(|node| !node.runs_nothing()) {
         *weight_by_deficit.entry(programs.deficit(node)).or_default() += u64::from(node.weight);
     }
     let total: u64 = weight_by_deficit.values().sum();
+
     let contender = |member: &'a Member| {
         let report = reports.get(member.id());
         let deficit = programs.deficit(&member.info);
@@ -95,6 +98,7 @@ pub(super) fn contenders<'a>(
             trial: report.and_then(|report| report.trial),
         }
     };
+
     let leading = members.iter().filter(|member| member.status.may_lead() && member.info.weight > 0);
     Some(leading.map(|member| (member.name(), contender(member))).collect())
 }

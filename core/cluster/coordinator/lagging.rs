@@ -51,6 +51,7 @@ impl Lagging {
         if !self.any_lags(members) {
             return promotable;
         }
+
         // `None`: the member lags everywhere.
         let nothing = BTreeSet::new();
         let serving: BTreeMap<_, _> = (members.iter().filter(|member| member.status.may_serve()))
@@ -63,6 +64,7 @@ impl Lagging {
                 (member.name(), (member.id(), lagging))
             })
             .collect();
+
         for group in &mut promotable.to_mut().groups {
             for (index, assignment) in (0..).zip(&mut group.assignments) {
                 let partition = PartitionId { group: group.id, index };

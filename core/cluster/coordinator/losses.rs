@@ -111,12 +111,14 @@ impl PendingLosses {
             return Err(AskError::NotLost { partition, why });
         }
         let Some(primary) = snapshot.primary(assignment) else { return Err(AskError::Unserved(partition)) };
+
         if self.contains(partition, assignment.epoch) {
             return Ok(Vec::new());
         }
         if self.pending.len() >= LOSSES_MAX {
             return Err(AskError::TooManyLosses(LOSSES_MAX));
         }
+
         let from = primary.id().clone();
         let epoch = assignment.epoch;
         let deadline = now + ACCEPT_WITHIN;
@@ -142,6 +144,7 @@ impl PendingLosses {
         let Some(loss) = self.pending.get_mut(&partition) else {
             return;
         };
+
         // The primary decided by the members that it knows. This node decides by the committed members.
         let alive = |node: &NodeName| {
             let member = snapshot.and_then(|snapshot| snapshot.member(node.as_str()));
@@ -157,6 +160,7 @@ impl PendingLosses {
                 Err(why) => Err(AskError::NotLost { partition, why: why.to_string() }),
             },
         };
+
         match checked {
             Ok(standing) => loss.remaining = Some(standing),
             Err(why) => self.refuse(partition, why),
@@ -180,6 +184,7 @@ impl PendingLosses {
             self.refuse(partition, AskError::Overtaken(partition));
             return None;
         };
+
         let version = next.version;
         let outline = proposals.begin(now.moment, grantor, snapshot, next)?;
         self.proposed = Some(ProposedLoss { partition, version });
@@ -220,6 +225,7 @@ impl PendingLosses {
         else {
             return;
         };
+
         match outcome {
             Some(Outcome::Published { .. }) => {
                 let Some(loss) = self.pending.get(&partition) else { return };
@@ -270,6 +276,7 @@ fn draft_loss(
     let mut draft = Draft::new(&after_loss, snapshot.members.clone());
     draft.prefer_replicas(partition, &after_loss, survivors);
     let renewed = BTreeSet::from([partition]);
+
     let mut next = Snapshot {
         version: snapshot.version.next(),
         term,
@@ -278,6 +285,7 @@ fn draft_loss(
         computed_at: now.unix,
         ..after_loss
     };
+
     // Without disks no replica can be set aside.
     if !snapshot.servers().all(|member| member.info.shows(Mark::InMemory)) {
         let mut losses = AcceptedLosses::recorded_in(snapshot);

@@ -76,6 +76,7 @@ pub(super) fn joining_nodes(
                 (_, Some(_)) => false,
             }
     };
+
     let joining = nodes.present().filter(should_join).map(|seen| seen.info.clone());
     joining
         .filter(|info| reads_format(snapshot.switch_stage(), info) && kinds.admits(snapshot, info))
@@ -103,11 +104,13 @@ pub(super) fn next_members(
         let info = NodeInfo { weight: weight_of(member, nodes, weights), ..member.info.clone() };
         (!expired && !departures.has_handed_over(snapshot, member)).then_some(Member { info, status })
     });
+
     let admitted = admitted.into_iter().map(|info| {
         let drained = departures.get(&info.id).is_some();
         let status = if drained { Status::Leaving } else { Status::Up };
         Member { info: NodeInfo { weight: weights.effective_weight(&info), ..info }, status }
     });
+
     let mut members: Vec<Member> = kept.chain(admitted).collect();
     members.sort_by(|a, b| a.name().cmp(b.name()));
     members

@@ -50,6 +50,7 @@ fn left_out<'a>(
     if group != GroupId::Users || idle.is_empty() || able.is_empty() {
         return Vec::new();
     }
+
     let mut needed = 0;
     // Without replicated state there is no copy to keep.
     if spec.replicated
@@ -61,6 +62,7 @@ fn left_out<'a>(
             (!previous.index_of(member.name()).is_some_and(holds), !member.status.may_lead())
         });
     }
+
     idle.into_iter().skip(needed.saturating_sub(able.len())).map(Member::name).collect()
 }
 

@@ -100,6 +100,7 @@ impl Strategies {
             );
             draft.rows[at] = rows_of(&layout);
         }
+
         primaries.promote(&mut draft, snapshot, |_| true);
         Ok(draft)
     }
@@ -117,10 +118,12 @@ impl Strategies {
         if let Some(stranger) = remove.iter().find(|name| snapshot.member(name.as_str()).is_none()) {
             return Err(AskError::NoSuchNode(stranger.clone()));
         }
+
         let mut members: Vec<Member> = snapshot.members.clone();
         members.retain(|member| !remove.contains(member.name()));
         members.extend((1..).filter_map(|n| imagined_member(n, snapshot, me)).take(add));
         members.sort_by(|a, b| a.name().cmp(b.name()));
+
         let users = snapshot.users();
         let previous = layout_of(snapshot, users);
         let nodes = candidates(departures, users.id, &users.spec, &members, Some(&previous));
@@ -130,6 +133,7 @@ impl Strategies {
         let mut rows = rows_of(&layout);
         primaries.steer(&mut rows, snapshot, &members);
         let layout = Layout::from_names(&rows);
+
         let problem = Problem::new(&nodes, users.spec.partitions, users.spec.replication).after(&previous);
         let moves = (0..users.spec.partitions).filter_map(|index| {
             let from: Vec<NodeName> = previous.names(index).cloned().collect();
@@ -159,6 +163,7 @@ impl Strategies {
                 .filter(|(_, member)| waits(member))
                 .for_each(|(node, _)| node.weight = 0);
         }
+
         let copies_only: Vec<NodeName> =
             members.iter().filter(|m| !m.status.may_lead() || waits(m)).map(|m| m.name().clone()).collect();
         let mut problem = Problem::new(&nodes, spec.partitions, spec.replication);
@@ -166,6 +171,7 @@ impl Strategies {
         problem.copies_only = &copies_only;
         problem.in_sync = in_sync;
         problem.warm_only = in_sync.is_some();
+
         let failed = |why: String| AskError::Strategy { strategy: spec.strategy.clone(), why };
         let assigned = match self.custom.iter().find(|strategy| strategy.name() == spec.strategy) {
             Some(custom) => custom.assign(&problem),

@@ -49,12 +49,14 @@ impl Balance {
             .filter(|member| !member.status.may_lead())
             .map(|member| member.name().clone())
             .collect();
+
         let layout = layout_of(snapshot, group);
         // The layout is compared with itself, which moves nothing. The least possible number of moves then measures the
         // imbalance.
         let mut problem = Problem::new(&nodes, group.spec.partitions, group.spec.replication).after(&layout);
         problem.copies_only = &copies_only;
         let certificate = certify(&problem, &layout);
+
         Self {
             primary_moves: certificate.primary_bound,
             copy_moves: certificate.lower_bound,

@@ -168,6 +168,7 @@ pub(super) fn partition_health(seen: &Seen<'_>) -> Vec<PartitionHealth> {
             Some(told) => told.here,
             None => planned,
         };
+
         let standing = match told.map(|told| told.state) {
             _ if view.is_lost(id, assignment) => Standing::Lost,
             _ if view.primary(assignment).is_none() => Standing::Unserved,
@@ -178,6 +179,7 @@ pub(super) fn partition_health(seen: &Seen<'_>) -> Vec<PartitionHealth> {
             Some(State::Releasing) => Standing::Releasing,
             Some(State::Serving) | None => Standing::Serving,
         };
+
         PartitionHealth {
             id,
             standing,
@@ -189,6 +191,7 @@ pub(super) fn partition_health(seen: &Seen<'_>) -> Vec<PartitionHealth> {
             waiting: told.filter(|told| !told.is_unserved()).map_or(0, |told| told.waiting),
         }
     };
+
     snapshot.partitions().map(health).collect()
 }
 
@@ -208,6 +211,7 @@ pub(super) fn partition_problems(
     .into_iter()
     .flatten()
     .collect();
+
     let wanted = partitions.iter().map(|one| u64::from(one.total)).sum();
     let missing = |one: &PartitionHealth| one.total - one.planned;
     let joining = |one: &PartitionHealth| one.planned.saturating_sub(one.healthy);
@@ -217,6 +221,7 @@ pub(super) fn partition_problems(
     if let Some((troubled, copies)) = lacking(partitions, joining) {
         found.push(Reason::CopiesJoining { troubled, copies, wanted });
     }
+
     // A lag that counts already continues to count until it is below half of the threshold.
     let half = |limit: u64, raised: bool| if raised { limit / 2 } else { limit };
     let behind = half(lag_limit / 2, is_raised("copies_behind"));

@@ -48,6 +48,7 @@ impl KnownKinds {
         if let Some(numbering) = Numbering::recorded_in(snapshot).or_else(adopted) {
             return Ok(numbering);
         }
+
         let mut writers = older_holders(snapshot);
         if let Some(stored) = &self.stored
             && writers.is_empty()
@@ -55,6 +56,7 @@ impl KnownKinds {
         {
             writers = older_holders(stored);
         }
+
         let has_data = snapshot.users().assignments.iter().any(|assignment| !assignment.members.is_empty());
         let greeted =
             |info: &&NodeInfo| Some((info.name().clone(), self.peers.get(&info.id)?.replicated.clone()));
@@ -63,6 +65,7 @@ impl KnownKinds {
             let infer = |info: &&NodeInfo| Ok((info.name().clone(), self.infer_numbering(info, has_data)?));
             found = writers.iter().map(infer).collect::<Result<_, _>>()?;
         }
+
         let Some(first) = found.first() else {
             return if has_data { Err(UnknownNumbering::NoWriter) } else { Ok(self.own_numbering()) };
         };

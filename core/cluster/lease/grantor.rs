@@ -400,8 +400,10 @@ impl Grantor {
         if snapshot.member(from.node.as_str()).is_none_or(|member| member.id() != from) {
             return Err(Refusal::NotMember);
         }
+
         *releases_changed = state.record_releases(request, snapshot);
         state.check_expiry(request)?;
+
         let length = state
             .quorum_ack
             .map(|ack| (ack + self.setting.length).since(now))

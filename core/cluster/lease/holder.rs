@@ -142,6 +142,7 @@ impl Holder {
             self.releases.retain(|partition, released| {
                 same_generation && snapshot.assignment(*partition).is_some_and(|now| now.epoch <= *released)
             });
+
             let not_yet_applied = self
                 .pending_grants
                 .split_off(&SnapshotId { version: applied_snapshot.version.next(), ..applied_snapshot });
@@ -149,6 +150,7 @@ impl Holder {
             if !self.returned {
                 self.lease_end = effective.into_values().fold(self.lease_end, Moment::max);
             }
+
             let former = self.setting;
             self.setting = former.under(snapshot);
             self.config.length = self.setting.length;
@@ -157,6 +159,7 @@ impl Holder {
                 self.next_request_at = self.next_request_at.min(now);
             }
         }
+
         self.publish_changes(now, former_end)
     }
 

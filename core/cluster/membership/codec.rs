@@ -23,6 +23,7 @@ impl foca::Codec<Identity> for Codec {
             Ack, Announce, Broadcast, Feed, ForwardedAck, Gossip, IndirectAck, IndirectPing, Ping, PingReq,
             TurnUndead,
         };
+
         let (tag, indirect_peer, number) = match &header.message {
             Ping(number) => (PING, None, Some(*number)),
             Ack(number) => (ACK, None, Some(*number)),
@@ -36,9 +37,11 @@ impl foca::Codec<Identity> for Codec {
             TurnUndead => (TURN_UNDEAD, None, None),
             Broadcast => return Err(PacketError::Malformed("a message that is never sent")),
         };
+
         let indirect_peer = indirect_peer.map_or(&[][..], Identity::bytes);
         let len = header.src.bytes().len() + header.dst.bytes().len() + indirect_peer.len() + 4;
         ensure_room(&buf, len)?;
+
         buf.put_slice(header.src.bytes());
         buf.put_u16_le(header.src_incarnation);
         buf.put_slice(header.dst.bytes());
@@ -59,6 +62,7 @@ impl foca::Codec<Identity> for Codec {
             } else {
                 None
             };
+
             let message = match (tag, indirect_peer) {
                 (PING, _) => foca::Message::Ping(reader.u8()?),
                 (ACK, _) => foca::Message::Ack(reader.u8()?),

@@ -94,6 +94,7 @@ impl Membership {
         if gossip.indirect_peer.is_some_and(|indirect_peer| indirect_peer.name == self.name().as_str()) {
             return Err(PacketError::Malformed("an indirect probe of the one who is asked"));
         }
+
         let sender = Update::alive(gossip.src, gossip.src_incarnation);
         let new_updates = self.filter_new_updates(&gossip.updates, Some(&sender))?;
         let changed = new_updates.iter().chain(Some(&sender).filter(|sender| self.is_new(sender)));
@@ -101,9 +102,11 @@ impl Membership {
             changed.filter_map(|update| NodeName::new(update.identity.name).ok()).collect::<Vec<_>>();
         let concerns_this_node =
             new_updates.iter().any(|update| update.identity.name == self.name().as_str());
+
         self.swim.handle_data(&packet::encode_filtered(gossip, &new_updates))?;
         self.swim.actions.changed_nodes.extend(changed);
         self.apply_swim_changes(now, Cause::Packet { from: from.as_str() });
+
         self.notify_suspected(&new_updates);
         if concerns_this_node {
             self.send_hello(from.clone());
@@ -121,12 +124,14 @@ impl Membership {
         if new_updates.is_empty() {
             return Ok(());
         }
+
         let concerns_this_node =
             new_updates.iter().any(|update| update.identity.name == self.name().as_str());
         let members = new_updates
             .iter()
             .map(|update| Ok(Member::new(update.identity.decode()?, update.incarnation, update.state)))
             .collect::<Result<Vec<_>, PacketError>>()?;
+
         // The sender of a list sends it to all nodes. So an alive node in it needs no additional gossip, and every other
         // state does.
         let quiet =
@@ -135,6 +140,7 @@ impl Membership {
         self.swim.apply(quiet, false)?;
         self.swim.apply(loud, true)?;
         self.apply_swim_changes(now, Cause::Packet { from: from.as_str() });
+
         self.notify_suspected(&new_updates);
         if concerns_this_node {
             self.send_hello(from.clone());
@@ -184,6 +190,7 @@ impl Membership {
                 new_updates.push(*update);
             }
         }
+
         if !unknown_names.is_empty() {
             self.make_room(unknown_names.len())?;
         }

@@ -163,10 +163,12 @@ impl Membership {
             self.digest.hash = others.wrapping_add(self.swim.identity().hash());
             self.sessions.keys().cloned().collect::<Vec<_>>().into_iter().for_each(|to| self.send_hello(to));
         }
+
         let changed = std::mem::take(&mut self.swim.actions.changed_nodes);
         if changed.is_empty() {
             return;
         }
+
         let name_hashes: Vec<_> = changed.iter().map(|name| stable_hash(name.as_str().as_bytes())).collect();
         let is_changed = |member: &&Member<Identity>| {
             name_hashes.contains(&member.id().name_hash()) && changed.contains(member.id().name())
@@ -177,6 +179,7 @@ impl Membership {
             // Unchanged members are applied again, which has no effect.
             self.swim.members().cloned().collect()
         };
+
         for member in members {
             let name = member.id().name();
             let source = match cause {

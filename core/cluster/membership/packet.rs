@@ -389,6 +389,7 @@ impl<'a> Reader<'a> {
             ANNOUNCE | FEED | GOSSIP | TURN_UNDEAD => None,
             _ => return Err(PacketError::Malformed("a message that is never sent")),
         };
+
         let header = &input[..input.len() - self.0.len()];
         let has_updates = !self.0.is_empty();
         let updates = if has_updates {

@@ -46,6 +46,7 @@ impl<'a> Packet<'a> {
         let mut rest: &[u8] = packet;
         let [kind] = array(&mut rest)?;
         let instance = u64::from_le_bytes(array(&mut rest)?);
+
         match kind {
             0 if rest.is_empty() => Ok(Self::Begin { instance }),
             1 => {

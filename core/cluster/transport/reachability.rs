@@ -104,6 +104,7 @@ pub fn describe_refusal(refusal: &PeerRefusal, by_us: bool) -> String {
     fn sides<T>(by_us: bool, ours: T, theirs: T) -> (T, T) {
         if by_us { (ours, theirs) } else { (theirs, ours) }
     }
+
     match refusal {
         PeerRefusal::Protocol { ours, theirs } => {
             let (here, there) = sides(by_us, ours, theirs);

@@ -421,12 +421,14 @@ impl Relays {
             search.next_at = now + search.wait;
             search.opening = None;
         }
+
         // Another boot keeps its name until its own session has ended.
         let is_replaceable = |it: &Relayed| it.route.peer == route.peer && it.route.session < route.session;
         let is_free = !self.direct.contains_key(&node) && self.sessions.get(&node).is_none_or(is_replaceable);
         let fits = |ours: &Greeting, theirs: &Greeting| {
             is_free && theirs.info.id == route.peer && ours.check_peer(theirs).is_ok()
         };
+
         let (mut effects, theirs) = match (content, ours) {
             (Content::Open(theirs), Some(ours)) if fits(&ours, &theirs) => {
                 let mut effects = self.end(now, &node, End::Replaced);
@@ -439,6 +441,7 @@ impl Relays {
             (Content::Close, _) => return Vec::new(),
             _ => return vec![route.send(Content::Close)],
         };
+
         let silence = SilenceDetector::new(SILENT_AFTER, HEARTBEAT_EVERY);
         self.searches.remove(&node);
         let session = Relayed { route: route.clone(), sent: 0, received: 0, silence, is_disconnected: false };

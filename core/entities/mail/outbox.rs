@@ -79,6 +79,7 @@ impl Outbox {
             if lane.failures > 0 && !is_due {
                 return true;
             }
+
             let mut len = 0;
             let letters = lane.letters.iter().take(BATCH_COUNT_MAX).take_while(|(number, letter)| {
                 // A letter that left before a write quorum has it could outlive its cause (O2).
@@ -90,6 +91,7 @@ impl Outbox {
             if letters.is_empty() && (!is_due || lane.full.is_empty()) {
                 return true;
             }
+
             lane.sent = Some(letters.len());
             batches.push((*target, letters));
             false
@@ -119,6 +121,7 @@ impl Outbox {
             lane.failures = lane.failures.saturating_add(1);
             lane.wake_at = now + PAUSE.after(lane.failures);
         }
+
         // A lane without letters stays while receivers are full, because `fill` would forget them otherwise.
         if lane.letters.is_empty() && lane.full.is_empty() {
             self.lanes.remove(&target);

@@ -124,6 +124,7 @@ impl Directory {
         if self.get(name).map(|claim| claim.number) != replaces {
             return Vec::new();
         }
+
         let mut events = Vec::new();
         let former = self.remove_claim(name);
         if let Some(former) = &former
@@ -138,6 +139,7 @@ impl Directory {
                 will_restart: false,
             });
         }
+
         let number = self.next_number();
         let owner = match spec {
             None => Owner::Actor(holder.clone()),

@@ -57,12 +57,14 @@ impl Directory {
             let root = Record::new(name.clone(), *id, None);
             return Ok(if is_new { vec![self.validate_new_record(&root)?] } else { Vec::new() });
         }
+
         let key = tree::key_of(name);
         let is_current = self.meta(&key).is_some_and(|meta| meta.number == *version);
         if !is_current {
             return Ok(Vec::new());
         }
         let Some(mut record) = record else { return Ok(Vec::new()) };
+
         let child = if record.phase.has_ended() { None } else { self.get(name).and_then(Claim::child) };
         let stage = Stage::of(child);
         let mut stop = None;
@@ -86,6 +88,7 @@ impl Directory {
             }
             Action::Fail(_) | Action::Enrol(_) => return Ok(Vec::new()),
         }
+
         Ok([put(&record)].into_iter().chain(stop).collect())
     }
 

@@ -74,6 +74,7 @@ impl Directory {
         if !is_member(&holder.node) {
             return Err(Refused::NoMember(holder.node.clone()));
         }
+
         let claimed = || Change::Claimed { name: name.clone(), holder: holder.clone(), value: value.clone() };
         match self.get(name) {
             Some(Claim { owner: Owner::Actor(present), number, value: published, .. })

@@ -240,6 +240,7 @@ impl Forest {
             Phase::Escalated(why) if owner.stage == Stage::Running && !has_older_members => Some(why),
             _ => None,
         });
+
         let orders = if let Some(why) = escalated {
             vec![owner.order(Action::Fail(why.clone()))]
         } else if !has_older_members && unsettled().any(|entry| entry.record.phase == Phase::Failed) {
@@ -261,6 +262,7 @@ impl Forest {
                 own().filter(|entry| entry.record.phase.delays_start() && entry.stage != Stage::Stopping);
             held.take(ORDERS_MAX).map(|entry| entry.order(Action::Resume)).collect()
         };
+
         Plan { missing_owner: None, is_restored: false, reads, orders }
     }
 

@@ -21,6 +21,7 @@ impl Content {
         self.0.add_field_names(&mut names);
         let single = names.iter().map(|name| [*name, ""]);
         let pairs = names.iter().flat_map(|one| names.range(..*one).map(move |other| [*one, *other]));
+
         let mut tries = 0;
         let mut encoded = 0;
         let mut bytes = Vec::new();
@@ -34,6 +35,7 @@ impl Content {
                 if is_wanted(&bytes) {
                     return true;
                 }
+
                 tries += 1;
                 encoded += bytes.len();
                 if tries >= TRIES_MAX || encoded >= ENCODED_MAX {

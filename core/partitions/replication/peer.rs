@@ -200,6 +200,7 @@ impl Peer {
         let store_id = self.id.as_ref()?.life;
         let prev = log.position_at(self.next - 1)?;
         let entries = log.batch(self.next, u64::MAX, limits.entries, limits.bytes);
+
         // Later batches leave the timer alone. Otherwise steady writes would postpone the retry of a lost one.
         if self.in_flight() == 0 {
             self.retry_timer = Some(now);
@@ -207,6 +208,7 @@ impl Peer {
         self.last_sent = Some(now);
         self.next += entries.len() as u64;
         self.sent_commit_index = commit_index;
+
         Some(Request::Append {
             fence,
             store_id,

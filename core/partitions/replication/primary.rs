@@ -404,6 +404,7 @@ impl<E: Payload> Primary<E> {
         if self.has_ended() {
             return effects;
         }
+
         let retry_every = self.config.retry_every;
         for at in 0..self.peers.len() {
             let peer = &mut self.peers[at];
@@ -415,6 +416,7 @@ impl<E: Payload> Primary<E> {
                 peer.resend_unacked();
                 peer.find_backlog(now, &self.own.log, self.quorum_index);
             }
+
             // If the log no longer contains the next entry, the replica needs a state snapshot.
             let is_cut = self.opening_sequence > 0
                 && peer.stage == Stage::Streaming
@@ -423,6 +425,7 @@ impl<E: Payload> Primary<E> {
                 self.catch_up(now, at, &mut effects);
             }
         }
+
         self.notify_idle(now, &mut effects);
         self.retry_source(now, |node| can_arrive(node, Awaited::Log), &mut effects);
         self.send_seal_requests(now, &mut effects);

@@ -76,6 +76,7 @@ impl<E: Payload> Primary<E> {
             CopyReport { id: id.clone(), state, sequence: self.log_end_of(id, &progress) }
         };
         let copies: Vec<CopyReport> = record.members.iter().map(member_report).collect();
+
         let answered = copies.iter().filter(|copy| copy.state == CopyState::Here).count();
         let write_quorum = record.write_quorum();
         let seal_quorum = record.seal_quorum();

@@ -131,6 +131,7 @@ impl KeyNote {
                 return Ok(Keyed { key: own_key, ..request });
             }
         };
+
         match first {
             FirstUse::Noted(fingerprint, note)
                 if fingerprint == request.fingerprint || note.digest.matches(&self.digest) =>

@@ -170,6 +170,7 @@ impl OpenRequests {
             Some(note) => note.identify(request, |key| self.first_use(key).or_else(|| stored_use(key)))?,
             None => request,
         };
+
         let identity = RequestIdentity::Keyed(keyed);
         let verdict = self.running_verdict(&keyed).unwrap_or_else(|| match KeyRow::find(rows, keyed.key) {
             Some(row) => row.verdict(&keyed, commit_position),
@@ -179,6 +180,7 @@ impl OpenRequests {
             None if rows.has_room() => RequestVerdict::Run,
             None => RequestVerdict::Overloaded,
         });
+
         if verdict == RequestVerdict::Run {
             self.running.push(identity);
             self.running_notes.extend(note.map(|note| (keyed.key, (keyed, note))));

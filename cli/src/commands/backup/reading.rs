@@ -59,6 +59,7 @@ impl Reader<'_> {
             Err(why) => return Err(why),
         };
         let Some(cut) = cut else { return self.write_kind(WORKER_KIND, "", file) };
+
         let path = &format!("/backup/cuts/{cut}");
         let (is_reading, ended) = mpsc::channel::<()>();
         let written = std::thread::scope(|scope| {
@@ -72,6 +73,7 @@ impl Reader<'_> {
             drop(is_reading);
             written
         });
+
         // Otherwise the copies expire.
         drop(client.delete(path));
         written
@@ -138,6 +140,7 @@ pub(in crate::commands) fn read_records(
 ) -> Result<(), CliError> {
     let no_response = |why: String| CliError::NoResponse { url: client.base().to_owned(), why, order: false };
     let unexpected = |why: serde_json::Error| client.unexpected(why.to_string());
+
     let mut lines = BufReader::new(client.stream(path)?);
     let mut line = Vec::new();
     let mut records = 0;
@@ -159,5 +162,6 @@ pub(in crate::commands) fn read_records(
         }
         line.clear();
     }
+
     Err(no_response(format!("{path} ended after {records} records, before its last line")))
 }

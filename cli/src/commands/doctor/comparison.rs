@@ -19,6 +19,7 @@ pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> V
     let mut found = link_findings(&links);
     let is_cut = |name: &str| links.iter().any(|(a, b)| *a == name || *b == name);
     let is_up = |name: &str| cluster.nodes.iter().any(|node| node.name == name && node.state == "up");
+
     for view in survey.views.values().filter(|view| view.name != survey.contacted) {
         let name = &*view.name;
         let mut add = |code, what, advice| found.push(Finding::new(code, what, advice).about(name));

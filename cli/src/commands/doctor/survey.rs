@@ -49,18 +49,21 @@ impl Survey {
             Err(CliError::Unexpected { .. }) => return Ok(survey),
             views => views?,
         };
+
         if let Some(own) = views.first() {
             survey.contacted.clone_from(&own.name);
             survey.running.insert(own.name.clone());
             survey.views.insert(own.name.clone(), own.clone());
         }
         survey.add(cluster, views);
+
         let remaining = cluster.nodes.iter().filter(|node| !survey.views.contains_key(&node.name));
         let answers: Vec<(String, Answer)> = thread::scope(|scope| {
             let asking: Vec<_> =
                 remaining.map(|node| scope.spawn(move || (node.name.clone(), ask(client, node)))).collect();
             asking.into_iter().filter_map(|asking| asking.join().ok()).collect()
         });
+
         for (name, answer) in answers {
             match answer {
                 Answer::Views(views) => survey.add(cluster, views),
@@ -72,6 +75,7 @@ impl Survey {
                 Answer::Nothing(why) => drop(survey.not_asked.insert(name, why)),
             }
         }
+
         survey
             .not_asked
             .retain(|name, _| !survey.views.contains_key(name) && !survey.restarted.contains(name));

@@ -144,6 +144,7 @@ fn preview_text(preview: &LossPreview) -> String {
         ),
         (_, None) => format!("{id} is lost, and would START EMPTY: no running node has a replica"),
     };
+
     let absent = if preview.state == LossState::Lost { preview.absent.join(", ") } else { String::new() };
     let details = [
         ("older replicas, which would catch up", replica_list(&preview.behind)),

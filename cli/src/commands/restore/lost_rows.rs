@@ -118,6 +118,7 @@ fn choose(list: SetAsideList, names: &[String]) -> Result<Vec<SetAside>, CliErro
             "Repeat the command, or name the entries to use",
         ));
     }
+
     // Versions before 0.1.3 renamed single files in their place.
     let has_replicas = |entry: &SetAside| {
         !entry.name.starts_with("votes-")
@@ -159,6 +160,7 @@ fn download(
         other => other,
     })?;
     let snapshot = read_all(snapshot).map_err(|why| client.unexpected(why.to_string()))?;
+
     let copying =
         bar(entries.iter().map(|entry| entry.bytes).sum(), "copying {bar:30} {bytes}/{total_bytes}");
     let mut copies = Vec::new();
@@ -174,6 +176,7 @@ fn download(
         copies.push(copy);
     }
     copying.finish_and_clear();
+
     lost_rows::read(&copies, snapshot.as_slice()).map_err(file_error(dir))
 }
 

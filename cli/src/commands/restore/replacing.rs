@@ -51,6 +51,7 @@ impl<'a> Replacement<'a> {
                  with --without {kind}"
             )));
         }
+
         let obstacles = lasting(|| {
             let mut reasons = client.get::<ClusterHealth>("/health/cluster")?.value.reasons;
             reasons.retain(|reason| OBSTACLES.contains(&&*reason.code));
@@ -62,6 +63,7 @@ impl<'a> Replacement<'a> {
                 reason.message
             )));
         }
+
         let is_subject = |file: &&FileInfo| {
             file.subject.as_deref().is_some_and(|name| name != "names" && is_replaced(name))
         };

@@ -30,6 +30,7 @@ impl Scope {
                  changed. Finish the upgrade first".into(),
             ));
         }
+
         let lost: Vec<String> =
             lasting(|| lost_partitions(client))?.into_iter().map(|partition| partition.id).collect();
         if !lost.is_empty() {
@@ -39,6 +40,7 @@ impl Scope {
                  `tumen partition accept-loss --all`. Then --partition {lost} restores only them"
             )));
         }
+
         let name_of = |id: &String| {
             client
                 .get::<PartitionDetail>(&format!("/partitions/{}", encoded(id)))

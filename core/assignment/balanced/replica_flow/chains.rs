@@ -64,6 +64,7 @@ impl ReplicaFlow<'_, '_> {
         if walk.visited[self.index(source)] {
             return false;
         }
+
         walk.visited[self.index(source)] = true;
         let mut path = vec![source];
         while let Some(vertex) = path.last().copied() {
@@ -72,6 +73,7 @@ impl ReplicaFlow<'_, '_> {
                 self.move_along(walk, &path);
                 return true;
             }
+
             match self.next_vertex(walk, vertex) {
                 Some(next) => {
                     walk.visited[self.index(next)] = true;

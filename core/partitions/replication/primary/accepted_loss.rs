@@ -75,9 +75,11 @@ impl<E: Payload> Primary<E> {
                 _ => silent.push(ReplicaId { node: peer.node.clone(), life: Life(0) }),
             }
         }
+
         if !silent.is_empty() {
             return Err(LossNotAccepted::NotAnswered(silent));
         }
+
         found.retain(|(id, last)| {
             *last > LogPosition::ZERO && progress.survivors.iter().all(|(known, _)| known != id)
         });

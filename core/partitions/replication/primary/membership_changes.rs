@@ -25,9 +25,11 @@ impl<E: Payload> Primary<E> {
         if self.pending.is_none() && self.has_wanted_members() {
             return;
         }
+
         if self.pending.as_ref().is_none_or(|pending| pending.requested_at.is_none()) {
             self.select_change();
         }
+
         let Some(pending) = &self.pending else { return };
         // A requested change may take effect at any time, so the request is repeated until the outcome is known. This
         // applies even if the new member has failed since, because the next change can only follow this one.
@@ -40,6 +42,7 @@ impl<E: Payload> Primary<E> {
         if !due {
             return;
         }
+
         let epoch = self.record.epoch;
         let revision = self.record.revision;
         let change = pending.change.clone();
@@ -119,6 +122,7 @@ impl<E: Payload> Primary<E> {
         if self.leaving_nodes.is_empty() {
             return None;
         }
+
         let is_leaving = |node: &NodeName| self.leaving_nodes.contains(node);
         let staying = self
             .record
@@ -135,6 +139,7 @@ impl<E: Payload> Primary<E> {
         {
             return None;
         }
+
         let leavers = self
             .record
             .members

@@ -220,6 +220,7 @@ impl<E: Payload> Primary<E> {
         if source.is_outdated(prev) {
             return;
         }
+
         let before = (self.own.last(), self.own.matched());
         match self.own.accept(&self.fence, prev, entries) {
             Ok(()) => {
@@ -261,11 +262,13 @@ impl<E: Payload> Primary<E> {
         {
             return;
         }
+
         source.retries += 1;
         if !changed && source.retries < FETCH_RETRIES_MAX {
             self.fetch(now, effects);
             return;
         }
+
         // Any S members are sufficient. The present source must seal the epoch again before it counts.
         let gone = source.id.clone();
         self.source = None;
