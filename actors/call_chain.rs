@@ -56,10 +56,12 @@ pub(crate) fn called_by<'a>(callers: &CallChain, handler: BoxFuture<'a, Reply>) 
         return handler;
     }
     let Ok(Some(actor)) = HANDLER.try_with(|(actor, _)| actor.clone()) else { return handler };
+
     let handler = scope(actor, callers.clone(), handler);
     if handler.span().is_none() {
         return Box::pin(handler);
     }
+
     let span = handler.span().clone();
     Box::pin(AssertUnwindSafe(handler).catch_unwind().map(move |ended| {
         let outcome = ended.as_ref().map_or(Outcome::Failed, |reply| Outcome::of(reply.as_ref().err()));

@@ -169,10 +169,12 @@ impl Names {
             on_applied,
             each_side_serves,
         } = dependencies;
+
         // Deadlines of calls and pauses before restarts follow the application's time.
         let clock = clock.running();
         let actors = LocalActors::default();
         let reclaims = Arc::new(PendingReclaims::default());
+
         let directories = DirectoryClient {
             me: me.clone(),
             table: table.clone(),
@@ -187,6 +189,7 @@ impl Names {
             transport: transport.clone(),
             each_side_serves,
         };
+
         let registry =
             Registry::new(me.clone(), actors.clone(), directories.clone(), lease_guard.clone(), clock);
         let messenger = Messenger::new(
@@ -198,6 +201,7 @@ impl Names {
             lease_guard.clone(),
             clock,
         );
+
         let children = Children {
             me: me.clone(),
             kinds: kinds.clone(),
@@ -219,6 +223,7 @@ impl Names {
             link: Arc::clone(&supervision_link),
             restore_pause: lease_guard.restore_pause().clone(),
         };
+
         let context = SupervisionContext {
             link: Arc::clone(&supervision_link),
             table: table.clone(),
@@ -236,6 +241,7 @@ impl Names {
             on_applied,
             each_side_serves,
         );
+
         let reclaimer = Reclaimer {
             me,
             table: table.clone(),
@@ -249,9 +255,11 @@ impl Names {
             each_side_serves,
             runtime: tokio::runtime::Handle::current(),
         };
+
         transport.serve(Service::Supervision, supervision_link.clone());
         transport.serve(Service::Directory, Arc::new(peers.clone()));
         transport.serve(Service::Application, Arc::new(messenger.clone()));
+
         let parts = Parts {
             table,
             actors,

@@ -567,9 +567,11 @@ impl Runtime {
                 .map_or_else(|| "no leader has answered yet".to_owned(), |why| why.to_string());
             recovering::recovery_hint(parts).map_or_else(|| why.clone(), |hint| format!("{why}; {hint}"))
         };
+
         if parts.lifecycle.is_ending_tasks() {
             return Err(NotReady::Stopping);
         }
+
         let Some(snapshot) = parts.view.snapshots.newest() else {
             // A new node first sends its lease request to itself, and that refusal explains nothing.
             let is_new = recovering::lineage(parts).is_none() && parts.transport.sessions().is_empty();
@@ -580,6 +582,7 @@ impl Runtime {
             let unknown = parts.runtime.replication.cluster_kinds().known().numbering_of(&snapshot).err();
             return Err(NotReady::NotMember(unknown.map_or_else(refusal, |why| why.to_string())));
         }
+
         if !parts.runtime.lease_guard.is_open() {
             return Err(NotReady::NoLease(refusal()));
         }
@@ -589,6 +592,7 @@ impl Runtime {
         if !self.votes_if_required(&snapshot) {
             return Err(NotReady::NotVoting);
         }
+
         let unreadable = parts.runtime.replication.replicas().unreadable();
         if let Some((partition, why)) = unreadable.first_key_value() {
             let count = unreadable.len();
@@ -596,11 +600,13 @@ impl Runtime {
             let why = why.clone();
             return Err(NotReady::Unreadable { count, partition, why });
         }
+
         let progress = parts.runtime.progress.borrow().clone();
         if progress.version < snapshot.version || !progress.is_complete() {
             let failing = progress.failing.values().next().cloned();
             return Err(NotReady::Starting { running: progress.running, wanted: progress.wanted, failing });
         }
+
         match parts.runtime.replication.completeness().check_caught_up(&snapshot) {
             Some((whole, all)) => Err(NotReady::Copying { whole, all }),
             None => Ok(()),

@@ -255,13 +255,16 @@ impl Replication {
         if self.parts.replicas.kinds().is_empty() || !self.parts.driver.set_epoch_releaser(epoch_releaser) {
             return;
         }
+
         let this = self.clone();
         self.parts.local.spawn(async move { this.run_timers().await });
         let this = self.clone();
         self.parts.local.spawn(async move { this.parts.driver.run_in_sync_updates(update_sender).await });
+
         // The next three tasks watch for the stop themselves, because a write must not be cancelled halfway.
         let this = self.clone();
         task::spawn(async move { this.parts.reclaimer.run_reclaiming().await });
+
         let Some(disk) = self.parts.storage.disk() else { return };
         let handles = || (self.clone(), Arc::clone(disk));
         let (this, disk) = handles();
@@ -272,6 +275,7 @@ impl Replication {
                 this.parts.storage.handle_disk_failed(&disk, &error);
             }
         });
+
         let (this, disk) = handles();
         self.parts.local.spawn(async move {
             TableUpkeep::new(&disk, &this.parts.replicas, &this.parts.capacity).run_checkpoints().await;
@@ -284,6 +288,7 @@ impl Replication {
                 this.parts.storage.handle_disk_failed(&disk, &error);
             });
         }
+
         let this = self.clone();
         self.parts.local.spawn(async move { this.parts.repairs.run_repairs().await });
         let (this, disk) = handles();
@@ -308,22 +313,27 @@ impl Replication {
             .for_each(|disk| disk.files.set_lifts_limit(snapshot.members.iter().all(has_disk)));
         self.parts.local.set_snapshot(snapshot);
         self.parts.transfers.set_all_read_frames(snapshot.oldest_release() >= Release::V0_1_1);
+
         if self.parts.replicas.kinds().is_empty() {
             return;
         }
+
         self.parts.replicas.handle_generation(snapshot.generation);
         self.parts.stalled_disks.follow_snapshot(snapshot);
         // Replicas of another cluster must be gone before any of them receives this snapshot.
         self.handle_cluster(snapshot);
         self.parts.completeness.handle_own_status(snapshot);
+
         self.cluster_kinds().handle_snapshot(snapshot);
         let numbering = self.cluster_kinds().numbering();
         if let Some(disk) = self.parts.storage.disk() {
             disk.store_snapshot(snapshot, numbering.as_ref(), &self.parts.local.me, self.cluster_kinds());
         }
+
         let now = self.parts.local.now();
         // The floors come before the primaries receive the snapshot, because those may request a change at once (Q4).
         self.parts.floors.update_floors();
+
         let leaving = self.parts.local.departures().leaving(snapshot);
         let mut unneeded = Vec::new();
         let index = snapshot.member_index(self.parts.local.me.as_str()).map(|at| at as u32);
@@ -335,6 +345,7 @@ impl Replication {
             if !wanted && !assignment.is_in_sync(&self.parts.local.me) {
                 unneeded.push(partition);
             }
+
             let Some(replica) = self.parts.replicas.get(partition) else { continue };
             let mut out = ReplicaActions::default();
             let record = assignment.record();
@@ -347,11 +358,13 @@ impl Replication {
             replica.handle_replication(now, snapshot, &mut out);
             self.parts.driver.perform(&replica, out);
         }
+
         let nodes = u32::try_from(snapshot.members.len()).unwrap_or(u32::MAX);
         self.parts
             .state_sender
             .start_transfers(&self.parts.driver, self.parts.transfers.handle_members(now, nodes));
         self.parts.state_sender.drop_unneeded_transfers();
+
         self.handle_modes(snapshot);
         self.parts.uncounted.set_unneeded(unneeded);
     }
@@ -379,6 +392,7 @@ impl Replication {
             }
             self.parts.driver.delete_all_replicas();
         }
+
         if known.replace(snapshot.cluster) != Some(snapshot.cluster) {
             disk.store_cluster(snapshot.cluster);
         }
@@ -421,13 +435,16 @@ impl Replication {
             let why = format!("this node has no replica of {partition}");
             return (Err(CallError::NoPartition(why)), LogPosition::ZERO, None);
         };
+
         let read_at = self.parts.local.now();
         let Queried { reply, position, freshness } =
             replica.query(read_at, message, body, self.parts.local.lease_guard.restore_pause());
+
         // A killed process must not forget what a reader has seen.
         if !self.parts.storage.write_journal([&replica]) {
             return (Err(CallError::NotReady), position, None);
         }
+
         // The value is taken first and its age computed afterwards. So a process that froze in between notices that the
         // value is old or that the lease has expired.
         let age = match freshness {
@@ -441,12 +458,14 @@ impl Replication {
     async fn run_timers(&self) {
         let mut ticks = upkeep::Ticks::every(self.parts.replicas.config().retry_every);
         let mut expired = self.parts.local.now();
+
         loop {
             ticks.tick().await;
             let now = self.parts.local.now();
             let expires = now.since(expired) >= EXPIRE_EVERY;
             let disk_lags = self.parts.storage.check_lag();
             self.parts.stalled_disks.apply_stalled_disks();
+
             for replica in self.parts.replicas.all() {
                 let mut out = ReplicaActions::default();
                 self.parts.driver.run_replica_timers(now, &replica, disk_lags, &mut out);
@@ -459,6 +478,7 @@ impl Replication {
                 }
                 self.parts.driver.perform(&replica, out);
             }
+
             if expires {
                 self.parts.kept_copies.expire(&self.parts.replicas, now);
                 self.parts.state_sender.drop_unneeded_transfers();

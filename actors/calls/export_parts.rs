@@ -23,6 +23,7 @@ pub(crate) fn parts_of(
 ) -> (u64, impl Iterator<Item = Reply> + Send + use<>) {
     let record =
         if record.has_collections() { record.with_mark(clock::random_u64().max(1)) } else { record.clone() };
+
     let table = table.clone();
     let owner = record.clone();
     let items = record.collections().collect::<Vec<_>>().into_iter().flat_map(move |id| {
@@ -43,6 +44,7 @@ pub(crate) fn parts_of(
                     None => break,
                 }
             }
+
             if rows.is_empty() {
                 return std::mem::take(&mut has_gap)
                     .then(|| Ok(encode_gap(&format!("items of the entity {:?}", owner.id()))));
@@ -50,6 +52,7 @@ pub(crate) fn parts_of(
             Some(Ok(ExportPart::of_items(&owner, id, rows.iter())))
         })
     });
+
     (record.mark(), std::iter::once(Ok(Bytes::from_owner(record))).chain(items))
 }
 
@@ -68,6 +71,7 @@ pub(crate) fn all_parts(
             Err(error) => Box::new(std::iter::once(Err(error.into()))),
         }
     });
+
     let rows =
         Tray::COLLECTIONS.into_iter().flat_map(move |id| copy.items_and_gaps(id).map(move |row| (id, row)));
     let letters = (0..).zip(rows).filter_map(move |(nth, (collection, scanned))| {
@@ -87,5 +91,6 @@ pub(crate) fn all_parts(
             CallError::Rejected("the request for an entity is malformed; nothing changed".into())
         }))
     });
+
     entities.chain(letters)
 }

@@ -125,6 +125,7 @@ impl KeptReply {
         if delivery.is_cast() {
             return delivery.reply(self.withdraw().unwrap_or(Ok(Bytes::new())));
         }
+
         let deadline = delivery.deadline;
         let call =
             WaitingCall { delivery, watched: watched.clone(), lease_guard: lease_guard.clone(), _room: None };
@@ -140,6 +141,7 @@ impl KeptReply {
             Stage::Waiting(_) | Stage::Over => return call.fail(),
         }
         drop(stage);
+
         // The holder may never look at the reply again, or outlive the instance.
         task::spawn(async move {
             let given_up = timeout_at(deadline, poll_fn(|cx| self.poll_caller_gone(cx)));

@@ -228,6 +228,7 @@ impl Kinds {
         if let Some(pair) = kinds.windows(2).find(|pair| pair[0].name == pair[1].name) {
             return Err(KindsError::Twice(pair[0].name.clone()));
         }
+
         let mut by_message = BTreeMap::new();
         for (at, worker_kind) in kinds.iter().enumerate() {
             for (id, message) in &worker_kind.messages {
@@ -247,6 +248,7 @@ impl Kinds {
                 }
             }
         }
+
         // A message about sessions concerns the whole partition, so any replicated worker can receive it.
         if let Some(first) = kinds.iter().position(WorkerKind::is_replicated) {
             by_message.insert(SessionControl::message(), (first, DuplicateHandling::ReadOnly));

@@ -61,6 +61,7 @@ impl Meter {
             }
             None => return None,
         };
+
         // Until the ballast has its new length, the figures are those of a node without one.
         let held = self.data_dir.as_deref().map_or(0, ballast::len);
         let used = found.used.saturating_sub(held) + stored.files.len;
@@ -69,13 +70,16 @@ impl Meter {
             found.free.map(|free| free.saturating_add(held)).into_iter().chain(allowed).min()
         };
         let available = available_below(self.settings.disk_limit)?;
+
         let garbage = stored.garbage.min(stored.files.len);
         let needs = BallastNeeds { used, data: stored.total(), largest, garbage, unsaved: stored.unsaved };
         let kept =
             self.data_dir.as_deref().map_or(0, |path| ballast::resize(path, needs.wanted_len(available)));
+
         // A node whose limit was lowered below its files could otherwise never merge them.
         self.least_used = self.least_used.min(used);
         let ceiling = self.settings.disk_limit.map(|limit| limit.max(self.least_used + needs.working_room()));
+
         Some(DiskUsage {
             used: used + kept,
             free: available.saturating_sub(kept),

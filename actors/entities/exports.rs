@@ -84,6 +84,7 @@ impl Exports {
         let Export { only, after, len_max } = codec::decode_body(body).map_err(|_| malformed())?;
         let mut page = ExportPage::default();
         let mut room = PAGE_LEN_MAX.min(len_max as usize);
+
         if let Some(PartlyRead { mark, read }) = after.within {
             // The map's lock ends with this statement, because reading a page may wait for the disk.
             let kept = self.lock().get(&mark).map(|kept| Arc::clone(&kept.pages));
@@ -95,11 +96,13 @@ impl Exports {
                     after.id
                 ))
             })?;
+
             self.keep(mark, now + if has_more { KEPT_FOR } else { KEPT_AFTER_END }, pages);
             let within = has_more.then_some(PartlyRead { mark, read: read + parts.len() as u64 });
             let next = (has_more || only.is_none()).then_some(Cursor { within, ..after });
             return encode_reply(&ExportPage { parts, next });
         }
+
         let all = only.is_none().then(|| table.entities_and_gaps(&after.id)).into_iter().flatten();
         let one = only.and_then(|id| table.entity(&id).transpose()).map(|record| record.map(Scanned::Row));
         let mut records = all.chain(one).peekable();
@@ -111,6 +114,7 @@ impl Exports {
                     continue;
                 }
             };
+
             let first = page.parts.len();
             let mut within = None;
             if !record.has_collections() {
@@ -126,12 +130,14 @@ impl Exports {
                     self.keep(mark, now + KEPT_FOR, Arc::new(Mutex::new(pages)));
                 }
             }
+
             room = room.saturating_sub(page.parts[first..].iter().map(Bytes::len).sum());
             if within.is_some() || room == 0 && records.peek().is_some() {
                 page.next = Some(Cursor { id: record.id().to_owned(), within });
                 break;
             }
         }
+
         encode_reply(&page)
     }
 

@@ -82,6 +82,7 @@ impl HandlerRun {
         let handler = pin!(self.activate_and_handle(&oversight));
         let handler = call_chain::scope(Arc::clone(&oversight.id), callers, handler);
         let span = handler.span().clone();
+
         // The overseer catches the panics of polls. This is for the destructors of an interrupted handler.
         let ended = AssertUnwindSafe(handler).catch_unwind().await;
         let result = ended
@@ -94,6 +95,7 @@ impl HandlerRun {
                 entity: None,
                 ending,
             });
+
         trace::end(&span, Step::Handle, Outcome::of(result.reply.as_ref().err()));
         (tag, result)
     }
@@ -104,11 +106,13 @@ impl HandlerRun {
         let kind = &*oversight.kind;
         let activity = trigger.activity();
         let content = oversight.noting.map_or(0, |_| trigger.fingerprint());
+
         if runs_twice && matches!(trigger, Trigger::Message(..) | Trigger::Returned(_) | Trigger::Reminder(_))
         {
             let copy = run_in_vain(kind, instance.scope().for_copy(), stored.clone(), trigger.clone());
             oversight.run(activity, content, copy.boxed()).await?;
         }
+
         let entity = match instance {
             Instance::Live(entity) => entity,
             Instance::NotLoaded(scope) => {
@@ -117,6 +121,7 @@ impl HandlerRun {
                     .await??
             }
         };
+
         let handler = pin!(handle(kind, entity, stored, trigger));
         Ok(oversight.run(activity, content, handler).await??)
     }
@@ -143,11 +148,13 @@ async fn handle(
         // A reminder may act outside the cluster, so a failover must not be able to undo the change that set it.
         entity.scope().log.make_durable(Changes::default()).await?;
     }
+
     let is_last = matches!(trigger, Trigger::Deactivate);
     entity.scope().has_handler_begun = false;
     entity.scope().has_rejected = false;
     // Without the tasks of its `on_activate` an object is incomplete, so a failure drops it.
     let needs_success = entity.scope().spawner.has_staged();
+
     let reply = entity.handle(trigger).await;
     let scope = entity.scope();
     let ending = match &reply {
@@ -155,6 +162,7 @@ async fn handle(
         Err(_) if scope.has_rejected => Ending::Rejected,
         _ => Ending::Handled,
     };
+
     // Appending may read files, so it can't be part of `next_update`, which doesn't wait.
     let mut appended = None;
     if let Some(produced) =
@@ -169,6 +177,7 @@ async fn handle(
             move |table: &Table| super::events::append(table, stored.as_ref(), collection, &events, kept);
         appended = Some(Box::pin(table.fetch(append)).await?);
     }
+
     // A failed handler is encoded too, because its object may stay only if it still equals the stored entity.
     let update = match (next_update(kind, &mut *entity, stored.as_ref(), appended), &reply) {
         (Ok(update), Ok(_)) | (Ok(update @ None), Err(_)) => update,
@@ -177,6 +186,7 @@ async fn handle(
         }
         (Err(why), Ok(_)) => return Err(refused(format!("{why}; the entity is unchanged"))),
     };
+
     let stays = !is_last && (reply.is_ok() || !needs_success) && !entity.scope().is_deleted;
     Ok(HandlerResult { reply, update, entity: stays.then_some(entity), ending })
 }
@@ -199,6 +209,7 @@ fn next_update(
 ) -> Result<Option<Update>, String> {
     let Produced { letters, events, awaits_result, .. } =
         entity.scope().post.produced.take().map(|it| *it).unwrap_or_default();
+
     if entity.scope().is_deleted {
         if !events.is_empty() {
             return Err(
@@ -209,6 +220,7 @@ fn next_update(
         if awaits_result {
             return Err("a handler that deletes its entity can't get the result of an effect; delete it in the method that `then` names".into());
         }
+
         let record = EntityRecord::deletion(&entity.scope().id);
         return Ok((stored.is_some() || !letters.is_empty()).then_some(Update {
             record,
@@ -216,6 +228,7 @@ fn next_update(
             letters,
         }));
     }
+
     let EncodedState { bytes, mut collections, mut items, .. } =
         entity.encode(stored).map_err(|why| format!("the state cannot be encoded: {why}"))?;
     // Every change logs the whole state, but only the changed items of a collection.
@@ -228,6 +241,7 @@ fn next_update(
     if collections.len() > COLLECTIONS_MAX {
         return Err(format!("an entity has at most {COLLECTIONS_MAX} collections with items"));
     }
+
     let EntityScope { id, reminders, post, .. } = entity.scope();
     if let Some(change) = appended {
         kind.counters.events.fetch_add(events.len() as u64, Ordering::Relaxed);
@@ -239,6 +253,7 @@ fn next_update(
     {
         collections.insert(at, collection);
     }
+
     let record = EntityRecord::owning(id, kind.state_version, &bytes, reminders, &collections);
     let has_changed = !items.is_empty()
         || !letters.is_empty()

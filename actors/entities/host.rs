@@ -154,6 +154,7 @@ impl EntityHost {
     fn end_event(&mut self) {
         self.continue_reads();
         self.run_batch();
+
         for round in 1.. {
             if round == ENDED_AT_ONCE {
                 self.alarm.set(Some(self.partition.now.instant));
@@ -170,11 +171,13 @@ impl EntityHost {
         }
         // The limit above may leave ended handlers, and no other event is certain to log them.
         self.run_batch();
+
         self.release_parked();
         self.queues.break_cycles(&self.partition, &mut self.active, &self.alarm);
         if self.mail.is_active() {
             self.move_letters();
         }
+
         self.schedule.fetch(&self.partition, &self.active, &self.reads, &self.lanes);
         // This begins the jobs of this event. What follows from one that has already ended needs another event.
         if self.continue_reads() {
@@ -182,10 +185,12 @@ impl EntityHost {
         }
         let upkeep =
             self.correct_reminders().or(self.partition.records.handle_time(self.partition.now.instant));
+
         // One flush sends all entries of the event. Letters follow it, because they wait for those entries.
         self.partition.log.flush();
         let now = self.partition.now.instant;
         let letters = if self.mail.is_active() { self.send_letters() } else { None };
+
         let scheduled = self.schedule.next_at(&self.partition, &self.active, &self.suspects, &self.lanes);
         let next = [scheduled, upkeep, letters].into_iter().flatten().min();
         // Work that is due and may not begin would raise the alarm without a pause.

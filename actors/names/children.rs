@@ -52,14 +52,17 @@ impl Children {
                 return Err(NameFailure::NoSuchKind { kind: spec.kind, known });
             }
         }
+
         let mut watch = self.table.watch(name);
         // An older primary recognises a child only by exactly its stored specification.
         let stored = self.table.claim(name).and_then(|claim| Some(Arc::clone(&claim.child()?.spec)));
         let spec = stored.filter(|stored| is_same_child(stored, &spec)).unwrap_or_else(|| Arc::new(spec));
         let request = Request::Start { name: name.clone(), spec, value }.in_tree(record);
+
         let request_deadline = deadline.min(Instant::now() + request_within);
         let mut left_count = self.directories.reclaims.left_count();
         let mut accepted = self.directories.send(&request, request_deadline).await?;
+
         loop {
             if let Some(found) = self.table.lookup(name) {
                 return Ok(found);
@@ -70,6 +73,7 @@ impl Children {
                 accepted = self.directories.send(&request, deadline).await?;
                 continue;
             }
+
             if self.table.claim(name).is_none() {
                 return Err(match watch.exit_reason(accepted.number) {
                     Some(Reason::Ignored) => NameFailure::Ignored,
@@ -78,6 +82,7 @@ impl Children {
                     None => NameFailure::StartFailed("it ended immediately".to_owned()),
                 });
             }
+
             match tokio::time::timeout_at(deadline, wait_for_change(&mut watch)).await {
                 Ok(()) => {}
                 Err(_) => return Err(NameFailure::StartTimeout),

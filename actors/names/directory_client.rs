@@ -44,6 +44,7 @@ impl DirectoryClient {
     pub(super) async fn send(&self, request: &Request, deadline: Instant) -> Result<EntryState, NameFailure> {
         let directory = directory_of(request.name());
         let body = encode_body(request);
+
         loop {
             let left_count = self.reclaims.left_count();
             let position = Mutex::new(LogPosition::ZERO);
@@ -64,6 +65,7 @@ impl DirectoryClient {
                 }
                 reply => reply?,
             };
+
             let outcome: DirectoryReply = codec::decode_body(&reply).map_err(|why| {
                 CallError::WorkerFailed(format!("the directory sent a malformed answer: {why}"))
             })?;
@@ -75,6 +77,7 @@ impl DirectoryClient {
                         reached = self.wait_for_position(directory, at, deadline) => reached?,
                         () = self.reclaims.wait_until_left(left_count) => continue,
                     }
+
                     // This node has left the cluster in which the directory answered, so the answer is void.
                     if self.reclaims.left_count() != left_count {
                         continue;

@@ -52,6 +52,7 @@ impl NameMonitor {
             let is_free = claim.is_none() && !was_pending && !reclaims.is_pending(&self.name);
             let instance = claim.as_ref().filter(|claim| claim.node().is_some()).map(|claim| claim.number);
             let end = self.watch.end_after(self.seen);
+
             match end {
                 Some(end) if instance == Some(end.number) => {
                     let _ = tokio::time::timeout(CHECK_STOP_EVERY, self.watch.changed()).await;

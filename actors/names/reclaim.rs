@@ -304,6 +304,7 @@ impl Reclaimer {
         if !self.should_reclaim(one).await {
             return;
         }
+
         while let Some(request) = self.build_request(one) {
             let snapshot = self.peers.snapshots.newest();
             let has_trees = || snapshot.is_none_or(|it| it.oldest_release() >= Release::V0_1_5);
@@ -313,6 +314,7 @@ impl Reclaimer {
             {
                 return self.handle_lost(one, &Refused::NotFound(link.owner.clone()));
             }
+
             let request = request.in_tree(record);
             match self.directories.send(&request, Instant::now() + TRY_WITHIN).await {
                 Ok(EntryState { number: Some(number) }) if matches!(one.kind, ReclaimKind::Child { .. }) => {
@@ -339,6 +341,7 @@ impl Reclaimer {
                     }
                 }
             }
+
             tokio::time::sleep(RECLAIM_RETRY_AFTER).await;
         }
     }
@@ -394,12 +397,14 @@ impl Reclaimer {
         } else {
             tracing::warn!(name = %one.name, reason = %why, "name lost to the joined cluster");
         }
+
         let to = match why {
             Refused::AlreadyRegistered { holder, .. } => Some(holder.clone()),
             _ => None,
         };
         let reason = to.clone().map_or(Reason::Dropped, Reason::Conflict);
         let me = |actor| ActorAddress { node: self.me.clone(), actor };
+
         let (holder, kind) = match &one.kind {
             ReclaimKind::Name { actor } => {
                 let lost = NameLost { name: one.name.clone(), to: to.flatten() };
@@ -416,6 +421,7 @@ impl Reclaimer {
             }
             ReclaimKind::Meta => return,
         };
+
         // If the child ran on another node, that node sends the event.
         if self.each_side_serves && holder.is_none() {
             return;

@@ -80,12 +80,14 @@ impl Trees {
         let deadline = Instant::now() + within;
         let name = &wanted.name;
         let link = self.link_to(owner, rules, deadline).await?;
+
         if self.table.claim(name).is_none() {
             match self.start_linked(wanted, link.clone(), deadline).await {
                 Err(TreeFailure::Name(NameFailure::Refused(Refused::AlreadyRegistered { .. }))) => {}
                 started => return started,
             }
         }
+
         self.directories.catch_up(directory_of(name), deadline).await?;
         while let Some(entry) = self.table.tree_entry(name)
             && Instant::now() < deadline
@@ -94,6 +96,7 @@ impl Trees {
             let claim = self.table.claim(name);
             let same =
                 claim.as_ref().and_then(Claim::child).filter(|it| is_same_child(&it.spec, &wanted.spec));
+
             if entry.stage == Stage::Ending {
                 // The name is free in a moment.
             } else if let Some(child) = same
@@ -113,8 +116,10 @@ impl Trees {
             } else if !self.table.forest(|forest| forest.is_orphan(name)) {
                 break;
             }
+
             tokio::time::sleep(CHECK_EVERY).await;
         }
+
         self.start_linked(wanted, link, deadline).await
     }
 

@@ -66,6 +66,7 @@ const TRUNCATE_AFTER_ENTRIES: u64 = 1024;
 pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodeParts>, StartError> {
     let settings = callers::restrict(settings)?;
     let clock = settings.clock;
+
     // A node that starts with others can recover damaged votes from them. A node that founds a cluster alone cannot.
     let expects_other_nodes = !settings.may_found || settings.bootstrap_expect > 1;
     let if_damaged =
@@ -78,6 +79,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
             .map_err(|error| StartError::Store(error.to_string()))?,
         None => raft_node::open_store(settings.data_dir.as_deref(), &settings.name, &clock, if_damaged)?,
     };
+
     let budget = settings.capacity.budget();
     let default = replication::Config::default();
     let config = replication::Config {
@@ -90,9 +92,11 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         key_retention: settings.key_retention,
         ..default
     };
+
     let id = NodeBoot::new(settings.name.clone(), store.boot());
     let serving_log = ServingLog::new(id.clone(), clock);
     let lease_guard = LeaseGuard::closed(clock, serving_log.clone());
+
     let name_table = NameTable::default();
     let each_side_serves = settings.consistency.is_available();
     let side_options = each_side_serves
@@ -102,16 +106,21 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
             .expect("one kind, with names of its own");
     let kinds = KindsByGroup { users: kinds, names: directories };
     let cluster_kinds = ClusterKinds::new(id.clone(), &kinds.users);
+
     let data_dir = settings.storage();
     let has_disk = data_dir.is_some();
+
     let attempts_file = crashes::file_of(&settings);
     crate::entities::kinds_in(&kinds.users).hosting.overseer.get_or_init(|| lease_guard.overseer().clone());
     let meter = Meter::new(settings.capacity, settings.data_dir.clone(), has_disk);
+
     let replicas =
         LoadedReplicas::load(data_dir, &settings.name, &kinds, cluster_kinds.clone(), &config, budget, clock);
     let replicas = replicas.await.map_err(|error| StartError::Store(error.to_string()))?;
+
     let stored_cluster = founding::stored_cluster(&store, &replicas);
     let was_interrupted = stored_cluster.is_none() && consensus::has_raft_state(&store);
+
     let node_flags = node_flags(&settings, &kinds.users);
     let info = NodeInfo {
         id: id.clone(),
@@ -122,6 +131,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         services: services(&kinds.users, &settings.child_kinds, node_flags),
         protocol: PROTOCOL,
     };
+
     let snapshots = Snapshots::default();
     let identity = Arc::new(ClusterIdentity::new(
         info.clone(),
@@ -132,6 +142,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         stored_cluster,
         settings.coordinator.lease.length,
     ));
+
     let greeter = Greeter {
         groups: settings.groups.clone(),
         modes: kinds.users.modes(),
@@ -144,6 +155,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
     let greet: GreetingFactory = Arc::new(move || store_marks.add_store_marks(greeter.greeting()));
     let connecting = (settings.connect)(Arc::clone(&greet));
     let transport = connecting.await.map_err(StartError::Transport)?.with_relay(greet);
+
     let raft = CurrentRaftNode::start(
         store,
         settings.consensus,
@@ -153,6 +165,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         Arc::clone(&identity),
     );
     let raft = Arc::new(raft.await?);
+
     let state_dir = if settings.is_findable { settings.state_dir } else { None };
     let members_store = state_dir.map(|dir| {
         let data_dir = settings.data_dir.as_deref();
@@ -166,6 +179,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         )
     });
     let former = members_store.as_ref().map(MembersStore::read).unwrap_or_default();
+
     // Discovery may find another seed at any time, so refusals by the known ones are not final.
     let refusing = if settings.discover.is_some() { Vec::new() } else { settings.seeds.clone() };
     // Nodes that wait for the same founder may connect to each other first. They must keep looking for the founder.
@@ -176,11 +190,14 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         ..Seeds::fixed(settings.seeds)
     };
     let members = Members::new(info, &clock, seeds);
+
     let hub = Hub::new(id.clone(), transport.clone(), clock);
     let exchange = Exchange::new(exchange::Config::default(), id.clone(), transport.clone(), clock.running());
+
     let ports = Ports::default();
     let invariant_monitor = InvariantMonitor::start(id.clone());
     let worker_table = WorkerTable::new(serving_log, invariant_monitor.clone());
+
     let replication = Replication::new(
         config,
         settings.pace,
@@ -194,6 +211,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         identity.switch_stage.handle_snapshot(&stored);
         identity.lease.handle_snapshot(&stored);
     }
+
     let entities = crate::entities::worker_kind(crate::entities::EntityKinds::default());
     let built_in = Kinds::new(vec![entities]).expect("one built-in kind");
     let router = Router::new(
@@ -205,6 +223,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         built_in,
     );
     let replica_reads = ReplicaReads::new(replication.clone(), snapshots.clone(), transport.clone());
+
     let applied_snapshot = AppliedSnapshot::default();
     let on_applied: AppliedCallback = {
         let applied_snapshot = applied_snapshot.clone();
@@ -225,12 +244,14 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         on_applied,
         each_side_serves,
     });
+
     // A node without a disk has no data to return with.
     let rejoin_grace = if has_disk { settings.rejoin_grace } else { Duration::ZERO };
     let lifecycle =
         Arc::new(Lifecycle::new(id.clone(), worker_table.clone(), settings.stop_within, rejoin_grace));
     let health = Health::new(id.clone(), settings.health, clock, settings.is_for_development);
     let view = Arc::new(ClusterView::new(snapshots.clone(), applied_snapshot, health));
+
     let founder = settings.may_found.then(|| {
         let config = tumen_core::cluster::founding::Config {
             expected_nodes: settings.bootstrap_expect,
@@ -240,6 +261,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         let logic = FoundingDecision::new(settings.name, config, former.clone());
         Founder::new(settings.cluster, settings.groups, was_interrupted, logic)
     });
+
     let reports = Arc::new(PartitionReports::new(
         id.clone(),
         clock,
@@ -249,6 +271,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         lease_guard.restore_pause().clone(),
         crate::entities::kinds_in(&kinds.users),
     ));
+
     let parts = Arc::new(NodeParts {
         admission: Admission::new(
             clock,
@@ -317,8 +340,10 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         identity,
         raft,
     });
+
     let rebalance = settings.coordinator.rebalance;
     sessions::register_handlers(&parts);
+
     let actors = supervision::ActorSettings {
         coordinator: settings.coordinator,
         membership: settings.membership,
@@ -335,18 +360,21 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         }
     };
     parts.lifecycle.set_supervisor(supervisor);
+
     crashes::start(&parts, attempts_file, has_disk);
     spawn_background_tasks(&parts, &reports);
     let lifecycle = &parts.lifecycle;
     lifecycle.spawn_until_stopping(capacity::measure(Arc::clone(&parts), meter));
     lifecycle.spawn_until_stopping(capacity::follow(Arc::clone(&parts)));
     lifecycle.spawn_until_stopping(periodic_checks::check_invariants(Arc::clone(&parts), rebalance));
+
     parts.transport.start();
     let former = former.into_iter().map(|member| member.address).collect();
     lifecycle.spawn_until_stopping(founding::dial_members(Arc::clone(&parts), former));
     if parts.admission.founder.is_some() {
         lifecycle.spawn_until_stopping(founding::found_cluster(Arc::clone(&parts)));
     }
+
     Ok(parts)
 }
 
@@ -378,6 +406,7 @@ fn node_flags(settings: &Settings, kinds: &Kinds) -> Vec<String> {
             Mark::StrongKind,
         ),
     ];
+
     let shown = flags.into_iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag.service());
     shown
         .chain(settings.listens_on.map(Loopback::service))
@@ -403,6 +432,7 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
     let runtime = &parts.runtime;
     let snapshots = &parts.view.snapshots;
     let configuration = &parts.configuration;
+
     runtime.replication.start(environment::in_sync_update_sender(parts), environment::epoch_releaser(parts));
     if let Some(file) = parts.admission.members_store.clone() {
         let me = parts.id.clone();
@@ -411,15 +441,18 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
         let members = parts.members.clone();
         lifecycle.spawn_until_stopping(members_store::follow(file, me, loopback, snapshots, members));
     }
+
     lifecycle.spawn_until_stopping(Arc::clone(reports).report_lagging());
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_lagging(runtime.ports.coordinator.clone()));
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_lost());
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_conditions());
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_damage());
+
     let watching = Box::pin(disk_stalls::follow(Arc::clone(parts)));
     lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watching);
     let watchdog = Box::pin(actor_troubles::follow(Arc::clone(parts)));
     lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watchdog);
+
     lifecycle.spawn_until_stopping(uncounted_replicas::delete_replaced(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(uncounted_replicas::set_given_up_aside(runtime.replication.clone()));
     lifecycle.spawn_until_stopping(placement_reports::follow(Arc::clone(parts)));
@@ -427,17 +460,20 @@ fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports
     lifecycle.spawn_until_stopping(periodic_checks::follow_connectivity(Arc::clone(parts)));
     lifecycle.spawn_until_stopping(Arc::clone(reports).follow_unreadable(runtime.ports.coordinator.clone()));
     lifecycle.spawn_until_stopping(runtime.names.clone().reconcile_trees());
+
     if parts.identity.each_side_serves() {
         lifecycle.spawn_until_stopping(side_changes::follow(Arc::clone(parts)));
         lifecycle.spawn_until_stopping(legacy::repeat_on_other_sides(Arc::clone(parts)));
         lifecycle.spawn_until_stopping(runtime.names.clone().follow_conflicts());
     }
+
     let failing = Arc::clone(lifecycle);
     let replication = runtime.replication.clone();
     lifecycle.spawn_until_stopping(async move {
         let why = replication.storage().disk_failed().await;
         failing.spawn_fail(format!("its replicas cannot be stored: {why}"));
     });
+
     // The subscription is made here, because Raft's tasks may run before this one.
     lifecycle.spawn_until_stopping(snapshot_distribution::follow_snapshots(
         Arc::clone(parts),

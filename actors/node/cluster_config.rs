@@ -188,6 +188,7 @@ impl ClusterConfig {
         let store = &self.store;
         let mut write = Write { id: clock::random_u64(), known: store.version(), key, expected, value };
         self.publish_write_step(&ConfigWriteStep::Requested { id: write.id, key: write.key.clone() });
+
         // True if an earlier attempt may still take effect.
         let mut may_be_applied = false;
         let mut hint = None;
@@ -216,9 +217,11 @@ impl ClusterConfig {
                 ConfigReply::NotLeader(leader) => hint = leader,
                 ConfigReply::NoQuorum | ConfigReply::CatchUp(..) => {}
             }
+
             // An answer may arrive immediately, and be the same each time, so the loop waits.
             tokio::time::sleep_until(deadline.min(Instant::now() + WRITE_RETRY_DELAY)).await;
         }
+
         let failure = if may_be_applied {
             request::CallError::Timeout { maybe_applied: true }
         } else {

@@ -35,8 +35,10 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
     let mut published = None;
     let mut avoided = BTreeSet::new();
     let mut next_transfer = parts.clock.now();
+
     loop {
         upkeep::sleep(CHECK_EVERY).await;
+
         let votes = parts.raft.store();
         let mut writers = parts.runtime.replication.storage().disk_writes();
         writers.push(votes.writes());
@@ -47,6 +49,7 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
         if published != own && publish(&parts, own) {
             published = own;
         }
+
         let reported = collect_reports(&parts, own);
         let is_calm = reported.is_empty();
         let has_changed = disks.handle_check(reported);
@@ -57,15 +60,18 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
         if is_calm && !has_changed && avoided.is_empty() {
             continue;
         }
+
         let snapshot = parts.view.snapshots.newest();
         let voters = parts.view.voters(&parts.raft.consensus());
         parts.view.health.report_disks(disks.reasons(snapshot.as_deref(), &voters));
+
         let Some(nodes) = disks.nodes_to_avoid(&voters) else { continue };
         if own == Some(Stall::Hung) && parts.clock.now() >= next_transfer {
             next_transfer = parts.clock.now() + TRANSFER_AGAIN_AFTER;
             let successors = voters.difference(&nodes).cloned().collect();
             parts.lifecycle.spawn_until_stopping(transfer_leadership(Arc::clone(&parts), successors));
         }
+
         if watch.is_slow() {
             continue;
         }

@@ -126,6 +126,7 @@ pub(super) fn handle_greeting(parts: &Arc<NodeParts>, peer: &Greeting) {
                 ours = %ours.id, theirs = %theirs.id, node = %peer.info.id,
                 "met an older cluster of the same name: this node drops its own cluster, which has no clients, and joins"
             );
+
             let lifecycle = Arc::clone(&parts.lifecycle);
             let parts = Arc::clone(parts);
             lifecycle.spawn(async move {
@@ -180,6 +181,7 @@ pub(super) async fn leave_cluster(parts: &Arc<NodeParts>, cluster: ClusterId) {
         let _guard = parts.runtime.lock_delivery();
         parts.view.leave_cluster(cluster);
     }
+
     if let Err(error) =
         raft_events::replace_raft_node(parts, |former| parts.raft.recreate_store(former)).await
     {
@@ -188,17 +190,20 @@ pub(super) async fn leave_cluster(parts: &Arc<NodeParts>, cluster: ClusterId) {
             .fail(format!("the data of the former cluster cannot be removed: {error}"))
             .await;
     }
+
     // States can only be merged on another side.
     let states = if parts.identity.each_side_serves() {
         parts.runtime.replication.export_states().await
     } else {
         Vec::new()
     };
+
     // The partitions must finish their writes before those of the next cluster begin.
     let (done, idle) = oneshot::channel();
     parts.runtime.ports.manager.cast(PartitionManagerMsg::LeaveCluster(done));
     // A manager that has failed meanwhile runs no partitions.
     drop(idle.await);
+
     {
         let _guard = parts.runtime.lock_delivery();
         raft_events::withdraw_announcements(parts);
@@ -212,12 +217,14 @@ pub(super) async fn leave_cluster(parts: &Arc<NodeParts>, cluster: ClusterId) {
             .ports
             .coordinator
             .cast(AssignmentCoordinatorMsg::LeftCluster { create_with_one_node, stage });
+
         parts.identity.forget_own_clusters();
         parts.view.snapshots.clear();
         parts.configuration.forget();
         parts.runtime.invariant_monitor.record_left_cluster();
         parts.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::LeftCluster);
     }
+
     if !states.is_empty() {
         parts.lifecycle.spawn_until_stopping(transfer_states(Arc::clone(parts), states));
     }

@@ -80,11 +80,13 @@ impl LeaderRequests {
         let mut hint: Option<NodeName> = None;
         let mut attempt: u32 = 0;
         let cluster = self.view.snapshots.cluster();
+
         loop {
             if cluster.is_some() && self.view.snapshots.cluster() != cluster {
                 // This node has left the cluster that the request belongs to.
                 return Err(LeaderRequestError::NoLeader);
             }
+
             let to = hint.take().or_else(|| self.view.leader());
             let reply = match to {
                 Some(to) if to == self.transport.local().node => {
@@ -101,11 +103,13 @@ impl LeaderRequests {
                 },
                 None => Err(AskError::NotLeader { leader: None }),
             };
+
             match reply {
                 Ok(answer) => return Ok(answer),
                 Err(AskError::NotLeader { leader }) => hint = leader,
                 Err(error) => return Err(error.into()),
             }
+
             if Instant::now() + RETRY_DELAY >= deadline {
                 return Err(LeaderRequestError::NoLeader);
             }

@@ -122,6 +122,7 @@ pub(super) async fn follow(
     let mut snapshots = snapshots.subscribe();
     let mut members = members.subscribe();
     let mut written = None;
+
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
         let view = members.borrow_and_update().clone();
@@ -144,6 +145,7 @@ pub(super) async fn follow(
                 written = Some(now);
             }
         }
+
         let changed = tokio::select! {
             biased;
             changed = snapshots.changed() => changed,

@@ -200,6 +200,7 @@ async fn keep_voters(parts: Arc<NodeParts>, consensus: consensus::Handle) {
     let mut store_ids = StoreIds::default();
     let mut refreshed_at = parts.clock.now();
     let mut ticks = upkeep::Ticks::every(CHECK_VOTERS_EVERY);
+
     loop {
         if leadership
             .wait_for(|current| current.first_entry_applied && !current.is_transferring)
@@ -214,11 +215,13 @@ async fn keep_voters(parts: Arc<NodeParts>, consensus: consensus::Handle) {
             _ = ticks.tick() => {}
             _ = snapshots.changed() => {}
         }
+
         let snapshot = snapshots.borrow_and_update().clone();
         if parts.clock.now().since(refreshed_at) >= STORE_IDS_VALID_FOR {
             store_ids = StoreIds::default();
             refreshed_at = parts.clock.now();
         }
+
         let (present, is_committed) = {
             let metrics = consensus.metrics();
             let metrics = metrics.borrow();
@@ -234,11 +237,13 @@ async fn keep_voters(parts: Arc<NodeParts>, consensus: consensus::Handle) {
         if snapshot.is_none() {
             continue;
         }
+
         let departures = Departures::of(&consensus.state().borrow().state.configuration);
         let Some(next) = voters::next_voters(&member_states, &departures, &present, consensus.store_id())
         else {
             continue;
         };
+
         tracing::info!(from = ?present, to = ?next, "changing the voters");
         let deadline = parts.clock.now() + CHANGE_WITHIN;
         if let Err(error) = consensus.set_voters(&next, deadline).await {

@@ -160,6 +160,7 @@ async fn survey_remains(
         }
         Some(_) => {}
     }
+
     let stored = parts.raft.stored_state().map_err(NotRecovered::Unable)?;
     let known = parts.view.snapshots.newest();
     let committed = stored.state.snapshot.clone();
@@ -170,6 +171,7 @@ async fn survey_remains(
     let Some(snapshot) = newest.or_else(|| parts.runtime.replication.storage().stored_snapshot()) else {
         return Err(NotRecovered::Unable("it has no snapshot; recover from another node".into()));
     };
+
     let mut others = Vec::new();
     let sessions = parts.transport.sessions();
     let reachable: BTreeSet<NodeName> = sessions.iter().map(|session| session.peer.node.clone()).collect();
@@ -179,6 +181,7 @@ async fn survey_remains(
         if !supports_recovery {
             continue;
         }
+
         match parts
             .leader_requests
             .send_to_node(node, ClusterRequest::ListReplicas, LIST_REPLICAS_WITHIN)
@@ -191,11 +194,13 @@ async fn survey_remains(
             _ => tracing::warn!(%node, "node did not report its replicas, recovering as if it had none"),
         }
     }
+
     let held = parts.runtime.replication.replicas().replica_contents();
     let is_synchronous = |partition: tumen_core::ids::PartitionId| {
         snapshot.group(partition.group).is_some_and(|group| group.spec.mode != Mode::Async)
     };
     let remains = recovery::remaining_partitions(&snapshot, &held, &others, is_synchronous);
+
     let mut damaged = BTreeMap::new();
     for member in &snapshot.members {
         let node = member.name();
@@ -204,6 +209,7 @@ async fn survey_remains(
         }
     }
     let better = recovery::best_survivor(&parts.id.node, &held, &others, &damaged);
+
     let is_missing = |name: &NodeName| *name != parts.id.node && !reachable.contains(name);
     let missing = snapshot.servers().map(|member| member.name().clone()).filter(is_missing).collect();
     let lineage = Lineage::from(&*snapshot);
@@ -222,6 +228,7 @@ pub(super) async fn recover(
 ) -> Result<Recovered, NotRecovered> {
     let _guard = parts.raft.recovery_lock.lock().await;
     let (survey, held, stored) = survey_remains(parts).await?;
+
     let unconfirmed: BTreeSet<NodeName> = survey.missing.difference(stopped).cloned().collect();
     if !unconfirmed.is_empty() {
         return Err(NotRecovered::Unconfirmed(unconfirmed));
@@ -234,12 +241,14 @@ pub(super) async fn recover(
         let partitions = survey.remains.iter().filter(|one| one.better.is_some()).count();
         return Err(NotRecovered::Better { node, partitions });
     }
+
     let StoredRaftState { mut state, term, last } = stored;
     if let Some(known) = parts.configuration.of(survey.plan.cluster)
         && known.version() > state.configuration.version()
     {
         state.configuration = known;
     }
+
     let term = Term(term.max(survey.plan.term).max(parts.view.leader_term()).0 + LEAP);
     let random = clock::random_u64();
     let now = parts.clock.unix();
@@ -250,16 +259,19 @@ pub(super) async fn recover(
     let Some(first_snapshot) = next.snapshot.clone() else {
         return Err(NotRecovered::Unable("it has no snapshot".into()));
     };
+
     // Everything that can fail must do so before anything changes.
     let store_id = tumen_core::ids::Life(0);
     consensus::initial_records(store_id, &parts.id.node, &next, term, last + 1)
         .map_err(NotRecovered::Unable)?;
+
     tracing::warn!(
         node = %parts.id, cluster = %survey.plan.cluster, from = %survey.plan.version, to = %first_snapshot.version,
         stopped = %listed(stopped), joining = %listed(&survey.reachable), gives_up,
         "operator ordered a recovery from this node, a new generation begins with its data"
     );
     set_outdated_aside(parts, &survey).await;
+
     let aside = set_aside_dir(parts, survey.lineage);
     let begun = raft_events::replace_raft_node(parts, |former| {
         back_up_votes(former, aside.as_deref())?;
@@ -276,6 +288,7 @@ pub(super) async fn recover(
         parts.lifecycle.spawn_fail(format!("the recovery of the cluster failed: {why}"));
         return Err(NotRecovered::Failed(why));
     }
+
     let recovered = Recovered { lineage: Lineage::from(&*first_snapshot), version: first_snapshot.version };
     let deadline = Instant::now() + SERVES_WITHIN;
     while parts
@@ -290,6 +303,7 @@ pub(super) async fn recover(
         }
         tokio::time::sleep(CHECK_EVERY).await;
     }
+
     // The connected nodes received a greeting of the former generation. They reconnect, and thereby learn of the new
     // one.
     for session in parts.transport.sessions() {

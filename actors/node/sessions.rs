@@ -37,6 +37,7 @@ pub(super) fn register_handlers(parts: &Arc<NodeParts>) {
     });
     parts.members.sessions().subscribe("node", listener);
     parts.members.sessions().follow(transport);
+
     let ports = parts.runtime.ports.clone();
     let weak_parts = Arc::downgrade(parts);
     transport.on_control(
@@ -63,6 +64,7 @@ pub(super) fn register_handlers(parts: &Arc<NodeParts>) {
             }
         }),
     );
+
     let weak_parts = Arc::downgrade(parts);
     transport.on_control(
         Channel::Coordinator,
@@ -74,6 +76,7 @@ pub(super) fn register_handlers(parts: &Arc<NodeParts>) {
             {
                 return;
             }
+
             match frame {
                 // The peer leads another cluster, whose epochs are unrelated to this cluster's.
                 Ok(CoordinatorFrame::RequestRelease(_))
@@ -108,6 +111,7 @@ pub(super) fn register_handlers(parts: &Arc<NodeParts>) {
             }
         }),
     );
+
     let weak_parts = Arc::downgrade(parts);
     transport.on_control(
         Channel::Raft,
@@ -119,6 +123,7 @@ pub(super) fn register_handlers(parts: &Arc<NodeParts>) {
             }
         }),
     );
+
     parts.leader_requests.serve();
     cluster_config::serve(&parts.configuration);
     parts.runtime.exchange.connect(&parts.members);
@@ -126,10 +131,12 @@ pub(super) fn register_handlers(parts: &Arc<NodeParts>) {
 
 fn handle_session(parts: &Arc<NodeParts>, event: transport::Event) {
     use transport::Event as Session;
+
     match event {
         Session::SessionUp { peer, .. } => {
             let node = peer.info.id.clone();
             tracing::info!(%node, address = %peer.info.address, "node connected");
+
             // This must precede every message of the peer.
             parts.rollback_detector.handle_greeting(&peer);
             lease_setting::handle_peer_up(parts, &peer);
@@ -138,6 +145,7 @@ fn handle_session(parts: &Arc<NodeParts>, event: transport::Event) {
             parts.view.record_session(&node, true);
             parts.identity.record_peer_cluster(&node, peer.member_of.clone());
             parts.transport.remember(&node.node, &peer.info.address);
+
             if parts.identity.each_side_serves() {
                 side_changes::handle_peer_up(parts, &peer.info, peer.member_of.clone());
             } else {
@@ -146,6 +154,7 @@ fn handle_session(parts: &Arc<NodeParts>, event: transport::Event) {
                 }
                 parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::PeerUp(peer.info.clone()));
             }
+
             raft_events::announce_leadership_to(parts, &node.node);
             parts.view.events.publish(Event::NodeUp { node });
             legacy::disconnect_if_older(parts, &peer);
@@ -157,6 +166,7 @@ fn handle_session(parts: &Arc<NodeParts>, event: transport::Event) {
             parts.sides.remove_peer(&peer);
             parts.identity.lease.handle_peer_down(&peer.node);
             parts.runtime.replication.cluster_kinds().handle_peer_down(&peer);
+
             parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::PeerDown(peer.clone()));
             probe_leader_crash(parts, peer.clone());
             parts.view.events.publish(Event::NodeDown { node: peer, reason: reason.to_string() });

@@ -238,16 +238,19 @@ impl PendingLosses {
                 parts.runtime.names.handle_directory_lost(*partition);
             }
         }
+
         let leads = parts.raft.consensus().leadership().borrow().is_leader;
         if !leads || self.request_task.as_ref().is_some_and(|task| !task.is_finished()) {
             return;
         }
+
         let due = |(_, since): &(_, &Moment)| now.since(**since) >= ACCEPT_LOSS_AFTER;
         let due: Vec<PartitionId> =
             self.since.iter().filter(due).map(|((partition, _), _)| *partition).collect();
         if due.is_empty() {
             return;
         }
+
         let parts = Arc::clone(parts);
         let lifecycle = Arc::clone(&parts.lifecycle);
         self.request_task = Some(lifecycle.spawn(async move {

@@ -104,6 +104,7 @@ pub(super) async fn follow_snapshots(parts: Arc<NodeParts>, mut snapshots: Recei
         };
         // This node may have left the cluster of this snapshot, or of the previous one.
         previous = previous.filter(|previous| previous.cluster == snapshot.cluster);
+
         let guard = parts.runtime.lock_delivery();
         if parts.view.snapshots.cluster() != Some(snapshot.cluster)
             || parts.view.snapshots.has_left(snapshot.cluster)
@@ -116,6 +117,7 @@ pub(super) async fn follow_snapshots(parts: Arc<NodeParts>, mut snapshots: Recei
             previous = None;
             continue;
         }
+
         legacy::handle_snapshot(&parts, previous.as_deref(), &snapshot);
         lease_setting::handle_snapshot(&parts, previous.as_deref(), &snapshot);
         if snapshot.servers().count() > 1 {
@@ -127,6 +129,7 @@ pub(super) async fn follow_snapshots(parts: Arc<NodeParts>, mut snapshots: Recei
         if parts.view.leader().is_none() {
             parts.view.learn_leader(Some(&snapshot.leader), snapshot.term);
         }
+
         tracing::info!(
             version = %snapshot.version, leader = %snapshot.leader, members = snapshot.members.len(),
             "snapshot applied"
@@ -136,12 +139,14 @@ pub(super) async fn follow_snapshots(parts: Arc<NodeParts>, mut snapshots: Recei
         parts.runtime.ports.manager.cast(PartitionManagerMsg::Snapshot(Arc::clone(&snapshot)));
         parts.runtime.names.handle_snapshot(&snapshot);
         drop(guard);
+
         for member in snapshot.members.iter().filter(|member| *member.name() != parts.id.node) {
             parts.transport.remember(member.name(), &member.info.address);
         }
         if let Some(previous) = &previous {
             lost_members::handle_snapshot(&parts, previous, &snapshot);
         }
+
         parts.view.events.publish(Event::SnapshotApplied {
             snapshot: Arc::clone(&snapshot),
             previous: previous.replace(snapshot),

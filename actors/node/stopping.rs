@@ -70,11 +70,13 @@ pub(super) async fn stop(parts: &NodeParts) {
         parts.lifecycle.tasks_ended().await;
         return;
     }
+
     tracing::info!(node = %parts.id, "stopping, handing over partitions and children");
     if parts.lifecycle.failure().is_some() {
         // A failed node no longer serves, and cannot commit anything.
         return close(parts, deadlines.all).await;
     }
+
     tokio::select! {
         biased;
         () = hand_over(parts, deadlines) => {}
@@ -87,8 +89,10 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     let names = &parts.runtime.names;
     let table = &parts.runtime.worker_table;
     names.stop_children_by(deadlines.handovers);
+
     let half = || sleep(time_until(deadlines.hooks) / 2);
     let workers_finish = || !table.handovers().is_empty();
+
     while_others_stay(parts, patience(parts, deadlines, workers_finish), hand_over_partitions(parts)).await;
     while_others_stay(parts, patience(parts, deadlines, || is_leaving(parts)), hand_over_children(names))
         .await;
@@ -97,15 +101,18 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
         // A new leader that runs version 0.1.0 does not know yet that this node is leaving.
         while_others_stay(parts, half(), hand_over_partitions(parts)).await;
     }
+
     // The remaining children end first, because their hooks may call workers and entities.
     let for_children = time_until(deadlines.hooks) * 3 / 4;
     if tokio::time::timeout(for_children, names.stop_children()).await.is_err() {
         tracing::warn!(within = ?for_children, "children did not stop in time, their node stops");
     }
+
     // Casts may be for the workers that remain on this node.
     let router = &parts.runtime.router;
     let _ = tokio::time::timeout(time_until(deadlines.hooks) / 2, router.flush_casts()).await;
     stop_hooks::stop_remaining(table, &parts.runtime.lease_guard, deadlines.hooks).await;
+
     while_others_stay(parts, sleep(time_until(deadlines.all) / 2), names.flush_casts()).await;
     if successors(parts).is_empty() {
         let _ = tokio::time::timeout_at(deadlines.handlers, wait_for_stopping_peers(parts)).await;
@@ -123,16 +130,19 @@ async fn wait_for_stopping_peers(parts: &NodeParts) {
             partitions.extend(led.filter(|partition| partition.group == GroupId::Users).take(PROBES_MAX));
         }
     }
+
     loop {
         let probes =
             partitions.iter().map(|partition| parts.runtime.router.running_workers(*partition, PROBE_WITHIN));
         let mut answers = join_all(probes).await.into_iter();
         partitions.retain(|_| answers.next().is_some_and(|answer| answer.is_ok()));
+
         // A node that inherits a partition after its hooks serves it until it ends. Such nodes would wait for themselves, or
         // for each other.
         if let Some(newest) = parts.view.snapshots.newest() {
             partitions.retain(|partition| newest.primary_of(*partition) == snapshot.primary_of(*partition));
         }
+
         if partitions.is_empty() {
             return;
         }
@@ -218,22 +228,26 @@ async fn close(parts: &NodeParts, deadline: Instant) {
     parts.runtime.router.end_sessions();
     parts.runtime.names.handle_stopped();
     parts.runtime.router.handle_stopped();
+
     // No reply leaves the node after this line. Only then may it return its lease.
     parts.lifecycle.close_workers();
     parts.members.leave().await;
     parts.lifecycle.stop_actors().await;
     sleep(LEASE_RETURN_DELAY).await;
+
     tracing::debug!("stopping, closing the Raft node");
     parts.lifecycle.end_tasks();
     parts.raft.stop().await;
     parts.runtime.replication.stop();
     parts.hub.close();
     parts.runtime.exchange.close();
+
     tracing::debug!("stopping, closing the sessions with other nodes");
     parts.transport.stop().await;
     // No further request can arrive, so the replicas' data is final and matches all answers.
     parts.runtime.replication.disk_writer().close().await;
     parts.lifecycle.close_tasks(deadline).await;
+
     tracing::info!(node = %parts.id, "node stopped");
 }
 
@@ -266,11 +280,13 @@ async fn hand_over_vote(parts: &NodeParts) {
     let mut metrics = consensus.metrics();
     let mut snapshots = parts.view.snapshots.subscribe();
     let mut store_ids = StoreIds::default();
+
     loop {
         let current = metrics.borrow_and_update().clone();
         let snapshot = snapshots.borrow_and_update().clone();
         let name = &parts.id.node;
         let store_id = consensus.store_id();
+
         // Raft does not inform a node that loses its voting right about the end of the change. The leader does.
         let is_excluded = parts.view.is_excluded_from_voters(name, &current);
         let no_longer_votes =
@@ -278,6 +294,7 @@ async fn hand_over_vote(parts: &NodeParts) {
         if no_longer_votes {
             return;
         }
+
         let Some(snapshot) = snapshot else { return };
         let member_states = store_ids.member_states(parts, &consensus, &snapshot).await;
         if !voters::waits_for_successors(
@@ -289,6 +306,7 @@ async fn hand_over_vote(parts: &NodeParts) {
         ) {
             return;
         }
+
         tracing::debug!(
             voters = ?current.voters, joint = current.joint,
             "waiting until other nodes vote in place of this one"

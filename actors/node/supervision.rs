@@ -67,6 +67,7 @@ pub(super) async fn start(
     let actors = Arc::new(actors);
     let control = parts.transport.control_runtime();
     let application = Handle::current();
+
     macro_rules! child {
         ($name:literal, $start:ident, $runtime:ident) => {{
             let parts = Arc::clone(parts);
@@ -79,6 +80,7 @@ pub(super) async fn start(
             })
         }};
     }
+
     let children = vec![
         child!("LeaseKeeper", start_lease_keeper, control),
         child!("Membership", start_membership, control),
@@ -90,6 +92,7 @@ pub(super) async fn start(
         child!("DistributedSupervisor", start_distributed_supervisor, application),
         child!("HealthMonitor", start_health_monitor, application),
     ];
+
     let stop_within = parts.lifecycle.stop_within;
     let parent = actors.supervisor.clone();
     NodeSupervisor::start_under(
@@ -109,12 +112,14 @@ async fn start_lease_keeper(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place:
             LeaseFrame::Reply(_) => return,
         });
     });
+
     let weak_parts = Arc::downgrade(&parts);
     let on_newer_snapshot = Arc::new(move |version| {
         if let Some(parts) = weak_parts.upgrade() {
             snapshot_distribution::catch_up(&parts, version);
         }
     });
+
     let lease = parts.runtime.lease.clone();
     let lease_guard = parts.runtime.lease_guard.clone();
     let transport = parts.transport.clone();
@@ -125,10 +130,12 @@ async fn start_lease_keeper(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place:
     let may_grant: GrantorFilter = Arc::new(move |node| {
         weak_parts.upgrade().is_some_and(|parts| !parts.identity.is_of_other_side(node))
     });
+
     let keeper =
         LeaseKeeper::new(lease, lease_guard, transport, to_self, on_newer_snapshot, stopping, may_grant);
     let keeper = place.spawn(keeper).await?;
     parts.runtime.ports.lease_keeper.attach(keeper.clone());
+
     let leader = parts.view.leader();
     if let Some(leader) = leader {
         parts.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::Leader(leader));
@@ -164,14 +171,17 @@ async fn start_coordinator(
     let strategies = Arc::clone(&actors.strategies);
     let coordinator_factory = Arc::new(move || Coordinator::new(info.clone(), config.clone(), strategies()));
     let environment = Arc::new(NodeEnvironment::new(&parts));
+
     let coordinator =
         AssignmentCoordinator::new(parts.clock, parts.transport.clone(), environment, coordinator_factory);
     let coordinator = place.spawn(coordinator).await?;
     parts.runtime.ports.coordinator.attach(coordinator.clone());
+
     let up = parts.members.sessions().up().into_iter();
     for peer in up.filter(|peer| !parts.identity.is_of_other_side(&peer.info.id)) {
         parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::PeerUp(peer.info));
     }
+
     let consensus = parts.raft.consensus();
     let leadership = consensus.leadership().borrow().clone();
     let control = Arc::clone(&consensus.state().borrow().state);
@@ -181,6 +191,7 @@ async fn start_coordinator(
         term: leadership.term,
         first_entry_applied: leadership.first_entry_applied,
     });
+
     Ok(coordinator.get_cell())
 }
 
@@ -208,8 +219,10 @@ async fn start_manager(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, place:
             ractor::ActorRuntime::spawn_linked_instant(None, worker, info, manager)
         }),
     };
+
     let manager = place.spawn(manager).await?;
     parts.runtime.ports.manager.attach(manager.clone());
+
     if let Some(snapshot) = parts.view.snapshots.newest() {
         parts.runtime.ports.manager.cast(PartitionManagerMsg::Snapshot(snapshot));
     }
@@ -266,6 +279,7 @@ async fn start_health_monitor(
             parts.view.events.publish(Event::HealthChanged { change });
         }
     });
+
     let monitor = HealthMonitor::new(parts.view.health.clone(), source, listener);
     let monitor = place.spawn(monitor).await?;
     Ok(monitor.get_cell())

@@ -173,6 +173,7 @@ impl Comparisons {
         let progress = ReplicationProgress::of(&replica)?;
         let is_late = |node: &NodeName| late.iter().find(|(late, _)| late == node).map(|(_, acked)| *acked);
         let nodes: Vec<NodeName> = progress.acknowledged.into_iter().map(|(node, _)| node).collect();
+
         let up_to_date = nodes.iter().filter(|node| is_late(node).is_none());
         let holds = up_to_date.map(|node| async move {
             match self.peers.ask(node, ReplicaRequest::PauseApply(partition), REQUEST_WITHIN).await {
@@ -184,10 +185,12 @@ impl Comparisons {
         let own = self.hold_local_state(partition);
         // A partition without any usable replica must appear in the report too.
         let at = pick_position(positions.into_iter().flatten().chain(own)).unwrap_or(LogPosition::ZERO);
+
         // This sends them the commit index immediately.
         let now = self.local.now();
         let disk_lags = self.storage.check_lag();
         self.driver.drive(&replica, |out| self.driver.run_replica_timers(now, &replica, disk_lags, out));
+
         let within = time_to_hash(&replica);
         let hash_requests = nodes.iter().map(|node| async move {
             if !self.peers.is_connected(node) {
@@ -203,6 +206,7 @@ impl Comparisons {
         });
         let (own, others) =
             tokio::join!(self.hash_local_state(partition, at), futures_util::future::join_all(hash_requests));
+
         let passed = others.iter().flatten().chain([&own]).any(|found| matches!(found, Found::Passed(_)));
         let hash = match own {
             Found::Hash(hash) => Some(hash),

@@ -216,10 +216,12 @@ impl Repairs {
         {
             self.damage.report(partition, DamageReport::of(&error));
         }
+
         on_thread(&table, Table::check_faults).await?;
         if !table.needs_repair() {
             return Ok(());
         }
+
         let age = self.local.now().since(attempts.first_at);
         if let Some(error) = table.fault().filter(|error| !error.is_damage() && age < ERRORS_LAST_AFTER) {
             return Err(error);
@@ -227,6 +229,7 @@ impl Repairs {
         if !table.has_lasting_fault() {
             table.set_outlook(Outlook::Lasting);
         }
+
         let Fetched { gaps, obstacles } = self.fetch_gaps(disk, replica, &mut attempts.laggards).await?;
         if gaps.missing.is_empty() {
             table.set_outlook(Outlook::Lasting);
@@ -241,6 +244,7 @@ impl Repairs {
             }
             return self.rewrite(disk, replica).await;
         }
+
         let ranges = listed(&gaps.missing);
         let cause = table.damage().unwrap_or_default();
         let report = match obstacles.is_empty() {
@@ -250,6 +254,7 @@ impl Repairs {
                 DamageReport::new(Stage::Waiting, &format!("{}, and it lacks {ranges}", obstacles.join(", ")))
             }
         };
+
         // A read on another replica than the primary may still be answered there.
         let is_primary = replica.primary_status().borrow().phase.is_some();
         let is_final = report.stage == Stage::Lost || is_primary && age >= WAITING_MAX;

@@ -121,10 +121,12 @@ impl Driver {
             if updates.is_empty() {
                 continue;
             }
+
             for InSyncUpdate { partition, epoch, change, .. } in &updates {
                 tracing::debug!(%partition, %epoch, ?change, "requesting a change of the replica set");
             }
             let records = update_sender(updates, UPDATES_WITHIN).await;
+
             let now = self.local.now();
             for (partition, record) in records {
                 let Record { epoch, revision, members, .. } = &record;
@@ -177,6 +179,7 @@ impl Driver {
         if !self.storage.disk().is_some_and(|disk| disk.is_real()) {
             return self.renew_replica(replica, Some(fence));
         }
+
         replica.step_down(&fence, &mut ReplicaActions::default());
         let this = Arc::clone(self);
         let replica = Arc::clone(replica);
@@ -238,6 +241,7 @@ impl Perform for Arc<Driver> {
             past_phases,
             discarded,
         } = out;
+
         if let Some(disk) = self.storage.disk() {
             if let Some(is_urgent) = disk_write {
                 disk.queue_write(replica, is_urgent);
@@ -246,6 +250,7 @@ impl Perform for Arc<Driver> {
                 disk.queue_state_write(replica);
             }
         }
+
         if let Some(InMode { mode, value: duration }) = prepare_duration {
             self.phase_stats.record_prepared(mode, duration);
         }
@@ -255,6 +260,7 @@ impl Perform for Arc<Driver> {
         if let Some(SeenPrimary { fence, boot }) = new_primary {
             self.invariant_monitor.record_remote_serving(fence, &boot);
         }
+
         // `ready_nodes` is left out, because `send_entries` writes the journal once for a whole frame.
         let sends_messages = !(requests.is_empty()
             && state_snapshots.is_empty()
@@ -268,6 +274,7 @@ impl Perform for Arc<Driver> {
             }
             return;
         }
+
         // From here on the journal has everything that the messages promise.
         if let Some(fence) = discarded {
             self.discard(replica, &fence);
@@ -275,6 +282,7 @@ impl Perform for Arc<Driver> {
         for SlottedReply { slot, reply } in written_replies {
             slot.fill(reply);
         }
+
         for (to, request) in requests {
             self.peer_queues.get_or_start(self, to).send(request);
         }
@@ -285,10 +293,12 @@ impl Perform for Arc<Driver> {
             self.state_sender.send_state_snapshot(self, replica, to, header);
         }
         self.in_sync_updates.push(in_sync_updates);
+
         for waiter in committed_waiters {
             // The receiver may have stopped waiting.
             let _ = waiter.send(());
         }
+
         if replies.is_empty() {
             return;
         }

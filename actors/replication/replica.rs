@@ -349,15 +349,18 @@ impl LocalReplica {
                     }
                 }
             }
+
             let announced = inner.standing.handle_request(from, &request, out);
             let mut answer = inner.role.handle_request(now, &inner.config, request, effects);
             inner.standing.handle_answered(now, announced, &answer.reply);
+
             if let CopyReply::StateSnapshot { header, .. } = &mut answer.reply {
                 // The present state is newer than the last saved one, and it is committed too.
                 inner.apply_committed();
                 header.position = inner.applied.position();
                 out.state_snapshots.push((from.node.clone(), *header));
             }
+
             // The caller holds the answer back only after this event, so `request_writes` cannot see that one waits.
             if answer.after.is_some() {
                 out.disk_write = Some(true);
@@ -400,11 +403,13 @@ impl LocalReplica {
             // Another version of the application wrote it. This replica keeps the bytes as safely as any other.
             Err(why) => (State::unreadable(kinds, self.partition, header.position, image.clone()), Some(why)),
         };
+
         if image.rows.is_some_and(|rows| rows.stored().is_none()) && !state.has_kinds_of_all_rows() {
             let why =
                 "this node has no data directory, and so cannot keep rows that its program does not read";
             return Err(StateError::Snapshot(why.into()));
         }
+
         self.with(out, |inner, effects, out| {
             let (installed, answer) = match &mut inner.role {
                 Role::Secondary(replica_log) => {
@@ -418,6 +423,7 @@ impl LocalReplica {
                 }
                 Role::Changing => (false, None),
             };
+
             if installed {
                 inner.applied.replace(state, state_error);
             }
@@ -427,6 +433,7 @@ impl LocalReplica {
                 }
                 disk_state.handle_state_written(header.position, record, installed);
             }
+
             if answer.as_ref().is_some_and(|answer| answer.after.is_some()) {
                 out.disk_write = Some(true);
             }
@@ -503,9 +510,11 @@ impl LocalReplica {
             if matches!(&inner.role, Role::Primary(primary) if *primary.logic.fence() == fence) {
                 return;
             }
+
             inner.step_down();
             // The mode comes before the primary, because it decides whether the own seal waits for the disk (R3).
             inner.set_mode(inner.kinds.mode_of_log(mode), out);
+
             let Role::Secondary(replica_log) = std::mem::replace(&mut inner.role, Role::Changing) else {
                 return;
             };
@@ -543,6 +552,7 @@ impl LocalReplica {
             (Some(since), Freshness::ConfirmedAt(at)) => Freshness::ConfirmedAt(at.min(since)),
             (_, freshness) => freshness,
         };
+
         match inner.applied.error() {
             None => {}
             Some(StateError::Unnumbered) => {
@@ -560,11 +570,13 @@ impl LocalReplica {
                 };
             }
         }
+
         let state = Arc::clone(inner.applied.state());
         // A recovery may have lost the configuration that an earlier mark waits for.
         let generation = inner.role.replica_log().sealed_fence().generation;
         // The state may stay locked for a whole snapshot, and the log must continue meanwhile.
         drop(inner);
+
         let state = state.lock();
         if self.partition.group == GroupId::Users
             && (!pause.has_version(state.sessions().restore_mark(Some(generation))) || pause.blocks_calls())
@@ -598,6 +610,7 @@ impl LocalReplica {
         let id = replica_log.id().clone();
         let former = replica_log.former_store_ids().to_vec();
         let last = replica_log.last();
+
         HeldReplica {
             partition: self.partition,
             replica: id,
@@ -730,6 +743,7 @@ impl Inner {
         if self.applied.error().is_some() && !self.read_unnumbered_state() {
             return;
         }
+
         match &mut self.role {
             Role::Secondary(replica_log) => {
                 let fence = self.standing.last_fence();
@@ -750,6 +764,7 @@ impl Inner {
         if let Some(disk_state) = &mut self.disk_state {
             disk_state.request_writes(&self.role, &self.applied, out);
         }
+
         if self.disk_state.is_none() && self.role.replica_log().needs_snapshot(&self.config) {
             match &mut self.role {
                 Role::Secondary(replica_log) => {
@@ -764,6 +779,7 @@ impl Inner {
                 Role::Changing => {}
             }
         }
+
         if let Role::Primary(primary) = &mut self.role {
             primary.release_committed(out);
             primary.count_phases(self.applied.position().sequence, &mut self.phases, out);

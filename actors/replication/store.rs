@@ -228,6 +228,7 @@ impl Disk {
             }
             return Ok(self.finish_copy(copy));
         }
+
         // The states of deleted replicas are left to the trimming.
         let mut queue = self.with_queue(|queue| {
             let deleted = std::mem::take(&mut queue.deleted);
@@ -236,10 +237,12 @@ impl Disk {
         // The rest of `queue` lives until the fsync has ended, because the batch counts as lag only while `since` does.
         let dirty = Vec::from(std::mem::take(&mut queue.dirty));
         let writes = self.journal.run(|journal| journal.save(dirty)).await?;
+
         if self.journal.present_len() >= self.limits().segment_len {
             self.trim_wake.notify_one();
         }
         self.checkpoint_wake.notify_one();
+
         // The replicas of a former cluster are deleted by now, and those of this one have not answered yet.
         let mut batch = queue.put_cluster(Batch::new());
         if queue.cluster.is_some() {
@@ -273,6 +276,7 @@ impl Disk {
         if self.failed().is_some() {
             return;
         }
+
         let has_tables = snapshot.has_tables();
         let mut snapshot = Arc::clone(snapshot);
         if let Some(numbering) = numbering
@@ -282,6 +286,7 @@ impl Disk {
             numbering.record_in(completed.members.iter_mut().map(|member| &mut member.info));
             snapshot = Arc::new(completed.sealed());
         }
+
         // An older version with the kinds of this program would read the data as other kinds. A deploy can still be taken
         // back while it has not replaced all older nodes.
         let is_witness = snapshot.member(me.as_str()).is_some_and(|me| me.info.weight == 0);
@@ -293,6 +298,7 @@ impl Disk {
             Some(_) if snapshot.reads_kind_names() => Some(OlderVersions::Refused),
             Some(_) | None => None,
         };
+
         self.with_queue(|queue| {
             queue.snapshot = Some(snapshot);
             queue.older_versions = older_versions.or(queue.older_versions);

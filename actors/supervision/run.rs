@@ -170,6 +170,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
             ready!(wait.poll_unpin(cx));
             guard.injected_wait = None;
         }
+
         let future = self.future.as_mut().expect("a run is not polled after its end");
         let attributed = || match guard.work() {
             Some(work) => guard.watched.overseer().crashes().attribute(&work, || future.poll_unpin(cx)),
@@ -210,6 +211,7 @@ impl Guard<'_> {
             Activity::Start => self.entity.is_some() && self.watched.overseer().has_or_awaits_lease(),
             Activity::HandOver | Activity::Stop | Activity::Other => false,
         };
+
         // A replacement precedes the next lease, so it is read after the lease.
         self.check_replaced()?;
         if let Some(work) = self.work() {
@@ -219,6 +221,7 @@ impl Guard<'_> {
                 .check(&work)
                 .map_err(|why| Interrupted::Failed(why.to_string()))?;
         }
+
         if let Some(injector) = self.watched.overseer().0.injector.get() {
             self.inject(injector)?;
         }
@@ -270,17 +273,20 @@ impl Guard<'_> {
                 waker: cx.waker().clone(),
             })
         });
+
         let is_stop_hook = self.activity.is_stop_hook();
         let mut waiting = instance.waiting.lock();
         let kill_at = if is_stop_hook { None } else { waiting.kill_at };
         let waiter = &mut waiting.waiters[key];
         waiter.waker.clone_from(cx.waker());
+
         // A replacement precedes the next lease, so it is read after the lease.
         let may_poll = !self.needs_lease || self.watched.overseer().has_or_awaits_lease();
         self.check_replaced()?;
         if waiter.is_restarted || (!is_stop_hook && self.entity.is_none() && self.watched.take_restart()) {
             return Err(Interrupted::Restarted);
         }
+
         // The time without a lease is not the handler's fault. A stop must end in time all the same.
         if !may_poll && !is_stop_hook {
             waiter.held_since.get_or_insert_with(Instant::now);
@@ -317,15 +323,18 @@ impl Guard<'_> {
             Interrupted::TimedOut(_) => Count::Timeout,
             Interrupted::Restarted | Interrupted::Replaced | Interrupted::Killed => Count::Kill,
         };
+
         let overseer = self.watched.overseer();
         let actor = self.watched.instance().name_of(self.entity);
         let running = overseer.describe(self.activity);
         let error = shortened(&why.to_string());
+
         // A failed stop fails no call, and a supervisor reports a failed start itself. An entity has no supervisor.
         let is_reported = self.activity == Activity::Start && self.entity.is_none();
         if count != Count::Kill && !self.activity.is_stop_hook() && !is_reported {
             overseer.record_failure(&actor, &format!("in {running}, {error}"));
         }
+
         if !overseer.count_for_log(&actor, count, 1) {
             return;
         }

@@ -70,6 +70,7 @@ impl Overseer {
             entries_left: Cell::new(ENTRIES_MAX),
             now: Instant::now(),
         };
+
         // Of an actor's troubles the first one counts.
         let mut troubles: BTreeMap<_, _> = troubles.iter().rev().map(|it| (it.actor, it)).collect();
         let mut kinds: BTreeMap<(Role, &str), Vec<Candidate<'_>>> = BTreeMap::new();
@@ -82,6 +83,7 @@ impl Overseer {
                 kinds.entry((actor.role, actor.kind.as_str())).or_default().push(candidate);
             }
         }
+
         for (actor, finding) in troubles.into_iter().filter(|(actor, _)| is_wanted(query, actor, owned)) {
             kinds.entry((actor.role, actor.kind.as_str())).or_default().push(survey.candidate(
                 actor,
@@ -89,6 +91,7 @@ impl Overseer {
                 Some(finding),
             ));
         }
+
         let mut kinds: Vec<_> = kinds.into_values().collect();
         kinds.sort_by_cached_key(|kind| {
             (!kind.iter().any(|it| it.rank.is_troubled), kind[0].actor.is_built_in())
@@ -157,6 +160,7 @@ impl Survey<'_> {
             troubled: rank.is_troubled.into(),
             ..TreeEntry::new(TreeRole::Actor(actor.role), &actor.kind, &actor.name)
         };
+
         match finding {
             // Only the watchdog knows for how long a poll has run.
             Some(Finding { trouble: Trouble::Blocking | Trouble::Stuck, detail, age, .. }) => {
@@ -166,6 +170,7 @@ impl Survey<'_> {
             Some(finding) => entry.last_error = Some(finding.detail.to_owned()),
             None => {}
         }
+
         if let Some(parts) = instance.and_then(|it| self.parts.get(&std::ptr::from_ref(it))) {
             self.list_below(&mut entry, parts, |it| self.part(it));
         }

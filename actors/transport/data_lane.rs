@@ -139,6 +139,7 @@ impl DataLane {
     ) -> Result<(), (SendError, ReplyHandler)> {
         let due = Moment::ZERO + deadline.instant().saturating_duration_since(self.origin);
         let within = deadline.within();
+
         let mut guard = self.lock();
         let state = &mut *guard;
         if state.closed {
@@ -147,6 +148,7 @@ impl DataLane {
         if state.waiting.len() >= self.requests_max || state.waiting_bytes >= self.window {
             return Err((SendError::Overloaded, done));
         }
+
         let idle = state.buffer.is_empty();
         let frame = Frame::begin(&mut state.buffer, REQUEST);
         let [a, b, c, d] = u32::try_from(within.as_millis()).unwrap_or(u32::MAX).to_le_bytes();
@@ -157,6 +159,7 @@ impl DataLane {
             drop(frame);
             return Err((SendError::TooLong { len, max: DATA_LEN_MAX }, done));
         }
+
         let id = state.waiting.insert(Waiter { done, len, service }, due);
         frame.finish(id);
         state.unsent += 1;
@@ -165,6 +168,7 @@ impl DataLane {
         if is_earliest {
             state.wakes_at = due;
         }
+
         let writer = state.writer(idle);
         drop(guard);
         if let Some(writer) = writer {
@@ -304,10 +308,12 @@ impl DataLane {
                 buffer.reserve(4 + len - buffer.len());
                 return Ok(());
             }
+
             let mut frame = buffer.split_to(4 + len).freeze();
             frame.advance(4);
             let kind = frame.get_u8();
             let id = frame.get_u64_le();
+
             match kind {
                 REPLY => received.replies.push((id, Ok(frame))),
                 FAILURE => {
@@ -347,19 +353,23 @@ impl DataLane {
                 received.completed.push((waiter, reply));
             }
             drop(state);
+
             for (waiter, reply) in received.completed.drain(..) {
                 complete(waiter, reply);
             }
         }
+
         if received.request_count == 0 {
             return;
         }
+
         let serving = {
             let mut state = self.lock();
             state.writes_soon = true;
             state.serving += std::mem::take(&mut received.request_count);
             state.serving
         };
+
         // A correct peer has fewer requests in flight. Another one must not fill this node's memory.
         let overrun = serving > self.requests_max.saturating_mul(2);
         for (service, batch) in

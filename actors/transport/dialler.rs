@@ -182,6 +182,7 @@ async fn handshake(
     cookie: &Cookie,
 ) -> Result<NodeName, HandshakeError> {
     let mut socket = Socket::dial(stream, network.settings.tls.as_ref()).await?;
+
     let greeting = Box::new((network.greet)());
     let nonce = random_secret();
     let opening = Opening { protocol: greeting.protocol, lane: Lane::Control, pass: 0, secret: nonce };
@@ -192,6 +193,7 @@ async fn handshake(
         let refusal = PeerRefusal::Protocol { ours: theirs.protocol, theirs: greeting.protocol };
         return Err(HandshakeError::Refused { refusal, by_us: false });
     }
+
     let proofs = Proofs::new(cookie, &nonce, &theirs.secret);
     let number = network.new_connection_id();
     proofs.send(&mut socket, Role::Dialler, &Introduction { number, greeting: greeting.clone() }).await?;
@@ -205,6 +207,7 @@ async fn handshake(
         }
         Verdict::Welcome { greeting, current } => (greeting, current),
     };
+
     socket.check_peer(&peer.info.id.node)?;
     let judged = match greeting.check_peer(&peer) {
         Ok(()) => network.check_name(&peer.info.id).await,
@@ -215,10 +218,12 @@ async fn handshake(
         socket.shut_writing();
         return Err(HandshakeError::Refused { refusal, by_us: true });
     }
+
     let node = peer.info.id.node.clone();
     if network.dial_schedule().handle_reached(&dial.target) {
         tracing::info!(address = dial.address, %node, "node reached at this address");
     }
+
     let connection = Connection { dialler: network.local.node.clone(), id: number };
     if let Holder::Itself(held) = network.holder(&peer.info.id) {
         let both_hold = current.as_ref() == Some(&held.admission.connection);
@@ -228,6 +233,7 @@ async fn handshake(
             return Ok(node);
         }
     }
+
     proofs.send(&mut socket, Role::Dialler, &Decision::Peers).await?;
     let key = proofs.session_key();
     let control_cookie = control_cookie(cookie);

@@ -34,6 +34,7 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
     // Rejected callers may stay connected for a moment, to read the reason. Their number has the same limit.
     let rejected = Arc::new(Semaphore::new(network.settings.unidentified_max));
     let refused_connections = Arc::new(RefusedConnections::new());
+
     loop {
         let (stream, address) = match listener.accept().await {
             Ok(_) if network.is_cut_off() => continue,
@@ -45,6 +46,7 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
                 continue;
             }
         };
+
         let network = Arc::clone(network);
         let refused_connections = Arc::clone(&refused_connections);
         match Arc::clone(&unidentified).try_acquire_owned() {
@@ -55,6 +57,7 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
                     result = tokio::time::timeout(within, accept_connection(&network, stream, permit)) => result,
                     () = network.stopping.cancelled() => return,
                 };
+
                 let error = match result {
                     Ok(Ok(())) => return,
                     Ok(Err(HandshakeError::Refused { refusal, by_us })) => {
@@ -78,6 +81,7 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
                     Ok(Err(error)) => error.to_string(),
                     Err(_) => format!("the caller did not identify itself within {within:?}"),
                 };
+
                 network.counts.hostile.fetch_add(1, Ordering::Relaxed);
                 refused_connections.log(address.ip(), &error);
             })),
@@ -162,6 +166,7 @@ async fn accept_peer(
         socket.linger().await;
         return Err(HandshakeError::Refused { refusal, by_us: true });
     }
+
     let statement = AuthenticatedMessage::read(&mut socket).await?;
     let cookies = network.cookies.accepted();
     let proofs = |cookie| Proofs::new(cookie, &theirs.secret, &nonce);
@@ -170,6 +175,7 @@ async fn accept_peer(
         return refuse(&proofs(&cookies[0]), socket, PeerRefusal::Cookie).await;
     };
     let proofs = proofs(cookie);
+
     let Introduction { number, greeting: peer } = decode_message(&statement.body)?;
     socket.check_peer(&peer.info.id.node)?;
     let judged = match greeting.check_peer(&peer) {
@@ -180,6 +186,7 @@ async fn accept_peer(
     if let Err(refusal) = judged {
         return refuse(&proofs, socket, refusal).await;
     }
+
     let current = match network.holder(&peer.info.id) {
         Holder::Itself(link) => Some(link.admission.connection.clone()),
         Holder::Nobody | Holder::Another(_) => None,
@@ -191,6 +198,7 @@ async fn accept_peer(
     if !proven {
         return Err(HandshakeError::Hostile("a decision without proof".to_owned()));
     }
+
     match decode_message(&body)? {
         Decision::AlreadyPeers => Ok(()),
         Decision::Refused(refusal) => Err(HandshakeError::Refused { refusal, by_us: false }),

@@ -116,6 +116,7 @@ impl Credentials {
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, String> {
         let [ca, cert, key_file] = [&files.ca, &files.cert, &files.key].map(|path| path.display());
+
         let mut roots = RootCertStore::empty();
         for authority in &authorities {
             roots
@@ -123,10 +124,12 @@ impl Credentials {
                 .map_err(|why| format!("{ca} contains an invalid certificate: {why}"))?;
         }
         let roots = Arc::new(roots);
+
         let provider = provider();
         let diallers = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let diallers = diallers.build().map_err(|why| format!("{ca} cannot be used: {why}"))?;
         let acceptors = AcceptorVerifier { roots, algorithms: provider.signature_verification_algorithms };
+
         let leaf = &chain[0];
         let intermediates = &chain[1..];
         let now = UnixTime::now();
@@ -135,15 +138,19 @@ impl Credentials {
             .map_err(|why| format!("{cert} {}", describe_certificate(&why)))?;
         node.map_or(Ok(()), |node| check_name(leaf, node)).map_err(|why| format!("{cert} {why}"))?;
         let expiry = Expiry::of(files, &chain, &authorities, now);
+
         let configure = || {
             let server = || ServerConfig::builder_with_provider(Arc::clone(&provider));
             let http = server().with_safe_default_protocol_versions()?.with_no_client_auth();
             let http = Arc::new(http.with_single_cert(chain.clone(), key.clone_key())?);
+
             let acceptor = server().with_protocol_versions(&[&TLS13])?.with_client_cert_verifier(diallers);
             let mut acceptor = acceptor.with_single_cert(chain.clone(), key.clone_key())?;
+
             let dialler = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
             let dialler = dialler.dangerous().with_custom_certificate_verifier(Arc::new(acceptors));
             let mut dialler = dialler.with_client_auth_cert(chain.clone(), key)?;
+
             // A resumed connection would skip the check of the certificates.
             acceptor.send_tls13_tickets = 0;
             dialler.resumption = Resumption::disabled();
@@ -151,6 +158,7 @@ impl Credentials {
             let acceptor = Arc::new(acceptor);
             Ok(Self { authorities, http, expiry, chain, dialler, acceptor })
         };
+
         configure().map_err(|why: rustls::Error| format!("{key_file} is not the key of {cert} ({why})"))
     }
 }

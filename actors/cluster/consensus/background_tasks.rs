@@ -89,11 +89,13 @@ async fn confirm_once(shared: Arc<ConsensusParts>, raft: Arc<Raft>) -> bool {
     let at = shared.clock.now();
     // A leader counts itself among the majority.
     shared.connections.record_contact(true);
+
     // A leader that is cut off never gets an answer.
     let shortest = shared.settings.election_timeout_max;
     let patience =
         (shared.majority_round_trip().unwrap_or_default() * 2).clamp(shortest, shortest * GROWTH_MAX);
     let asked = tokio::time::timeout(patience, raft.ensure_linearizable()).await;
+
     // The answer counts only if the term is still the same.
     let is_confirmed = matches!(asked, Ok(Ok(_)));
     let vote = if is_confirmed { before.filter(|vote| leading_vote(&raft) == Some(*vote)) } else { None };
@@ -101,6 +103,7 @@ async fn confirm_once(shared: Arc<ConsensusParts>, raft: Arc<Raft>) -> bool {
         tracing::debug!(?asked, "leadership not confirmed by a majority, retrying");
         return false;
     };
+
     shared.published.acks.send_if_modified(|newest| {
         let is_newer = newest.is_none_or(|newest| newest.at <= at);
         if is_newer {

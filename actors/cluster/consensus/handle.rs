@@ -133,8 +133,10 @@ impl Handle {
         if voters.len().is_multiple_of(2) {
             return Err(CommitError::EvenVoterCount(voters.len()));
         }
+
         let raft = self.start(deadline).await?;
         self.prepare(others, deadline).await?;
+
         let voter_nodes: BTreeMap<u64, VoterNode> =
             voters.into_iter().map(|(store_id, node)| (store_id.0, VoterNode::of(node))).collect();
         let timed_out = |_| CommitError::Timeout { maybe_applied: true };
@@ -144,10 +146,12 @@ impl Handle {
                 return Err(CommitError::Stopped { maybe_applied: true });
             }
         }
+
         let mut leadership = self.leadership();
         let led = leadership.wait_for(|leadership| leadership.leader.is_some());
         let led = self.within(deadline, led).await.map_err(timed_out)?;
         led.map_err(|_| CommitError::Stopped { maybe_applied: true })?;
+
         for piece in inherited.pieces(PIECE_COST) {
             match self.commit(Command::InheritConfiguration(piece), deadline).await? {
                 Outcome::ConfigurationInherited => {}
@@ -173,11 +177,13 @@ impl Handle {
         if len > COMMAND_LEN_MAX {
             return Err(CommitError::TooLong { len, max: COMMAND_LEN_MAX });
         }
+
         let permit = self.within(deadline, self.shared.commit_permits.acquire()).await?;
         let _permit = permit.map_err(|_| CommitError::Stopped { maybe_applied: false })?;
         if !self.shared.is_ack_recent() {
             self.quorum_ack(deadline).await?;
         }
+
         let id = self.shared.next_proposal_id();
         let watched = self.shared.proposals.watch(id);
         let proposal = Proposal { id, command: Arc::new(command) };

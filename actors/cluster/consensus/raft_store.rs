@@ -514,10 +514,12 @@ pub fn read_stored_state(store: &Store) -> Result<StoredRaftState, String> {
         stored.state = decode(&stored_snapshot.data).map_err(|error| why(&error))?;
         applied = stored_snapshot.meta.last_log_id;
     }
+
     if let Some(vote) = store.read(Space::Raft, VOTE).map_err(|error| why(&error))? {
         let vote: Vote = decode(&vote).map_err(|error| why(&error))?;
         stored.term = Term(vote.leader_id.term);
     }
+
     stored.last = applied.map_or(0, |last| last.index);
     let entries =
         store.scan(Space::RaftLog, keys(&(stored.last..)), usize::MAX).map_err(|error| why(&error))?;

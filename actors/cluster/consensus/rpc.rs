@@ -190,6 +190,7 @@ impl RpcChannel {
     ) -> Result<Reply, RequestError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let body = encode(&Message::Request { id, store_id, request }).ok_or(Refusal::TooLong)?;
+
         let (reply_to, reply) = oneshot::channel();
         let sent_at = Instant::now();
         {
@@ -200,6 +201,7 @@ impl RpcChannel {
             open.insert(id, OpenRequest { node: node.clone(), reply_to, sent_at });
         }
         let _guard = OpenRequestGuard { channel: self, id };
+
         self.port.send(node, body)?;
         match tokio::time::timeout(deadline, reply).await {
             Ok(Ok(Reply::Refused(why))) => Err(RequestError::Refused(why)),

@@ -47,17 +47,20 @@ async fn serve(
     if store_id.is_some_and(|store_id| store_id != own_store_id) {
         return Err(Refusal::OtherStoreId(own_store_id));
     }
+
     if let Request::StoreId { prepare } = request {
         if prepare {
             shared.start().await.ok_or(Refusal::Idle)?;
         }
         return Ok(Reply::StoreId(own_store_id));
     }
+
     let Some(raft) = shared.raft.load_full() else {
         // Another node considers this one a voter or a learner. openraft there retries soon.
         shared.cast(ConsensusMsg::Start { done: None });
         return Err(Refusal::Idle);
     };
+
     match request {
         Request::Append(rpc) => {
             let response = raft.append_entries(rpc).await.map_err(|error| failed(&error))?;

@@ -253,16 +253,19 @@ impl ConsensusParts {
                 && metrics.last_applied.is_some_and(|last| last.leader_id == own_leader_id),
             is_transferring: is_leader && self.successor().is_some(),
         };
+
         if !is_leader {
             self.forget_acks();
         }
         if let Some(leader) = &leadership.leader {
             self.last_leader.node.store(Some(Arc::new(leader.clone())));
         }
+
         self.published.metrics.send_modify(|shown| {
             let before = self.published.leadership.borrow();
             let has_new_leader = leadership.leader.is_some()
                 && (&before.leader, before.term) != (&leadership.leader, leadership.term);
+
             shown.running = true;
             shown.elections += u64::from(has_new_leader);
             shown.term = term;
@@ -277,6 +280,7 @@ impl ConsensusParts {
             shown.replication =
                 replication.map(|(store_id, last)| (Life(*store_id), last.map(|last| last.index))).collect();
         });
+
         self.published.leadership.send_if_modified(|shown| {
             let changed = *shown != leadership;
             *shown = leadership;

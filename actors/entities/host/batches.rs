@@ -44,6 +44,7 @@ impl EntityHost {
             }
             return delivery.reply(Err(refusal));
         }
+
         let mut body = delivery.take_body();
         let Some((message, start)) =
             Envelope::decode(&body).map(|it| (it.message, body.len() - it.body.len()))
@@ -51,6 +52,7 @@ impl EntityHost {
             return delivery.reply(Err(malformed()));
         };
         body.advance(start);
+
         self.active[place].running = Some(Cause::Call(Box::new(delivery)));
         self.batch.admit(place, Trigger::Message(message, body));
     }
@@ -65,6 +67,7 @@ impl EntityHost {
                     None => self.advance(place, true),
                 }
             }
+
             // An entity stays busy until its entry is logged, because its next handler builds on that record.
             let mut logged = self.batch.log_ended(&self.partition, &self.active, &mut self.mail);
             // In place, because they are large.
@@ -77,6 +80,7 @@ impl EntityHost {
                 self.settle_tasks(place, has_succeeded);
                 self.advance(place, allows_timers);
             }
+
             logged.clear();
             self.batch.recycle(admitted, logged);
         }
@@ -88,24 +92,29 @@ impl EntityHost {
         let kind = Arc::clone(&activation.kind);
         let stored = activation.stored.clone();
         let id = Arc::clone(&activation.id);
+
         let mut instance = self.take_instance(place, &cause);
         let callers = self.record_cause(place, &cause, &mut instance);
+
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_letter = matches!(cause, Cause::Letter(_));
         let is_message = is_letter || matches!(cause, Cause::Call(_));
         // A letter may add to a fuller backlog than a call, so that backlogs can drain through each other.
         instance.scope().post.allowed = if is_letter { Fill::Full } else { Fill::Open };
+
         let lane = Lane { kind: kind.name, work: cause.work() };
         let activation = &mut self.active[place];
         activation.shares.begin(lane.work, self.partition.now.instant);
         // This comes before the first poll, because `handle_ended` reads the cause.
         activation.running = Some(cause);
+
         let runs_twice = self.partition.records.kinds().hosting.runs_twice;
         let noting = self.suspects.crashes().is_alert().then_some(noting);
         let oversight = Oversight { watched: self.partition.watched.clone(), kind, id, noting };
         let mut handler = HandlerRun { instance, stored, trigger, runs_twice }
             .run(Running { place, lane }, oversight, callers)
             .boxed();
+
         // Most handlers never wait, and so never enter the set of running ones.
         match handler.poll_unpin(&mut self.alarm.context()) {
             Poll::Ready((_, result)) => self.handle_ended(place, result, is_message),
@@ -119,6 +128,7 @@ impl EntityHost {
         let activation = &mut self.active[place];
         // This comes before the object is taken, because a rollback restores the object's timers from it.
         activation.timers.begin(activation.entity.as_deref(), matches!(cause, Cause::Timer));
+
         match activation.entity.take() {
             Some(entity) => Instance::Live(entity),
             None => Instance::NotLoaded(Box::new(EntityScope {
@@ -178,6 +188,7 @@ impl EntityHost {
         if ending == Ending::Abandoned {
             return self.handle_abandoned(place, reply);
         }
+
         let activation = &mut self.active[place];
         let has_failed = reply.is_err();
         if has_failed {
@@ -186,6 +197,7 @@ impl EntityHost {
                 self.partition.records.check_readable(activation.stored.as_ref());
             }
         }
+
         let letter = match &activation.running {
             Some(Cause::Letter(letter)) => Some((**letter).clone()),
             _ => None,
@@ -197,6 +209,7 @@ impl EntityHost {
             (taken.is_some() || !added.is_empty())
                 .then(|| Box::new(Moves { removed: taken.into_iter().collect(), added, ..Moves::default() }))
         };
+
         let mut changes = Changes::default();
         let mut record = None;
         let mut refusal = None;
@@ -230,6 +243,7 @@ impl EntityHost {
         } else {
             moves = moves_with(Vec::new());
         }
+
         if let (Some(letter), Err(why)) = (&letter, &reply) {
             let verdict = Verdict::of(why, ending, activation.kind.retry_messages_for);
             moves = verdicts::judge(&self.partition, &mut self.mail, letter, verdict).map(Box::new);
@@ -238,6 +252,7 @@ impl EntityHost {
         if letter.is_some() && moves.is_some() && (reply.is_ok() || is_rejected) {
             self.count_delivered(place, is_rejected);
         }
+
         let activation = &mut self.active[place];
         let mut request = None;
         match (activation.running.take_if(|cause| matches!(cause, Cause::Call(_))), reply) {
@@ -255,6 +270,7 @@ impl EntityHost {
             }
             _ => {}
         }
+
         self.batch.push_ended(Ended {
             place,
             request,
@@ -272,11 +288,13 @@ impl EntityHost {
     fn handle_abandoned(&mut self, place: ActivationPlace, reply: Reply) {
         // A reminder is still due, and would be abandoned again at once.
         self.schedule.pause(self.partition.now.instant);
+
         if let Some(Cause::Call(delivery)) = self.active[place].running.replace(Cause::Logging) {
             // Otherwise the session regards the request as running, and its retry in this epoch never begins.
             self.partition.lock_log().abandon(&delivery);
             delivery.reply(reply);
         }
+
         self.batch.push_ended(Ended {
             place,
             request: None,
@@ -299,6 +317,7 @@ impl EntityHost {
         if matches!(cause, Some(Cause::Deactivation)) {
             activation.stop = None;
         }
+
         match ended.refusal.take() {
             None if ended.has_failed => activation.entity = activation.timers.roll_back(entity),
             None => {

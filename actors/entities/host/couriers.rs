@@ -56,16 +56,19 @@ impl Couriers {
     ) -> Option<Instant> {
         let now = partition.now.instant;
         let fence = partition.slot.fence();
+
         // Nothing else wakes the worker when the other replicas have caught up.
         if is_waiting_for_log {
             mail.quorum.want();
         }
         let reached = mail.quorum.poll(&partition.log, &partition.lease_guard, &mut alarm.context());
+
         let pause = partition.lease_guard.restore_pause();
         let stamp = stamp(fence.generation, pause.version());
         let has_lease = partition.lease_guard.is_open_at(partition.now.lease);
         // During a restore, letters that it has yet to drop would carry a stamp that receivers accept (O11).
         let may_send = !pause.blocks_calls() && !mail.is_stale() && has_lease;
+
         let mut outbox = mail.outbox.lock();
         if let Some(reached) = reached {
             outbox.handle_replicated(Number::first_at(LogPosition::new(fence.epoch, reached + 1)));
@@ -79,15 +82,18 @@ impl Couriers {
         let has_unsent = !may_send && unsent > 0;
         // Taking receipts locks the outbox again.
         drop(outbox);
+
         // This sends the new batches. A receipt that arrives here may leave letters behind.
         let has_receipts = self.take_receipts(partition, mail, alarm);
         let report_at = mail.report(partition.records.table(), now);
         let next_at = mail.outbox.lock().next_at();
         let lanes = if may_send { next_at.map(|at| partition.now.instant_of(at)) } else { None };
+
         let is_blocked = has_unsent || mail.quorum.is_refused() || mail.is_stale();
         if is_blocked && !has_lease {
             alarm.set_for_upkeep(LEASE_CHECK_EVERY);
         }
+
         let times = [
             lanes,
             self.delete_at,

@@ -101,10 +101,12 @@ impl Cuts {
     ) -> Result<Outcome, CallError> {
         let (id, step): (u64, CutStep) = codec::decode_body(body).map_err(|_| malformed())?;
         let now = partition.now.instant;
+
         // This comes first, because letters may have passed an expired hold. Its later steps must fail (O9).
         self.expire(now);
         // Otherwise the host may skip `send_letters`, which frees the copies of expired cuts.
         mail.activate();
+
         match (step, self.by_id.get_mut(&id)) {
             (CutStep::Hold, _) => {
                 let token = self.hold(now, id);

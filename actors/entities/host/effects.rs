@@ -59,11 +59,13 @@ impl Effects {
         while let Some(receiver) = mail.inboxes.take_ready_effect() {
             self.enqueue(partition, mail, receiver);
         }
+
         // While the log refuses results, further effects would only add results that a failover loses.
         self.is_held = !self.queues.is_empty() && (!may_begin || !self.unlogged.is_empty());
         if self.is_held {
             return self.queues.values_mut().for_each(Queue::stop_asking);
         }
+
         for queue in self.queues.values_mut() {
             while let Some(turn) = queue.next_turn(&mut alarm.context()) {
                 // An operator may have skipped or retried it since it entered the queue.
@@ -72,11 +74,13 @@ impl Effects {
                     mail.inboxes.pause(&turn.receiver, partition.now.mail + HELD_CHECK_EVERY);
                     continue;
                 }
+
                 mail.inboxes.set_running(&turn.receiver, true);
                 mail.mark_changed();
                 self.running.push(Attempt { turn, letter }.run(partition.watched.clone()).boxed());
             }
         }
+
         self.queues.retain(|_, queue| !queue.is_empty());
     }
 
@@ -102,12 +106,14 @@ impl Effects {
             let moves = outcome::of_attempt(partition, mail, ended);
             self.conclude(mail, receiver, moves);
         }
+
         while let Some(Unlogged { receiver, moves }) = self.unlogged.front() {
             if mail.log_moves(partition, moves.clone(), receiver).is_err() {
                 return alarm.set_for_upkeep(LEASE_CHECK_EVERY);
             }
             self.unlogged.pop_front();
         }
+
         // A result that is not logged returns above, so a stop waits for it too (O16).
         if self.running.is_empty() {
             self.awaited_by.clear();

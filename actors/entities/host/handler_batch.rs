@@ -131,6 +131,7 @@ impl HandlerBatch {
         if self.admitted.is_empty() {
             return Vec::new();
         }
+
         let admitted = std::mem::take(&mut self.admitted);
         // One lock covers the batch, so no handler may run until it is released.
         let mut log = partition.lock_log();
@@ -156,6 +157,7 @@ impl HandlerBatch {
         if self.ended.is_empty() {
             return Vec::new();
         }
+
         let mut all = std::mem::take(&mut self.ended);
         // One lock covers the batch, so no handler may run until it is released.
         let mut log = partition.lock_log();

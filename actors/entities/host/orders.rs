@@ -94,12 +94,14 @@ fn plan(
         suspects.forget_crashes_of(&letter);
         return Ok(Some((moves, letter.to.to_owned())));
     }
+
     let failing = mail.inboxes.failing().find(|((failing, _), _)| *failing == number);
     let Some((letter, failure)) =
         failing.and_then(|((_, bytes), failure)| Some((Letter::decode(bytes)?, failure)))
     else {
         return Ok(None);
     };
+
     let rejected = |why: &str| Err(CallError::Rejected(why.into()));
     let moves = match order {
         Order::Retry => Moves::default(),

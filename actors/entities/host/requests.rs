@@ -28,9 +28,11 @@ impl EntityHost {
         self.queues.handle_received(batch.len());
         busy_keys::sample(self.partition.records.kinds(), &batch, self.partition.now.instant);
         let mut counters = BatchCounters::accept(Arc::clone(self.partition.slot.counters()), batch.len());
+
         if batch.iter().all(|delivery| delivery.message == QUERY && self.admit(delivery).is_ok()) {
             return self.handle_queries(batch, counters);
         }
+
         let mut reads = Vec::new();
         let has_only_letters = batch.iter().all(|delivery| delivery.message == DELIVER);
         let mut for_files = Vec::new();
@@ -40,11 +42,13 @@ impl EntityHost {
                 let calls = rest.as_slice().iter().take(BATCH_LEN).filter(|it| it.message == CALL);
                 self.warm_up(calls.filter_map(|call| Envelope::peek_id(&call.body)));
             }
+
             let Some(mut delivery) = rest.next() else { break };
             // These requests look at running handlers, so the calls before them must have begun.
             if nth % BATCH_LEN == 0 || [RESTORE, WAITERS, ORDER, DROP_ALL].contains(&delivery.message) {
                 self.run_batch();
             }
+
             delivery.count_with(counters.detach_request());
             match (self.admit(&delivery), delivery.message) {
                 (Err(refusal), _) => delivery.reply(Err(refusal)),
@@ -80,8 +84,10 @@ impl EntityHost {
                 },
             }
         }
+
         self.reads.answer_from_files(&self.partition, for_files);
         self.partition.log.finish_reads(reads);
+
         if has_only_letters && self.queues.has_waiting() {
             // Further batches may follow, and then share one log entry.
             return self.alarm.wake();
@@ -117,6 +123,7 @@ impl EntityHost {
     fn handle_queries(&self, mut batch: Vec<Delivery>, mut counters: BatchCounters) {
         let replies = self.partition.records.query_all(&batch);
         let log = &self.partition.log;
+
         if replies.iter().any(Option::is_none) {
             let mut is_answered = replies.iter().map(Option::is_some);
             let mut for_files: Vec<_> = batch.extract_if(.., |_| is_answered.next() == Some(false)).collect();
@@ -124,6 +131,7 @@ impl EntityHost {
             self.reads.answer_from_files(&self.partition, for_files);
             self.alarm.wake();
         }
+
         let replies = replies.into_iter().flatten();
         // The lease is checked after the values were read, so no later primary can have changed them before (L10).
         let Some(position) = log.confirm_reads() else {
@@ -132,6 +140,7 @@ impl EntityHost {
             log.finish_reads(answers.collect());
             return log.flush();
         };
+
         for (delivery, reply) in batch.iter_mut().zip(replies) {
             let outcome = AttemptOutcome::with_position(reply, position);
             counters.record_ended(outcome.ending());

@@ -154,18 +154,22 @@ fn restoring(
     parts: &[Bytes],
 ) -> Result<(Changes, Replaced), CallError> {
     partition.check_first_entity()?;
+
     let mut room = partition.records.room();
     let mut replaced = Replaced::new();
     let mut changes = partition.records.begin_entry(&mut room);
+
     for bytes in parts {
         let part = ExportPart::decode(bytes).ok_or_else(malformed)?;
         // A running handler would overwrite the record.
         if active.is_busy(part.id()) {
             return Err(CallError::Overloaded);
         }
+
         let stored = partition.records.table().entity(part.id())?;
         // The table doesn't have the earlier parts of this entry yet.
         let present = replaced.get(part.id()).map(|it| &it.record).or(stored.as_ref());
+
         match part {
             ExportPart::Record(record) => {
                 if record.has_collections() && !partition.log.has_tables() {
@@ -197,6 +201,7 @@ fn restoring(
             }
         }
     }
+
     partition.check_room(&changes)?;
     Ok((changes.finish(), replaced))
 }

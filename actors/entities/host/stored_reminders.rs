@@ -97,18 +97,21 @@ impl StoredReminders {
         let reader = partition.records.read();
         let Some((first_due, scheduled_max)) = reader.stored_reminder_times() else { return };
         let now = partition.unix();
+
         if !crowded.is_empty() && self.crowded != crowded {
             self.crowded = crowded.to_vec();
             // `is_fetching` stays, because a second fetch beside the running one could add the same records again.
             self.behind_crowded =
                 Window { is_fetching: self.behind_crowded.is_fetching, ..Window::default() };
         }
+
         for (order, first) in
             [(ReminderOrder::Due, first_due), (ReminderOrder::Scheduled, UnixMillis(now.0 + 1))]
         {
             let crowded = if order == ReminderOrder::Due { crowded } else { &[] };
             let window = self.window(order, crowded);
             window.refresh(&reader);
+
             let is_wanted = order == ReminderOrder::Due || scheduled_max > now;
             if !is_wanted && window.last.is_some() | window.is_complete {
                 // The clock may be set back again.
@@ -125,6 +128,7 @@ impl StoredReminders {
             if window.valid(&reader).any(|(_, record)| !active.is_busy(record.id())) {
                 continue;
             }
+
             let checkpoints = window.checkpoints;
             let after = window.last.clone().unwrap_or(Position { time: first, id: String::new() });
             let until = UnixMillis(if order == ReminderOrder::Due { now.0 + AHEAD_MS } else { u64::MAX });
@@ -132,6 +136,7 @@ impl StoredReminders {
             if !crowded.is_empty() && after.time > until {
                 continue;
             }
+
             window.is_fetching = true;
             start(Fetch { order, crowded: crowded.to_vec(), checkpoints, after, until });
         }

@@ -104,6 +104,7 @@ impl EntityHost {
             self.begin(place, Cause::Restart, Trigger::Restart);
             return true;
         }
+
         while let Some(news) = self.active[place].tasks.as_mut().and_then(|linked| linked.take_news()) {
             match news {
                 News::Message(message) => self.admit_from_task(place, message.into()),
@@ -122,6 +123,7 @@ impl EntityHost {
                     self.restart_tasks(place);
                 }
             }
+
             if self.active[place].running.is_some() {
                 return true;
             }

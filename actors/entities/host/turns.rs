@@ -34,6 +34,7 @@ impl EntityHost {
             delivery.callers.check(id)?;
             self.activate(id, kind)
         });
+
         match place {
             Err(why) => self.partition.reject(delivery, why),
             Ok(place) if self.active[place].running.is_some() => {
@@ -62,15 +63,18 @@ impl EntityHost {
         if self.active.len() >= ACTIVE_MAX {
             return Err(CallError::Overloaded);
         }
+
         let kinds = self.partition.records.kinds();
         let kind = Arc::clone(kinds.get(kind)?);
         let hosting = Arc::clone(&kinds.hosting);
+
         // The table's lock ends with this statement, because the lookup in the caches takes it again.
         let found = self.partition.records.read().entity(id);
         let found = match found {
             Lookup::Found(stored) => Some(stored),
             Lookup::InFiles => from_caches(|| self.partition.records.table().entity(id)).and_then(Result::ok),
         };
+
         let Some(stored) = found else {
             let place = self.active.insert(id, kind, hosting, None, self.partition.now.instant);
             // The entity counts as busy, so that its calls queue in order and nothing changes the record that is being read.
@@ -78,6 +82,7 @@ impl EntityHost {
             self.reads.load(place, Arc::clone(&self.active[place].id));
             return Ok(place);
         };
+
         if stored.is_none() {
             self.partition.check_first_entity()?;
         }
@@ -101,9 +106,11 @@ impl EntityHost {
                 if self.active[place].queue.is_empty() {
                     self.schedule.pause(self.partition.now.instant);
                 }
+
                 while let Some(delivery) = self.queues.pop(&mut self.active[place]) {
                     delivery.reply(Err(error.clone().into()));
                 }
+
                 // The entity has left the ready ones. The end of this pause lets its letter begin again.
                 self.mail.inboxes.handle_failed(
                     self.partition.now.mail,
@@ -122,11 +129,13 @@ impl EntityHost {
         if activation.running.is_some() {
             return;
         }
+
         let kind = activation.kind.name;
         let has_letter = self.mail.is_active()
             && self.mail.inboxes.next_of(&activation.id).is_some()
             && !self.lanes.park_if_full(kind, Work::Letter, &activation.id);
         activation.shares.settle(self.partition.now.instant, !activation.queue.is_empty(), has_letter);
+
         let activation = &self.active[place];
         let is_turn_of_calls = activation.shares.is_turn_of_calls();
         if allows_timers && activation.shares.is_turn_of_timers() {
@@ -150,6 +159,7 @@ impl EntityHost {
                 return self.begin(place, cause, trigger);
             }
         }
+
         if self.active[place].tasks.is_some() && self.serve_tasks(place) {
             return;
         }
@@ -165,6 +175,7 @@ impl EntityHost {
         if has_letter && is_turn_of_calls && self.begin_letter(place) {
             return;
         }
+
         let activation = &self.active[place];
         let now = self.partition.now.instant;
         let mut timer = activation.next_timer();
@@ -175,6 +186,7 @@ impl EntityHost {
         if activation.entity.is_none() && timer.is_none() {
             return self.remove(place);
         }
+
         let is_due = timer.map_or_else(|| self.has_too_many_active() || idle_in.is_zero(), |due| due <= now);
         // A check that is due would raise the alarm without a pause.
         if is_due && self.lanes.park_if_full(kind, Work::Timer, &activation.id) {
@@ -183,6 +195,7 @@ impl EntityHost {
         if is_due && timer.is_none() && self.may_begin_timers() {
             return self.deactivate(place);
         }
+
         let due = timer.unwrap_or(now + idle_in.min(SLEEP_MAX));
         // A check that comes too early only sets the next one, so most messages leave the schedule alone.
         if activation.check_at.is_none_or(|at| due < at) {

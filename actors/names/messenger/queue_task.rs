@@ -34,6 +34,7 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
     let mut blocked: Option<(Instant, usize)> = None;
     let mut instance_seen_at = Instant::now();
     let mut sent = 0;
+
     loop {
         if *wakeups.borrow_and_update() {
             queue.close(CloseReason::NodeStops);
@@ -41,6 +42,7 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
         while let Some(item) = queue.take_expired(clock.now()) {
             item.reply_timeout();
         }
+
         let now = Instant::now();
         let holder = table.send_target(&name).and_then(|target| Some((target.number, target.holder?)));
         let next = match &holder {
@@ -51,6 +53,7 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
                     pause = RETRY_PAUSES.first;
                     blocked = None;
                 }
+
                 let for_order = blocked.is_none_or(|(since, _)| now - since < ORDER_WAIT_MAX);
                 let policy = WaitPolicy { waits_for_in_flight: for_order, probes: now >= retry_at };
                 if now - instance_seen_at < CASTS_WAIT_MAX && queue.expects_casts_before(*number) {
@@ -64,6 +67,7 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
                 queue.next_without_holder()
             }
         };
+
         match (next, holder) {
             (NextAction::Idle, _) => return,
             (NextAction::Closed, _) => {
@@ -79,11 +83,13 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
                     in_flight.cancel();
                     continue;
                 }
+
                 if queue.is_rejected_by(number) {
                     pause = RETRY_PAUSES.next(pause);
                     retry_at = now + pause;
                 }
                 blocked = None;
+
                 messenger.send_one(&name, in_flight, &holder, item);
                 sent += 1;
                 if sent % YIELDS_AFTER == 0 {
@@ -96,10 +102,12 @@ pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQ
                 {
                     blocked = Some((now, in_flight));
                 }
+
                 let due = due.map(|due| now + clock.until(due).min(CHECK_EVERY));
                 let settled = blocked.map(|(since, _)| since + ORDER_WAIT_MAX);
                 let wake_times = [due, settled, Some(retry_at)].into_iter().flatten().filter(|at| *at > now);
                 let wake_at = wake_times.min().unwrap_or(now + CHECK_EVERY).min(now + CHECK_EVERY);
+
                 tokio::select! {
                     biased;
                     () = queue.wait_for_wakeup() => {}

@@ -49,15 +49,18 @@ impl PartitionWorker {
         let Some(slot) = &state.slot else { return Ok(()) };
         let counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
         let mut context = BatchContext::start(&self.lease_guard, counters, state);
+
         let Some(log) = &state.log else {
             return self
                 .handle_batch(&mut state.worker, slot, &mut batch, &mut state.ready, &mut context)
                 .await;
         };
+
         if let Some(prefetch) = state.worker.prefetch(&batch) {
             prefetch.await;
             context.now = self.lease_guard.now();
         }
+
         let handled = self.handle_replicated(&mut state.worker, slot, log, batch, &mut context).await;
         log.flush_together().await;
         handled
@@ -100,12 +103,14 @@ impl PartitionWorker {
                 context.reply(&mut group[at], Err(refusal));
                 continue;
             }
+
             context.counters.record_started();
             let body = group[at].take_body();
             let message = group[at].message;
             let callers = std::mem::take(&mut group[at].callers);
             let content = self.content_of(&body);
             let key = group[at].key.take();
+
             let handled = {
                 let handler = pin!(async {
                     call_chain::called_by(&callers, begin_handler(&mut **worker, message, key, body)).await
@@ -127,6 +132,7 @@ impl PartitionWorker {
                     }
                 }
             };
+
             if let Ok(Err(failure)) = &handled {
                 if let Some(kept) = worker.take_kept_reply() {
                     let mut delivery = group[at].detach();
@@ -138,6 +144,7 @@ impl PartitionWorker {
                     self.watched.record_overload();
                 }
             }
+
             let reply = handled.unwrap_or_else(|why| Err(context.handle_interrupted(why)));
             ready.push(ReadyReply { at, reply });
         }
@@ -157,6 +164,7 @@ impl PartitionWorker {
             }
             return Err(refusal);
         }
+
         if context.failure.is_some() {
             return Err(CallError::NotReady);
         }
@@ -164,6 +172,7 @@ impl PartitionWorker {
         if self.stop_signal.is_stopping() && (!context.has_finished || delivery.callers.actors().is_empty()) {
             return Err(CallError::Fenced { changed: false });
         }
+
         // The restore may have ended since this batch began.
         if context.is_started || slot.admits_during_restore(delivery) {
             Ok(())
@@ -183,10 +192,12 @@ impl PartitionWorker {
         if ready.is_empty() {
             return;
         }
+
         context.now = self.lease_guard.now();
         let may_reply = slot.may_reply();
         let has_lease =
             self.lease_guard.is_open_at(context.now) && (!may_reply || self.lease_guard.mark_relied_on());
+
         for ReadyReply { at, reply } in ready.drain(..) {
             let changed = reply.as_ref().map_or_else(CallError::maybe_changed, |_| true);
             let reply = match reply {
@@ -217,18 +228,21 @@ impl PartitionWorker {
                 context.reply(&mut delivery, Err(refusal));
                 continue;
             }
+
             // The answer may leave long after this batch has ended.
             delivery.count_with(context.counters.detach_request());
             if delivery.is_session_request() {
                 log.handle_session_request(delivery);
                 continue;
             }
+
             if delivery.message == self.merge_message {
                 let merged = Box::pin(self.merge(worker, slot, log, delivery)).await;
                 context.failure = merged.err().map(Interrupted::Failed);
                 context.now = self.lease_guard.now();
                 continue;
             }
+
             let request = match log.begin_request(context.now, Some(&mut delivery)) {
                 Ok(request) => request,
                 Err(outcome) => {
@@ -236,6 +250,7 @@ impl PartitionWorker {
                     continue;
                 }
             };
+
             let handled = {
                 let body = delivery.take_body();
                 let message = delivery.message;
@@ -258,13 +273,16 @@ impl PartitionWorker {
                     }
                 }
             };
+
             context.now = self.lease_guard.now();
             finish_replicated(context, &mut **worker, request, delivery, handled);
+
             if log.must_wait() {
                 Box::pin(log.wait_for_credit()).await;
                 context.now = self.lease_guard.now();
             }
         }
+
         context.failure.take().map_or(Ok(()), Err)
     }
 }
@@ -297,6 +315,7 @@ fn finish_replicated(
     let changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
     let changed = !changes.is_empty();
     let is_withheld = matches!(handled, Err(Interrupted::Failed(_)));
+
     let reply = match handled {
         Ok(reply) => reply,
         // As after a crash, the changes are lost, and the next primary handles the caller's retry.
@@ -307,6 +326,7 @@ fn finish_replicated(
         // The changes that it made until then stay. A retry receives the same failure and doesn't run the handler again.
         Err(why) => Err(context.handle_interrupted(why)),
     };
+
     delivery.is_refused = reply.is_err() && (is_withheld || worker.has_refused());
     if let Err(why) = request.finish_at(context.now, delivery, changes, reply)
         && changed

@@ -91,6 +91,7 @@ impl PartitionWorker {
                 && state.info.partition().group == GroupId::Users;
             // A restore doesn't touch a worker without a log, and a stop would lose its state.
             let must_stop = is_restoring && state.log.is_some();
+
             match &mut state.life {
                 Life::Running { .. } | Life::Starting { .. } if must_stop => {
                     self.await_restore(state).await?;
@@ -117,6 +118,7 @@ impl PartitionWorker {
                 Life::Running { .. } | Life::Restoring | Life::Ended => break,
             }
         }
+
         self.review_held(state);
         Ok(())
     }
@@ -124,6 +126,7 @@ impl PartitionWorker {
     fn begin_start(&self, state: &mut PartitionWorkerState) -> Result<(), String> {
         drop_instance(state);
         state.log.iter().try_for_each(WorkerLog::check_readable)?;
+
         let factory = self.kind.factory.clone();
         let info = state.info.clone();
         let log = state.log.clone();
@@ -131,6 +134,7 @@ impl PartitionWorker {
         let limit = self.start_limit(&state.failures);
         let tasks = self.new_tasks(state);
         let former_tasks = std::mem::replace(&mut state.tasks, tasks.clone());
+
         let start = Box::pin(async move {
             let group = info.partition().group;
             let hooks = pin!(async {
@@ -144,10 +148,12 @@ impl PartitionWorker {
                 log_changes(&mut *worker, log.as_ref())?;
                 Ok::<_, String>(worker)
             });
+
             let run = watched.run(Activity::Start, hooks).within(limit);
             let run = if group == GroupId::Users { run } else { run.without_lease() };
             run.await?.map_err(Interrupted::Failed)
         });
+
         state.life = Life::Starting { start, since: Instant::now() };
         Ok(())
     }
@@ -179,6 +185,7 @@ impl PartitionWorker {
                 why.to_string()
             }
         };
+
         self.watched.overseer().count(self.watched.actor(), Count::FailedStart);
         let pause = self.pause(state, &why);
         if state.failures.starts_fail_since.is_none() {
@@ -188,6 +195,7 @@ impl PartitionWorker {
                 "worker did not start, retrying with growing pauses"
             );
         }
+
         if state.failures.starts_fail_since.get_or_insert(since).elapsed() + pause >= BRIEF {
             self.report(state, Trouble::FailsToStart, &why);
             let actor = state.actor;
@@ -218,10 +226,12 @@ impl PartitionWorker {
                 state.failures.in_a_row = 0;
             }
         }
+
         drop_instance(state);
         if self.stop_signal.is_stopping() {
             return;
         }
+
         let overseer = self.watched.overseer();
         overseer.count(self.watched.actor(), Count::Restart);
         match why {
@@ -232,6 +242,7 @@ impl PartitionWorker {
             Interrupted::Failed(why) => overseer.record_failure(self.watched.actor(), why),
             _ => {}
         }
+
         let why = why.to_string();
         if self.pause(state, &why) > BRIEF {
             self.report(state, Trouble::KeepsFailing, &why);
@@ -302,6 +313,7 @@ impl PartitionWorker {
                 );
             }
         }
+
         self.end(state).await;
     }
 

@@ -54,6 +54,7 @@ impl PartitionWorker {
             delivery.send_outcome(outcome);
             return Ok(());
         }
+
         let changes = match compute_changes(worker, delivery.take_body()).await? {
             Ok(changes) => changes,
             Err(why) => {
@@ -61,6 +62,7 @@ impl PartitionWorker {
                 return Ok(());
             }
         };
+
         let count = changes.len() as u64;
         let mut changes = changes.into_iter().peekable();
         loop {
@@ -71,11 +73,13 @@ impl PartitionWorker {
                     return Ok(());
                 }
             };
+
             if let Err(why) = apply_changes(worker, &mut changes) {
                 // The log lacks the changes that were made for the last entry.
                 self.drop_state(slot, delivery, CallError::WorkerFailed, &why);
                 return Err(why);
             }
+
             let entry_changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
             if changes.peek().is_none() {
                 let changed = !entry_changes.is_empty();
@@ -88,6 +92,7 @@ impl PartitionWorker {
                     }
                 };
             }
+
             drop(request);
             if let Err(why) = log.append_changes(entry_changes) {
                 let reason = why.to_string();
@@ -98,6 +103,7 @@ impl PartitionWorker {
                 delivery.reply(Err(why));
                 return Ok(());
             }
+
             if self.stop_signal.is_stopping() {
                 // The partition is moving. The sender repeats the merge with the next primary, which makes the
                 // remaining changes.

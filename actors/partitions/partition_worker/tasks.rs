@@ -26,6 +26,7 @@ impl PartitionWorker {
         if !matches!(state.life, Life::Running { .. }) || self.stop_signal.is_stopping() {
             return Ok(());
         }
+
         for _ in 0..NEWS_AT_ONCE {
             match state.tasks.take_news() {
                 Some(News::Message(message)) => {
@@ -36,6 +37,7 @@ impl PartitionWorker {
                 None => return Ok(()),
             }
         }
+
         state.alarm.wake();
         Ok(())
     }

@@ -50,17 +50,20 @@ impl Router {
                 }
                 Err(error) => return (table.version(), Err(CallError::NoPartition(error.to_string()))),
             };
+
         if call.began_without_old_nodes && !table.reads_key_notes(primary) && call.is_from_application() {
             // The cluster goes back to an older version, which would reject the message and store that under its
             // idempotency key. The caller's next try encodes the message again.
             return (table.version(), Err(CallError::Overloaded));
         }
+
         let header = Header { fence, message: call.message, identity };
         let callers =
             if fence.partition.group == GroupId::Users { call_chain::current() } else { CallChain::EMPTY };
         if let Err(cycle) = self.check_cycle(&callers, &header) {
             return (table.version(), Err(cycle));
         }
+
         let with_note = if let Some(details) = call.key_details
             && table.reads_key_notes(primary)
         {
@@ -71,6 +74,7 @@ impl Router {
         let (header, body) = with_note
             .as_ref()
             .map_or((header, &call.body), |body| (Header { message: WITH_NOTE, ..header }, body));
+
         let with_details = match call.target {
             Target::Key(_) | Target::Partition(_) => None,
             _ if !table.reads_call_details(primary) => None,
@@ -80,6 +84,7 @@ impl Router {
         let (header, body) = with_details
             .as_ref()
             .map_or((header, body), |body| (Header { message: WITH_DETAILS, ..header }, body));
+
         let pending = if primary.boot == self.shared.me.boot && primary.node == self.shared.me.node {
             self.send_local(header, body.clone(), callers, deadline)
         } else if callers.is_empty() || !table.all_read_call_chains() {
@@ -113,9 +118,11 @@ impl Router {
         delivery.callers = callers;
         delivery.unwrap_details();
         delivery.unwrap_key_note();
+
         let Some(delivery) = self.serve_for_slot(header.fence, delivery) else {
             return PendingReply::Local(reply, None);
         };
+
         let kind = self.kind_for(header.fence.partition.group, delivery.message);
         match kind.and_then(|kind| Ok((self.admit_slot(header.fence, self.now())?, kind))) {
             Ok((slot, kind)) => deliver(&slot, kind, vec![delivery]),

@@ -150,6 +150,7 @@ impl Router {
                 "a message has at most {BODY_LEN_MAX} bytes, this one has {len}"
             )));
         }
+
         let Some(duplicates) = self.shared.kinds.of(call.group()).known_handling(call.message) else {
             return CallProgress::Other(self.execute_unregistered(call, deadline));
         };
@@ -161,6 +162,7 @@ impl Router {
             _ if call.options.idempotency_key.is_some() => return rejected(no_deduplication_error()),
             DuplicateHandling::AppliedTwice | DuplicateHandling::ReadOnly => None,
         };
+
         let identity = numbered.as_ref().map(|(_, numbered)| RequestIdentity::Numbered(*numbered));
         match self.send_attempt(call, identity, deadline) {
             (version, Ok(pending)) => CallProgress::FirstTry { version, pending, numbered },
@@ -179,6 +181,7 @@ impl Router {
     ) -> Poll<Reply> {
         will_use(call);
         will_use(progress);
+
         let reply = loop {
             match progress {
                 CallProgress::Other(rest) => break ready!(rest.as_mut().poll(cx)),
@@ -194,6 +197,7 @@ impl Router {
                 }
             }
         };
+
         if call.is_from_application() {
             self.durations().record_ended(Outcome::of(reply.as_ref().err()), deadline);
         }
@@ -243,8 +247,10 @@ impl Router {
                 return self.execute_exactly_once(call, Deadline::at(deadline), None).await;
             }
             failure = retry_policy.check(&self.shared.lease_guard, version, failure)?;
+
             let partition = self.partition_of_target(&call.target);
             let remaining = retry_policy.wait(self.versions(), partition, version, failure).await?;
+
             let (known, pending) = self.send_attempt(call, None, remaining);
             version = known;
             failure = match pending {

@@ -107,15 +107,18 @@ impl Casts {
         if self.stopped.is_cancelled() {
             return Err(CallError::NoPartition("this node has stopped; nothing was sent".into()));
         }
+
         let mut lines = self.lines.lock();
         let is_full = |line: &Line| line.unsent.len() + 1 >= MAILBOX_LEN_MAX || line.bytes >= LINE_BYTES_MAX;
         if self.bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX || lines.get(&id).is_some_and(is_full) {
             return Err(CallError::Overloaded);
         }
+
         self.bytes.fetch_add(cast.size(), Ordering::Relaxed);
         let line = lines.entry(id).or_default();
         line.bytes += cast.size();
         line.accepted += 1;
+
         if line.accepted == 1 {
             return Ok(Some(cast));
         }
@@ -210,9 +213,11 @@ impl Router {
         let options =
             CallOptions { within: ANSWER_WITHIN, idempotent: cast.is_idempotent, idempotency_key: None };
         let mut pause = PAUSES.first;
+
         loop {
             let call = self.new_call(target, cast.message, cast.body.clone(), options, None);
             let Err(failure) = self.run_call_now(call).await else { return Ok(()) };
+
             let is_passing = match &failure {
                 CallError::Rejected(_) => Refusal::of(&failure) == Some(Refusal::NotRunning),
                 CallError::NoPartition(_) => false,
@@ -222,6 +227,7 @@ impl Router {
                 tracing::debug!(partition = %cast.partition, error = %failure, "cast to a worker failed");
                 return Err(DropReason::of(&failure));
             }
+
             sleep(pause).await;
             pause = PAUSES.next(pause);
         }

@@ -187,6 +187,7 @@ impl Router {
         let mut remaining = deadline;
         let mut retry_policy =
             RetryPolicy::new(DuplicateHandling::AppliedOnce, call.options.idempotent, deadline.instant());
+
         loop {
             let (version, attempt_outcome) = match first_try.take() {
                 Some(ended) => ended,
@@ -196,6 +197,7 @@ impl Router {
                 },
             };
             call.record_position(&attempt_outcome);
+
             let failure = match attempt_outcome {
                 AttemptOutcome::Reply(Ok(reply)) | AttemptOutcome::ReplyWithPosition { body: reply, .. } => {
                     return tracked.handle_reply(Ok(reply));
@@ -216,11 +218,13 @@ impl Router {
                 }
                 AttemptOutcome::Reply(Err(failure)) => failure,
             };
+
             tracked.handle_attempt_ended(&failure);
             let failure = match retry_policy.check(&self.shared.lease_guard, version, failure) {
                 Ok(failure) => failure,
                 Err(error) => return tracked.cancel(error, retry_policy.maybe_applied),
             };
+
             let partition = self.partition_of_target(&call.target);
             match Box::pin(retry_policy.wait(self.versions(), partition, version, failure)).await {
                 Ok(more) => remaining = more,

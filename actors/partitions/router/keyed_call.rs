@@ -66,11 +66,13 @@ impl Router {
                 }
             },
         };
+
         let key = match target {
             Target::Key(key) | Target::SentKey(key) => key,
             Target::Partition(_) | Target::Cast(_) => &[],
         };
         let details = KeyDetails { note: KeyNote::new(kind.unwrap_or_default(), key, digest), fingerprint };
+
         self.execute(Call {
             target,
             message: id,

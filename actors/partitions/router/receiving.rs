@@ -40,20 +40,24 @@ impl Serve for Router {
         let share = batch.len() / WORKERS_USUAL;
         let mut positions = foldhash::HashMap::with_capacity(expected);
         let now = self.now();
+
         for IncomingRequest { mut body, deadline, reply } in batch.drain(..) {
             let reject = |to, failure| delivery::send_remote(to, &AttemptOutcome::Reply(Err(failure)));
             let Some(Header { fence, message, identity }) = Header::decode(&mut body) else {
                 reject(reply, CallError::Rejected("the request is malformed".into()));
                 continue;
             };
+
             let mut delivery = Delivery::remote(message, body, deadline, identity, reply);
             delivery.unwrap_chain();
             delivery.unwrap_details();
             delivery.unwrap_key_note();
+
             if is_for_slot(&delivery) {
                 let Some(for_worker) = self.serve_for_slot(fence, delivery) else { continue };
                 delivery = for_worker;
             }
+
             let kind = match self.kind_for(fence.partition.group, delivery.message) {
                 Ok(kind) => kind,
                 Err(failure) => {
@@ -67,6 +71,7 @@ impl Serve for Router {
                 delivery.reply(Err(CallError::Rejected(NEEDS_IDENTITY.into())));
                 continue;
             }
+
             // One number hashes fastest. Another fence of the same worker begins another group.
             let worker =
                 u64::from(fence.partition.index) << 32 | (kind as u64) << 8 | fence.partition.group as u64;
@@ -77,12 +82,14 @@ impl Serve for Router {
                     Vec::with_capacity(if *at < WORKERS_USUAL { 1 + share + share / 2 } else { 1 });
                 groups.push(WorkerBatch { fence, kind, slot: self.admit_slot(fence, now), deliveries });
             }
+
             let batch_of_worker = &mut groups[*at];
             match &batch_of_worker.slot {
                 Ok(_) => batch_of_worker.deliveries.push(delivery),
                 Err(failure) => delivery.reply(Err(failure.clone())),
             }
         }
+
         for WorkerBatch { slot, kind, deliveries, .. } in groups {
             if let Ok(slot) = slot {
                 deliver(&slot, kind, deliveries);
@@ -111,6 +118,7 @@ impl Router {
                 CallError::NotReady
             });
         };
+
         if !self.shared.lease_guard.is_open_at(now) {
             return Err(self.shared.lease_guard.refusal());
         }
@@ -142,6 +150,7 @@ impl Router {
         if !is_for_slot(&delivery) {
             return Some(delivery);
         }
+
         let slot = match self.admit_slot(fence, self.now()) {
             Ok(slot) => slot,
             Err(failure) => {
@@ -149,6 +158,7 @@ impl Router {
                 return None;
             }
         };
+
         if delivery.message == LIST_WORKERS {
             let kinds = slot.workers().iter().map(|worker| worker.kind.clone()).collect();
             let workers = RunningWorkers { node: self.shared.me.clone(), epoch: fence.epoch, kinds };
@@ -173,6 +183,7 @@ impl Router {
             delivery.reply(reply);
             return None;
         }
+
         // Until the partition is open, a request about a session waits for the first replicated worker.
         let Some(log) = slot.log() else { return Some(delivery) };
         delivery.count_with(BatchCounters::accept(Arc::clone(slot.counters()), 1).detach_request());

@@ -75,6 +75,7 @@ impl Repairs {
             Some(snapshot) if self.replicas.is_confirmed() => snapshot,
             _ => return Err(TableError::Postponed("this node does not know its cluster yet".into())),
         };
+
         let mut gaps = on_thread(&replica.table(), Table::gaps).await?;
         let asked = gaps.missing.clone();
         let mut obstacles = Vec::new();
@@ -82,11 +83,13 @@ impl Repairs {
             // Its snapshot may lack nodes.
             obstacles.push(format!("{} has no lease", self.local.me));
         }
+
         for member in self.peers.possible_holders(&snapshot, replica.partition) {
             let node = member.name();
             if gaps.missing.is_empty() || *node == self.local.me {
                 continue;
             }
+
             let outcome = match member.info.release() >= Release::V0_1_3 {
                 true => self.fetch_from(disk, replica, node, snapshot.generation, &gaps.missing).await?,
                 false => Outcome::Open("runs an older version of tumen"),
@@ -100,6 +103,7 @@ impl Repairs {
             }
             gaps = on_thread(&replica.table(), Table::gaps).await?;
         }
+
         // Not every node was asked for a gap that appeared meanwhile, so it must not count as lost (T7).
         let was_asked = |gap: &KeyRange| asked.iter().any(|it| it.start <= gap.start && gap.end <= it.end);
         if !gaps.missing.iter().all(was_asked) {
@@ -120,6 +124,7 @@ impl Repairs {
         if !self.peers.is_connected(node) {
             return Ok(silent);
         }
+
         let mut outcome = Outcome::Exhausted;
         for mut left in ranges.iter().cloned() {
             while left.start < left.end {
@@ -132,6 +137,7 @@ impl Repairs {
                 else {
                     return Ok(silent);
                 };
+
                 let (position, page) = match reply {
                     RowsReply::NoReplica => return Ok(Outcome::Exhausted),
                     RowsReply::Page { position, page } if page.range.contains(&left.start) => {
@@ -145,6 +151,7 @@ impl Repairs {
                     outcome = Outcome::Open("gets errors from its disk");
                 }
                 left.start.clone_from(&page.range.end);
+
                 // A newer page is not in this table's history yet, and would count as outdated without the wait (T6).
                 let Some((table, applied)) = self.table_at(replica, position).await else {
                     return Ok(Outcome::Open("is ahead of this replica"));

@@ -142,10 +142,12 @@ impl Repairs {
     ) -> Result<Vec<String>, RowsNotGivenUp> {
         let me = &self.local.me;
         let refused = |error: TableError| RowsNotGivenUp::Refused(format!("on {me}, {error}; retry later"));
+
         let turn = tokio::time::timeout(TURN_WITHIN, self.attempts.lock()).await;
         let mut all =
             turn.map_err(|_| RowsNotGivenUp::Refused(format!("{me} is busy with a repair; retry later")))?;
         let attempts = all.entry(replica.partition).or_insert_with(|| Attempts::new(self.local.now()));
+
         let table = replica.table();
         // Damage that nobody has noticed must not be given up without being fetched and named.
         on_thread(&table, Table::check_files).await.map_err(refused)?;
@@ -154,6 +156,7 @@ impl Repairs {
         if gaps.missing.is_empty() {
             return Ok(Vec::new());
         }
+
         let snapshot = self.local.newest_snapshot();
         let snapshot = snapshot.ok_or_else(|| RowsNotGivenUp::Refused(format!("{me} has no snapshot")))?;
         attempts.may_follow_loss = snapshot.oldest_release() < Release::V0_1_4;
@@ -165,6 +168,7 @@ impl Repairs {
             );
             return Err(RowsNotGivenUp::Refused(why));
         }
+
         let ranges: Vec<_> = gaps.missing.iter().map(ToString::to_string).collect();
         if gives_up {
             self.set_others_aside(&snapshot, replica.partition, &attempts.laggards).await?;

@@ -283,6 +283,7 @@ impl WorkerLog {
             let why = "the session request is malformed";
             return delivery.reply(Err(CallError::Rejected(why.into())));
         };
+
         let now = self.services.local.now();
         let mut out = ReplicaActions::default();
         match request {
@@ -317,6 +318,7 @@ impl WorkerLog {
                 delivery.reply(Ok(Bytes::new()));
             }
         }
+
         self.services.driver.perform(&self.replica, out);
     }
 }
@@ -361,6 +363,7 @@ impl LockedLog<'_> {
     pub(crate) fn finish(&mut self, answer: Option<Answer>, changes: Changes) -> Result<(), CallError> {
         let Self { log, now, .. } = *self;
         log.charge(&changes);
+
         let Some(Answer { delivery, reply }) = answer else {
             return if changes.is_empty() {
                 Ok(())
@@ -368,6 +371,7 @@ impl LockedLog<'_> {
                 self.serving()?.append(now, &log.fence, Entry::Changes(changes)).map(drop)
             };
         };
+
         let finished = self.finish_request(Handled { delivery, changes, reply, has_logged_steps: false });
         finished.map_err(|rejected| {
             let (delivery, why) = *rejected;
@@ -424,12 +428,14 @@ impl RunningRequest<'_> {
     ) -> Result<(), CallError> {
         let log = self.log;
         log.charge(&changes);
+
         let has_logged_steps = log.current_request.lock().has_logged_steps;
         let reply = if has_logged_steps || !changes.is_empty() { mark_changed(reply) } else { reply };
         let result = log.lock(now).finish_request(Handled { delivery, changes, reply, has_logged_steps });
         if result.is_ok() {
             self.identity = None;
         }
+
         result.map_err(|rejected| {
             let (delivery, why) = *rejected;
             // The log keeps the earlier steps, so the error must not say that nothing changed (C4).
@@ -472,12 +478,14 @@ impl DurableLog for WorkerLog {
                 })?;
                 self.current_request.lock().has_logged_steps = true;
             }
+
             let (done, committed) = oneshot::channel();
             self.with_serving(|primary, _, out| {
                 if let Ok(primary) = primary {
                     primary.notify_when_durable(self.kind, done, out);
                 }
             });
+
             let unknown = CallError::Fenced { changed: true };
             committed.await.map_err(|_| unknown.clone())?;
             // The lease is checked after the wait, because it may have ended meanwhile (L10).

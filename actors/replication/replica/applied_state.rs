@@ -141,6 +141,7 @@ impl AppliedState {
         if self.position.sequence >= commit_index {
             return 0;
         }
+
         // If another task serialises or reads the state, the next event applies the entries.
         let Some(mut state) = self.state.try_lock() else { return 0 };
         let before = state.applied().sequence;
@@ -159,6 +160,7 @@ impl AppliedState {
                 break;
             }
         }
+
         self.position = state.applied();
         self.is_partial |= state.take_partial();
         self.has_replay = state.has_replay();

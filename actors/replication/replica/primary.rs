@@ -191,14 +191,17 @@ impl PrimaryState {
         if let Some(why) = applied.error() {
             return Err(CallError::WorkerFailed(why.to_string()));
         }
+
         if let (Some(rows), Some(replicated)) = (&self.rows, self.kinds.iter().nth(kind.0.into())) {
             let mut machine = (replicated.factory)();
             if machine.attach_to_table(rows.table()).is_some() {
                 return Ok(machine);
             }
         }
+
         let state = applied.state().lock();
         let mut machine = state.fork(kind).map_err(|why| CallError::WorkerFailed(why.to_string()))?;
+
         let replica_log = self.logic.own_replica();
         let applied = state.applied().sequence;
         for sequence in applied + 1..=replica_log.last().sequence {
@@ -229,10 +232,12 @@ impl PrimaryState {
         if self.lag() >= room {
             return Err(AttemptOutcome::Reply(Err(CallError::Overloaded)));
         }
+
         let Some(delivery) = delivery else { return Ok(()) };
         let Delivery { identity: Some(identity), key_note, .. } = delivery else { return Ok(()) };
         let Some(sessions) = &self.sessions else { return Ok(()) };
         let Some(rows) = &self.rows else { return Ok(()) };
+
         let commit_index = position_of(self.logic.own_replica(), self.logic.commit_index());
         let verdict = match &mut *identity {
             RequestIdentity::Keyed(keyed) => {
@@ -248,6 +253,7 @@ impl PrimaryState {
             }
             numbered => self.open_requests.check(now, sessions, commit_index, numbered),
         };
+
         match (AttemptOutcome::from_verdict(verdict), identity) {
             (None, _) => Ok(()),
             (Some(AttemptOutcome::SessionExpired), RequestIdentity::Numbered(request))
@@ -273,12 +279,14 @@ impl PrimaryState {
         let Handled { delivery, changes, reply, has_logged_steps } = handled;
         let changed = !changes.is_empty();
         self.now = now;
+
         let identity = delivery.identity;
         let is_logged = match (&identity, &self.sessions) {
             _ if delivery.is_refused && !changed && !has_logged_steps => false,
             (Some(identity), Some(sessions)) => self.open_requests.is_logged(sessions, identity, changed),
             _ => changed,
         };
+
         if is_logged {
             // Changes and reply share one entry, or a failover between them would let the retry run again (C1).
             let entry = match identity {
@@ -295,6 +303,7 @@ impl PrimaryState {
         } else if let Some(identity) = &identity {
             self.open_requests.handle_unchanged(self.logic.own_replica().last(), identity, &reply);
         }
+
         // Even a handler that changed nothing may have read what earlier entries wrote.
         let depends_on = self.logic.own_replica().last();
         let held_reply = HeldReply { depends_on, delivery, reply, changed: is_logged || has_logged_steps };
@@ -428,6 +437,7 @@ impl PrimaryState {
         if changed {
             effects.extend(self.logic.handle_appended(now));
         }
+
         let depends_on = self.logic.own_replica().last();
         // The reply waits for an existing session too, because its entry may not be committed yet (R9).
         self.held_replies.push(HeldReply { depends_on, delivery, reply: encode(position), changed });
@@ -469,11 +479,13 @@ impl PrimaryState {
         if !self.logic.may_serve(&fence) {
             return;
         }
+
         let mut entries = Vec::from_iter(self.open_requests.due_expiry(now, sessions).map(Entry::Expire));
         if let Some(rows) = &mut self.rows {
             rows.clock.handle_time(now + upkeep::skipped());
             entries.extend(rows.take_expiry(key_retention));
         }
+
         if entries.into_iter().map_while(|entry| self.append(now, &fence, entry).ok()).count() > 0 {
             effects.extend(self.logic.handle_appended(now));
         }
@@ -617,6 +629,7 @@ impl PrimaryState {
             // The disk would not accept the entry.
             return Err(CallError::NotReady);
         }
+
         if let (Some(RequestIdentity::Keyed(keyed)), Some(sessions), Some(rows)) =
             (entry.identity(), &self.sessions, &mut self.rows)
         {
@@ -629,11 +642,13 @@ impl PrimaryState {
                 let entry = Entry::Rows { changes: changes.clone(), rows: [Payload::Runtime(row)].into() };
                 return self.append(now, fence, entry);
             }
+
             // The note directly precedes its key, so that no failover keeps the key without it (C11).
             if let Some(note) = self.open_requests.note_before(sessions, keyed, next) {
                 self.append_as_it_is(fence, note)?;
             }
         }
+
         self.append_as_it_is(fence, entry)
     }
 
@@ -651,6 +666,7 @@ impl PrimaryState {
             AppendError::NotServing(_) => CallError::NotReady,
             AppendError::Overloaded(_) => CallError::Overloaded,
         })?;
+
         if let (Some(sessions), Some(rows)) = (&mut self.sessions, &self.rows) {
             // The next request must find this one, although neither is committed yet.
             sessions.apply(position, &entry);

@@ -128,12 +128,14 @@ impl ReplicaTable {
         if !self.kinds().of(GroupId::Users).any_can_merge() {
             return states;
         }
+
         let deadline = Instant::now() + EXPORT_WITHIN;
         for replica in self.all() {
             let partition = replica.partition;
             if partition.group != GroupId::Users {
                 continue;
             }
+
             let exported = Arc::clone(&replica);
             let exporting = task::spawn_blocking(move || exported.export_states());
             let exported_states = match tokio::time::timeout_at(deadline, exporting).await {
@@ -160,6 +162,7 @@ impl ReplicaTable {
                     continue;
                 }
             };
+
             for (kind, state) in exported_states {
                 match state {
                     Ok(state) => states.push((partition, kind, state)),

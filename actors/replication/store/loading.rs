@@ -466,12 +466,14 @@ impl Reader {
         if let Some(snapshot) = cluster.and_then(|cluster| snapshot::read(&self.store, cluster)) {
             kinds.cluster_kinds().handle_stored(snapshot);
         }
+
         let in_store: BTreeSet<PartitionId> = records::partitions(&self.store)?.into_iter().collect();
         let all: BTreeSet<PartitionId> = self.segments.replicas.keys().chain(&in_store).copied().collect();
         let mut replicas = BTreeMap::new();
         let mut newest = 0;
         let mut damaged = Vec::new();
         let mut cleanup = Batch::new();
+
         for partition in all {
             let found = match self.read_replica(partition) {
                 Err(ReadError::Damaged(why)) => {
@@ -480,6 +482,7 @@ impl Reader {
                 }
                 found => found?,
             };
+
             if let Some(mut found) = found {
                 let state = self.open_state(partition, &mut found)?;
                 newest = newest.max(found.contents.newest_state_number());
@@ -501,10 +504,12 @@ impl Reader {
                 tracing::warn!(%partition, "rest of a damaged replica is unreadable, it is only set aside");
                 self.named_files.release(partition, 0..=u64::MAX);
             }
+
             if in_store.contains(&partition) {
                 cleanup = records::delete(partition, cleanup);
             }
         }
+
         if self.files.has_damage() && self.files.has_unopened()? {
             self.set_aside(
                 "a table file is damaged or missing, and files that no state names may have its rows",
@@ -513,6 +518,7 @@ impl Reader {
         if !self.is_whole {
             cleanup = cleanup.remove(Space::Node, DISTRUSTED_KEY.to_vec()..[DISTRUSTED_KEY, &[0]].concat());
         }
+
         let (journal, trimming) = match self.manifest.take() {
             Some(manifest) => self.continue_segments(manifest).map(|(journal, it)| (journal, Some(it)))?,
             None => (self.begin_run_files(&replicas, std::mem::take(&mut cleanup))?, None),
@@ -521,10 +527,12 @@ impl Reader {
             .iter()
             .filter(|partition| !replicas.contains_key(*partition))
             .for_each(|partition| journal.add_deletion(*partition));
+
         let rebuilt = damaged.len() as u64;
         let previous = self.store.previous();
         let is_whole = self.is_whole;
         tracing::info!(replicas = replicas.len(), rebuilt, ?previous, is_whole, "replicas loaded from disk");
+
         let mut disk =
             Disk::new(self.store, journal, trimming, self.files, self.named_files, newest, rebuilt);
         // The missing records explain a newer mark at a peer, and no replica relies on them.

@@ -36,6 +36,7 @@ pub(super) fn read(
         ))?,
         None => None,
     };
+
     // The last one wins a tie. That must be `logged`, which also has the sealed fence and the uncommitted entries.
     Ok(newest_state(store, partition)?.into_iter().chain(logged).max_by_key(|found| found.saved.commit_index))
 }
@@ -44,9 +45,11 @@ fn newest_state(store: &Store, partition: PartitionId) -> Result<Option<StoredRe
     let generation = records::read_cluster(store)?
         .and_then(|cluster| snapshot::read(store, cluster))
         .map_or(Generation::ZERO, |snapshot| snapshot.generation);
+
     for state in records::states(store, partition)?.into_iter().rev() {
         let bytes = unless_damaged(records::read_state(store, partition, state))?;
         let Some(position) = bytes.as_deref().and_then(position_of) else { continue };
+
         let write = DiskWrite::<Bytes> {
             number: WriteNumber::default(),
             id: ReplicaId { node: store.node().clone(), life: Life(0) },

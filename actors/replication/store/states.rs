@@ -200,6 +200,7 @@ impl StateWriter {
         let give_up = || {
             replica.with_disk_state(DiskState::end_state_write);
         };
+
         replica.with_disk_state(DiskState::begin_state_write);
         files.wait_for_disk().await;
         let checkpoint = serialise_state(&self.driver, replica, move |replica, out| {
@@ -226,6 +227,7 @@ impl StateWriter {
                 return give_up();
             }
         };
+
         let has_files = stored.is_some();
         match disk.write_state(partition, parts, stored).await {
             Ok(state) => {

@@ -74,8 +74,10 @@ impl<'a> TableUpkeep<'a> {
         let budget = self.capacity.budget();
         let mut inherited = u64::MAX;
         let mut unsaved_since = BTreeMap::new();
+
         loop {
             upkeep::timeout(ROUND_EVERY, self.disk.checkpoint_wake.notified()).await;
+
             let begun = Instant::now();
             let may_use_files = self.disk.may_use_files(self.replicas);
             let first_lens = self.capacity.lens_for_first_files(self.replicas.len());
@@ -85,6 +87,7 @@ impl<'a> TableUpkeep<'a> {
                 Some((usage.freeable(first_lens.contains(&usage.table.buffered)), usage, replica))
             };
             let mut all: Vec<_> = self.replicas.all().into_iter().filter_map(with_usage).collect();
+
             let unsaved: u64 = all.iter().map(|(freeable, ..)| freeable).sum();
             // Data from before the files moves into them without holding up the writes.
             inherited = if may_use_files {
@@ -97,16 +100,19 @@ impl<'a> TableUpkeep<'a> {
                 pressure = pressure.max(Pressure::High);
             }
             self.capacity.write_gate().set_pressure(pressure);
+
             // Tables that are too small for files have the same share of the budget.
             let tables = all.iter().map(|(_, usage, _)| usage.table);
             let small = tables.filter(|table| table.runs.is_none() && table.buffered < *first_lens.start());
             let waiting_max =
                 budget.unsaved() - small.map(|table| table.buffered).sum::<u64>().min(budget.unsaved() / 2);
+
             all.retain(|(_, usage, _)| !usage.is_writing);
             all.sort_by_key(|(freeable, ..)| std::cmp::Reverse(*freeable));
             let mut waiting: u64 = all.iter().map(|(freeable, ..)| freeable).sum();
             let saved_within = SAVED_WITHIN.max(SAVED_EACH * all.len() as u32);
             let mut still_unsaved = BTreeMap::new();
+
             for (freeable, usage, replica) in all {
                 let within = self.save_within(&replica, &usage, saved_within);
                 let since = unsaved_since.get(&replica.partition).copied().unwrap_or_else(upkeep::now);
@@ -119,6 +125,7 @@ impl<'a> TableUpkeep<'a> {
                 }
             }
             unsaved_since = still_unsaved;
+
             // With many thousands of replicas, this takes at most a tenth of the time.
             upkeep::sleep(ROUND_PAUSE.max(9 * begun.elapsed())).await;
         }

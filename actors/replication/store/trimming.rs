@@ -116,10 +116,12 @@ impl Disk {
     ) -> Result<(), StoreError> {
         let mut trimming = self.trimming.lock().await;
         let Some(Trimming { manifest: stored, intact_from }) = &mut *trimming else { return Ok(()) };
+
         // A replica that is created after this line writes only to the present segment.
         let replicas = replicas();
         // No log can leave the present segment. If that is damaged, this round begins another, and the next moves them.
         self.leave_old_segments(&replicas, spare_len, stored.last.min(*intact_from)).await?;
+
         let mut stale = self.with_queue(|queue| std::mem::take(&mut queue.deleted));
         let machine_boot = self.journal.machine_boot.clone();
         let mut next = Manifest { first: stored.last, machine_boot, is_migrating: false, ..*stored };
@@ -128,10 +130,12 @@ impl Disk {
             let states = replica.with_disk_state(DiskState::take_stale_states).unwrap_or_default();
             stale.extend(states.into_iter().map(|number| (replica.partition, number..=number)));
         }
+
         let mut batch = Batch::new();
         for (partition, numbers) in &stale {
             batch = records::delete_states(*partition, numbers.clone(), batch);
         }
+
         // After a failure replicas write nothing, so a log may be in no segment.
         self.failed().cloned().map_or(Ok(()), Err)?;
         // The records that make segments and states needless must reach the disk first.
@@ -139,6 +143,7 @@ impl Disk {
             self.journal.run(|journal| journal.sync()).await?;
         }
         next.records = self.journal.synced();
+
         let mut file = None;
         if self.journal.present_len() >= self.limits().segment_len || next.last < *intact_from {
             let number = next.last + 1;
@@ -146,6 +151,7 @@ impl Disk {
             file = self.journal.run(move |journal| journal.prepare_segment(number)).await?;
             next.last += u64::from(file.is_some());
         }
+
         if next == *stored && batch.is_empty() {
             return Ok(());
         }
@@ -155,11 +161,13 @@ impl Disk {
         self.store.write(next.put(batch)).await?;
         // Until that write has ended, a restart may find these states, so their files are released only now (T2).
         stale.into_iter().for_each(|(partition, numbers)| self.named_files.release(partition, numbers));
+
         let former = std::mem::replace(stored, next);
         let first = stored.first;
         if let Some(file) = file {
             self.journal.continue_in(stored, file).map_err(|error| self.journal.error(&error))?;
         }
+
         if first == former.first && !former.is_migrating {
             return Ok(());
         }

@@ -94,6 +94,7 @@ impl DiskWriter {
     /// The error of the disk. Nothing changed here.
     pub(crate) async fn copy_to(&self, dir: &Path) -> Result<(), StoreError> {
         let Some(disk) = self.storage.disk().cloned() else { return Ok(()) };
+
         // A writer holds a permit from the moment at which it takes changes. With all permits taken, no write is in
         // progress.
         let permits = self.batches.acquire_many(BATCHES_MAX as u32).await;
@@ -101,6 +102,7 @@ impl DiskWriter {
             disk.queue_write(&replica, false);
         }
         self.handle_written(disk.save().await?);
+
         // This keeps segments and states from being freed during the copy. It follows the permits, as in
         // `save_to_segments`, because the other order could deadlock.
         let trimming = disk.trimming.lock().await;
@@ -108,15 +110,18 @@ impl DiskWriter {
             let to = DataDir::Real(dir.to_owned());
             disk.journal.run(move |journal| journal.copy_segments(&to)).await?;
         }
+
         // The store comes last, so that it has each state that the copied records name.
         let store = disk.store.clone();
         let to = dir.to_owned();
         tokio::task::spawn_blocking(move || store.copy_to(&to)).await.unwrap_or(Err(StoreError::Closed))?;
+
         // Taken after the store's copy and before the lock ends, this has the files of every copied state (T2).
         let tables = disk.named_files.all();
         let to = dir.to_owned();
         // Table files never change, and `tables` keeps them, so writes may continue.
         drop((permits, trimming));
+
         let copying =
             tokio::task::spawn_blocking(move || tables.iter().try_for_each(|stored| stored.copy_to(&to)));
         copying.await.map_err(|_| StoreError::Closed)?.map_err(|error| StoreError::Failed {
@@ -134,6 +139,7 @@ impl DiskWriter {
         for replica in self.replicas.all() {
             disk.queue_write(&replica, false);
         }
+
         let closing = async {
             while !disk.save().await?.is_empty() {}
             disk.trim(|| self.replicas.all()).await?;
@@ -141,6 +147,7 @@ impl DiskWriter {
         };
         let closed = closing.await;
         disk.files.close();
+
         match closed {
             Ok(()) => journal::legacy::remove_except(&disk.journal.dir, None),
             // The next run sees a crash, and that is correct.

@@ -82,6 +82,7 @@ impl Serve for FrameReceiver {
                 // The primary repeats its request.
                 continue;
             }
+
             let now = self.local.now();
             let from = incoming.from().clone();
             let mut replies = Vec::with_capacity(requests.len());
@@ -96,6 +97,7 @@ impl Serve for FrameReceiver {
                     // The primary repeats its request.
                     continue;
                 }
+
                 let replica = self.replicas.get_or_create(request.fence().partition);
                 if self.must_ignore(&replica, &request) {
                     continue;
@@ -116,14 +118,17 @@ impl Serve for FrameReceiver {
                 }
                 changed.push(replica);
             }
+
             // One journal write for all requests of this frame.
             if !self.storage.write_journal(&changed) {
                 continue;
             }
+
             if awaited.is_empty() {
                 frames::send_replies(incoming.reply, &replies.into_iter().flatten().collect::<Vec<_>>());
                 continue;
             }
+
             let frame = ReplyFrame::new(replies, incoming.reply);
             for AwaitedReply { at, replica, after, reply } in awaited {
                 let answer = SlottedReply { slot: ReplySlot::Frame(Arc::clone(&frame), at), reply };

@@ -98,6 +98,7 @@ impl PeerQueues {
             self.local.spawn(async move { sender.run().await });
             queue
         };
+
         // It starts under the lock, so each queue has exactly one task.
         Arc::clone(self.queues.lock().entry(node).or_insert_with_key(start))
     }
@@ -268,6 +269,7 @@ impl<P: Perform> FrameSender<P> {
             self.queue.wake.notified().await;
             // Tasks that are about to append further entries run first, so that these travel in the same frame.
             tokio::task::yield_now().await;
+
             loop {
                 // The permit comes first, so that the frame includes everything that was queued during the wait.
                 let Ok(permit) = Arc::clone(&self.queue.frames).acquire_owned().await else { return };
@@ -276,6 +278,7 @@ impl<P: Perform> FrameSender<P> {
                 if requests.is_empty() && ready.is_empty() {
                     break;
                 }
+
                 let mut permit = Some(permit);
                 let requests = self.send_promise_requests(requests, &mut permit);
                 if permit.is_none() {
@@ -322,11 +325,13 @@ impl<P: Perform> FrameSender<P> {
         let mut sent = Vec::with_capacity(ready.len());
         let mut parked = Vec::new();
         requests.reserve(ready.len());
+
         for replica in ready {
             if len >= FRAME_LEN_MAX {
                 self.queue.queue_entries(&replica);
                 continue;
             }
+
             let catch_up_room = burst.len_left.saturating_sub(catch_up_len);
             let batch = replica.lock_primary().map_or(NextBatch::Empty, |mut primary| {
                 primary.take_batch(now, &self.queue.node, BATCH_ENTRIES_MAX, BATCH_LEN_MAX, catch_up_room)
@@ -348,6 +353,7 @@ impl<P: Perform> FrameSender<P> {
                 }
             }
         }
+
         // Entries reach the journal before they leave, so no peer has one that this node forgets when it is killed.
         if !requests.is_empty() && self.storage.write_journal(&sent) {
             self.send_frame(&requests, SentFrame { sent_at: now, len }, permit);
@@ -368,9 +374,11 @@ impl<P: Perform> FrameSender<P> {
             parked.into_iter().for_each(|replica| replicas.push(replica));
             (len > 0 && len_left == 0).then_some(window)
         });
+
         if len > 0 {
             self.transfers.meters().handle_sent(now, &self.queue.node, len as u64);
         }
+
         let Some(mut window) = spent else { return };
         let this = Arc::clone(self);
         self.local.spawn(async move {
@@ -391,11 +399,13 @@ impl<P: Perform> FrameSender<P> {
         });
         // A frame waits behind the earlier ones, so a fixed limit would fail frames on a slow link.
         let within = FRAME_WITHIN + Duration::from_secs((unanswered_len / BYTES_PER_SECOND_MIN) as u64);
+
         let fetches = requests.iter().take_while(|request| matches!(request, Request::Fetch { .. }));
         let fetched: Vec<PartitionId> = fetches.map(|request| request.fence().partition).collect();
         let encode = |buffer: &mut BytesMut| {
             requests.iter().for_each(|request| frames::put_request(buffer, request));
         };
+
         let this = Arc::clone(self);
         let transport = self.peers.transport();
         transport.request(&self.queue.node, Service::Replication, within, encode, move |answer| {
@@ -422,6 +432,7 @@ impl<P: Perform> FrameSender<P> {
             Ok(replies) => replies,
             Err(error) => return tracing::warn!(from = %by, %error, "malformed replication reply dropped"),
         };
+
         let now = self.local.now();
         for reply in replies {
             if matches!(reply, Reply::StateSnapshot { .. }) {

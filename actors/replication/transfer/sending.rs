@@ -106,6 +106,7 @@ impl Sender<'_> {
         let snapshot = self.local.newest_snapshot().filter(|snapshot| snapshot.has_tables());
         let receiver = snapshot.as_ref().and_then(|snapshot| snapshot.member(to.as_str()));
         let has_streams = receiver.is_some_and(|member| member.info.release() >= Release::V0_1_2);
+
         // A copy continues only under the same fence, or the receiver would combine two states (T5).
         let kept = self.kept_copies.take_leaving(self.handover).filter(|kept| kept.fence == fence);
         // The log may be cut as soon as the state is serialised.
@@ -113,16 +114,19 @@ impl Sender<'_> {
         let copy =
             serialise_state(driver, self.replica, move |replica, out| replica.copy_state(has_streams, out));
         let StateCopy { position, parts, rows, is_table_complete } = copy.await?;
+
         // Without files, a table is in memory anyway, and the log may take as much.
         let in_memory = rows.as_ref().filter(|it| it.rows.stored().is_none());
         let keep_len = parts.len() + in_memory.map_or(0, |it| it.rows.stream_len(None) as usize);
         self.replica.keep_log_for(&fence, to, Some(position), keep_len);
         // This state is newer than the last saved one, and it is committed too.
         self.header.position = position;
+
         let Some(CopiedRows { rows, hold }) = rows else { return self.send_whole(parts).await };
         if !has_streams {
             return Err(TransferError::OlderReceiver);
         }
+
         let held = match self.peers.ask(to, ReplicaRequest::HeldRows(fence.partition), ADMIT_WITHIN).await {
             Ok(ReplicaRequestReply::Held(held)) => held,
             other => {
@@ -132,6 +136,7 @@ impl Sender<'_> {
                 return Err(other.map_or_else(TransferError::from, |_| TransferError::InvalidReply));
             }
         };
+
         let (leaving, after) = match kept.zip(held.interrupted).filter(|(kept, copy)| kept.id == copy.id) {
             Some((kept, copy)) => (kept, Some(copy.last_key)),
             None => {
@@ -153,6 +158,7 @@ impl Sender<'_> {
                 )
             }
         };
+
         let sent = self.send_stream(&leaving, after).await;
         if !matches!(sent, Err(TransferError::Unwritable(_))) {
             self.kept_copies.handle_sent(self.local.now(), self.handover, leaving, sent.is_ok());

@@ -18,6 +18,7 @@ impl ChildActor {
         if self.control.watched.is_replaced() {
             self.tasks.close();
         }
+
         match self.tasks.take_news() {
             Some(News::Message(message)) => {
                 call_chain::scope(
@@ -46,6 +47,7 @@ impl ChildActor {
         if self.tasks.is_idle() || self.control.watched.is_replaced() || !self.lease_guard.is_open() {
             return Ok(None);
         }
+
         let mut finished = pin!(self.tasks.finish(self.control.stop_limit()));
         loop {
             tokio::select! {
@@ -53,6 +55,7 @@ impl ChildActor {
                 () = &mut finished => return Ok(None),
                 () = self.tasks.wait_for_news() => {}
             }
+
             if let Some(exit) = self.serve_tasks(state).await? {
                 return Ok(Some(exit));
             }

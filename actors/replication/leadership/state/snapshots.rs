@@ -52,8 +52,10 @@ impl State {
         if let Some(image) = &self.unread {
             return Ok(image.bytes.clone().into());
         }
+
         let sessions = codec::encode_state(&(self.applied, &self.sessions));
         let sessions = sessions.map_err(|why| unwritable(why.to_string()))?;
+
         // A state without a numbering is empty, and so equals that of a cluster whose kinds all came later.
         let numbering = self.numbering.clone().unwrap_or_else(|| Numbering::new([]));
         let mut kinds = self.unregistered.clone();
@@ -67,10 +69,12 @@ impl State {
                 kinds.insert(kind.name.clone(), data.unwrap_or_default());
                 continue;
             }
+
             // Until they have data, older versions can read a snapshot of a program with further kinds.
             if !self.has_data[index] && !numbering.workers().contains(&kind.name) {
                 continue;
             }
+
             // 0.1.1 refuses a snapshot with changes, but leaving them out would lose their effect for all versions.
             if let Some((state, changes)) = machine.replay()
                 && with_data == WithData::All
@@ -80,6 +84,7 @@ impl State {
                 kinds.insert(kind.name.clone(), data);
                 continue;
             }
+
             let state = match with_data {
                 WithData::All => machine.write_state(self.kinds.encoding()),
                 WithData::Known => machine.write_known_state(self.kinds.encoding()),
@@ -89,11 +94,13 @@ impl State {
                 kinds.insert(kind.name.clone(), KindData::of(state));
             }
         }
+
         let bytes = Bytes::from(rows.encode_resident(Part::Runtime));
         if !bytes.is_empty() {
             let name = Kind::new(RUNTIME_KIND).expect("the name is valid");
             kinds.insert(name, KindData::of(StoredState { format: None, bytes }));
         }
+
         let mut parts = vec![Bytes::copy_from_slice(&(sessions.len() as u64).to_le_bytes()), sessions];
         format::write(&numbering, kinds, &mut parts);
         Ok(StateParts(parts))

@@ -62,11 +62,13 @@ impl LostRows {
         })?;
         let stores = paths.iter().map(|path| StoreCopy::read(&path.join(REPLICAS_FILE_NAME)));
         let stores = stores.collect::<io::Result<Vec<_>>>()?;
+
         let mut directories = Vec::new();
         for (path, copy) in paths.iter().zip(&stores) {
             if records::read_cluster(&copy.store).ok().flatten().is_some_and(|id| id != snapshot.cluster) {
                 continue;
             }
+
             let dir = DataDir::Real(path.clone());
             let logs = Logs::read(&dir, copy)?;
             let sources = Sources {
@@ -84,6 +86,7 @@ impl LostRows {
                 marks: RestoreMark::read_all(path)?,
             });
         }
+
         let losses = AcceptedLosses::recorded_in(snapshot);
         let mut all = Vec::new();
         for partition in (0..snapshot.users().spec.partitions).map(PartitionId::user) {
@@ -92,6 +95,7 @@ impl LostRows {
             if losses.partitions().next().is_none() && !given_up.any(|rows| rows.partition == partition) {
                 continue;
             }
+
             let epochs = first_entries(&directories, partition);
             let mut collector =
                 Collector { partition, losses, numbering: &numbering, epochs, layers: Layers::default() };
@@ -102,6 +106,7 @@ impl LostRows {
                 all.push(Self { partition, layers: collector.layers });
             }
         }
+
         Ok(all)
     }
 
@@ -142,6 +147,7 @@ impl Collector<'_> {
         if let Some(rows) = given_up.take_if(|rows| rows.partition == partition) {
             self.layers.add_given_up(source, rows.ranges);
         }
+
         let Some(log) = logs.replicas.remove(&partition).or_else(|| logs.has_gap.then(Log::default)) else {
             return Ok(());
         };
@@ -151,11 +157,13 @@ impl Collector<'_> {
             sequence,
             source,
         };
+
         let state = sources.best_state(partition, &log, self.numbering).unwrap_or_default();
         let applied = state.applied;
         self.layers
             .add_table(&state.table, applied.sequence, |sequence| origin(applied.epoch, sequence))
             .map_err(io::Error::other)?;
+
         let needed = log.state_position;
         let lacks_state = applied.sequence < needed.sequence || applied.sequence == 0 && !log.is_whole;
         // The order of unnamed files is a guess, so a log with every entry is better.
@@ -169,6 +177,7 @@ impl Collector<'_> {
                 .add_unnamed(&rows, origin(needed.epoch, needed.sequence.max(1)))
                 .map_err(io::Error::other)?;
         }
+
         for (sequence, entry) in log.entries {
             let origin = origin(entry.epoch, sequence);
             // A later primary of the same branch has replaced such an entry, so it was never committed.

@@ -52,6 +52,7 @@ impl Sources<'_> {
                 state.table = Table::of(rows);
             }
         }
+
         let mut last = state.applied.sequence;
         let mut has_hole = false;
         let mut failure = None;
@@ -70,6 +71,7 @@ impl Sources<'_> {
                     .get_or_insert_with(|| format!("entry {sequence} of its log, and perhaps others: {why}"));
             }
         }
+
         missing.extend(failure);
         if has_hole || !log.is_whole {
             let after = state.applied.sequence;

@@ -14,6 +14,7 @@ impl DiskWriter {
         if batch.is_empty() {
             return Ok(());
         }
+
         let written = disk.store.submit(batch).await;
         let this = Arc::clone(self);
         let disk = Arc::clone(disk);
