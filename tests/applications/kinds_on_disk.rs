@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Command;
 
 use futures_util::future::join_all;
 use tumen::Builder;
@@ -40,6 +39,7 @@ async fn wait_for(node: &Node, path: &'static str, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "real time: .ci/system-tests runs it"]
 async fn kinds_come_and_go_between_restarts() {
     if own_process::has_passed() {
         return;
@@ -127,7 +127,7 @@ async fn data_of_version_0_1_1_opens_with_a_further_kind_and_is_refused_without_
     }
     let dir = tempfile::tempdir().unwrap();
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/applications/data-0.1.1.tar.gz");
-    assert!(Command::new("tar").arg("xzf").arg(archive).current_dir(&dir).status().unwrap().success());
+    tumen_harness::archive::unpack(&archive, dir.path());
     let without_tags =
         || register(builder(dir.path()), &[Kind::Bonus]).entity::<Account>(|e| e.queries::<Total>());
     let mut sums = Sums::default();

@@ -17,6 +17,7 @@
 )]
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
+pub mod archive;
 pub mod events;
 pub mod hosts;
 pub mod http;
@@ -30,8 +31,10 @@ pub mod raw_http;
 pub mod serving_log;
 pub mod system;
 pub mod tunnel;
+mod turns;
+pub mod writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -47,7 +50,7 @@ use self::proxies::Proxies;
 
 /// Timeout of every step on a loaded machine.
 pub const PATIENCE: Duration = Duration::from_secs(90);
-/// Lease of tests that expect no failover. Tests run side by side, so a healthy node may be silent for longer than the
+/// Lease of tests that choose no other. Tests run side by side, so a healthy node may be silent for longer than the
 /// automatic lease.
 pub const LEASE: &str = "1.5s";
 /// Polling interval.
@@ -86,6 +89,11 @@ pub fn example(name: &str) -> PathBuf {
 /// Chooses how much a test repeats: `quick` in `cargo test`, and `long` with `TUMEN_LONG`, which `.ci/full` sets.
 pub fn quick_or_long<T>(quick: T, long: T) -> T {
     if std::env::var_os("TUMEN_LONG").is_some() { long } else { quick }
+}
+
+/// Chooses `shallow` in `cargo test`, and `deep` with `TUMEN_DEEP`. `.ci/system-tests` sets that for the tests in its list.
+pub fn shallow_or_deep<T>(shallow: T, deep: T) -> T {
+    if std::env::var_os("TUMEN_DEEP").is_some() { deep } else { shallow }
 }
 
 /// Polls `look` until it succeeds.
@@ -171,6 +179,21 @@ impl Options {
         self
     }
 
+    /// Sets a lease that outlasts the pauses of a busy machine, for a test that waits for no lease to expire.
+    #[must_use]
+    pub fn long_lease(mut self) -> Self {
+        // It must be shorter than the default `stop_deadline` of 10 s.
+        self.lease = Some("8s");
+        self
+    }
+
+    /// Sets a lease for a test that waits for one to expire, and must still pass on a busy machine.
+    #[must_use]
+    pub fn medium_lease(mut self) -> Self {
+        self.lease = Some("4s");
+        self
+    }
+
     /// Sets no lease, as users do by default. The test must tolerate a failover at any time, or run alone.
     #[must_use]
     pub fn automatic_lease(mut self) -> Self {
@@ -204,8 +227,10 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Prepares `count` nodes named `node-1` and so on, without starting them.
+    /// Prepares `count` nodes named `node-1` and so on, without starting them. Waits while each core has a test with nodes.
     pub fn prepare(count: usize, options: Options) -> Self {
+        turns::wait();
+
         let dir = tempfile::tempdir().unwrap();
         let mut hosts = options.hosts.then(Hosts::new);
         let mut nodes: Vec<Node> = (0..count)
@@ -451,6 +476,29 @@ impl Cluster {
             }
             first.ok_or_else(|| "no node runs".to_owned())
         })
+    }
+
+    /// Waits until every partition has a primary and all possible replicas, and all nodes show the same. A replica that is being
+    /// replaced is removed only after its replacement has all data.
+    pub fn wait_until_replicated(&self, copies: usize) {
+        wait_until(&format!("each partition has {copies} copies, and all nodes know"), PATIENCE, || {
+            let shown = self.try_get(self.awake()[0], "/partitions")?;
+            let partitions = shown["partitions"].as_array().unwrap();
+            assert_eq!(shown["count"].as_u64().unwrap() as usize, partitions.len());
+            for partition in partitions {
+                let primary = partition["primary_node"].as_str();
+                let primary = primary.ok_or_else(|| format!("nobody serves {partition}"))?;
+                let replicas = partition["replica_nodes"].as_array().unwrap();
+                let all: BTreeSet<&str> =
+                    replicas.iter().map(|name| name.as_str().unwrap()).chain([primary]).collect();
+                assert_eq!(all.len(), replicas.len() + 1, "a node has two copies: {partition}");
+                check(all.len() == copies, || partition.to_string())?;
+            }
+            self.awake().into_iter().try_for_each(|number| {
+                let theirs = self.try_get(number, "/partitions")?;
+                check(theirs == shown, || format!("{} shows {theirs}", self.node(number).name))
+            })
+        });
     }
 
     /// Checks that no node has ended unexpectedly.

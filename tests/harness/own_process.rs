@@ -9,7 +9,10 @@ use std::process::{Command, Stdio};
 const IS_ALONE: &str = "TEST_HAS_OWN_PROCESS";
 
 /// Returns the command that runs this test alone. Call it on the test's own thread, which has the test's name.
+/// Waits while each core has a test with nodes.
 pub fn command() -> Command {
+    crate::turns::wait();
+
     let thread = std::thread::current();
     // Only the name of a test has a path. With another name the process would run no test, and succeed.
     let test = thread.name().filter(|name| name.contains("::")).expect("this is the thread of a test");

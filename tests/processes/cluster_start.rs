@@ -1,114 +1,8 @@
-//! Nodes that start in any number and any order form one cluster.
+//! A new cluster admits its members, chooses its voters and creates its partitions.
 
 use std::collections::BTreeSet;
 
 use tumen_harness::{Cluster, Options, check, serving_log, up, wait_until};
-
-/// Waits until every partition has a primary and all possible replicas, and all nodes show the same. A replica that is being
-/// replaced is removed only after its replacement has all data.
-fn check_partitions(cluster: &Cluster, copies: usize) {
-    wait_until(
-        &format!("each partition has {copies} copies, and all nodes know"),
-        tumen_harness::PATIENCE,
-        || {
-            let shown = cluster.try_get(cluster.awake()[0], "/partitions")?;
-            let partitions = shown["partitions"].as_array().unwrap();
-            assert_eq!(shown["count"].as_u64().unwrap() as usize, partitions.len());
-            for partition in partitions {
-                let primary = partition["primary_node"].as_str();
-                let primary = primary.ok_or_else(|| format!("nobody serves {partition}"))?;
-                let replicas = partition["replica_nodes"].as_array().unwrap();
-                let all: BTreeSet<&str> =
-                    replicas.iter().map(|name| name.as_str().unwrap()).chain([primary]).collect();
-                assert_eq!(all.len(), replicas.len() + 1, "a node has two copies: {partition}");
-                check(all.len() == copies, || partition.to_string())?;
-            }
-            cluster.awake().into_iter().try_for_each(|number| {
-                let theirs = cluster.try_get(number, "/partitions")?;
-                check(theirs == shown, || format!("{} shows {theirs}", cluster.node(number).name))
-            })
-        },
-    );
-}
-
-/// Checks that each node serves keys of every other node.
-fn check_routes(cluster: &Cluster) {
-    for served_by in cluster.awake() {
-        let key = cluster.key_of(served_by);
-        for asked in cluster.awake() {
-            let node = cluster.node(asked);
-            let put =
-                cluster.http.put(&node.http, &format!("/kv/{key}"), format!("by {}", node.name)).unwrap();
-            assert!(matches!(put.status, 201 | 204), "{}: {} {}", node.name, put.status, put.text());
-            for reader in cluster.awake() {
-                let got = cluster.http.get(&cluster.node(reader).http, &format!("/kv/{key}")).unwrap();
-                assert_eq!((got.status, got.text()), (200, format!("by {}", node.name)));
-            }
-        }
-    }
-}
-
-fn start_in_order(order: &[usize]) {
-    let mut cluster = Cluster::prepare(order.len(), Options::default());
-    for number in order {
-        cluster.launch(*number);
-    }
-    let shown = cluster.wait_until_settled();
-    assert_eq!(up(&shown).len(), order.len());
-    check_partitions(&cluster, order.len().min(3));
-    check_routes(&cluster);
-    serving_log::check(&cluster);
-}
-
-#[test]
-fn one_node_is_a_cluster() {
-    start_in_order(&[0]);
-    let mut cluster = Cluster::start(1, Options::default().alone());
-    check_partitions(&cluster, 1);
-    check_routes(&cluster);
-    let printed = cluster.node(0).stdout();
-    assert_eq!(printed.lines().count(), 1, "one line when it is ready: {printed:?}");
-    assert!(printed.contains(&cluster.node(0).http) && printed.contains("node-1"), "{printed:?}");
-    cluster.terminate(0);
-}
-
-#[test]
-#[ignore = "a repetition: .ci/full runs it"]
-fn two_nodes_start_in_any_order() {
-    start_in_order(&[0, 1]);
-    start_in_order(&[1, 0]);
-}
-
-#[test]
-fn three_nodes_start_in_any_order() {
-    start_in_order(&[0, 1, 2]);
-    start_in_order(&[2, 0, 1]);
-}
-
-#[test]
-#[ignore = "a repetition: .ci/full runs it"]
-fn five_nodes_start_in_any_order() {
-    start_in_order(&[4, 1, 3, 0, 2]);
-}
-
-#[test]
-fn nodes_that_wait_for_their_seed_join_when_it_comes() {
-    let mut cluster = Cluster::prepare(1, Options::default().alone());
-    let late = [cluster.add(&[0]), cluster.add(&[0])];
-    for number in late {
-        cluster.launch(number);
-    }
-    // A node with configured seeds does not found a cluster because they are unreachable. It reports that it waits for them.
-    wait_until("a node without a cluster says so", tumen_harness::PATIENCE, || {
-        let node = cluster.node(late[0]);
-        let answer = cluster.http.get(&node.http, "/ready")?;
-        check(answer.status == 503 && answer.code() == "not_ready", || answer.text())
-    });
-    cluster.launch(0);
-    cluster.wait_until_settled();
-    check_partitions(&cluster, 3);
-    serving_log::check(&cluster);
-}
 
 /// Primaries move in several snapshots if their releases arrive 50 ms apart, as on a busy machine. So the total number of
 /// snapshots is checked on virtual time, in `tests/applications/cluster_size.rs`.
@@ -125,7 +19,7 @@ fn a_burst_of_five_joins_changes_the_members_once_and_moves_no_primary_twice() {
     cluster.start_all();
     let shown = cluster.wait_until_settled();
     assert_eq!(up(&shown).len(), 6);
-    check_partitions(&cluster, 3);
+    cluster.wait_until_replicated(3);
     let changes_by = |number: usize| cluster.node(number).log().matches("members changed").count();
     assert_eq!((0..6).map(changes_by).sum::<usize>(), 1, "snapshots that changed the members");
     for partition in cluster.get(0, "/partitions")["partitions"].as_array().unwrap() {
@@ -136,7 +30,8 @@ fn a_burst_of_five_joins_changes_the_members_once_and_moves_no_primary_twice() {
 
 #[test]
 fn partitions_are_made_once_enough_nodes_are_there() {
-    let mut cluster = Cluster::prepare(1, Options::default().alone().flags(&["--min-nodes", "3"]));
+    let mut cluster =
+        Cluster::prepare(1, Options::default().long_lease().alone().flags(&["--min-nodes", "3"]));
     cluster.add(&[0]);
     cluster.launch(0);
     cluster.launch(1);
@@ -149,7 +44,7 @@ fn partitions_are_made_once_enough_nodes_are_there() {
     let third = cluster.add(&[0]);
     cluster.launch(third);
     cluster.wait_until_settled();
-    check_partitions(&cluster, 3);
+    cluster.wait_until_replicated(3);
 }
 
 /// Waits until all running nodes report the same voters, and these satisfy `is_so`.
@@ -188,7 +83,7 @@ fn every_node_shows_the_voters_and_a_dead_voter_is_replaced() {
 
 #[test]
 fn partitions_that_are_created_from_every_node_at_once_are_created_by_one() {
-    let options = Options::default().flags(&["--create", "manual", "--min-nodes", "3"]);
+    let options = Options::default().long_lease().flags(&["--create", "manual", "--min-nodes", "3"]);
     let mut cluster = Cluster::prepare(3, options);
     cluster.start_all();
     wait_until("all know who leads", tumen_harness::PATIENCE, || {

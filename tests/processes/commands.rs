@@ -221,6 +221,7 @@ fn every_test_module_belongs_to_its_program() {
         "tests/applications",
         "tests/load",
         "tests/processes",
+        "tests/promises",
         "actors/tests/runtime",
         "core/tests/logic",
         "core/tests/models",

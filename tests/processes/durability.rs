@@ -2,10 +2,10 @@
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tumen_harness::node::bare;
+use tumen_harness::writes::{missing, write_during};
 use tumen_harness::{Cluster, Http, Options, PATIENCE, check, ports, serving_log, wait_until};
 
 /// One node as started by a user.
@@ -65,90 +65,6 @@ fn a_node_that_was_killed_at_any_moment_of_its_first_start_starts_again() {
     }
     eprintln!("{begun} of 60 had begun a file, {unfinished} had not finished one");
     assert!(begun >= 20 && unfinished > 0, "too few were killed while they made a file");
-}
-
-/// Clients that write new keys continuously. After the first acknowledgements `meanwhile` runs, and when it returns the
-/// clients stop. Returns the keys of all acknowledged writes.
-fn write_during(cluster: &mut Cluster, round: usize, meanwhile: impl FnOnce(&mut Cluster)) -> Vec<String> {
-    const BEFORE: usize = 40;
-    const CLIENTS: usize = 8;
-    let addresses: Vec<String> = (0..cluster.len()).map(|number| cluster.node(number).http.clone()).collect();
-    let over = AtomicBool::new(false);
-    let count = AtomicUsize::new(0);
-    std::thread::scope(|scope| {
-        let write = |client: usize| {
-            let http = Http::new();
-            let address = &addresses[client % addresses.len()];
-            let mut acknowledged = Vec::new();
-            for number in 0.. {
-                if over.load(Ordering::SeqCst) {
-                    break;
-                }
-                let key = format!("kept-{round}-{client}-{number}");
-                if http
-                    .put(address, &format!("/kv/{key}"), &key)
-                    .is_ok_and(|put| matches!(put.status, 201 | 204))
-                {
-                    acknowledged.push(key);
-                    count.fetch_add(1, Ordering::SeqCst);
-                }
-            }
-            acknowledged
-        };
-        let clients: Vec<_> = (0..CLIENTS).map(|client| scope.spawn(move || write(client))).collect();
-        wait_until("enough is written", PATIENCE, || {
-            let count = count.load(Ordering::SeqCst);
-            check(count >= BEFORE, || format!("{count} are"))
-        });
-        meanwhile(cluster);
-        over.store(true, Ordering::SeqCst);
-        clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
-    })
-}
-
-/// Returns those of the keys that are missing. The value of each key is the key itself.
-fn missing(cluster: &Cluster, keys: &[String]) -> Vec<String> {
-    let asked = cluster.awake()[0];
-    let node = cluster.node(asked);
-    let is_gone = |key: &&String| {
-        let read = wait_until("a key is read", PATIENCE, || {
-            let read = cluster.http.get(&node.http, &format!("/kv/{key}"))?;
-            check(matches!(read.status, 200 | 404), || read.text()).map(|()| read)
-        });
-        assert!(read.status == 404 || read.text() == **key, "{key} has another value");
-        read.status == 404
-    };
-    keys.iter().filter(is_gone).cloned().collect()
-}
-
-/// Repeatedly kills all nodes during writes and checks that all acknowledged writes exist.
-fn kill_all(nodes: usize, mode: &str) {
-    let mut cluster =
-        Cluster::start(nodes, Options::default().disks().flags(&["--mode", mode, "--partitions", "16"]));
-    let mut kept = Vec::new();
-    for round in 0..tumen_harness::quick_or_long(1, 3) {
-        kept.extend(write_during(&mut cluster, round, |cluster| {
-            (0..nodes).for_each(|number| cluster.kill9(number));
-        }));
-        cluster.start_all();
-        cluster.wait_until_settled();
-        let gone = missing(&cluster, &kept);
-        eprintln!("{mode}, round {round}: {} were acknowledged, {} are gone", kept.len(), gone.len());
-        assert_eq!(gone, Vec::<String>::new(), "of {} that were acknowledged", kept.len());
-    }
-    serving_log::check(&cluster);
-}
-
-#[test]
-fn after_all_processes_are_killed_sync_keeps_all_acknowledged_writes() {
-    kill_all(3, "sync");
-}
-
-/// Without other replicas, the workers of several partitions share one write of the journal.
-#[test]
-fn a_single_node_that_is_killed_keeps_all_acknowledged_writes() {
-    kill_all(1, "sync");
-    kill_all(1, "async");
 }
 
 /// Copies a data directory while its node does not write.

@@ -276,8 +276,8 @@ fn a_world_that_runs_out_of_time_fails() {
     explored(three(budget), 1000, Duration::from_millis(100));
 }
 
-/// Time limit for the exploration of a world.
-const TIME_MAX: Duration = Duration::from_secs(300);
+/// Time limit for the exploration of a world. It only ends a runaway, so it leaves room for a busy machine.
+const TIME_MAX: Duration = Duration::from_secs(1800);
 
 const LOST: [&str; 3] = [NOTHING_LOST, NOTHING_UNDONE, SAME_PREFIX];
 

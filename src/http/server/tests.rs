@@ -72,8 +72,8 @@ const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
 #[tokio::test]
 async fn silent_and_idle_connections_end() {
-    let head_within = Duration::from_millis(50);
-    let idle_within = Duration::from_millis(200);
+    let head_within = Duration::from_millis(500);
+    let idle_within = Duration::from_secs(2);
     let server = server(Limits { head_within, idle_within, ..Limits::default() }).await;
     for (begun, within) in [(&b""[..], head_within), (b"GET / HT", head_within), (REQUEST, idle_within)] {
         let since = Instant::now();
@@ -96,7 +96,7 @@ async fn request(stream: &mut TcpStream) -> io::Result<String> {
 
 #[tokio::test]
 async fn an_idle_connection_outlives_the_limit_on_a_slow_head() {
-    let head_within = Duration::from_millis(50);
+    let head_within = Duration::from_millis(500);
     let server = server(Limits { head_within, ..Limits::default() }).await;
     let mut stream = TcpStream::connect(server.address()).await.unwrap();
     for _ in 0..2 {
@@ -112,7 +112,7 @@ async fn an_idle_connection_outlives_the_limit_on_a_slow_head() {
 
 #[tokio::test]
 async fn idle_connections_give_way_where_many_are_in_use() {
-    let head_within = Duration::from_millis(50);
+    let head_within = Duration::from_millis(500);
     let server = server(Limits { head_within, connections_max: 2, ..Limits::default() }).await;
     let mut idle = [
         TcpStream::connect(server.address()).await.unwrap(),

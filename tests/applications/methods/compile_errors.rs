@@ -57,12 +57,14 @@ fn check(name: &str) {
 }
 
 #[test]
+#[ignore = "needs rustc: .ci/system-tests runs it"]
 fn the_macros_explain_what_they_refuse() {
     check("refused.rs");
     check("refused_actors.rs");
 }
 
 #[test]
+#[ignore = "needs rustc: .ci/system-tests runs it"]
 fn wrong_types_are_reported_in_the_users_code() {
     check("types.rs");
     check("actor_types.rs");

@@ -128,6 +128,11 @@ async fn cost_of(cluster: &TestCluster, duration: Duration) -> Duration {
     used() - before
 }
 
+/// The limit on a cost. `cargo test` must also pass on a slow processor, so it allows ten times as much.
+fn budget(limit: Duration) -> Duration {
+    tumen_harness::shallow_or_deep(10 * limit, limit)
+}
+
 #[tokio::test]
 async fn reminders_timers_deactivations_and_sleeps_happen_at_their_times() {
     let cluster = start(3).await;
@@ -144,7 +149,7 @@ async fn reminders_timers_deactivations_and_sleeps_happen_at_their_times() {
         node.cluster_config().set("limit", &1).await.unwrap();
         node.start_child::<Bell>("child", Duration::ZERO).await.unwrap();
     });
-    assert!(cost_of(&cluster, 15 * MINUTE).await < SECOND);
+    assert!(cost_of(&cluster, 15 * MINUTE).await < budget(SECOND));
     let expected =
         ["idle 120", "first 240", "timer 310", "start 360", "periodic 420", "second 540", "periodic 840"];
     assert_eq!(events(begun), expected);
@@ -157,7 +162,7 @@ async fn a_delayed_message_arrives_and_is_retried_at_its_times() {
     let cluster = start(3).await;
     let begun = Instant::now();
     cluster.node(0).entity::<Bell>("a").send_after(10 * MINUTE, Letter).await.unwrap();
-    assert!(cost_of(&cluster, DAY).await < 2 * SECOND);
+    assert!(cost_of(&cluster, DAY).await < budget(2 * SECOND));
     assert_eq!(events(begun), [600, 600, 600, 600, 601, 603, 606, 612].map(|at| format!("letter {at}")));
 }
 
@@ -171,7 +176,7 @@ async fn a_day_is_quick_and_changes_no_role() {
         let roles = || (node.current_epoch(), node.runtime().term(), node.lookup("one").unwrap());
         let before = roles();
         let _ = EVENTS.take();
-        assert!(cost_of(&cluster, DAY + SECOND).await < 2 * SECOND);
+        assert!(cost_of(&cluster, DAY + SECOND).await < budget(2 * SECOND));
         assert_eq!(EVENTS.take().len(), 24);
         for _ in 0..100 {
             assert!((0..nodes).all(|number| cluster.node(number).not_ready().is_none()));
@@ -222,7 +227,7 @@ async fn the_cluster_reacts_to_faults_before_and_during_an_advance() {
             }
         };
         let (cost, ()) = tokio::join!(cost_of(&cluster, 4 * HOUR + MINUTE), cause);
-        assert!(cost < 8 * SECOND, "{fault}");
+        assert!(cost < budget(8 * SECOND), "{fault}");
         let count = cluster.node(other).entity::<Counter>("periodic").call(Add(0)).await.unwrap();
         assert_eq!(count, 4, "{fault}");
         cluster.assert_invariants();

@@ -14,6 +14,7 @@ use tumen_core::ids::{NodeName, Version};
 const ALL: [&str; 3] = ["n1", "n2", "n3"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "real time: .ci/system-tests runs it"]
 async fn a_voter_that_restarts_with_its_disk_goes_on_as_the_same_voter() {
     let mut world = World::on_disk(Clock::system());
     world.found(&ALL).await;
@@ -33,6 +34,7 @@ async fn a_voter_that_restarts_with_its_disk_goes_on_as_the_same_voter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "real time: .ci/system-tests runs it"]
 async fn a_full_restart_goes_on_from_the_same_version() {
     let mut world = World::on_disk(Clock::system());
     // So the restart reads a snapshot, a purged log, and entries after the snapshot.
@@ -54,6 +56,7 @@ async fn a_full_restart_goes_on_from_the_same_version() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "real time: .ci/system-tests runs it"]
 async fn a_lone_voter_with_a_disk_leads_again_at_once() {
     let mut world = World::on_disk(Clock::system());
     world.found(&["n1"]).await;
@@ -86,6 +89,7 @@ async fn commits(world: &World, count: usize) -> (f64, f64) {
 
 /// Run this test with `--release --nocapture` to see the figures.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "real time: .ci/system-tests runs it"]
 async fn agreements_are_quick_and_nobody_asks_for_an_election() {
     let mut disk = World::on_disk(Clock::system());
     disk.found(&ALL).await;

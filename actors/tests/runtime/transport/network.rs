@@ -12,6 +12,7 @@ use tumen_core::wire::PROTOCOL;
 macro_rules! scenarios {
     ($($story:ident),* $(,)?) => { $(
         #[tokio::test]
+        #[ignore = "real time: .ci/system-tests runs it"]
         async fn $story() {
             lab::$story(&mut Processes::new()).await;
         }
@@ -34,6 +35,7 @@ scenarios! {
 }
 
 #[tokio::test]
+#[ignore = "real time: .ci/system-tests runs it"]
 async fn the_first_message_of_each_session_arrives_in_both_directions() {
     let (mut lab, address) = one_node().await;
     lab.start(Start::new("b")).await;
@@ -77,6 +79,7 @@ fn opening(lane: u8) -> Vec<u8> {
 }
 
 #[tokio::test]
+#[ignore = "real time: .ci/system-tests runs it"]
 async fn hostile_bytes_close_the_connection_and_disturb_nobody() {
     let (mut lab, address) = one_node().await;
     lab.start(Start::new("b")).await;
@@ -114,6 +117,7 @@ async fn hostile_bytes_close_the_connection_and_disturb_nobody() {
 }
 
 #[tokio::test]
+#[ignore = "real time: .ci/system-tests runs it"]
 async fn idle_strangers_are_few_and_are_closed_within_seconds() {
     let (mut lab, address) = one_node().await;
     lab.start(Start::new("b")).await;
@@ -140,7 +144,8 @@ async fn idle_strangers_are_few_and_are_closed_within_seconds() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: it reads /proc")]
+#[cfg(target_os = "linux")]
+#[ignore = "real time: .ci/system-tests runs it"]
 async fn flooding_a_frozen_node_takes_bounded_memory() {
     let (mut lab, address) = one_node().await;
     lab.start(Start::new("b")).await;
@@ -161,6 +166,7 @@ async fn flooding_a_frozen_node_takes_bounded_memory() {
 }
 
 /// Resident memory of a node's process, in bytes.
+#[cfg(target_os = "linux")]
 fn resident_memory(lab: &Processes, node: &str) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", lab.id(node))).expect("it runs");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("Linux");
@@ -168,6 +174,7 @@ fn resident_memory(lab: &Processes, node: &str) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "real time: .ci/system-tests runs it"]
 async fn a_process_has_one_node_on_the_network_and_another_one_after_it() {
     let mut lab = Processes::new();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");

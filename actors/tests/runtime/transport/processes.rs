@@ -39,6 +39,7 @@ impl Processes {
     }
 
     /// Process id of a node, for information that only the operating system has.
+    #[cfg(target_os = "linux")]
     pub fn id(&self, node: &str) -> u32 {
         self.nodes[node].child.id()
     }

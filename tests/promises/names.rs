@@ -16,7 +16,7 @@ const WITHIN: Duration = Duration::from_secs(60);
 /// Starts three nodes. The lease is long, because on a loaded machine a node may be silent for longer than a short one, and
 /// its children would pause.
 fn three() -> Cluster {
-    Cluster::start(3, Options::default().flags(&["--partitions", "8", "--lease", "5s"]))
+    Cluster::start(3, Options::default().long_lease().flags(&["--partitions", "8"]))
 }
 
 /// Node and fence of an instance, and its number of answered messages.
@@ -265,7 +265,7 @@ fn a_singleton_of_a_killed_node_runs_again_elsewhere_and_only_there() {
 
 #[test]
 fn a_singleton_of_a_frozen_node_runs_elsewhere_and_the_thawed_one_answers_no_more() {
-    let mut cluster = Cluster::start(3, Options::default().flags(&["--partitions", "8", "--lease", "3s"]));
+    let mut cluster = Cluster::start(3, Options::default().medium_lease().flags(&["--partitions", "8"]));
     start(&cluster, 0, "one", &json!({}));
     let before = same_everywhere(&cluster, "one");
     let holder = cluster.number_of(&before.node);

@@ -5,7 +5,8 @@ use tumen_harness::{Cluster, Options, PATIENCE, check, state_of, up, wait_until}
 
 #[test]
 fn a_drained_node_that_leaves_hands_over_everything_and_is_removed() {
-    let mut cluster = Cluster::start(3, Options::default().flags(&["--partitions", "16", "--mode", "sync"]));
+    let mut cluster =
+        Cluster::start(3, Options::default().long_lease().flags(&["--partitions", "16", "--mode", "sync"]));
     let leaver = cluster.add(&[0, 1, 2]);
     cluster.launch(leaver);
     cluster.wait_until_settled();

@@ -104,7 +104,7 @@ fn waiting_at(address: &str) -> usize {
 
 #[test]
 fn those_who_stop_in_good_order_hand_over_and_nobody_notices() {
-    let mut cluster = Cluster::start(3, Options::default().small());
+    let mut cluster = Cluster::start(3, Options::default().long_lease().small());
     for victim in leader_and_another(&cluster) {
         let keys: Vec<String> = (0..cluster.len()).map(|number| cluster.key_of(number)).collect();
         let others: Vec<String> = (0..3)

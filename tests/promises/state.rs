@@ -17,12 +17,13 @@ fn state(cluster: &Cluster, args: &[&str]) -> (bool, String) {
 
 fn alone(partitions: &str) -> Cluster {
     let flags = ["--partitions", partitions, "--mode", "sync"];
-    Cluster::start(1, Options::default().flags(&flags))
+    Cluster::start(1, Options::default().long_lease().flags(&flags))
 }
 
 #[test]
 fn the_exported_state_of_one_cluster_can_be_imported_into_another() {
-    let from = Cluster::start(3, Options::default().flags(&["--partitions", "4", "--mode", "sync"]));
+    let from =
+        Cluster::start(3, Options::default().long_lease().flags(&["--partitions", "4", "--mode", "sync"]));
     // The values of one partition need more than one piece.
     let large = "x".repeat(700 << 10);
     let value = |number: usize| if number < 8 { large.clone() } else { format!("value {number}") };

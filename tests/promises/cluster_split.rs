@@ -61,7 +61,7 @@ fn split(cluster: &Cluster, lone: usize) {
 #[test]
 #[ignore = "also shown on the simulated cluster: .ci/full runs it"]
 fn a_node_that_does_not_lead_is_cut_off() {
-    let cluster = Cluster::start(3, Options::default().small().proxies());
+    let cluster = Cluster::start(3, Options::default().medium_lease().small().proxies());
     let leader = cluster.leader(0);
     split(&cluster, (0..3).find(|number| *number != leader).unwrap());
     split(&cluster, (0..3).rfind(|number| *number != leader).unwrap());
@@ -70,14 +70,14 @@ fn a_node_that_does_not_lead_is_cut_off() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: its proxies read /proc")]
 fn the_leader_is_cut_off() {
-    let cluster = Cluster::start(3, Options::default().small().proxies());
+    let cluster = Cluster::start(3, Options::default().medium_lease().small().proxies());
     split(&cluster, cluster.leader(0));
 }
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: its proxies read /proc")]
 fn two_that_cannot_reach_each_other_both_serve_through_the_third() {
-    let cluster = Cluster::start(3, Options::default().small().proxies());
+    let cluster = Cluster::start(3, Options::default().medium_lease().small().proxies());
     let leader = cluster.leader(0);
     let cut: Vec<usize> = (0..3).filter(|number| *number != leader).collect();
     cluster.cut(cut[0], &cut[1..]);
