@@ -160,6 +160,7 @@ impl Exchange {
             }
         };
         self.shared.transport.serve(Service::Exchange, Arc::new(serve));
+
         let shared = Arc::downgrade(&self.shared);
         let known = members.clone();
         let listener = move |event| {
@@ -233,6 +234,7 @@ impl Exchange {
     ) -> Result<PublishAcks, PublishError> {
         let deadline = Instant::now() + within;
         self.wait_for_room(topic).await;
+
         let (to, mut counts) = mpsc::unbounded_channel();
         let (count_request, local, listeners) = self.with_inner(|inner, deferred| {
             inner.last_count_request += 1;
@@ -244,6 +246,7 @@ impl Exchange {
             Ok((count_request, published.local, listeners))
         })?;
         let _guard = CountRequestGuard { exchange: self, count_request };
+
         let mut confirmed = PublishAcks { local, silent: listeners, ..PublishAcks::default() };
         let mut unknown = 0;
         while confirmed.silent.len() > unknown {
@@ -439,6 +442,7 @@ impl Exchange {
                 }
             }
         }
+
         for subscriber in removed {
             let effects = inner.logic.handle_unsubscribe(subscriber);
             self.perform(inner, effects, deferred);

@@ -100,6 +100,7 @@ pub(crate) fn begin(step: Step, name: &str, parent: Option<&TraceContext>) -> (S
                 otel.kind = "server", otel.status_code = Empty)
         }
     };
+
     // The parent of a call is the present span, which may be one of the application.
     let exported_parent = if step == Step::Call { None } else { parent };
     let exported = EXPORTER.get().and_then(|exporter| exporter(&span, exported_parent));
@@ -110,6 +111,7 @@ pub(crate) fn begin(step: Step, name: &str, parent: Option<&TraceContext>) -> (S
         let root = TraceContext { trace_id, span_id, is_sampled: true, state: None };
         TraceContext { span_id, ..parent.cloned().unwrap_or(root) }
     });
+
     span.record("trace_id", format_args!("{:032x}", context.trace_id));
     if !is_exported {
         span.in_scope(|| tracing::trace!(target: "tumen::trace", "span begun"));

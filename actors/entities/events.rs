@@ -43,6 +43,7 @@ pub(super) fn append(
         id = next;
         change.put(&EventId::key_of(id.number()), &[&start[..], event].concat());
     }
+
     let oldest_kept = id.number().saturating_sub(kept.into()) + 1;
     let is_stored = |number: u64| -> Result<bool, TableError> {
         Ok((1..=former_last).contains(&number) && table.item(collection, &EventId::key_of(number))?.is_some())

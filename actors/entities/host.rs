@@ -97,6 +97,7 @@ impl EntityHost {
     pub(super) fn new(partition: Partition, waiting: Arc<AtomicUsize>, mut alarm: Alarm) -> Self {
         // The former primary may have left reminders and letters that are due.
         alarm.set(Some(partition.now.instant));
+
         let records = &partition.records;
         Self {
             active: Activations::default(),
@@ -129,6 +130,7 @@ impl EntityHost {
         self.read_clocks();
         self.take_restarts();
         self.advance_woken();
+
         for record in self.schedule.due_reminders(&self.partition, &self.active, &self.suspects, &self.lanes)
         {
             let (kind, _) = record.kind_and_key();
@@ -140,6 +142,7 @@ impl EntityHost {
                 }
             }
         }
+
         for place in self.schedule.due_checks(self.partition.now.instant) {
             if self.may_begin_timers() {
                 // `advance` replaces a check only by an earlier one, so this one would stay due.
@@ -147,6 +150,7 @@ impl EntityHost {
                 self.advance(place, true);
             }
         }
+
         self.end_event();
     }
 

@@ -64,6 +64,7 @@ impl Oversight {
         if self.noting.is_some() {
             crashes.check(&work()).map_err(|why| suspended(activity, &why))?;
         }
+
         let noted = poll_fn(|cx| match self.noting {
             None => code.poll_unpin(cx),
             Some(noting) => crashes.note(&work(), noting, || code.poll_unpin(cx)),
@@ -73,6 +74,7 @@ impl Oversight {
             .run(activity, noted)
             .of_entity(&self.id, &self.kind.supervision)
             .within(self.limit_of(activity).within);
+
         let ended = match futures_util::poll!(&mut run) {
             Poll::Ready(ended) => ended,
             Poll::Pending if self.has_own_stop_time(activity) => tokio::select! {

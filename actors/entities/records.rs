@@ -92,6 +92,7 @@ impl Records {
                 std::array::from_fn(|at| Envelope::decode(&group.get(at)?.body));
             let ids: SmallVec<[_; LOOKUPS_TOGETHER]> =
                 queries.iter().flatten().map(|query| query.id.as_bytes()).collect();
+
             let reader = self.read();
             reader.warm_up_entities(&ids);
             let stored = queries.each_ref().map(|query| {
@@ -103,6 +104,7 @@ impl Records {
             });
             // Queries run the application's code, and lock the table again to read collections.
             drop(reader);
+
             replies.extend(queries.iter().zip(stored).take(group.len()).map(|(query, stored)| {
                 let Some(query) = query else { return Some(Err(malformed())) };
                 match stored {

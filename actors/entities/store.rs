@@ -75,6 +75,7 @@ impl EntityStore {
         let overseer = self.kinds.hosting.overseer.get();
         let activity = Activity::Message(query.message);
         let entity = || ActorName::entity(query.id);
+
         let noted = || {
             let Some(crashes) = overseer.map(Overseer::crashes).filter(|it| it.is_alert()) else {
                 return answer();
@@ -82,6 +83,7 @@ impl EntityStore {
             let work = Work::of_entity(query.id, activity, fingerprint(query.body));
             crashes.run(&work, answer).map_err(|why| refused(why.to_string()))?
         };
+
         let answered =
             match overseer.and_then(Overseer::injector).and_then(|inject| inject(&entity(), activity)) {
                 Some(Fault::Panic(why)) => Err(why),
@@ -89,6 +91,7 @@ impl EntityStore {
                 // A synchronous query can't wait.
                 Some(Fault::Wait(_)) | None => catch_panic(noted),
             };
+
         answered.unwrap_or_else(|panic| {
             let why = format!("it panicked: {panic}");
             if let Some(overseer) = overseer {

@@ -78,6 +78,7 @@ impl UnreadableEntities {
             self.unsaved = table.read().unsaved_entities();
             self.after = Some(String::new());
         }
+
         if !self.unsaved.is_empty() && now >= self.next_round {
             let records = one_round(self.unsaved.iter().rev().cloned());
             self.unsaved.truncate(self.unsaved.len() - records.len());
@@ -87,6 +88,7 @@ impl UnreadableEntities {
             self.check_present(table, &records);
             self.next_round = now + CHECK_EVERY;
         }
+
         if self.unchecked == 0 {
             return self.after.as_ref().map(|_| self.next_round);
         }

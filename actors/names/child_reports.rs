@@ -27,6 +27,7 @@ impl ReportSender<'_> {
         if reports.is_empty() {
             return;
         }
+
         let mut by_node: BTreeMap<NodeBoot, Vec<(PartitionId, NodeReport)>> = BTreeMap::new();
         let Some(cluster) = self.context.link.cluster() else { return };
         let table = self.context.router.routing_table();
@@ -38,6 +39,7 @@ impl ReportSender<'_> {
             }
         }
         drop(table);
+
         for (node, reports) in by_node {
             let mut batch = Vec::new();
             let mut len = 0;

@@ -126,6 +126,7 @@ impl StateMachine for DirectoryWorker {
             self.directory.apply(&change);
             return Ok(());
         };
+
         let touched: Vec<Name> = match &change {
             Change::NodeRemoved { node } => self.directory.on_node(node).cloned().collect(),
             Change::MetaPut { .. } | Change::MetaRemoved { .. } | Change::Clock { .. } => Vec::new(),
@@ -139,6 +140,7 @@ impl StateMachine for DirectoryWorker {
             | Change::Stopping { name, .. }
             | Change::Unassigned { name, .. } => vec![name.clone()],
         };
+
         let events = self.directory.apply(&change);
         if step.changes.is_empty() {
             // Most steps have one change. A `Vec` would begin with room for four.
@@ -148,6 +150,7 @@ impl StateMachine for DirectoryWorker {
         } else {
             step.events.extend(events);
         }
+
         if let Change::MetaPut { key, .. } | Change::MetaRemoved { key, .. } = &change {
             step.meta.push((key.clone(), self.directory.meta(key).cloned()));
         }
@@ -218,6 +221,7 @@ impl Primary {
         let unreadable = |why: codec::DecodeError| {
             CallError::Rejected(format!("the request to a directory is malformed: {why}"))
         };
+
         if message == log_message() {
             let changes: Vec<Change> = codec::decode_body(body).map_err(unreadable)?;
             let changes: Vec<Change> =
@@ -225,6 +229,7 @@ impl Primary {
             self.commit_all(&changes, true)?;
             return Ok(Bytes::new());
         }
+
         let request: Request = codec::decode_body(body).map_err(unreadable)?;
         let outcome: DirectoryReply = match self.validate(&request) {
             Ok(changes) => {

@@ -100,6 +100,7 @@ impl LogFollower {
                 }
                 None => None,
             };
+
             // The table is cleared before this task is stopped. A late reply must not fill it with the former cluster's names.
             let snapshots = &self.peers.snapshots;
             let is_current = snapshots.cluster() == Some(cluster) && !snapshots.has_left(cluster);

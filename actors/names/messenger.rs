@@ -157,6 +157,7 @@ impl Messenger {
         let (to, result) = oneshot::channel();
         let item = |body| NameMessage::new(message, body, deadline.instant(), &options, Sender::Call(to));
         check_len(&body)?;
+
         match self.route(name) {
             Some(MessageRoute::Direct(in_flight, holder)) => {
                 let reply = self.call_actor(&holder, message, body.clone(), deadline).await;
@@ -175,6 +176,7 @@ impl Messenger {
             None if self.shared.reclaims.is_pending(name) => self.resend(name, vec![item(body)]).await,
             None => return Err(not_registered(name)),
         }
+
         // The task of the queue answers a message after its deadline.
         match tokio::time::timeout_at(deadline.instant() + REPLY_GRACE, result).await {
             Ok(Ok(reply)) => reply,
@@ -192,6 +194,7 @@ impl Messenger {
     ) -> Result<(), NameFailure> {
         let deadline = Deadline::after(options.within).instant();
         check_len(&body)?;
+
         let route = self.route(name);
         let find = || self.receiver_of(name);
         let receiver = match &route {
@@ -201,6 +204,7 @@ impl Messenger {
         };
         let receipt = CastReceipt::new(self.shared.lease_guard.overseer().clone(), receiver);
         let item = NameMessage::new(message, body, deadline, &options, Sender::Cast(Arc::clone(&receipt)));
+
         match route {
             Some(MessageRoute::Direct(in_flight, holder)) => self.send_one(name, in_flight, &holder, item),
             Some(MessageRoute::Queued(queue)) => self.enqueue(name, &queue, None, item),
@@ -318,6 +322,7 @@ impl Messenger {
                 Err(_) => Err(CallError::Timeout { maybe_applied: true }),
             };
         }
+
         if let Some(link) = self.shared.links.for_call(holder) {
             let (to, reply) = oneshot::channel();
             let parcel = Parcel { message, body, deadline: deadline.instant(), is_cast: false };
@@ -325,6 +330,7 @@ impl Messenger {
             let reply = tokio::time::timeout_at(deadline.instant(), reply).await.ok().and_then(Result::ok);
             return reply.unwrap_or(Err(CallError::Timeout { maybe_applied: true }));
         }
+
         let header = ActorHeader { boot: holder.node.boot, actor: holder.actor, message };
         let encode = |buffer: &mut BytesMut| {
             header.encode(buffer);
@@ -378,12 +384,14 @@ impl Messenger {
                 "message to a name failed, retrying"
             );
         }
+
         if !item.begin_waiting(&self.shared.queue_usage) {
             if let Some(in_flight) = in_flight {
                 in_flight.cancel();
             }
             return item.refuse(name, EnqueueError::Full, None);
         }
+
         let remaining = item.deadline.saturating_duration_since(Instant::now());
         let bytes = item.body.len();
         let out_of_order = item.idempotent;
@@ -482,6 +490,7 @@ impl Messenger {
             Err(CallError::NoQuorum) if item.keeps_place => Err(CallError::NotReady),
             reply => reply,
         };
+
         match self.check_retry(reply, || item.may_repeat()) {
             Ok(retry) => {
                 let queue = Arc::clone(in_flight.queue());

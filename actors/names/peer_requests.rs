@@ -125,6 +125,7 @@ impl PeerRequests {
         if holder.node == self.me {
             return self.actors.wait_for_exit(holder.actor).await.unwrap_or_else(unknown_reason);
         }
+
         let request = PeerRequest::MonitorActor { boot: holder.node.boot, actor: holder.actor };
         loop {
             if self.is_gone(&holder.node) {
@@ -142,6 +143,7 @@ impl PeerRequests {
                     continue;
                 }
             };
+
             match reply {
                 Some(PeerReply::ActorEnded(reason)) => return reason.unwrap_or_else(unknown_reason),
                 Some(_) => {}
@@ -228,6 +230,7 @@ impl Serve for PeerRequests {
                 tracing::warn!("malformed directory request dropped");
                 continue;
             };
+
             let this = self.clone();
             // The contents of another cluster's directory would be a wrong answer.
             let watches = matches!(request, PeerRequest::MonitorActor { .. });
@@ -242,6 +245,7 @@ impl Serve for PeerRequests {
                     None
                 };
                 let answer = answer.unwrap_or(PeerReply::NotYet);
+
                 match codec::try_pack(&answer, REPLY_LEN_MAX) {
                     Ok(frame) => reply.send(&frame),
                     Err(error) => {

@@ -279,6 +279,7 @@ impl Reclaimer {
                 since,
             })
         };
+
         Some(match &one.kind {
             ReclaimKind::Name { actor } if !self.actors.holds(&one.name, *actor) => return None,
             ReclaimKind::Name { actor } if self.each_side_serves => transfer_request(*actor, None),

@@ -337,6 +337,7 @@ impl NameTable {
         if inner.position != previous {
             return false;
         }
+
         for (name, claim) in &step.claims {
             self.put(&mut inner, name, claim.as_ref());
         }
@@ -348,6 +349,7 @@ impl NameTable {
             }
         }
         inner.last = last;
+
         let step = Arc::new(step);
         if self.shared.keeps_steps.load(Ordering::Relaxed) {
             if inner.recent_steps.len() >= RECENT_STEPS_MAX {
@@ -358,6 +360,7 @@ impl NameTable {
             // The cluster may grow again. Its next steps would not continue these.
             inner.recent_steps.clear();
         }
+
         self.advance(shard, &mut inner, step.position, &step.events);
         inner.followers.retain_mut(|follower| follower(&step).is_continue());
         true
@@ -370,6 +373,7 @@ impl NameTable {
         if position <= inner.position {
             return;
         }
+
         let mut events = Vec::new();
         let mut gone: Vec<Name> =
             inner.entries.keys().filter(|name| contents.get(name).is_none()).cloned().collect();
@@ -379,6 +383,7 @@ impl NameTable {
             events.extend(former.and_then(|former| unregistered_event(&name, &former)));
             self.put(&mut inner, &name, None);
         }
+
         for (name, claim) in contents.iter() {
             let former = inner.entries.get(name).map(NameEntry::claim);
             let moved = former.as_ref().map(|claim| (claim.number, claim.holder().cloned()))
@@ -394,6 +399,7 @@ impl NameTable {
             }
             self.put(&mut inner, name, Some(claim));
         }
+
         let meta = contents.all_meta().map(|(key, meta)| (key.clone(), meta.clone())).collect();
         self.shared.trees.replace(&mut inner, |shard| shard.meta = meta);
         inner.last = contents.last_number();
@@ -433,6 +439,7 @@ impl NameTable {
                 drop(self.shared.events.send(Arc::new(event.clone())));
             }
         }
+
         // A notification costs time even without receivers. A later receiver reads the position before it waits.
         shard.position.send_if_modified(|known| {
             *known = position;

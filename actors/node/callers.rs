@@ -45,11 +45,13 @@ pub(super) fn accept_leader(parts: &Arc<NodeParts>, leader: &NodeBoot, cluster: 
     else {
         return true;
     };
+
     if lease_guard.is_open() && ours.servers().any(|member| parts.view.is_connected(member.id())) {
         // The leader announces itself again in the next session.
         parts.transport.disconnect(leader);
         return false;
     }
+
     if lease_guard.force_leaving() {
         tracing::warn!(ours = %ours.cluster, theirs = %cluster, "cluster was founded anew, this caller joins it");
         parts.identity.client_writes.force_leaving();

@@ -44,6 +44,7 @@ pub(super) async fn measure(parts: Arc<NodeParts>, mut meter: Meter) {
     let mut published = Vec::<Report>::new();
     let mut published_tables = TableLens::new();
     let mut tables_due = upkeep::now();
+
     loop {
         let replication = parts.runtime.replication.clone();
         let begun = Instant::now();
@@ -56,6 +57,7 @@ pub(super) async fn measure(parts: Arc<NodeParts>, mut meter: Meter) {
             Ok(measured) => measured,
             Err(error) => return tracing::debug!(%error, "measuring of disk and memory ended"),
         };
+
         log_changes(&parts.runtime.replication.usage().budgets, &usage.budgets);
         let reports: Vec<_> = usage.budgets.iter().map(Budget::report).filter(Report::is_needed).collect();
         let is_outdated = reports.len() != published.len()
@@ -63,12 +65,15 @@ pub(super) async fn measure(parts: Arc<NodeParts>, mut meter: Meter) {
         if is_outdated && publish(&parts, &reports) {
             published = reports;
         }
+
         if upkeep::now() >= tables_due {
             tables_due = upkeep::now() + TABLES_EVERY;
             publish_tables(&parts, &usage, &mut published_tables);
         }
+
         let is_ample = usage.budgets.iter().all(|budget| budget.slack > AMPLE);
         parts.runtime.replication.handle_usage(usage);
+
         // With many thousands of replicas, measuring takes at most a third of the time.
         let short = (2 * begun.elapsed()).clamp(CHECK_EVERY, AMPLE_CHECK_EVERY);
         upkeep::sleep(if is_ample { AMPLE_CHECK_EVERY } else { short }).await;

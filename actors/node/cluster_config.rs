@@ -256,6 +256,7 @@ impl ClusterConfig {
         if !leadership.first_entry_applied || leadership.is_transferring {
             return ConfigReply::NotLeader(leadership.leader.filter(|leader| *leader != self.me));
         }
+
         let now = self.clock.now();
         let deadline = now + deadline.saturating_duration_since(Instant::now());
         let settings = &self.raft.settings;
@@ -267,6 +268,7 @@ impl ClusterConfig {
                 Err(_) => return ConfigReply::NoQuorum,
             }
         }
+
         if !self.identity.client_writes.begin_write() {
             return ConfigReply::NotLeader(None);
         }
@@ -524,6 +526,7 @@ impl Serve for ConfigService {
                 incoming.reply.fail(ServeError::NotServed);
                 continue;
             };
+
             match codec::decode(&incoming.body, DATA_LEN_MAX) {
                 Ok(ConfigRequest::ChangesSince(known)) => {
                     let view = config.store.view();
@@ -631,6 +634,7 @@ pub(super) async fn follow(config: Arc<ClusterConfig>) {
     let mut announcements = config.hub.subscribe(&config_topic(), ANNOUNCEMENTS_MAX);
     let mut snapshots = config.view.snapshots.subscribe();
     let mut missing = None;
+
     loop {
         let retry = async move {
             match missing {
@@ -654,6 +658,7 @@ pub(super) async fn follow(config: Arc<ClusterConfig>) {
             }
             () = retry => {}
         }
+
         if let Some(wanted) = missing {
             config.pull(wanted).await;
             // Versions of a new cluster may be lower than the missing version of the former one.

@@ -198,11 +198,13 @@ impl ClusterIdentity {
         {
             return Some(destination);
         }
+
         let founded = *self.lock_founded_cluster();
         let snapshot = self.snapshots.newest();
         if founded.is_none() && !snapshot.as_ref().is_some_and(|snapshot| snapshot.names(&self.info.id)) {
             return self.destination().or_else(|| self.stored_cluster());
         }
+
         let id = snapshot.as_ref().map(|snapshot| snapshot.cluster).or(founded.map(|(id, _)| id))?;
         Some(ClusterSummary {
             id,

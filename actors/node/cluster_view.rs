@@ -218,12 +218,14 @@ impl AppliedSnapshot {
         }) {
             return;
         }
+
         let last = &mut inner.last;
         let newer =
             |known: &Arc<Snapshot>| known.cluster != snapshot.cluster || known.version < snapshot.version;
         if last[consumer as usize].as_ref().is_none_or(newer) {
             last[consumer as usize] = Some(Arc::clone(snapshot));
         }
+
         // Sent under the lock, so that no report about a cluster follows the message that this node has left it.
         if let [Some(one), Some(other)] = &*last
             && one.cluster == other.cluster

@@ -126,12 +126,14 @@ async fn follow(parts: Arc<NodeParts>, alerted: Arc<Notify>, lost_votes: LostVot
     let store = &parts.configuration.store;
     let mut versions = store.subscribe_version();
     let mut reports = Reports::default();
+
     loop {
         let committed = Finding::all_in(store.view().configuration());
         crashes.update(|findings| findings.handle_committed(committed));
         crashes.handle_tick(parts.clock.now(), || presence::of(&parts, &lost_votes));
         reports.refresh(&parts);
         prune_file(&parts);
+
         let write = crashes.update(|findings| findings.next_write(parts.clock.unix()));
         let has_work = write.is_some() || crashes.is_alert();
         if let Some((key, value)) = write
@@ -143,6 +145,7 @@ async fn follow(parts: Arc<NodeParts>, alerted: Arc<Notify>, lost_votes: LostVot
                 Err(error) => tracing::debug!(%error, "finding about a crash not committed, retrying"),
             }
         }
+
         tokio::select! {
             biased;
             _ = versions.changed() => {}

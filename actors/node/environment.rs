@@ -162,6 +162,7 @@ pub(super) fn in_sync_update_sender(parts: &Arc<NodeParts>) -> InSyncUpdateSende
             if updates.is_empty() {
                 return Vec::new();
             }
+
             match parts.leader_requests.send_to_leader(ClusterRequest::UpdateInSync(updates), within).await {
                 Ok(ClusterReply::Records(records)) => records,
                 Ok(other) => {

@@ -72,6 +72,7 @@ pub(super) fn stored_cluster(store: &Store, replicas: &LoadedReplicas) -> Option
 /// Founds a cluster once no living node can know this one. Ends without founding if the node finds a cluster before.
 pub(super) async fn found_cluster(parts: Arc<NodeParts>) {
     let Some(founder) = &parts.admission.founder else { return };
+
     let mut ticks = tokio::time::interval(CHECK_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -86,6 +87,7 @@ pub(super) async fn found_cluster(parts: Arc<NodeParts>) {
             break;
         }
     }
+
     let founding = control::Founding {
         id: ClusterId(clock::random_u64()),
         name: founder.cluster.clone(),
@@ -95,6 +97,7 @@ pub(super) async fn found_cluster(parts: Arc<NodeParts>) {
     };
     tracing::info!(cluster = %founding.name, id = %founding.id, "founding a cluster");
     parts.identity.record_founded(founding.id, founding.founded_at);
+
     let deadline = parts.clock.now() + FOUNDING_WITHIN;
     if let Err(error) = parts
         .raft

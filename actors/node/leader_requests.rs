@@ -216,6 +216,7 @@ impl Serve for LocalAnswers {
                         continue;
                     }
                 };
+
             let local = self.clone();
             task::spawn(async move {
                 match local.handle(cluster, request, incoming.deadline).await {

@@ -131,6 +131,7 @@ impl PartitionReports {
             }
             None => BTreeMap::new(),
         };
+
         let connectivity = self.view.connectivity.borrow().clone();
         let lost = self.view.lost_partitions.current();
         let leader = self.view.leader();
@@ -138,6 +139,7 @@ impl PartitionReports {
             Some(snapshot) => connectivity.view(snapshot, &lost).leader(&self.id.node, leader),
             None => leader,
         };
+
         let restore = self
             .restore_pause
             .restore()
@@ -145,6 +147,7 @@ impl PartitionReports {
         let others = restore.into_iter().chain(self.view.link_reasons.borrow().clone());
         let others = others.chain(self.letters.reasons(self.clock.unix()));
         let others = others.chain(self.collect_damage());
+
         HealthInputs {
             snapshot,
             has_leader: leader.is_some(),
@@ -206,18 +209,21 @@ impl PartitionReports {
         let mut own = Vec::new();
         let mut published = BTreeMap::new();
         let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
+
         loop {
             ticks.tick().await;
             let Some(snapshot) = self.view.snapshots.newest() else {
                 self.view.lost_partitions.set(LostPartitions::new());
                 continue;
             };
+
             let mut current = self.replication.replicas().lost_partitions(&snapshot);
             current.truncate(REPORTED_MAX);
             if current != own {
                 self.report_lost(&snapshot, &own, &current);
                 own = current;
             }
+
             let others = self.hub.current(&topic("lost"));
             let mut lost = LostPartitions::new();
             add_losses(&snapshot, &self.id, &own, &mut lost);
@@ -227,6 +233,7 @@ impl PartitionReports {
                     add_losses(&snapshot, &message.publisher, &report.lost, &mut lost);
                 }
             }
+
             for event in loss_events(self.clock.now(), &lost, &mut published) {
                 self.view.events.publish(event);
             }
@@ -269,6 +276,7 @@ impl PartitionReports {
         let mut own = BTreeMap::new();
         let mut reported = UnreadableReplicas::new();
         let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
+
         loop {
             ticks.tick().await;
             let current = self.replication.repairs().unfit_to_lead();
@@ -276,12 +284,14 @@ impl PartitionReports {
                 self.report_unreadable(&own, &current);
                 own = current;
             }
+
             let mut all: UnreadableReplicas =
                 own.keys().map(|partition| (*partition, self.id.node.clone())).collect();
             let Some(snapshot) = self.view.snapshots.newest() else { continue };
             if self.entities.refresh(&snapshot) | self.letters.refresh(&snapshot, self.clock.unix()) {
                 self.view.health.request_check();
             }
+
             for message in self.hub.current(&topic("unreadable")) {
                 let report = decode_report(&message, |_: &UnreadableReport| true);
                 let Some(report) = report else { continue };
@@ -296,6 +306,7 @@ impl PartitionReports {
                     );
                 }
             }
+
             // A restarted coordinator has no reports, so they are repeated.
             if all != reported || !all.is_empty() {
                 coordinator.cast(AssignmentCoordinatorMsg::Unreadable(all.clone()));

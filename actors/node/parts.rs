@@ -86,6 +86,7 @@ impl NodeParts {
         let is_other = |known: &Arc<Snapshot>| {
             known.cluster != snapshot.cluster && !known.names(&self.id) && snapshot.names(&self.id)
         };
+
         let _guard = self.runtime.lock_delivery();
         if self.identity.is_lone_founder() {
             return;
@@ -98,6 +99,7 @@ impl NodeParts {
         if self.runtime.lease_guard.is_leaving() || self.view.snapshots.has_left(snapshot.cluster) {
             return;
         }
+
         tracing::info!(from = %known.cluster, to = %snapshot.cluster, "node became a member of another cluster");
         self.view.leave_cluster(known.cluster);
         // No part of that cluster ran here, so there is nothing to wait for.

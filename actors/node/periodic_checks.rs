@@ -35,6 +35,7 @@ pub(super) async fn follow_connectivity(parts: Arc<NodeParts>) {
     let mut link_reports = LinkReports::new();
     let mut reported_at = Moment::ZERO;
     let mut ticks = upkeep::Ticks::every(CHECK_CONNECTIVITY_EVERY);
+
     while !parts.lifecycle.is_stopping() {
         ticks.tick().await;
         let snapshot = parts.view.snapshots.newest();
@@ -44,6 +45,7 @@ pub(super) async fn follow_connectivity(parts: Arc<NodeParts>) {
             reported_at = parts.clock.now();
             link_reports.refresh(&parts, snapshot);
         }
+
         let leased = parts.runtime.lease_guard.is_open()
             || snapshot.as_deref().is_some_and(|snapshot| receives_snapshots(&parts, snapshot));
         let is_member = snapshot.as_ref().is_some_and(|snapshot| snapshot.names(&parts.id));
@@ -51,6 +53,7 @@ pub(super) async fn follow_connectivity(parts: Arc<NodeParts>) {
         let sessions = parts.transport.sessions().into_iter().map(|session| session.peer);
         let reached = sessions.chain([parts.id.clone()]).collect();
         let now = Connectivity { cut_off, reached };
+
         let before = parts.view.connectivity.borrow().clone();
         if *before == now {
             continue;

@@ -176,6 +176,7 @@ impl LackReports {
             self.logged.clear();
             return;
         }
+
         let programs = Programs::of(&snapshot.members);
         let serving = || snapshot.servers().filter(|member| member.status.may_serve());
         let deputy = serving().find(|member| member.info.release() >= Release::V0_1_4);
@@ -185,6 +186,7 @@ impl LackReports {
             if reporter.is_none_or(|reporter| *reporter.id() != parts.id) {
                 continue;
             }
+
             let mut lacking = programs.lacking_on(&member.info);
             if lacking.iter().any(|kind| matches!(kind, PartitionKind::Entity(_))) {
                 lacking.retain(|kind| *kind != PartitionKind::Worker(WORKER_KIND));
@@ -199,6 +201,7 @@ impl LackReports {
                 self.log(lacking.into_iter().map(actor_name).collect());
             }
         }
+
         let overseer = parts.runtime.lease_guard.overseer();
         let report = |(actor, details): (ActorName, Vec<String>)| {
             overseer.report(actor, Trouble::LacksKind, details.join("; "))

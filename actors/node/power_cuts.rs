@@ -43,6 +43,7 @@ pub(super) async fn record(
 ) -> Vec<InSyncUpdate> {
     let mut renewing: BTreeSet<PartitionId> = updates.iter().map(|update| update.partition).collect();
     renewing.retain(|partition| parts.runtime.replication.replicas().is_renewing(*partition));
+
     let key = power_cuts::key(&parts.id.node);
     // The store's own `get` hides reserved keys.
     let entry = parts.configuration.store.view().configuration().get(key.as_str()).cloned();
@@ -50,6 +51,7 @@ pub(super) async fn record(
     if renewing.is_subset(&recorded) {
         return updates;
     }
+
     let expected = entry.map_or(ExpectedVersion::Nothing, |entry| ExpectedVersion::Version(entry.version));
     let value = power_cuts::value(&(&recorded | &renewing));
     match parts.configuration.write(key, expected, Some(value), within).await {

@@ -96,11 +96,13 @@ async fn follow_consensus(parts: Arc<NodeParts>, consensus: consensus::Handle) {
     let mut snapshots = consensus.snapshots();
     let mut state = consensus.state();
     let mut known = None;
+
     loop {
         // The leadership is read before the state, so the state contains everything that was applied by then. The
         // coordinator must have all of it before it learns that it may act.
         let latest = leadership.borrow_and_update().clone();
         let control = Arc::clone(&state.borrow_and_update().state);
+
         // Two snapshots may have been committed since, and subscribers need both.
         loop {
             match snapshots.try_recv() {
@@ -115,6 +117,7 @@ async fn follow_consensus(parts: Arc<NodeParts>, consensus: consensus::Handle) {
             handle_leadership(&parts, &consensus, &latest);
             known = Some(latest);
         }
+
         let changed = tokio::select! {
             biased;
             changed = state.changed() => changed,
@@ -150,6 +153,7 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
         term: leadership.term,
         first_entry_applied: leadership.first_entry_applied,
     });
+
     // The coordinator has ignored an acknowledgement that preceded its term, and would grant no lease until the next one.
     let newest_ack = *consensus.acks().borrow();
     if let Some(ack) = newest_ack.filter(|ack| ack.term == leadership.term) {
@@ -159,6 +163,7 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
             .coordinator
             .cast(AssignmentCoordinatorMsg::QuorumAck { term: ack.term, stamp: ack.at });
     }
+
     // The leader of the cluster that this node joins may have announced itself already.
     if !parts.runtime.lease_guard.is_leaving() {
         parts.view.learn_leader(leadership.leader.as_ref(), leadership.term);
@@ -166,6 +171,7 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
     if !leadership.is_leader {
         withdraw_announcements(parts);
     }
+
     if leadership.is_leader && leadership.first_entry_applied && !parts.runtime.lease_guard.is_leaving() {
         let cluster = consensus.cluster();
         let leader = parts.id.node.clone();
@@ -176,6 +182,7 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
         }
         parts.configuration.announce_as_leader();
     }
+
     // While openraft waits for the disk, it does not learn of a newer leader.
     let is_outdated = parts.view.leader_term() > leadership.term && parts.raft.store().writes().is_waiting;
     if !is_outdated && let Some(leader) = &leadership.leader {

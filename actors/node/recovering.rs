@@ -373,6 +373,7 @@ fn begin_joining(parts: &Arc<NodeParts>, theirs: Lineage, version: Version) {
     if parts.lifecycle.is_stopping() || !parts.runtime.lease_guard.force_leaving() {
         return;
     }
+
     parts.identity.client_writes.force_leaving();
     parts.view.forget_leader();
     let aside = set_aside_dir(parts, ours);
@@ -382,6 +383,7 @@ fn begin_joining(parts: &Arc<NodeParts>, theirs: Lineage, version: Version) {
         aside = ?aside.as_deref().unwrap_or(Path::new("nowhere: this node has no --data-dir")),
         "cluster was recovered without this node, which sets its data aside and rejoins as a new node"
     );
+
     let lifecycle = Arc::clone(&parts.lifecycle);
     let parts = Arc::clone(parts);
     lifecycle.spawn(async move {
@@ -395,6 +397,7 @@ fn begin_joining(parts: &Arc<NodeParts>, theirs: Lineage, version: Version) {
             );
             return parts.lifecycle.fail(why).await;
         }
+
         founding::leave_cluster(&parts, ours.cluster).await;
         parts.view.allow_rejoin(ours.cluster, version);
         parts.lifecycle.spawn_until_stopping(founding::dial_members(Arc::clone(&parts), members));
@@ -408,6 +411,7 @@ pub(super) fn join_rival(parts: &Arc<NodeParts>) -> bool {
     if !parts.runtime.lease_guard.force_leaving() {
         return false;
     }
+
     let aside = lineage(parts).and_then(|lineage| set_aside_dir(parts, lineage));
     tracing::warn!(
         ours = %rival.ours, theirs = %rival.theirs, aside = ?aside,
@@ -415,6 +419,7 @@ pub(super) fn join_rival(parts: &Arc<NodeParts>) -> bool {
     );
     parts.identity.client_writes.force_leaving();
     parts.view.forget_leader();
+
     let lifecycle = Arc::clone(&parts.lifecycle);
     let parts = Arc::clone(parts);
     lifecycle.spawn(async move {
@@ -428,6 +433,7 @@ pub(super) fn join_rival(parts: &Arc<NodeParts>) -> bool {
             );
             return parts.lifecycle.fail(why).await;
         }
+
         founding::leave_cluster(&parts, rival.ours).await;
         parts.lifecycle.spawn_until_stopping(founding::dial_members(Arc::clone(&parts), vec![rival.address]));
     });

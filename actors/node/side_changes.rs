@@ -58,6 +58,7 @@ pub(super) fn handle_peer_side(
 ) {
     parts.identity.record_peer_cluster(peer, side.clone());
     parts.sides.update_candidates();
+
     let Some(theirs) = side else { return };
     if parts.runtime.lease_guard.is_leaving() {
         return;
@@ -69,6 +70,7 @@ pub(super) fn handle_peer_side(
         }
         parts.view.allow_rejoin(theirs.id, theirs.version);
     }
+
     let Some(ours) = parts.identity.cluster_summary() else { return };
     if ours.id == theirs.id {
         // The peer dropped the announcements of this leader while it was on another side.
@@ -78,6 +80,7 @@ pub(super) fn handle_peer_side(
     if ours.meet_as_side(&theirs) != MeetingOutcome::Yield {
         return;
     }
+
     tracing::warn!(
         node = %parts.id, ours = %ours.id, theirs = %theirs.id, %peer, serves = !ours.stranded,
         "met the other side of a split cluster, leaving this side and joining the other one with the present names \
@@ -150,6 +153,7 @@ async fn found_side(parts: &Arc<NodeParts>) {
         stranded: false,
         has_client_data: true,
     };
+
     tracing::warn!(
         node = %parts.id, from = %ours.id, to = %id, %generation,
         "no node that could grant a lease is reachable, continuing this side as a separate cluster"
@@ -159,8 +163,10 @@ async fn found_side(parts: &Arc<NodeParts>) {
         // The node has meanwhile received a lease, or moved to another side.
         return;
     }
+
     let Some(cluster) = begin_moving(parts, side) else { return };
     founding::leave_cluster(parts, cluster).await;
+
     let FormerSide { groups, configuration, .. } = parts.sides.former();
     let name = parts.identity.cluster_name.clone();
     let founding = Founding { id, name, founded_at, generation, groups };
@@ -179,12 +185,14 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
     let mut announced = None;
     let mut checks = 0_u32;
     let mut ticks = upkeep::Ticks::every(Duration::from_millis(CHECK_EVERY_MS));
+
     loop {
         ticks.tick().await;
         if parts.runtime.lease_guard.is_leaving() {
             side_monitor.handle_left();
             continue;
         }
+
         let ours = parts.identity.cluster_summary();
         let verdict = side_monitor.check(
             &parts.id.node,
@@ -197,6 +205,7 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
             found_side(&parts).await;
             side_monitor.handle_left();
         }
+
         let ours = parts.identity.cluster_summary().map(|ours| (ours.id, ours.stranded, ours.members));
         checks += 1;
         if announced != ours || checks >= ANNOUNCE_AGAIN_CHECKS {
@@ -204,6 +213,7 @@ pub(super) async fn follow(parts: Arc<NodeParts>) {
             checks = 0;
             parts.sides.announce();
         }
+
         parts.sides.update_candidates();
         compare_configurations(&parts);
         pending_losses.check(&parts);

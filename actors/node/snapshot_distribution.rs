@@ -172,11 +172,13 @@ pub(super) async fn follow_configuration(
             .floors()
             .handle_floor(view.cluster().map_or_else(Floor::unknown, |_| Floor::of(view.configuration())));
         health.report_power_cut(power_cuts::affected(view.configuration()).into_iter().collect());
+
         let departures = Departures::of(view.configuration());
         if departures != known {
             known.clone_from(&departures);
             replication.handle_departures(departures, snapshots.newest().as_deref());
         }
+
         if versions.changed().await.is_err() {
             return;
         }

@@ -128,6 +128,7 @@ impl RollbackDetector {
         let mut saved = Instant::now();
         let mut is_new = false;
         let mut next = upkeep::now();
+
         loop {
             tokio::select! {
                 biased;
@@ -246,6 +247,7 @@ impl RollbackDetector {
         if let Err(error) = self.replication.storage().distrust_after_restart().await {
             return self.lifecycle.fail(format!("outdated replicas cannot be marked: {error}")).await;
         }
+
         let why = "the votes are older than other nodes remember";
         let aside = match raft_store.path().map(|file| store::set_aside::move_votes(file, why)).transpose() {
             Ok(aside) => aside,
@@ -253,12 +255,14 @@ impl RollbackDetector {
                 return self.lifecycle.fail(format!("outdated votes cannot be set aside: {error}")).await;
             }
         };
+
         // This comes last, so that the next start can repeat all steps if this one ends before.
         if let Some(store) = self.replication.storage().store()
             && let Err(error) = store.write(store.put_checked(Batch::new())).await
         {
             return self.lifecycle.fail(format!("outdated replicas cannot be marked: {error}")).await;
         }
+
         let aside =
             aside.map_or_else(String::new, |path| format!(" The former votes are in {}.", path.display()));
         self.lifecycle

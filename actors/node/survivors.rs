@@ -56,6 +56,7 @@ impl LocalAnswers {
         {
             return self.replication.replicas().check_loss(&snapshot, partition);
         }
+
         let mut requests = Vec::new();
         for member in &snapshot.members {
             if member.status.may_serve() && member.id() != self.transport.local() {
@@ -65,6 +66,7 @@ impl LocalAnswers {
         self.replication
             .leadership()
             .handle_holders(partition, join_all(requests).await.into_iter().flatten().collect());
+
         let deadline = Instant::now() + SEAL_WITHIN;
         loop {
             match self.replication.replicas().check_loss(&snapshot, partition) {

@@ -47,6 +47,7 @@ impl Promotions {
         if !tracing::enabled!(tracing::Level::DEBUG) {
             return;
         }
+
         for (partition, assignment) in after.partitions() {
             let epoch = assignment.epoch;
             let previous = before.and_then(|before| before.assignment(partition));
@@ -55,6 +56,7 @@ impl Promotions {
             {
                 continue;
             }
+
             let former =
                 before.zip(previous).and_then(|(before, previous)| before.primary(previous)).map(Member::id);
             let reason = match former {

@@ -71,6 +71,7 @@ impl ReplicaReads {
         let deadline = Instant::now() + within;
         let (partition, nodes) = self.replica_nodes(key)?;
         let me = self.transport.local().node.clone();
+
         let mut last_failure = CallError::NotReady;
         for node in nodes {
             let result = if node == me {
@@ -151,9 +152,11 @@ impl ReplicaReads {
             buffer.put_u64_le(message.0);
             buffer.put_slice(body);
         };
+
         let within = deadline.saturating_duration_since(sent_at);
         let reply = self.transport.call(node, Service::Replica, within, encode).await;
         let mut reply = reply.map_err(|_| CallError::NotReady)?;
+
         let unreadable = || CallError::WorkerFailed("the other node sent a malformed reply".into());
         match reply.try_get_u8().map_err(|_| unreadable())? {
             ANSWERED if reply.len() >= 24 => {
@@ -180,6 +183,7 @@ impl ReplicaReads {
         body.advance(1);
         let partition = PartitionId { group, index: body.get_u32_le() };
         let message = MessageId(body.get_u64_le());
+
         let answer = move |read: Result<ReplicaReply, CallError>| {
             incoming.reply.send_with(|buffer| match read {
                 Ok(reply) => {
@@ -195,6 +199,7 @@ impl ReplicaReads {
                 }
             });
         };
+
         if self.replication.storage().table_with_files(partition).is_none() {
             return answer(self.read_now(partition, message, body));
         }

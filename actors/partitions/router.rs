@@ -125,6 +125,7 @@ impl Router {
             unregistered: Unregistered::new(built_in),
         };
         let router = Self { shared: Arc::new(shared) };
+
         router.shared.transport.serve(Service::Partition, Arc::new(router.clone()));
         router.shared.transport.serve_bulk(Service::Partition, Arc::new(router.clone()));
         router

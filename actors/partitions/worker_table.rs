@@ -188,6 +188,7 @@ impl WorkerSlot {
         if !lease_guard.is_open_at(now) {
             return Err(lease_guard.refusal());
         }
+
         if restore::Clear::is_id(delivery.message)
             && !lease_guard.restore_pause().allows_clear(&delivery.body)
         {

@@ -124,6 +124,7 @@ impl Comparisons {
                 Ok(_) | Err(_) => (node, None),
             }
         });
+
         let mut all = Report::default();
         let mut silent = Vec::new();
         for (node, report) in futures_util::future::join_all(reports).await {

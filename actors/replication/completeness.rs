@@ -95,6 +95,7 @@ impl Completeness {
         if self.replicas.kinds().is_empty() {
             return (0, 0);
         }
+
         let now = self.local.now();
         let leaving = self.local.departures().leaving(snapshot);
         let mut complete = 0;
@@ -104,6 +105,7 @@ impl Completeness {
             if !replicated || !assignment.copies.contains(&index) {
                 continue;
             }
+
             let members = assignment.copies.iter().map(|at| &snapshot.members[*at as usize]);
             let nodes = members.filter(|member| member.status.may_serve()).map(|member| member.name());
             let nodes: Vec<NodeName> =

@@ -181,11 +181,13 @@ impl Repairs {
         damaged.retain(|replica| replica.table().needs_repair());
         let is_whole =
             |partition: &PartitionId| damaged.binary_search_by_key(partition, |it| it.partition).is_err();
+
         for (partition, _) in self.attempts.lock().await.extract_if(.., |partition, _| is_whole(partition)) {
             tracing::info!(%partition, "replica has no damaged file any more");
             self.damage.withdraw(partition);
             self.replicas.get(partition).inspect(|replica| replica.table().restart_scans());
         }
+
         for replica in &damaged {
             // The lock is taken for each replica, so that an operator's command gets its turn between two repairs.
             let mut all = self.attempts.lock().await;
@@ -194,6 +196,7 @@ impl Repairs {
             if begun < attempts.next_at && !replica.table().has_suspected_files() {
                 continue;
             }
+
             if let Err(error) = self.repair(disk, replica, attempts).await {
                 self.damage.report(replica.partition, DamageReport::of(&error));
             }

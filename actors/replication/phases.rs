@@ -84,21 +84,25 @@ impl PhaseProgress {
     ) -> Option<Duration> {
         let partition = fence.partition;
         let epoch = fence.epoch.0;
+
         if prepared > self.prepared {
             phases.prepared += prepared - self.prepared;
             tracing::trace!(target: "tumen::phases", %partition, epoch, after = self.prepared, sequence = prepared, "prepared");
             self.prepared = prepared;
         }
+
         if pre_committed > self.pre_committed {
             phases.pre_committed += pre_committed - self.pre_committed;
             tracing::trace!(target: "tumen::phases", %partition, epoch, after = self.pre_committed, sequence = pre_committed, "pre-committed");
             self.pre_committed = pre_committed;
         }
+
         if applied > self.committed {
             phases.committed += applied - self.committed;
             tracing::trace!(target: "tumen::phases", %partition, epoch, after = self.committed, sequence = applied, "committed");
             self.committed = applied;
         }
+
         let measured = self.measured.take_if(|measured| measured.sequence <= prepared)?;
         Some(now.since(measured.since))
     }

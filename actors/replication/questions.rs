@@ -105,10 +105,12 @@ impl Serve for ReplicaRequestHandler {
                     continue;
                 }
             };
+
             let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
                 incoming.reply.fail(ServeError::Overloaded);
                 continue;
             };
+
             let this = self.clone();
             self.local.spawn(async move {
                 let reply = this.handle_replica_request(from, request).await;

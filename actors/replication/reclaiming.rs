@@ -79,12 +79,14 @@ impl Reclaimer {
         replicas.retain(|replica| cuts_all || replica.has_shrunk());
         // Replicas that have shrunk make room for the others.
         replicas.sort_by_cached_key(|replica| !replica.has_shrunk());
+
         let disk = self.storage.disk();
         let mut replaced_len = 0;
         for replica in &replicas {
             if self.local.stopping.is_cancelled() {
                 return Ok(());
             }
+
             let usage = replica.disk_usage();
             if let Some(disk) = disk
                 && usage.can_cut_log
@@ -99,6 +101,7 @@ impl Reclaimer {
                 replaced_len = 0;
             }
         }
+
         match disk {
             Some(disk) if !replicas.is_empty() => disk.free_space(&self.replicas, cuts_all).await,
             _ => Ok(()),

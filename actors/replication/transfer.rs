@@ -136,11 +136,13 @@ impl StateSender {
             let startable = self.transfers.handle_requested(self.local.now(), to, header);
             return self.start_transfers(driver, startable);
         }
+
         // Another primary requests it and can't open its partition before it has it.
         let handover = Handover { partition: replica.partition, from: self.local.me.clone(), to };
         if !self.transfers.handle_fetched(self.local.now(), &handover) {
             return;
         }
+
         let this = Arc::clone(self);
         let driver = driver.clone();
         let replica = Arc::clone(replica);
@@ -212,6 +214,7 @@ impl<P: Perform> OutgoingTransfer<P> {
         if !replica.must_send_snapshot(&self.header.fence, &self.handover.to) {
             return;
         }
+
         let partition = self.handover.partition;
         let to = self.handover.to.clone();
         let sent = match this.request_admission(&to, self.header).await {
@@ -222,6 +225,7 @@ impl<P: Perform> OutgoingTransfer<P> {
             Ok(Admission::Obsolete) => Err(TransferError::NotNeeded),
             Err(why) => Err(why),
         };
+
         match sent {
             Ok(Some(reply)) => {
                 tracing::debug!(%partition, %to, "state snapshot sent");

@@ -116,6 +116,7 @@ impl Alive {
             }
             Err(why) => Err(Interrupted::Failed(format!("its {noun} {name:?} failed: {why}"))),
         };
+
         let owner = self.tasks.update(|state| {
             if !self.is_member_of(state) {
                 return None;
@@ -128,6 +129,7 @@ impl Alive {
             Some(owner)
         });
         let Some(actor) = owner else { return };
+
         // A handler that waits for the signal would otherwise delay the restart.
         self.tasks.signal().request();
         if let Err(error) = exit {

@@ -52,10 +52,12 @@ pub(super) async fn open(
         pass = link.request_pass(request, network.settings.handshake_within) => pass?,
         () = link.closing.cancelled() => return Err(SendError::NoSession.into()),
     };
+
     let mut socket = network.dial_lane(&link, Lane::Bulk, pass, &token).await.map_err(lost)?;
     link.add_socket(&socket);
     let begun = write_frame(&mut socket, service as u8, &header).await;
     begun.map_err(|_| LaneError::Lost { maybe_delivered: true })?;
+
     let (chunks, queue) = mpsc::channel(QUEUE_LEN);
     let (outcome, result) = oneshot::channel();
     let window = network.settings.bulk_window as u64;
@@ -76,6 +78,7 @@ async fn send(
     let lost = |_: io::Error| LaneError::Lost { maybe_delivered: true };
     let mut reader = socket.clone();
     let mut window = SendWindow::new(window);
+
     loop {
         // The receiver may cancel while there is nothing to send.
         let chunk = tokio::select! {
@@ -85,6 +88,7 @@ async fn send(
                 continue;
             }
         };
+
         match chunk {
             Chunk::Data(bytes) => {
                 while !window.reserve(bytes.len() as u64) {
@@ -150,9 +154,11 @@ async fn receive_chunks(network: &Network, link: &Link, socket: &mut Socket) -> 
         Service::from_wire(socket.read_u8().await.map_err(dropped)?).ok_or(ServeError::NotServed)?;
     let header = read_bytes(socket).await.map_err(dropped)?;
     let server = network.bulk_server(service).ok_or(ServeError::NotServed)?;
+
     let (chunks, stream) = mpsc::channel(QUEUE_LEN);
     let (reply_to, reply) = oneshot::channel();
     server.serve_bulk(BulkStream::new(link.session.clone(), header, stream, reply_to));
+
     let mut total = 0_u64;
     let mut acknowledged = 0_u64;
     loop {
@@ -168,6 +174,7 @@ async fn receive_chunks(network: &Network, link: &Link, socket: &mut Socket) -> 
         if kind == END {
             break;
         }
+
         // One acknowledgement per `CHUNK_LEN_MAX` bytes. One per chunk could fill the way back if the chunks are tiny,
         // because the sender reads it only when it must wait. Fewer would stall the sender, whose window has room for at
         // least two chunks.
@@ -178,6 +185,7 @@ async fn receive_chunks(network: &Network, link: &Link, socket: &mut Socket) -> 
             socket.send(&ack).await.map_err(dropped)?;
         }
     }
+
     let reply = reply.await.map_err(|_| ServeError::Dropped)?;
     write_frame(socket, REPLY, &reply).await.map_err(dropped)
 }

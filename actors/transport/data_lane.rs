@@ -219,6 +219,7 @@ impl DataLane {
             if busy {
                 self.gather().await;
             }
+
             loop {
                 {
                     let mut state = self.lock();
@@ -409,6 +410,7 @@ impl DataLane {
                 () = self.earlier_due.notified() => {}
                 () = tokio::time::sleep_until(due.unwrap_or(self.origin)), if due.is_some() => {}
             }
+
             {
                 let mut state = self.lock();
                 let now = self.now();
@@ -429,6 +431,7 @@ impl DataLane {
         if state.closed {
             return;
         }
+
         let idle = state.buffer.is_empty();
         let full = kind == REPLY && state.buffer.len() >= self.window;
         let mut frame = Frame::begin(&mut state.buffer, kind);
@@ -442,6 +445,7 @@ impl DataLane {
         }
         frame.finish(id);
         state.unsent += 1;
+
         let writer = state.writer(idle);
         drop(guard);
         if let Some(writer) = writer {

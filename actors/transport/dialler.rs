@@ -80,6 +80,7 @@ async fn dial_one(network: Arc<Network>, dial: Dial) {
         outcome = handshake_with(&network, &dial) => outcome,
         () = network.stopping.cancelled() => return,
     };
+
     let now = network.now();
     match outcome {
         Ok(Ok(node)) => network.dial_schedule().handle_found(now, &dial.target, &node),
@@ -112,6 +113,7 @@ async fn dial_one(network: Arc<Network>, dial: Dial) {
         }
         Err(error) => handle_failed(&network, dial, error),
     }
+
     network.dials.wake.notify_one();
 }
 
@@ -138,6 +140,7 @@ async fn handshake_with(
     if network.is_cut_off() {
         return Err(DialError { probe: Probe::Silent, cause: "this node is cut off on purpose".to_owned() });
     }
+
     let cookies = network.cookies.accepted();
     let within = network.settings.handshake_within;
     let mut tried = 0;
@@ -151,6 +154,7 @@ async fn handshake_with(
                  not a tumen node"
             ),
         })?;
+
         tried += 1;
         let wants_other_cookie =
             matches!(&result, Err(HandshakeError::Refused { refusal: PeerRefusal::Cookie, .. }));

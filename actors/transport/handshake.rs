@@ -144,6 +144,7 @@ impl Opening {
         if bytes[..6] != MAGIC {
             return Err(HandshakeError::hostile("not a connection of tumen"));
         }
+
         socket.read_exact(&mut bytes[6..]).await?;
         let lane = match bytes[8] {
             1 => Lane::Control,

@@ -60,11 +60,13 @@ async fn run(network: Arc<Network>, link: Arc<Link>, predecessor: Option<Arc<Lin
 async fn open(network: &Arc<Network>, link: &Arc<Link>) {
     let data_pass = link.admission.dialled.is_some().then(|| link.expect_pass(DATA_PASS_REQUEST));
     link.ractor.gateway_found.cancelled().await;
+
     let runtime = &network.control().threads.runtime;
     task::spawn_on(runtime, control_lane::send(Arc::clone(link)));
     let bypass = bypass::open_when_needed(Arc::clone(network), Arc::clone(link));
     task::spawn_on(runtime, link.closing.clone().run_until_cancelled_owned(bypass));
     spawn_heartbeats(network, link);
+
     match data_pass {
         Some(pass) => {
             let Ok(Some((pass, token))) = pass.await else {
@@ -81,6 +83,7 @@ async fn open(network: &Arc<Network>, link: &Arc<Link>) {
             link.send(&SystemMessage::Pass { request_id: DATA_PASS_REQUEST, pass: Some((pass, token)) });
         }
     }
+
     link.up.cancelled().await;
 }
 
@@ -116,9 +119,11 @@ async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>, is_running: Arc
     let mut ticks = tokio::time::interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut read_count = link.read_count();
+
     loop {
         ticks.tick().await;
         link.outbox.heartbeat();
+
         let now = link.read_count();
         if now != read_count {
             silence.handle_received();
@@ -127,6 +132,7 @@ async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>, is_running: Arc
         if is_running.swap(false, Ordering::Relaxed) {
             stall.handle_received();
         }
+
         if silence.handle_heartbeat() {
             return link.close(DownReason::Silence);
         }

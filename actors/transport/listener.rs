@@ -135,6 +135,7 @@ async fn accept_connection(
             socket.check_peer(&link.session.peer.node)?;
             // From here on the caller is known.
             drop(permit);
+
             if opening.lane == Lane::Data {
                 network.attach(&link, socket.clone());
                 handshake::write_welcome(&mut socket).await?;

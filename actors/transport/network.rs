@@ -82,6 +82,7 @@ fn open_with(
         let listener = listener.try_clone()?;
         listener.set_nonblocking(true)?;
         let listener = tokio::net::TcpListener::from_std(listener)?;
+
         let local = greet().info.id;
         crate::trace::NODE.get_or_init(|| local.node.clone());
         let dial_schedule = DialSchedule::new(local.node.clone(), settings.backoff, settings.dial_delay);
@@ -105,6 +106,7 @@ fn open_with(
             counts: Counters::default(),
             stopping: CancellationToken::new(),
         });
+
         let control = ControlLane::open(&network).await?;
         // The cell is empty, so this cannot fail.
         drop(network.control.set(control));
@@ -236,6 +238,7 @@ impl Network {
     ) -> Option<(Arc<Link>, Option<Arc<Link>>)> {
         let peer = admission.greeting.info.id.clone();
         let connection = admission.connection.clone();
+
         let mut links = self.links();
         let held = links.by_name.get(&peer.node).cloned();
         if let Some(held) = &held {
@@ -252,6 +255,7 @@ impl Network {
         {
             return None;
         }
+
         links.last_number += 1;
         let session = Session { peer: peer.clone(), number: links.last_number };
         let window = self.settings.control_window;
@@ -261,6 +265,7 @@ impl Network {
         links.by_label.insert(link.label(), Arc::clone(&link));
         let predecessor = links.last.insert(peer.node, Arc::clone(&link));
         drop(links);
+
         if let Some(held) = held {
             held.close(DownReason::Replaced);
         }

@@ -73,6 +73,7 @@ impl Relay {
             wake: Arc::default(),
             forwarded: Arc::default(),
         });
+
         let weak = Arc::downgrade(&relay);
         let handler = move |session: &Session, body: Bytes| {
             let _owned = &receivers;
@@ -82,6 +83,7 @@ impl Relay {
         };
         relay.backend.on_control(Channel::Relay, Arc::new(handler));
         relay.serve_forwarding();
+
         let ticking = tick(Arc::downgrade(&relay), Arc::clone(&relay.wake));
         task::spawn_on(&relay.backend.control_runtime(), ticking);
         relay

@@ -81,6 +81,7 @@ impl Settings {
             if fits { Ok(()) } else { Err(SettingsError { setting, value, needs }) }
         };
         let millis = |duration: Duration| format!("{} ms", duration.as_millis());
+
         demand(
             self.heartbeat_every >= Duration::from_millis(1),
             "heartbeat_every",
@@ -99,6 +100,7 @@ impl Settings {
             millis(self.handshake_within),
             format!("it must be longer than silent_after ({})", millis(self.silent_after)),
         )?;
+
         let bytes: [(&'static str, usize, usize); 5] = [
             ("control_window", self.control_window, 2 * CONTROL_LEN_MAX),
             ("data_window", self.data_window, DATA_LEN_MAX),

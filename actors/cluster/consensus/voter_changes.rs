@@ -103,6 +103,7 @@ fn learners(membership: &Membership) -> BTreeSet<u64> {
 pub(super) async fn complete_interrupted_changes(shared: Arc<ConsensusParts>, raft: Arc<Raft>) {
     let mut metrics = shared.published.metrics.subscribe();
     let mut leadership = shared.published.leadership.subscribe();
+
     loop {
         let joint = metrics.borrow_and_update().joint;
         if joint && leadership.borrow_and_update().is_leader {
@@ -120,6 +121,7 @@ pub(super) async fn complete_interrupted_changes(shared: Arc<ConsensusParts>, ra
             pause(&shared).await;
             continue;
         }
+
         let changed = tokio::select! {
             biased;
             changed = metrics.changed() => changed,

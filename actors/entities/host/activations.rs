@@ -141,6 +141,7 @@ impl Activations {
             stop: None,
             awaited_by: Vec::new(),
         }));
+
         let hash = self.hasher.hash_one(id.as_bytes());
         self.by_id.insert_unique(hash, Indexed { hash, place }, |it| it.hash);
         self[place].set_stored(stored);

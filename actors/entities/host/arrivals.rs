@@ -50,6 +50,7 @@ impl Arrivals {
                     Err(why) => delivery.reply(Err(why)),
                 }
             }
+
             let count = moves.added.len();
             match log_accepted(partition, mail, cuts, moves) {
                 Ok(receipt) => {
@@ -70,23 +71,27 @@ fn add_batch(mail: &Mail, body: &[u8], moves: &mut Moves) -> Result<(), CallErro
         Ok((batch, earlier)) => (batch, Some(earlier)),
         Err(_) => (codec::decode_body(body).map_err(|_| malformed())?, None),
     };
+
     let offered = batch.letters.len();
     // A batch and its repetition can meet in one entry, whose marks the log doesn't have yet (O5).
     for marks in [mail.marks(), &moves.marks] {
         let known = batch.letters.len() - batch.new_for(marks).ok_or(CallError::Overloaded)?.len();
         batch.letters.drain(..known);
     }
+
     // An inbox ignores a letter that it can't read, so its row would stay in the table.
     if batch.letters.iter().any(|(_, letter)| Letter::decode(letter).is_none()) {
         return Err(malformed());
     }
     let Some((last, _)) = batch.letters.last() else { return Ok(()) };
+
     // The entry's own marks come first, because they are newer than the logged ones.
     let newest = [&moves.marks, mail.marks()].into_iter().find(|it| it.accepted.contains_key(&batch.source));
     let former = newest.map_or(Some(Tally::default()), |marks| marks.tallies.get(&batch.source).copied());
     let new = batch.letters.len() as u64;
     let tally =
         earlier.map(|earlier| Tally::after_batch(former, earlier.saturating_add(offered as u64 - new), new));
+
     moves.marks.accept(batch.source, *last, tally);
     moves.added.extend(batch.letters.into_iter().map(|(_, letter)| (Tray::Inbox, letter)));
     Ok(())

@@ -36,10 +36,12 @@ impl EntityHost {
             // Otherwise only an entry with letters measures the lag, and the lag may be what prevents one.
             self.mail.measure_lag(&self.partition);
         }
+
         // Letters are accepted before any begins, so that their handlers share this event's flush.
         self.letters_left += self.arrivals.accept(&self.partition, &mut self.mail, &self.cuts);
         self.couriers.take_receipts(&self.partition, &mut self.mail, &self.alarm);
         self.couriers.delete_confirmed(&self.partition, &mut self.mail);
+
         if self.may_begin_letters()
             && let Some(now) = self.mail.fetch_delayed(&self.partition, &self.reads)
         {
@@ -47,6 +49,7 @@ impl EntityHost {
         }
         self.begin_ready_letters();
         self.letters_left = LETTERS_AT_ONCE;
+
         // An effect that began during a stop would be cut off.
         let may_begin = self.phase == Phase::Serving && self.may_begin_letters();
         self.effects.begin(&self.partition, &mut self.mail, &self.suspects, &self.alarm, may_begin);
@@ -124,6 +127,7 @@ impl EntityHost {
             if nth % BATCH_LEN == 1 {
                 self.warm_up(self.mail.inboxes.ready().take(BATCH_LEN).map(str::as_bytes));
             }
+
             let Some(id) = self.mail.inboxes.take_ready() else { break };
             let Some(letter) = self.mail.next_of(&id) else { continue };
             let (kind, _) = split_id(&id).unwrap_or_default();
@@ -132,6 +136,7 @@ impl EntityHost {
             if known.is_ok_and(|kind| self.lanes.park_if_full(kind.name, Work::Letter, &id)) {
                 continue;
             }
+
             match self.activate(&id, kind) {
                 Ok(place) => self.advance(place, true),
                 Err(why) => {
@@ -142,10 +147,12 @@ impl EntityHost {
                     }
                 }
             }
+
             if nth % BATCH_LEN == 0 {
                 self.run_batch();
             }
         }
+
         self.run_batch();
     }
 

@@ -232,6 +232,7 @@ impl Mail {
                 Err(cause) => (Tray::Dead, Letter { cause: &cause, ..letter }.encode()),
             }));
         }
+
         if !moves.removed.is_empty() && self.log_moves(partition, moves, "").is_err() {
             has_failed = true;
         }
@@ -293,10 +294,12 @@ impl Mail {
         }
         // Memory follows the log, so a refused entry changes nothing here.
         log.finish(answer, changes)?;
+
         self.lag = log.lag();
         self.is_active = true;
         self.has_changed = true;
         self.marks.extend(&moves.marks);
+
         for (_, number) in moves.removed.iter().filter(|(tray, _)| *tray == Tray::Inbox) {
             self.inboxes.remove(receiver, *number);
         }

@@ -115,6 +115,7 @@ impl Reads {
                 group.into_iter().for_each(|delivery| delivery.reply(Err(CallError::Overloaded)));
                 continue;
             }
+
             let store = partition.records.store.clone();
             let exports = partition.records.exports.clone();
             let now = partition.now.instant;
@@ -124,6 +125,7 @@ impl Reads {
                 EXPORT => exports.handle(now, &store.table, &body),
                 _ => store.query_beside_handlers(message, body),
             };
+
             self.start_then(
                 move |_| bodies.into_iter().map(|(message, body)| answer(message, body)).collect(),
                 |replies: Vec<Reply>| {

@@ -64,6 +64,7 @@ impl EntityHost {
             Ok(restoring) => restoring,
             Err(why) => return delivery.reply(Err(why)),
         };
+
         let mut log = self.partition.lock_log();
         if let Err(outcome) = log.begin(&mut delivery) {
             return delivery.send_outcome(outcome);
@@ -71,6 +72,7 @@ impl EntityHost {
         let logged = log.finish(Some(Answer { delivery, reply: Ok(reply) }), changes);
         // Checking the records runs the application's code, which must not hold up the replica.
         drop(log);
+
         // Letters are read again once, when the restore has written all of them.
         if has_dropped_letters(&self.partition, &self.mail) {
             self.mail.mark_stale();
@@ -78,6 +80,7 @@ impl EntityHost {
         if logged.is_err() {
             return;
         }
+
         for (id, Replacement { former, record }) in replaced {
             // An active entity keeps its former state, and its next handler would overwrite the restored one.
             self.active.find(&id).into_iter().for_each(|place| self.remove(place));

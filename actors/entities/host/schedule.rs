@@ -104,6 +104,7 @@ impl Schedule {
         if !crowded.is_empty() && partition.now.instant < self.search_at {
             return Vec::new();
         }
+
         let now = partition.unix();
         let reader = partition.records.read();
         let due = self.free_reminders(&reader, active, &crowded).take_while(|(due, _)| *due <= now);
@@ -115,6 +116,7 @@ impl Schedule {
             may_begin
         });
         let due: Vec<_> = due.take(DUE_AT_ONCE).cloned().collect();
+
         if !crowded.is_empty() && due.len() < DUE_AT_ONCE {
             self.search_at = partition.now.instant + SEARCH_EVERY + PAUSE_PER_PASSED * passed;
         }

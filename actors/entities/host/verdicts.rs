@@ -69,11 +69,13 @@ pub(super) fn judge(
         }
         Verdict::Failed { why, retry_for } => (why, retry_for),
     };
+
     mail.mark_changed();
     let failure = mail.inboxes.handle_failed(partition.now.mail, letter.to, why.clone())?;
     if partition.now.mail.since(failure.since) >= retry_for {
         return burying(partition, failed.number, &letter, &why);
     }
+
     let entity = letter.to;
     let name = letter.name;
     let failures = failure.count;

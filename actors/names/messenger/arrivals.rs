@@ -118,6 +118,7 @@ impl Arrivals {
                 link.end(number, Err(CallError::Timeout { maybe_applied: false }));
                 continue;
             }
+
             let deadline = within.map(|within| Deadline::after(within).instant());
             match self.actors.admit(actor, deadline, &self.lease_guard) {
                 Ok(admission) => Arc::clone(link).deliver(admission, offered, deadline),

@@ -51,6 +51,7 @@ impl Trees {
         if first.is_empty() {
             return;
         }
+
         let current = self.catch_up(first.iter().flat_map(|plan| &plan.reads).copied().collect()).await;
         let planned: BTreeSet<Order> = first.into_iter().flat_map(|plan| plan.orders).collect();
         let mut orders = Vec::new();
@@ -60,6 +61,7 @@ impl Trees {
                 None => orders.extend(plan.orders.into_iter().filter(|order| planned.contains(order))),
             }
         }
+
         let until = Instant::now() + STEP_WITHIN;
         let sent = stream::iter(orders).for_each_concurrent(CONCURRENT_ORDERS_MAX, |order| async move {
             // The next round plans the rest again.
@@ -72,6 +74,7 @@ impl Trees {
                 tracing::debug!(%name, %error, "order for a child of a tree failed, retrying");
             }
         });
+
         tokio::select! {
             biased;
             // The next cluster uses the same numbers for other records.

@@ -55,6 +55,7 @@ impl PartitionReports {
             }
         }
         self.replication.repairs().handle_cluster_damage(damage);
+
         let reason = |((node, stage), reports): ((NodeName, Stage), Reports)| {
             let leads =
                 |partition| snapshot.primary_of(partition).is_some_and(|(primary, _)| primary.node == node);

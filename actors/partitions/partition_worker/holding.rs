@@ -65,6 +65,7 @@ impl PartitionWorker {
             return;
         }
         let Some(slot) = &state.slot else { return };
+
         let mut counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
         let now = self.lease_guard.now();
         let refusal = format!(
@@ -73,6 +74,7 @@ impl PartitionWorker {
             state.info.node,
             state.failures.last.as_deref().unwrap_or("its start has not returned yet"),
         );
+
         for mut delivery in batch {
             delivery.count_with(counters.detach_request());
             // A state that is refused for good would never be merged.

@@ -111,6 +111,7 @@ impl Router {
                     CallOutcome::RetryInNewSession => Err(CallError::NotReady),
                 };
             }
+
             loop {
                 let ((slot, numbered), ended) = match first_try.take() {
                     Some(NumberedAttempt { numbered, ended }) => (numbered, Some(ended)),
@@ -523,6 +524,7 @@ impl ClientSession {
         if inner.is_removed {
             return None;
         }
+
         let ticket = RequestTicket(inner.next_ticket);
         inner.add_caller(now);
         let effects = inner.client.handle_request(now, ticket);
@@ -532,6 +534,7 @@ impl ClientSession {
         {
             return Some((slot, Some(numbered)));
         }
+
         let (to, number) = oneshot::channel();
         inner.waiting.insert(ticket, to);
         slot.number = Some(number);

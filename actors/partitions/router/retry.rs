@@ -136,17 +136,20 @@ impl RetryBackoff {
         };
         let now = Instant::now();
         let until = self.deadline.min(now + longest);
+
         self.attempt += 1;
         tracing::debug!(
             partition = partition.map(tracing::field::display), attempt = self.attempt,
             error = %failure, retry_in = ?until.saturating_duration_since(now), "call failed, retrying"
         );
+
         let waiting = tokio::time::timeout_at(until, versions.wait_for(|known| *known >= newer));
         self.next_wait = match waiting.await {
             // The new primary applies this snapshot at about the same time, so the next try may be just too early.
             Ok(Ok(_)) => RETRY_WAITS.first,
             _ => RETRY_WAITS.next(self.next_wait),
         };
+
         let remaining = Deadline::at(self.deadline);
         (!remaining.within().is_zero()).then_some(remaining)
     }

@@ -105,6 +105,7 @@ impl Router {
         let merged = AtomicUsize::new(0);
         let changes = AtomicU64::new(0);
         let dropped = AtomicUsize::new(0);
+
         futures_util::stream::iter(states)
             .for_each_concurrent(SENDS_MAX, |(partition, kind, state)| {
                 let merged = &merged;
@@ -133,6 +134,7 @@ impl Router {
                 }
             })
             .await;
+
         StateTransferReport {
             merged: merged.into_inner(),
             changes: changes.into_inner(),
@@ -161,6 +163,7 @@ impl Router {
                 }
                 result => return result,
             }
+
             // A newer snapshot may name a primary that accepts the state. The fixed pause limits the tries if many
             // snapshots follow each other.
             tokio::time::sleep(RESEND_WAITS.first).await;
@@ -193,6 +196,7 @@ impl Router {
                 },
             )
         };
+
         let result = match found {
             Ok((fence, None)) => self.merge_local(fence, &outgoing.kind, outgoing.state.clone()).await,
             Ok((fence, Some(node))) => self.send_state(&node, fence, outgoing).await,
@@ -257,6 +261,7 @@ impl Router {
         if len > STATE_LEN_MAX as u64 {
             return Err(unreadable(format!("it has {len} bytes, at most {STATE_LEN_MAX} are accepted")));
         }
+
         let mut bytes = BytesMut::new();
         loop {
             // A partition that has moved away meanwhile can't accept the state.
@@ -274,6 +279,7 @@ impl Router {
         if bytes.len() as u64 != len {
             return Err(unreadable(format!("only {} of {len} bytes arrived", bytes.len())));
         }
+
         let state = compress::unpack(bytes.freeze(), uncompressed_len)
             .await
             .map_err(|why| unreadable(why.to_string()))?;

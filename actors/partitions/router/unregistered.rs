@@ -92,6 +92,7 @@ impl Router {
                 duplicates =
                     self.describe(call.target, call.message, call.options).await?.map(|it| it.handling());
             }
+
             let deadline = Deadline::at(deadline.instant());
             match duplicates.unwrap_or(DuplicateHandling::AppliedTwice) {
                 DuplicateHandling::AppliedOnce => self.execute_exactly_once(call, deadline, None).await,
@@ -126,6 +127,7 @@ impl Router {
             if known.is_some() {
                 return Ok(known);
             }
+
             let call = Call {
                 target,
                 message: DESCRIBE,
@@ -141,6 +143,7 @@ impl Router {
                 Err(CallError::Rejected(_)) => return Ok(None),
                 Err(failure) => return Err(failure),
             };
+
             learned.rcu(|before| {
                 let mut all = BTreeMap::clone(before);
                 all.insert(message, description.clone());

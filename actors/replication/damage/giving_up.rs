@@ -203,6 +203,7 @@ impl Repairs {
             );
             return Err(RowsNotGivenUp::Refused(why));
         }
+
         others.retain(|member| member.info.release() >= Release::V0_1_4);
         for member in others {
             let node = member.name();

@@ -101,6 +101,7 @@ impl State {
     fn with_rows(kinds: ReplicatedKinds, partition: PartitionId, rows: Rows) -> Self {
         let table = Table::of(rows);
         let numbering = kinds.numbering();
+
         let mut state_machines = Vec::new();
         let mut table_parts = Vec::new();
         for kind in kinds.iter() {
@@ -109,6 +110,7 @@ impl State {
             table_parts.push(machine.attach_to_table(&table));
             state_machines.push(machine);
         }
+
         let parts = kinds.iter().zip(&table_parts).filter_map(|(kind, part)| Some((&kind.name, (*part)?)));
         let table_kinds = numbering.as_ref().map(|numbering| TableKinds::new(numbering, parts));
         Self {
@@ -228,6 +230,7 @@ impl State {
         let kind = numbering.kind_of(&changes[0].kind).ok_or_else(|| {
             format!("its writer had more replicated workers than {numbering}, with which the cluster began")
         })?;
+
         if let Some(index) = self.kinds.index_of(kind) {
             if self.table_kinds.part_of(&changes[0].kind).is_none() {
                 let completeness = self.state_machines[index].apply_all(changes);
@@ -237,6 +240,7 @@ impl State {
             self.has_data[index] = true;
             return Ok(());
         }
+
         let data = self.unregistered.entry(kind.clone()).or_insert_with(|| {
             self.kinds.record_unregistered(kind);
             KindData::default()

@@ -48,16 +48,19 @@ impl LocalReplica {
         if !inner.applied.move_hold(now, at.sequence) {
             return Found::Passed(inner.applied.position());
         }
+
         inner.apply_committed();
         if inner.applied.position() != at {
             let here = inner.applied.position();
             // The same sequence under another epoch belongs to a different log.
             return if here.sequence < at.sequence { Found::Behind(here) } else { Found::Passed(here) };
         }
+
         let shared = Arc::clone(inner.applied.state());
         // Older versions hash the whole state snapshot.
         let with_rows = if inner.kinds.has_streams() { WithRows::Resident } else { WithRows::All };
         drop(inner);
+
         let state = shared.lock();
         let applied = state.applied();
         let bytes = state.snapshot_for_comparison(with_rows);
@@ -65,6 +68,7 @@ impl LocalReplica {
         // The replica's lock comes before the state's.
         drop(state);
         self.with(out, |inner, _, _| inner.applied.end_hold());
+
         match (bytes, rows) {
             (Err(_), _) => Found::Missing,
             (Ok(_), _) if applied != at => Found::Passed(applied),

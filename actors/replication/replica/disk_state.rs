@@ -100,6 +100,7 @@ impl DiskState {
         if self.is_closed {
             return;
         }
+
         let is_urgent = is_opening
             || replica_log.acks() == AckPolicy::AfterDisk
             || !self.held_replies.is_empty()
@@ -108,6 +109,7 @@ impl DiskState {
         if has_changes && !std::mem::replace(&mut self.is_queued, true) {
             out.disk_write = Some(is_urgent);
         }
+
         let behind =
             replica_log.commit_position().sequence.saturating_sub(replica_log.snapshot_position().sequence);
         if applied.error().is_none() && self.needs_state_write(behind, applied.is_partial()) {

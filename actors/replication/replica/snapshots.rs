@@ -48,12 +48,14 @@ impl LocalReplica {
         let table = self.lock().applied.table().clone();
         // A checkpoint that failed leaves its buffer frozen, and `freeze` refuses until that is written.
         table.write_frozen()?;
+
         let (position, parts, table) = self.serialise(out, |state| {
             let table = state.table().clone();
             let sizes = state.table().sizes();
             if sizes.runs.is_none() && !first_lens.is_some_and(|lens| lens.contains(&sizes.buffered)) {
                 return Ok((state.applied(), state.snapshot(WithRows::All)?, None));
             }
+
             let parts = state.snapshot(WithRows::Resident)?;
             if !state.is_table_complete() {
                 table.restart_history(state.applied());
@@ -61,6 +63,7 @@ impl LocalReplica {
             table.freeze(files, state.applied())?;
             Ok((state.applied(), parts, Some(table)))
         })?;
+
         // The files are written after the state is unlocked, so that entries are applied meanwhile.
         let stored = table.map(|table| table.write_frozen()).transpose()?.flatten();
         Ok(Checkpoint { position, parts, stored })

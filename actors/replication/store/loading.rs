@@ -89,15 +89,18 @@ impl LoadedReplicas {
                 budget,
             });
         };
+
         let why = match open(&data_dir, node, &replicated_kinds, config, budget, clock, None).await {
             Ok(loaded) => return Ok(loaded),
             Err(LoadFailure::Fatal(why)) => return Err(LoadError(why)),
             Err(LoadFailure::Damaged(why)) => why,
         };
+
         let dir = data_dir.clone();
         let owner = node.clone();
         let rebuilding = task::spawn_blocking(move || rebuild(&dir, &why, &owner, clock));
         let aside = rebuilding.await.map_err(|ended| LoadError(ended.to_string()))??;
+
         let mut loaded = open(&data_dir, node, &replicated_kinds, config, budget, clock, aside).await?;
         if let Some(disk) = &mut loaded.disk {
             let rebuilt = disk.rebuilt.get_mut();
@@ -210,6 +213,7 @@ pub(super) async fn open(
         // A panic of the application's code is no damage.
         task::spawn_blocking(read).await.map_err(|panicked| LoadFailure::Fatal(panicked.to_string()))??
     };
+
     if disk.has_segments() {
         replicas.values().for_each(|replica| disk.queue_write(replica, false));
         confirm_writes(disk.save().await?);
@@ -220,6 +224,7 @@ pub(super) async fn open(
         disk.files.remove_unopened()?;
         disk.trim(|| replicas.values().cloned().collect()).await?;
     }
+
     // This comes last, so that repeated starts that fail share one copy and don't fill the disk.
     setting_aside::handle_started(&disk.journal.dir)?;
     Ok(LoadedReplicas { disk: Some(disk), replicas, cluster, replicated_kinds: kinds.clone(), budget })
@@ -261,6 +266,7 @@ impl Reader {
     ) -> Result<Self, LoadFailure> {
         let store = Store::open_replicas_in(&dir, node, &clock)?;
         let manifest = Manifest::read(&store)?;
+
         let has_crashed = matches!(store.previous(), PreviousExit::Crashed | PreviousExit::RolledBack);
         if has_crashed {
             // The operating system may have records that the disk lacks. Only two segments can have such, and an empty one may follow.
@@ -268,6 +274,7 @@ impl Reader {
             numbers.sort_unstable();
             numbers.iter().rev().take(3).try_for_each(|number| dir.rewrite(&segments::file_name(*number)))?;
         }
+
         let segments = manifest.as_ref().map(|manifest| replay::replay(&dir, manifest)).transpose()?;
         let files = Arc::new(TableFiles::new(dir.clone(), budget));
         let mut reader = Self {
@@ -281,6 +288,7 @@ impl Reader {
             is_rolled_back: false,
             aside,
         };
+
         if reader.store.read(Space::Node, DISTRUSTED_KEY)?.is_some() {
             reader.is_rolled_back = true;
             reader.distrust("an earlier start found that the replicas went back in time");
@@ -342,6 +350,7 @@ impl Reader {
     fn check_segments(&mut self, has_crashed: bool) -> Result<(), LoadFailure> {
         let numbers = segments::numbers(&self.dir)?;
         let Some(manifest) = self.manifest.clone() else { return self.set_unknown_files_aside(numbers) };
+
         if !self.segments.damaged.is_empty() {
             let files = self.damaged_segments();
             let lacks_records = self.segments.has_gap
@@ -354,9 +363,11 @@ impl Reader {
                 self.set_aside(&format!("records of {files} are changed or missing"))?;
             }
         }
+
         for number in numbers.into_iter().filter(|number| *number < manifest.first) {
             segments::free(&self.dir, number);
         }
+
         if segments::failed_sync(&self.dir).is_set()? {
             self.distrust("an fsync of the last run failed");
         }
@@ -378,6 +389,7 @@ impl Reader {
                  store ids"
             );
         }
+
         // An error of the disk must end the start, because files that can't be used are removed.
         legacy::files(&self.dir).values().try_for_each(|file| self.dir.read(file).map(drop))?;
         match legacy::recover(&self.dir, &self.store) {
@@ -388,6 +400,7 @@ impl Reader {
             Ok(_) => {}
             Err(why) => self.distrust(&why.to_string()),
         }
+
         if self.is_rolled_back && !self.is_whole {
             // The next start no longer sees the torn commit, and this one may end before it has new store ids (K2).
             self.store.write_blocking(&records::put_distrusted(Batch::new()))?;

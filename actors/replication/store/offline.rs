@@ -100,12 +100,14 @@ impl StoredNode {
         let votes = StoreCopy::read(&path.join(FILE_NAME))?;
         let replicas = StoreCopy::read(&path.join(REPLICAS_FILE_NAME))?;
         let mut logs = Logs::read(&dir, &replicas)?;
+
         let mut node = Self { damage: std::mem::take(&mut logs.damage), ..Self::default() };
         for (name, copy) in [(FILE_NAME, &votes), (REPLICAS_FILE_NAME, &replicas)] {
             if copy.exists() || !path.join(SET_ASIDE_NOTE).exists() {
                 node.damage.extend(copy.damage.as_ref().map(|why| format!("{name}: {why}")));
             }
         }
+
         node.read_cluster(&votes, &replicas);
         let files = Arc::new(TableFiles::new(dir, BUDGET));
         if let Some(snapshot) = node.snapshot.clone() {
@@ -126,6 +128,7 @@ impl StoredNode {
             }
             node.read_without_snapshot(Table::of(rows.unwrap_or_default()), logs);
         }
+
         Ok(Self { _stores: vec![votes, replicas], ..node })
     }
 
@@ -167,6 +170,7 @@ impl StoredNode {
                 }
                 continue;
             };
+
             let is_directory = id.group == GroupId::Names;
             let Rebuilt { state, mut missing } =
                 sources.rebuild(id, log, if is_directory { &names } else { &users });
@@ -183,11 +187,13 @@ impl StoredNode {
             } else {
                 missing.push("all of it: another program wrote it".into());
             }
+
             if self.damage.is_empty() {
                 self.damage.extend(missing.first().map(|what| format!("{id} lacks {what}")));
             }
             self.missing.extend(missing.into_iter().map(|what| (Some(id), what)));
         }
+
         self.exchange_marks();
     }
 

@@ -43,6 +43,7 @@ pub(super) fn replace(dir: &Path, node: &NodeName, clock: Clock) -> io::Result<(
 pub(super) fn rebuild(damaged: &Path, to: &Path, node: &NodeName, clock: Clock) -> io::Result<bool> {
     let pages = Pages::scan(damaged, &[Space::ReplicaStates, Space::Node])?;
     NewReplicasFile::check_owner(&pages, damaged, node)?;
+
     let manifests = decoded::<Manifest>(&pages, MANIFEST_KEY)?;
     let Some(manifest) = manifests.into_iter().max_by_key(|it| (it.last, it.records, it.first)) else {
         return Ok(false);
@@ -50,6 +51,7 @@ pub(super) fn rebuild(damaged: &Path, to: &Path, node: &NodeName, clock: Clock) 
     // An outdated manifest must not vouch for records that no fsync has covered.
     let manifest = Manifest { is_migrating: false, machine_boot: String::new(), ..manifest };
     let mut batch = manifest.put(Batch::new());
+
     let mut snapshots = decoded::<Snapshot>(&pages, SNAPSHOT_KEY)?;
     snapshots.sort_by_key(|snapshot| (snapshot.generation, snapshot.order()));
     let mut clusters = decoded::<ClusterId>(&pages, CLUSTER_KEY)?;
@@ -62,12 +64,14 @@ pub(super) fn rebuild(damaged: &Path, to: &Path, node: &NodeName, clock: Clock) 
             batch = snapshot::put(snapshot, batch);
         }
     }
+
     if let Some(since) = decoded::<u64>(&pages, CLUSTER_SINCE_KEY)?.into_iter().max() {
         batch = records::put_cluster_since(since, batch);
     }
     if !pages.values(Space::Node, DISTRUSTED_KEY)?.is_empty() {
         batch = records::put_distrusted(batch);
     }
+
     let mut file = NewReplicasFile::create(to, batch)?;
     for key in pages.keys(Space::ReplicaStates) {
         // A later run may use the number of a deleted state again. It is then unknown which one the journal means.

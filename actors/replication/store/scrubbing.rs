@@ -23,6 +23,7 @@ impl Disk {
         let Some(salt) = self.trimming.lock().await.as_ref().map(|it| it.manifest.salt) else {
             return Ok(());
         };
+
         let mut damaged = self.damaged_states().await?;
         if !damaged.is_empty() {
             // A record may move to another page while the file is read.
@@ -34,6 +35,7 @@ impl Disk {
                 self.queue_state_write(replica);
             }
         }
+
         for (number, len) in self.journal.segment_lens() {
             let dir = self.journal.dir.clone();
             let is_intact =

@@ -61,6 +61,7 @@ pub(super) fn keep_all_files(path: &Path, why: &str) -> io::Result<PathBuf> {
             return Ok(copy);
         }
     }
+
     // The node may write to the last segment again, so a link would not keep it.
     let last = numbers.pop().map(segments::file_name);
     set_aside::create(path, "damaged", why, |to| {
@@ -73,6 +74,7 @@ pub(super) fn keep_all_files(path: &Path, why: &str) -> io::Result<PathBuf> {
         for name in numbers.into_iter().map(segments::file_name).chain(legacy::files(&dir).into_values()) {
             set_aside::link(&path.join(&name), &to.join(&name))?;
         }
+
         let tables = to.join(TABLES_DIR);
         private_files::create_dir_all(&tables)?;
         for file in set_aside::paths_in(&path.join(TABLES_DIR))?.into_iter().filter(|file| !file.is_dir()) {

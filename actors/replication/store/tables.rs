@@ -188,6 +188,7 @@ impl<'a> TableUpkeep<'a> {
         };
         let mut tables: Vec<_> = self.replicas.all().into_iter().filter_map(with_files).collect();
         tables.sort_by_key(|(sizes, ..)| std::cmp::Reverse(sizes.runs));
+
         let is_short = self.capacity.is_disk_short();
         let now = upkeep::now();
         if is_short && len_max <= SMALL_MERGE_LEN && self.capacity.room_for_files() < 2 * SMALL_MERGE_LEN {
@@ -197,6 +198,7 @@ impl<'a> TableUpkeep<'a> {
         // The other task may need room too.
         let len_max =
             len_max.min(self.capacity.room_for_files() / if len_max > SMALL_MERGE_LEN { 1 } else { 2 });
+
         tables.into_iter().find_map(|(sizes, partition, table)| {
             let checkpoints = table.read().checkpoints();
             let last = last_checkpoints

@@ -192,6 +192,7 @@ impl Disk {
         let is_long = |log_len: u64| log_len > self.limits().rewrite_len;
         let costs = usages.iter().map(|it| it.log_len + if is_long(it.log_len) { it.state_len } else { 0 });
         let mut room = spare_len + 2 * costs.sum::<u64>();
+
         let mut lens = self.journal.segment_lens().into_iter().rev();
         let mut first = lens.next().map_or(0, |(present, _)| present);
         for (number, len) in lens {
@@ -199,6 +200,7 @@ impl Disk {
             first = number;
             room = left;
         }
+
         for (replica, usage) in replicas.iter().zip(usages) {
             match usage.oldest_segment {
                 Some(oldest) if oldest >= first.max(first_min) => {}

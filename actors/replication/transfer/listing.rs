@@ -75,11 +75,13 @@ impl TransferList {
             }
         });
         let lists = futures_util::future::join_all(requests).await;
+
         let silent: Vec<NodeName> = lists
             .iter()
             .filter(|(_, transfers)| transfers.is_none())
             .map(|(node, _)| (*node).clone())
             .collect();
+
         let mut all = Vec::new();
         for (node, transfers) in lists {
             // A sender also lists the transfers that wait. A receiver's list counts only if the sender did not answer.

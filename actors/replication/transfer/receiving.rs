@@ -171,10 +171,12 @@ impl StateReceiver {
         if !self.replicas.is_of_this_side(&header.fence) {
             return Err(ReceiveError::OtherSide);
         }
+
         let partition = header.fence.partition;
         let from = stream.from().node.clone();
         let handover = Handover { partition, from, to: self.local.me.clone() };
         let mut incoming = IncomingTransfer::begin(&self.transfers, self.local.clock, handover, len);
+
         let mut source = Source { stream: &mut stream, chunk: Bytes::new() };
         let image = match rows_header {
             Some(rows_header) => self.receive_rows(&rows_header, &mut source, &mut incoming).await?,
@@ -184,8 +186,10 @@ impl StateReceiver {
             }
         };
         source.end().await?;
+
         let answer = self.install_state_snapshot(header, image).await?;
         incoming.failure = None;
+
         let mut reply = BytesMut::new();
         codec::encode_body_into(&answer, &mut reply)?;
         stream.reply(reply.freeze());
@@ -279,6 +283,7 @@ impl StateReceiver {
         if !self.replicas.is_confirmed() {
             return Err(ReceiveError::UnknownCluster);
         }
+
         // The store comes first, because the replica's next write names this state.
         let record = match self.storage.disk() {
             Some(disk) => {
@@ -288,6 +293,7 @@ impl StateReceiver {
             }
             None => None,
         };
+
         let replica = self.replicas.get_or_create(partition);
         let now = self.local.now();
         let installing = drive_blocking(&self.driver, &replica, move |replica, out| {
@@ -298,6 +304,7 @@ impl StateReceiver {
         if let (Some(disk), Some(record), Err(_)) = (self.storage.disk(), record, &answer) {
             disk.discard_state(partition, record);
         }
+
         let Some(answer) = answer? else { return Ok(None) };
         let Some(after) = answer.after else { return Ok(Some(answer.reply)) };
         let (slot, written) = oneshot::channel();

@@ -347,6 +347,7 @@ impl Transfers {
                 bytes_total: progress.and_then(|progress| progress.bytes_total),
             });
         }
+
         let show = |progress: TransferProgress| Shown {
             handover: progress.handover,
             waits: progress.bytes_total.is_none(),
@@ -356,6 +357,7 @@ impl Transfers {
         };
         transfers.extend(sending.fetched.values().cloned().map(show));
         drop(sending);
+
         let receiving = self.receiving.lock();
         transfers.extend(receiving.scheduler.progress().map(show).filter(|shown| !shown.waits));
         transfers

@@ -87,6 +87,7 @@ impl StateSender {
             len: 0,
         };
         let sent = sender.send_state(driver).await;
+
         if let Some(started_at) = sender.started_at {
             self.transfers.publish(TransferEvent::Finished {
                 handover: handover.clone(),
@@ -184,12 +185,15 @@ impl Sender<'_> {
         let partition = self.handover.partition;
         let to = &self.handover.to;
         tracing::debug!(%partition, %to, %position, ?since, resumes = after.is_some(), "sending a table as a stream");
+
         let len = rows.stream_len(*since) + parts.len() as u64;
         let snapshot = StateSnapshotHeader { position: *position, ..self.header };
         let mut blocks = rows.blocks(*since, after.as_deref());
         let header = RowsHeader { snapshot, copy: *id, since: *since, after, version: rows.version(), len };
+
         self.begin(len);
         let mut sink = self.open(codec::encode(&header), len).await?;
+
         let transfers = self.transfers;
         while let Some(PackedBlock { len, block, rest }) =
             read_block(blocks).await.map_err(StateError::from)?
@@ -198,6 +202,7 @@ impl Sender<'_> {
             transfers.compression.record_bytes(len, block.len());
             self.send(&mut sink, len, block).await?;
         }
+
         let (state, len) =
             compress::pack_parts(parts.clone(), transfers.layout(), &transfers.compression).await;
         self.send(&mut sink, 0, block_header(STATE, state.len(), len.unwrap_or(0) as usize).into()).await?;
@@ -234,16 +239,19 @@ impl Sender<'_> {
                 self.peers.finish_burst(to, &mut self.window).await;
                 self.burst_left = self.window.burst_len();
             }
+
             let mut chunk_len = bytes.len().min(CHUNK_LEN_MAX).min(self.burst_left);
             if self.purpose == Purpose::CatchUp {
                 chunk_len =
                     chunk_len.min(self.transfers.wait_for_bandwidth(self.local.clock, chunk_len).await);
             }
             self.purpose.check_needed(self.replica, &self.header.fence, to)?;
+
             let share = progress * chunk_len / bytes.len();
             sink.send(bytes.split_to(chunk_len)).await?;
             self.burst_left -= chunk_len;
             progress -= share;
+
             let counted = (share as u64).min(self.len - self.done);
             self.sent += chunk_len as u64;
             self.done += counted;

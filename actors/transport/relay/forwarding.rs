@@ -118,12 +118,14 @@ impl RelayedLink {
         let id = pending.last_id;
         pending.requests.insert(id, (service, done));
         drop(pending);
+
         let envelope = self.envelope(service);
         let via = self.route.via.clone();
         let mut encode = |buffer: &mut BytesMut| {
             envelope.write(buffer);
             encode(buffer);
         };
+
         let complete = move |outcome: Result<Bytes, LaneError>| {
             let waiting = lock(&self.pending).requests.remove(&id);
             if let Some((_, done)) = waiting {

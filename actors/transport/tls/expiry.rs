@@ -36,6 +36,7 @@ impl Expiry {
             let file = if is_authority { &files.ca } else { &files.cert };
             Self { at, is_authority, subject: format!("{role} in {}", file.display()) }
         };
+
         let algorithms = provider().signature_verification_algorithms;
         let under = |authority: &CertificateDer<'static>| {
             let mut roots = RootCertStore::empty();
@@ -48,6 +49,7 @@ impl Expiry {
             if !is_valid(now.as_secs()) {
                 return None;
             }
+
             let ends = chain.iter().enumerate().filter_map(|(index, one)| Some((not_after(one)?, index)));
             let first = ends.filter(|(at, _)| *at >= now.as_secs() && !is_valid(at + 1)).min();
             // The verifier ignores the dates of an authority, but other HTTPS clients do not.
@@ -57,6 +59,7 @@ impl Expiry {
                 ((at, _), _) => new(at, false, "an intermediate certificate"),
             })
         };
+
         let longest = authorities.iter().filter_map(under).max_by_key(|expiry| expiry.at);
         longest.unwrap_or_else(|| new(NEVER, false, "the certificate"))
     }

@@ -63,6 +63,7 @@ impl Attempt {
             Some(why) => return Some(Err(EffectError::Refused(why.to_string()))),
             None => {}
         }
+
         kind.attempts.fetch_add(1, Ordering::Relaxed);
         let mut code = kind.code.run(letter, watched.stop_signal());
         let activity = work.activity;
@@ -70,6 +71,7 @@ impl Attempt {
             None => code.poll_unpin(cx),
             Some(noting) => crashes.note(&work, noting, || code.poll_unpin(cx)),
         });
+
         let oversight =
             Oversight { watched: watched.clone(), kind: Arc::clone(entity), id: letter.from.into(), noting };
         // Nothing waits behind an effect, so it isn't stuck within its limit.
@@ -79,6 +81,7 @@ impl Attempt {
             ended = watched.run(activity, noted).of_entity(&oversight.id, &policy) => ended,
             () = oversight.wait_for_kill() => Err(Interrupted::Killed),
         };
+
         match ended {
             Ok(result) => Some(result),
             Err(Interrupted::Replaced | Interrupted::Killed) => None,

@@ -38,11 +38,13 @@ pub(super) fn of_attempt(partition: &Partition, mail: &mut Mail, ended: Ended) -
             Some(answer)
         }
     };
+
     let name = kind.code.result_name();
     let message = MessageId::of(name).in_encoding(Encoding::Named);
     // It has no sender, so it becomes a dead letter if the entity rejects it.
     let to_entity = Letter { to: letter.from, from: "", message, name, since: partition.unix(), ..letter };
     let added = answer.iter().map(|body| (Tray::Inbox, Letter { body, ..to_entity }.encode())).collect();
+
     // One entry replaces the effect by its result. Otherwise a failover leaves no result, or two (O14).
     Some(Moves { removed: [(Tray::Inbox, stored.number)].into(), added, ..Moves::default() })
 }

@@ -45,6 +45,7 @@ impl DetachedState {
         if applied == LogPosition::ZERO {
             return Ok(state);
         }
+
         for (kind, data) in format::read(numbering, bytes)? {
             let Some(part) = part_of(&kind) else {
                 state.workers.insert(kind, data.detached());

@@ -140,16 +140,19 @@ impl State {
                 .map_or(Ok(()), |stored| self.table.load(Part::Runtime, &stored.bytes))
                 .map_err(|why| why.to_string());
         }
+
         let Some(index) = self.kinds.index_of(kind) else {
             self.kinds.record_unregistered(kind);
             self.unregistered.insert(kind.clone(), data.detached());
             return Ok(());
         };
+
         let (stored, changes) = data.into_parts(KindId::Name(kind.clone()));
         if let Some(stored) = stored {
             self.is_partial |= self.state_machines[index].read_state(&stored)? == Completeness::Partial;
             self.has_data[index] = true;
         }
+
         for change in changes {
             let change = change.ok_or("its changes are truncated")?;
             if let Some(part) = self.table_kinds.part_of(&change.kind) {
