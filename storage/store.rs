@@ -32,6 +32,7 @@ use tumen_core::storage::{StoreMark, Writes};
 use tumen_core::table::ranges::successor;
 
 pub(crate) mod activity;
+mod commit_mark;
 mod data_dir;
 mod disk;
 mod error;
@@ -41,8 +42,10 @@ mod memory;
 mod new_file;
 mod offline;
 mod pages;
+mod preview;
 mod record;
 mod replacement;
+mod rollback;
 pub mod set_aside;
 mod simulated;
 mod unchecked_mark;
@@ -139,8 +142,7 @@ pub enum PreviousExit {
     Clean,
     /// By a crash: everything that was *acknowledged* is here.
     Crashed,
-    /// By a crash, and the newest state of a file that commits in one phase was torn, so the store went back to the state
-    /// before it. After a power cut no acknowledged write is missing then. If the disk changed bytes, some may be.
+    /// The file commits in one phase, and has gone back to an earlier state. Acknowledged writes may be missing.
     RolledBack,
 }
 
@@ -305,6 +307,9 @@ impl Store {
         let mut batch = node_batch(&record).put(Space::Node, WRITTEN_KEY, Bytes::from_static(&[0; 8]));
         if let Some(unchecked) = &unchecked {
             batch = unchecked.put(batch);
+        }
+        if let Backing::Disk(disk) = &disk {
+            disk.begin_marks(&record);
         }
         disk.write_blocking(&put_journal_position(boot, journal_position, batch))?;
         let simulated = None;

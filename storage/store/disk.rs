@@ -12,11 +12,11 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use redb::{
     Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, ReadableTable, StorageBackend,
     StorageError, TableDefinition, TableError,
@@ -27,10 +27,11 @@ use tumen_base::private_files;
 use tumen_core::ids::Boot;
 
 use super::activity::Activity;
+use super::commit_mark::MarkWriter;
 use super::error::{StoreError, io_error};
 use super::file_creation::{self, Unfinished};
 use super::record::{self, Batch, Change, ScannedRecord, Space};
-use super::{DataDir, FailedSync, REPLICAS_FILE_NAME};
+use super::{DataDir, FailedSync, NodeRecord, REPLICAS_FILE_NAME, rollback};
 
 const LOG_TARGET: &str = "tumen_actors::store::disk";
 
@@ -40,9 +41,6 @@ const WAITING_MAX: usize = 1024;
 const TRANSACTION_SIZE_MAX: usize = 8 << 20;
 /// Size of the page cache, in bytes.
 const CACHE_SIZE: usize = 16 << 20;
-/// Progress that a repair reports when the newest state is torn and it checks the previous one. A repair starts at zero. If
-/// the newest state is valid, it continues above this range.
-pub(super) const TORN: std::ops::RangeInclusive<f64> = 0.1..=0.5;
 
 pub(super) fn table(space: Space) -> TableDefinition<'static, &'static [u8], &'static [u8]> {
     TableDefinition::new(space.name())
@@ -51,8 +49,8 @@ pub(super) fn table(space: Space) -> TableDefinition<'static, &'static [u8], &'s
 /// Method by which the transactions of a file are committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CommitMode {
-    /// One fsync. A power cut during it leaves a torn state, and the previous state counts. So a state that the disk damaged
-    /// later looks as if it had never been acknowledged.
+    /// One fsync. A crash during it leaves a torn state, and the previous state counts. redb also goes back if the disk
+    /// damaged the newest state later, which [`rollback`] finds.
     OnePhase,
     /// Two fsyncs: the new state is on disk before the file refers to it. A power cut cannot tear it, so a torn state was
     /// acknowledged.
@@ -66,14 +64,14 @@ pub(super) struct Disk {
     /// `None` once the store is closed. Transactions share the read lock, because redb orders them itself. Only closing takes
     /// the write lock.
     database: Arc<RwLock<Option<Database>>>,
-    commit_mode: CommitMode,
+    committer: Arc<Committer>,
     rolled_back: bool,
     /// Number of writes that are on disk.
     writes: Arc<AtomicU64>,
     pub(super) activity: Arc<Activity>,
     /// Temporary name of the file, until [`Disk::finish`].
     unfinished: Option<Unfinished>,
-    thread: parking_lot::Mutex<Option<JoinHandle<()>>>,
+    thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 #[derive(Debug)]
@@ -112,11 +110,11 @@ impl Disk {
                 let unfinished = Unfinished::begin(&path, boot)?;
                 private_files::create(&unfinished.path)
                     .map_err(|error| io_error(&unfinished.path, &error))?;
-                let (database, _) = open_database(&unfinished.path, commit_mode)?;
-                (database, false, Some(unfinished))
+                (open_database(&unfinished.path)?, false, Some(unfinished))
             }
         };
         let database = Arc::new(RwLock::new(Some(database)));
+        let committer = Arc::new(Committer { mode: commit_mode, marks: Mutex::default() });
         let (jobs, waiting) = mpsc::channel(WAITING_MAX);
         let writes = Arc::new(AtomicU64::new(0));
         let activity = Arc::<Activity>::default();
@@ -124,7 +122,7 @@ impl Disk {
             activity: Arc::clone(&activity),
             path: path.clone(),
             database: Arc::clone(&database),
-            commit_mode,
+            committer: Arc::clone(&committer),
             written: 0,
             writes: Arc::clone(&writes),
             failed: None,
@@ -133,8 +131,13 @@ impl Disk {
             .name("tumen-store".into())
             .spawn(move || writer.run(waiting))
             .map_err(|e| io_error(&path, &e))?;
-        let thread = parking_lot::Mutex::new(Some(thread));
-        Ok(Self { path, jobs, database, commit_mode, rolled_back, writes, activity, unfinished, thread })
+        let thread = Mutex::new(Some(thread));
+        Ok(Self { path, jobs, database, committer, rolled_back, writes, activity, unfinished, thread })
+    }
+
+    /// Marks the commits from now on. The next one must contain this record.
+    pub(super) fn begin_marks(&self, node: &NodeRecord) {
+        *self.committer.marks.lock() = Some(MarkWriter::new(&self.path, node));
     }
 
     /// Completes the creation of a new file after its first commit. From then on the next start finds it.
@@ -146,7 +149,7 @@ impl Disk {
         &self.path
     }
 
-    /// Returns true if the newest state was torn when the file was opened, so that the previous one applies.
+    /// Returns true if the file was opened without a commit that may have been acknowledged.
     pub(super) const fn was_rolled_back(&self) -> bool {
         self.rolled_back
     }
@@ -171,7 +174,8 @@ impl Disk {
     pub(super) fn write_blocking(&self, batch: &Batch) -> Result<(), StoreError> {
         let guard = self.database.read();
         let database = guard.as_ref().ok_or(StoreError::Closed)?;
-        commit(database, [batch], Durability::Immediate, self.commit_mode)
+        self.committer
+            .commit(database, vec![batch], Durability::Immediate)
             .map_err(|fault| fault.of_write(&self.path))
     }
 
@@ -300,11 +304,33 @@ impl Disk {
     }
 }
 
+/// Commits the transactions of one file, and marks those that reach the disk.
+#[derive(Debug)]
+struct Committer {
+    mode: CommitMode,
+    /// `None` in a copy of a store. The lock keeps the marks in the order of the commits.
+    marks: Mutex<Option<MarkWriter>>,
+}
+
+impl Committer {
+    fn commit(&self, database: &Database, batches: Vec<&Batch>, durability: Durability) -> Result<(), Fault> {
+        match &mut *self.marks.lock() {
+            Some(marks) if matches!(durability, Durability::Immediate) => {
+                let number = marks.next_number();
+                commit(database, batches.into_iter().chain([&number]), durability, self.mode)?;
+                marks.handle_committed();
+                Ok(())
+            }
+            _ => commit(database, batches, durability, self.mode),
+        }
+    }
+}
+
 struct Writer {
     activity: Arc<Activity>,
     path: PathBuf,
     database: Arc<RwLock<Option<Database>>>,
-    commit_mode: CommitMode,
+    committer: Arc<Committer>,
     /// Number of writes of this boot.
     written: u64,
     /// Number of writes that are on disk.
@@ -372,7 +398,7 @@ impl Writer {
         // The count shares the transaction, so that any copy of the file shows exactly which writes it has (V7).
         let count = counts.then(|| super::written_batch(self.written));
         let running = self.activity.begin();
-        let result = commit(database, batches.chain(&count), durability, self.commit_mode);
+        let result = self.committer.commit(database, batches.chain(&count).collect(), durability);
         drop(running);
         let result = result.map_err(|fault| fault.of_write(&self.path));
         drop(guard);
@@ -500,7 +526,7 @@ fn open_existing(path: &Path, commit_mode: CommitMode) -> Result<Option<(Databas
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(io_error(path, &error)),
-        Ok(found) if found.len() > 0 => match open_database(path, commit_mode) {
+        Ok(found) if found.len() > 0 => match open_checked(path, commit_mode) {
             Err(StoreError::Damaged { .. }) if blank()? => {}
             Err(failed @ StoreError::Failed { .. }) => {
                 // Opening writes to the file too.
@@ -516,36 +542,33 @@ fn open_existing(path: &Path, commit_mode: CommitMode) -> Result<Option<(Databas
     Ok(None)
 }
 
-/// Opens the file. Returns true with it if its newest state was torn, and the previous one applies. A file that commits in
-/// two phases never goes back; it stays as it is, and this is an error.
-pub(super) fn open_database(path: &Path, commit_mode: CommitMode) -> Result<(Database, bool), StoreError> {
+/// Opens the file. Returns true with it if an acknowledged commit may be missing. A file that commits in two phases never
+/// goes back; it stays as it is, and this is an error.
+fn open_checked(path: &Path, commit_mode: CommitMode) -> Result<(Database, bool), StoreError> {
+    let is_rolled_back = rollback::lock_and_check(path)?;
+    if is_rolled_back && commit_mode == CommitMode::TwoPhase {
+        return Err(StoreError::Damaged { path: path.to_owned(), reason: rollback::REASON.into() });
+    }
+    Ok((open_database(path)?, is_rolled_back))
+}
+
+/// Opens the file for writing, and lets redb repair it.
+pub(super) fn open_database(path: &Path) -> Result<Database, StoreError> {
     let mut builder = Database::builder();
     builder.set_cache_size(CACHE_SIZE);
     builder.set_check_integrity_on_open(!has_logs(path));
-    let shown = path.to_owned();
-    let rolled_back = Arc::new(AtomicBool::new(false));
-    let seen = Arc::clone(&rolled_back);
-    builder.set_repair_callback(move |session| {
-        if TORN.contains(&session.progress()) {
-            seen.store(true, Ordering::SeqCst);
-            if commit_mode == CommitMode::TwoPhase {
-                return session.abort();
-            }
-        }
-        tracing::debug!(target: LOG_TARGET, file = %shown.display(), progress = session.progress(), "checking the store");
-    });
+
     // The database may panic on a torn file.
     let opened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| builder.create(path)));
     let damaged = |reason: String| StoreError::Damaged { path: path.to_owned(), reason };
     match opened {
-        Ok(Ok(database)) => Ok((database, rolled_back.load(Ordering::SeqCst))),
+        Ok(Ok(database)) => Ok(database),
         Ok(Err(DatabaseError::DatabaseAlreadyOpen)) => Err(StoreError::Locked { path: path.to_owned() }),
         Ok(Err(DatabaseError::Storage(StorageError::Io(error)))) => Err(io_error(path, &error)),
         Ok(Err(DatabaseError::Storage(StorageError::Corrupted(reason)))) => Err(damaged(reason)),
         Ok(Err(DatabaseError::Storage(error @ StorageError::PreviousIo))) => {
             Err(StoreError::Failed { path: path.to_owned(), reason: error.to_string() })
         }
-        Ok(Err(DatabaseError::RepairAborted)) => Err(damaged("its last write is incomplete".into())),
         Ok(Err(other)) => Err(damaged(other.to_string())),
         Err(_panic) => Err(damaged("the database cannot open it".into())),
     }

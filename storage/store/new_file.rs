@@ -31,7 +31,7 @@ impl NewReplicasFile {
     /// Begins a file with these records.
     pub fn create(path: &Path, batch: Batch) -> io::Result<Self> {
         private_files::create(path)?;
-        let (database, _) = disk::open_database(path, CommitMode::OnePhase).map_err(io::Error::other)?;
+        let database = disk::open_database(path).map_err(io::Error::other)?;
         Ok(Self { path: path.to_owned(), database, batch })
     }
 

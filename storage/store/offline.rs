@@ -1,27 +1,25 @@
-//! Reads a store's file without changing it. redb writes whenever it opens a file, so it gets a copy in memory.
+//! Reads a store's file without changing it.
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::{File, TryLockError};
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redb::backends::InMemoryBackend;
-use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableError};
+use redb::{ReadableDatabase, ReadableTable, TableError};
 use tumen_base::codec;
 use tumen_core::ids::{Boot, Life, NodeName};
 
+use super::preview::Preview;
 use super::{
     Backing, Batch, FORMAT, JOURNAL_KEY, JournalRecord, NODE_KEY, NodeRecord, Pages, PreviousExit, Space,
-    Store, TABLE_FILES_FORMAT, disk, record,
+    Store, TABLE_FILES_FORMAT, disk, record, rollback,
 };
 
 const SPACES: [Space; 6] =
     [Space::Node, Space::Raft, Space::RaftLog, Space::Replicas, Space::ReplicaLogs, Space::ReplicaStates];
-/// Number of bytes that are copied at a time, and that redb caches.
-const CHUNK_LEN: usize = 1 << 20;
 
 /// The values of each key. A damaged file can have several, and nothing says which one is the newest.
 type Records = BTreeMap<(Space, Vec<u8>), Vec<Bytes>>;
@@ -52,7 +50,7 @@ impl StoreCopy {
                 "a node runs on this directory; stop it first, or use `tumen backup`",
             ));
         }
-        let whole = std::panic::catch_unwind(|| read_whole(&file));
+        let whole = std::panic::catch_unwind(|| read_whole(&file, path));
         match whole.unwrap_or_else(|_| Err("the database cannot open it".into())) {
             Ok(records) => Self::of(records, None, Some(file)),
             Err(why) => Self::of(read_pages(path).unwrap_or_default(), Some(why.to_string()), Some(file)),
@@ -109,33 +107,16 @@ impl StoreCopy {
     }
 }
 
-fn read_whole(mut file: &File) -> Result<Records, Box<dyn Error>> {
-    let len = file.metadata()?.len();
-    if len == 0 {
+fn read_whole(file: &File, path: &Path) -> Result<Records, Box<dyn Error>> {
+    if file.metadata()?.len() == 0 {
         return Err("the file is empty".into());
     }
-    let copy = InMemoryBackend::new();
-    copy.set_len(len)?;
-    let mut chunk = vec![0; CHUNK_LEN];
-    for at in (0..len).step_by(CHUNK_LEN) {
-        chunk.truncate((len - at) as usize);
-        file.read_exact(&mut chunk)?;
-        copy.write(at, &chunk)?;
-    }
-    let mut builder = Database::builder();
-    builder.set_cache_size(CHUNK_LEN).set_check_integrity_on_open(true);
     // Going back to the commit before would hide damage, and the intact records of the last one.
-    builder.set_repair_callback(|session| {
-        if disk::TORN.contains(&session.progress()) {
-            session.abort();
-        }
-    });
-    let database = match builder.create_with_backend(copy) {
-        Err(redb::DatabaseError::RepairAborted) => {
-            return Err("its last write is incomplete or was changed".into());
-        }
-        opened => opened?,
-    };
+    if rollback::is_rolled_back(file, path)? {
+        return Err(rollback::REASON.into());
+    }
+
+    let database = Preview::open(file)?;
     let transaction = database.begin_read()?;
     let mut records = Records::new();
     for space in SPACES {

@@ -10,7 +10,7 @@ use super::disk::{CommitMode, Disk};
 use super::memory::Memory;
 use super::{
     Backing, Batch, CHECKED_AT_ONCE, FILE_NAME, FORMAT, KEY_MAX, NODE_KEY, NodeRecord, PreviousExit, Space,
-    Store, StoreError, node_batch, put_journal_position, read_node,
+    Store, StoreError, commit_mark, node_batch, put_journal_position, read_node,
 };
 
 impl Store {
@@ -51,6 +51,7 @@ impl Store {
         batch.changes.extend(changes);
         batch.size += size;
         batch.changes.extend(node_batch(&record).changes);
+        disk.begin_marks(&record);
         disk.write_blocking(&batch)?;
         disk.finish()?;
         Ok(Self::new(Backing::Disk(disk), record, PreviousExit::Clean, None, None))
@@ -97,9 +98,11 @@ impl Store {
                 copy.write_blocking(&batch)?;
             }
         }
-        let record = self.node_record(true);
+        // The mark of the original must not apply to the copy, which an operator may put in its place.
+        let commit_number = commit_mark::KEY.to_vec()..successor(commit_mark::KEY);
+        let last = node_batch(&self.node_record(true)).remove(Space::Node, commit_number);
         // The copy needs no journal of an earlier run.
-        copy.write_blocking(&put_journal_position(self.boot(), None, node_batch(&record)))?;
+        copy.write_blocking(&put_journal_position(self.boot(), None, last))?;
         // The file gets its name last, so that an interrupted copy never passes for a store.
         copy.finish()
     }

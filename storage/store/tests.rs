@@ -171,7 +171,7 @@ async fn a_file_without_a_first_commit_is_created_again() {
         let mut names: Vec<_> =
             std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         names.sort();
-        assert_eq!(names, ["tumen.redb", "tumen.redb.old.new"]);
+        assert_eq!(names, ["tumen.commit", "tumen.redb", "tumen.redb.old.new"]);
     }
     // With a single non-zero byte after the first page, the file may have contained data.
     begun[500_000] = 1;
