@@ -280,6 +280,7 @@ impl Store {
         };
         let format = last_record.as_ref().map_or(FORMAT, |last| last.format);
         let last_boot = last_record.as_ref().map(|last| last.boot);
+
         let (store_id, boot, previous) = match last_record {
             None => (clock::new_store_id(clock), new_boot, PreviousExit::None),
             Some(last) => {
@@ -293,16 +294,19 @@ impl Store {
             }
         };
         let record = NodeRecord { format, node: node.clone(), store_id, boot, clean: false };
+
         let journal_position = disk.read(Space::Node, JOURNAL_KEY)?;
         let journal_position =
             journal_position.and_then(|bytes| codec::decode::<JournalRecord>(&bytes, 256).ok());
         let journal_position =
             journal_position.filter(|known| last_boot == Some(known.opened)).map(|known| known.position);
+
         let written = disk.read(Space::Node, WRITTEN_KEY)?;
         let written =
             written.and_then(|bytes| <[u8; 8]>::try_from(&bytes[..]).ok()).map_or(0, u64::from_le_bytes);
         let mark_at_open = last_boot.map(|boot| StoreMark { store_id, boot, writes: written });
         let unchecked = mark_at_open.map(|found| UncheckedMark::at_open(&disk, found, boot)).transpose()?;
+
         // The unchecked mark and the journal's position count only with the boot that stored them, so one batch writes all.
         let mut batch = node_batch(&record).put(Space::Node, WRITTEN_KEY, Bytes::from_static(&[0; 8]));
         if let Some(unchecked) = &unchecked {
@@ -312,6 +316,7 @@ impl Store {
             disk.begin_marks(&record);
         }
         disk.write_blocking(&put_journal_position(boot, journal_position, batch))?;
+
         let simulated = None;
         let voter = Arc::default();
         Ok(Inner {

@@ -203,6 +203,7 @@ pub fn recover(dir: &DataDir, store: &Store) -> Result<MissingWrites, RecoverErr
     let machine_boot = dir.machine_boot().ok_or(RecoverError::NoBootId)?;
     let files: Vec<String> =
         files(dir).into_iter().filter(|((run, _), _)| *run == followed.boot).map(|(_, path)| path).collect();
+
     let mut missing = MissingWrites::new();
     let mut count = None;
     for (at, path) in files.iter().enumerate() {
@@ -210,6 +211,7 @@ pub fn recover(dir: &DataDir, store: &Store) -> Result<MissingWrites, RecoverErr
             dir.read(path)
                 .map_err(|error| RecoverError::File { path: path.clone(), why: error.to_string() })?,
         );
+
         let is_last = at + 1 == files.len();
         let header = match take_record(&mut bytes, u64::MAX)? {
             Some(header) => header,
@@ -225,6 +227,7 @@ pub fn recover(dir: &DataDir, store: &Store) -> Result<MissingWrites, RecoverErr
         if header.machine_boot != machine_boot {
             return Err(RecoverError::Rebooted);
         }
+
         let mut number = header.records_before;
         if number > count.unwrap_or(followed.records) || count.is_some_and(|count| count != number) {
             return Err(RecoverError::Gap);
@@ -240,6 +243,7 @@ pub fn recover(dir: &DataDir, store: &Store) -> Result<MissingWrites, RecoverErr
         }
         count = Some(number);
     }
+
     if count.is_none_or(|count| count < followed.records) {
         return Err(RecoverError::BehindStore);
     }

@@ -462,11 +462,13 @@ pub fn read_replica(store: &Store, partition: PartitionId) -> Result<Option<Stor
     };
     let record: ReplicaRecord = codec::decode(&record, REPLICA_RECORD_LEN_MAX)
         .map_err(|why| ReadError::Foreign(partition, why.to_string()))?;
+
     let (entries, record_starts) = read_log(store, partition, &record)?;
     let state = record.state.map(|state| read_state(store, partition, state)).transpose()?;
     if state.is_none() && record.snapshot != LogPosition::ZERO {
         return Err(Damage::Missing("state").into());
     }
+
     let contents = StoredContents {
         record_starts,
         end: record.end,

@@ -95,6 +95,7 @@ pub fn replay_into(dir: &DataDir, manifest: &Manifest, contents: Option<Vec<Byte
     // The manifest names a new segment only together with all records of the last but two.
     let stamped = all.iter().rev().take(2).filter_map(|segment| last_synced(manifest.salt, segment));
     let synced = stamped.fold(manifest.records.max(marked.synced), u64::max);
+
     let mut found = Replayed { next_segment: manifest.first, contents, ..Replayed::default() };
     found.records = all.front().and_then(|first| first.start).unwrap_or(0);
     while let Some(Segment { number, bytes, start, found_at }) = all.pop_front() {
@@ -108,11 +109,13 @@ pub fn replay_into(dir: &DataDir, manifest: &Manifest, contents: Option<Vec<Byte
             found.is_torn |= start.is_some() || !is_cut_at(bytes, STAMP_LEN);
             break;
         }
+
         if !follows || (number == manifest.first && found_at > Some(STAMP_LEN)) {
             // A segment that begins as it should lacks nothing itself.
             found.record_gap(if start.is_some() && found_at.is_none() { number - 1 } else { number });
         }
         found.damaged.extend(found_at.map(|_| number));
+
         found.next_segment = number + 1;
         found.lens.extend(bytes.as_ref().map(|bytes| (number, bytes.len() as u64)));
         if let (Some(bytes), Some(start)) = (bytes, start) {
@@ -127,11 +130,13 @@ pub fn replay_into(dir: &DataDir, manifest: &Manifest, contents: Option<Vec<Byte
             )?;
         }
     }
+
     found.is_torn |= found.records < marked.written;
     if found.records < synced {
         found.record_gap(found.next_segment.saturating_sub(1));
         found.records = synced;
     }
+
     for (partition, versions) in std::mem::take(&mut found.versions) {
         if versions.lacks_entries() && found.damaged.is_empty() {
             found.damaged.insert(manifest.first);
@@ -216,6 +221,7 @@ impl Replayed {
                 bytes.advance(STAMP_LEN);
                 continue;
             }
+
             let number = self.records + 1;
             let Some((partition, len, checksum)) = read_head(&bytes, salt, number) else {
                 if number <= synced
@@ -227,6 +233,7 @@ impl Replayed {
                 self.is_torn = !is_cut_at(&bytes, STAMP_LEN);
                 break;
             };
+
             let record_end = RECORD_HEADER_LEN + len;
             match bytes.get(RECORD_HEADER_LEN..record_end) {
                 Some(record) if segments::contents_checksum(record) == checksum => {
@@ -246,6 +253,7 @@ impl Replayed {
                     break;
                 }
             }
+
             bytes.advance(record_end);
             self.records = number;
         }

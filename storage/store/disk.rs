@@ -92,6 +92,7 @@ impl Disk {
     ) -> Result<Self, StoreError> {
         private_files::create_dir_all(data_dir).map_err(|e| io_error(data_dir, &e))?;
         let path = data_dir.join(file);
+
         let (database, rolled_back, unfinished) = match open_existing(&path, commit_mode)? {
             Some((database, rolled_back)) => {
                 rewrite_after_failure(data_dir, file).map_err(|error| io_error(&path, &error))?;
@@ -113,11 +114,13 @@ impl Disk {
                 (open_database(&unfinished.path)?, false, Some(unfinished))
             }
         };
+
         let database = Arc::new(RwLock::new(Some(database)));
         let committer = Arc::new(Committer { mode: commit_mode, marks: Mutex::default() });
         let (jobs, waiting) = mpsc::channel(WAITING_MAX);
         let writes = Arc::new(AtomicU64::new(0));
         let activity = Arc::<Activity>::default();
+
         let writer = Writer {
             activity: Arc::clone(&activity),
             path: path.clone(),

@@ -89,6 +89,7 @@ impl<K: Keyspace> Scan<K> {
         if is_empty(bounds) {
             return Ok(());
         }
+
         let table = self.table.clone();
         let reader = loop {
             let reader = table.read();
@@ -103,6 +104,7 @@ impl<K: Keyspace> Scan<K> {
             drop(reader);
             self.read_files(&stored, bounds)?;
         };
+
         let read = self.in_files.iter().flat_map(|in_files| &in_files.read);
         // Memory may have rows beyond it, but the files may have others before those.
         let last_read = self.in_files.as_ref().filter(|it| it.unread.is_some()).and_then(|it| it.read.back());
@@ -114,6 +116,7 @@ impl<K: Keyspace> Scan<K> {
         let rows = layer::visible(&self.space.layers(&reader), Box::new(read), known, self.is_descending);
         let rows: Vec<_> = rows.take(self.step).cloned().collect();
         drop(reader);
+
         if let Some(last) =
             rows.last().filter(|_| rows.len() == self.step).or(last_read).map(|row| Key::from(row.key()))
         {
@@ -125,6 +128,7 @@ impl<K: Keyspace> Scan<K> {
                 OwnedBounds { low: Excluded(last), high }
             });
         }
+
         self.ready = rows.into_iter();
         // Steps begin small, because many scans want only the first row.
         self.step = STEP_MAX.min(8 * self.step);

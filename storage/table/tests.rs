@@ -48,6 +48,7 @@ fn change(model: &mut Model, random: &mut SmallRng) -> (Part, Vec<u8>) {
         collections::put_items(&mut change, CollectionId([collection; 16]), [&item]);
         (Part::Entities, change)
     };
+
     match random.random_range(0..12) {
         0..2 => {
             model.entities.insert(id.clone(), number);
@@ -161,6 +162,7 @@ fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and
     let mut committed = Model::default();
     let mut logged = Model::default();
     let mut entries = VecDeque::new();
+
     for sequence in 1..10_000 {
         match random.random_range(0..100) {
             0 => {
@@ -187,6 +189,7 @@ fn primary_and_replica_agree_with_a_model_while_entries_are_logged_committed_and
                 committed = model;
             }
         }
+
         assert_eq!((shown(writer.table()), shown(&primary)), (logged.clone(), committed.clone()));
         let snapshot = replica.committed().encode_entities().unwrap();
         let restored = Table::default();

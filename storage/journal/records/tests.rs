@@ -103,6 +103,7 @@ proptest! {
         let mut expected = None;
         let mut state = None::<Bytes>;
         let config = Config::default();
+
         for step in steps {
             match step {
                 Step::Append { back, entries, marks } => {
@@ -157,6 +158,7 @@ proptest! {
                 }
             }
         }
+
         store.write_blocking(&delete(PARTITION, Batch::new())).unwrap();
         prop_assert!(read_replica(&store, PARTITION).unwrap().is_none());
         prop_assert_eq!(partitions(&store).unwrap(), []);

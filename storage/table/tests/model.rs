@@ -63,6 +63,7 @@ fn run(dir: &DataDir, seed: u64, steps: u64) {
     let mut behind = None::<(Rows, u64)>;
     let mut merges = 0;
     let mut deltas = 0;
+
     for step in 0..steps {
         let mut next = None;
         match random.random_range(0..100) {
@@ -125,11 +126,13 @@ fn run(dir: &DataDir, seed: u64, steps: u64) {
                 next = random.random_ratio(1, 4).then_some(copy);
             }
         }
+
         if let Some(next) = next {
             (table, merge, logged) = (next, None, committed.clone());
             (writer, memory_writer) = (table.begin_overlay(), memory.begin_overlay());
             entries.clear();
         }
+
         compare(&table, &memory, &mut random);
         compare(writer.table(), memory_writer.table(), &mut random);
         if step % 3 == 0 {
@@ -141,6 +144,7 @@ fn run(dir: &DataDir, seed: u64, steps: u64) {
             assert_eq!(hash(&table.committed()), hash(&memory.committed()), "seed {seed}, step {step}");
         }
     }
+
     assert!(merges > 0 && deltas > 0, "{merges} merges, {deltas} streams of changes");
 }
 

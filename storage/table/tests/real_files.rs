@@ -133,6 +133,7 @@ fn a_damaged_file_gives_an_error_or_the_right_rows() {
     let path = fs::read_dir(temp.path().join(engine::DIR_NAME)).unwrap().next().unwrap().unwrap().path();
     let intact = fs::read(&path).unwrap();
     let expected_hash = hash(&table.committed()).unwrap();
+
     let read = || {
         let table = open(&files_in(&dir), manifest.clone())?;
         let scan = |is_descending| {
@@ -155,6 +156,7 @@ fn a_damaged_file_gives_an_error_or_the_right_rows() {
         );
         results.iter().any(Result::is_err)
     };
+
     assert!(!is_refused("intact"));
     let mut refused = 0;
     for place in 0..intact.len() {
@@ -164,10 +166,12 @@ fn a_damaged_file_gives_an_error_or_the_right_rows() {
         refused += usize::from(is_refused(&format!("byte {place} of {}", intact.len())));
     }
     assert!(refused > intact.len() / 2, "{refused}");
+
     for len in (0..intact.len()).step_by(100) {
         fs::write(&path, &intact[..len]).unwrap();
         assert!(is_refused("truncated"));
     }
+
     fs::remove_file(&path).unwrap();
     assert!(is_refused("removed"));
 }
