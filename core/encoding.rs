@@ -16,6 +16,7 @@
 //! Values are written in human-readable form (`is_human_readable`). serde reads the contents of `flatten`, `untagged`
 //! and `tag` types in that form, and a type such as `IpAddr` must be written in the form in which it is read.
 
+pub mod json_number;
 mod known_names;
 mod positional;
 mod read;

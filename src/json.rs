@@ -181,6 +181,11 @@ impl JsonInterface {
     }
 }
 
+/// True if any crate of the program has turned on serde_json's feature `arbitrary_precision`.
+pub(crate) fn has_arbitrary_precision() -> bool {
+    serde_json::Number::from_u128(u128::MAX).is_some()
+}
+
 /// Returns the JSON Schema of a type.
 pub(crate) fn schema_of<T: DeserializeOwned>() -> Value {
     schema::of::<T>().json

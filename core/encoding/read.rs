@@ -13,7 +13,7 @@ use serde::de::{
 pub(super) use self::census::lost_names;
 pub(super) use self::parse::{parse, parse_sample};
 use super::known_names::KnownNames;
-use super::{DEPTH_MAX, Error, tag};
+use super::{DEPTH_MAX, Error, json_number, tag};
 
 /// A value, and flags for the data that its type doesn't know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -262,6 +262,50 @@ impl<'de> Reader<'de> {
         })
     }
 
+    /// As [`Self::head`], for a type that accepts any value.
+    fn any_head(&mut self) -> Result<Head<'de>, Error> {
+        match self.head()? {
+            Head::Struct(1) if json_number::is_read_as_plain() && self.is_at_digits() => self.digits(),
+            head => Ok(head),
+        }
+    }
+
+    /// As [`Self::head_of`], for a type that expects a number.
+    #[inline]
+    fn numeric_head(&mut self, first: u8) -> Result<Head<'de>, Error> {
+        if first == tag::STRUCT + 1 && self.is_at_digits() { self.digits() } else { self.head_of(first) }
+    }
+
+    /// True if the next field is [`json_number::FIELD`]. It consumes nothing.
+    fn is_at_digits(&mut self) -> bool {
+        let input = self.input;
+        // Reading the first occurrence of a name would record it.
+        if let [0, len, text @ ..] = input {
+            return text.get(..usize::from(*len)) == Some(json_number::FIELD.as_bytes());
+        }
+
+        let name = self.name();
+        self.input = input;
+        name.is_ok_and(|name| name == json_number::FIELD)
+    }
+
+    /// Reads that field as the nearest plain number.
+    fn digits(&mut self) -> Result<Head<'de>, Error> {
+        self.name()?;
+        let digits = <&str>::deserialize(self)?;
+
+        if let Ok(number) = digits.parse() {
+            return Ok(Head::Unsigned(number));
+        }
+        if let Ok(number) = digits.parse() {
+            return Ok(Head::Signed(number));
+        }
+        match digits.parse::<f64>() {
+            Ok(number) if number.is_finite() => Ok(Head::F64(number)),
+            _ => Err(Error::new("it has a number that needs serde_json's feature `arbitrary_precision`")),
+        }
+    }
+
     #[inline]
     fn enter(&mut self) -> Result<(), Error> {
         self.depth += 1;
@@ -447,7 +491,7 @@ impl<'de> Reader<'de> {
 
     #[inline(never)]
     fn other_numeric<V: Visitor<'de>>(&mut self, first: u8, visitor: V) -> Result<V::Value, Error> {
-        match self.head_of(first)? {
+        match self.numeric_head(first)? {
             Head::Unsigned(number) => visitor.visit_u64(number),
             Head::Signed(number) => visitor.visit_i64(number),
             Head::U128(number) => visitor.visit_u128(number),
@@ -477,7 +521,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let head = self.head()?;
+        let head = self.any_head()?;
         self.any(head, visitor)
     }
 

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Serialize, Serializer, ser};
 use serde_json::Value;
-use tumen_core::encoding;
+use tumen_core::encoding::{self, json_number};
 use tumen_core::table::Row;
 
 use crate::collections::binding::CopiedItems;
@@ -189,6 +189,14 @@ impl<'de> Visitor<'de> for AnyValue {
         let mut entries = Vec::new();
         while let Some(entry) = map.next_entry()? {
             entries.push(entry);
+        }
+
+        if let [(Untyped::Plain(key), Untyped::Plain(Value::String(digits)))] = &entries[..]
+            && key.as_str() == Some(json_number::FIELD)
+            && super::has_arbitrary_precision()
+            && let Ok(number) = digits.parse::<serde_json::Number>()
+        {
+            return Ok(plain(number));
         }
         Ok(Untyped::Map(entries))
     }

@@ -79,6 +79,8 @@ async fn start_node(
     mut hooks: RuntimeHooks,
     mut application: Application,
 ) -> Result<Node> {
+    adapt_to_build();
+
     config.check_seeds(hooks.discover.is_some() || hooks.surroundings.is_some())?;
     application.check()?;
     application.own_routes.check().await?;
@@ -224,6 +226,19 @@ async fn start_node(
         drop(node.inner.http.set(server));
     }
     Ok(node)
+}
+
+/// The program chooses the profile and the features of shared dependencies, also for this crate.
+fn adapt_to_build() {
+    if cfg!(panic = "abort") {
+        tracing::warn!(
+            "program built with panic = \"abort\", so a panic can't be supervised and ends the whole node; remove that \
+             setting from the Cargo profile"
+        );
+    }
+    if !crate::json::has_arbitrary_precision() {
+        tumen_core::encoding::json_number::read_as_plain();
+    }
 }
 
 async fn open_ports(config: &Config, secrets: &Secrets) -> Result<Ports> {

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Rewrite, lists};
-use crate::encoding::Error;
 use crate::encoding::read::parse;
 use crate::encoding::tree::{Form, Kept, Value};
+use crate::encoding::{Error, json_number};
 
 /// Number of edited copies for one value. Further names count as unknown.
 const TRIALS_MAX: usize = 128;
@@ -47,7 +47,7 @@ struct Comparison<'a> {
 
 impl Comparison<'_> {
     fn compare(&mut self, stored: &Arc<Value>, known: &Arc<Value>) {
-        if stored.unordered == known.unordered {
+        if stored.unordered == known.unordered || json_number::is_other_form(stored, known) {
             return;
         }
         let is_comparable = match (&stored.form, &known.form) {
