@@ -3,6 +3,7 @@
 mod block;
 mod child;
 mod entity;
+mod fallible;
 mod tokens;
 mod typed_error;
 mod worker;
@@ -31,4 +32,10 @@ pub fn worker(kind: TokenStream, block: TokenStream) -> TokenStream {
 #[allow(missing_docs, reason = "`tumen` documents it, where the examples compile")]
 pub fn typed_error(name: TokenStream, item: TokenStream) -> TokenStream {
     typed_error::expand(name.into(), item.into()).into()
+}
+
+#[proc_macro_attribute]
+#[allow(missing_docs, reason = "`tumen` documents it, where the examples compile")]
+pub fn fallible(arguments: TokenStream, function: TokenStream) -> TokenStream {
+    fallible::expand(&arguments.into(), &function.into()).into()
 }

@@ -42,12 +42,20 @@
 //! | keep long lists, queues and maps in an entity | [`collections`] |
 //! | set reminders and call other entities | [`EntityContext`] |
 //! | return errors of your own | [`typed_error`], [`Error`] |
+//! | use `?` on any error in tasks and helpers | [`fallible`] |
 //! | use pools and clients in handlers | [`Builder::provide`] |
 //! | serve your own routes | [`Builder::routes`], [`http`] |
 //! | publish to all nodes | [`Topic`] |
 //! | join nodes and store their data | [`Builder`], [`config`], [`logs`] |
 //! | test a whole cluster without processes | the module `testing`, with the feature of that name |
 //! | operate a cluster | [`Node::admin`], [`state`] |
+//!
+//! # In an existing program
+//!
+//! - tumen turns on rustls's provider `aws_lc_rs`. If your program uses `ring`, begin `main` with
+//!   `let _ = rustls::crypto::ring::default_provider().install_default();`. Otherwise your `ClientConfig::builder()` panics.
+//! - If it has ractor's feature `async-trait`, turn on tumen's feature of that name.
+//! - If it handles signals itself, call [`Node::stop`] instead of [`Node::run_until_signal`].
 //!
 //! # Terms
 //!
@@ -178,6 +186,8 @@ pub use tumen_core::{
 pub use tumen_macros::child;
 #[doc = include_str!("entity/macro.md")]
 pub use tumen_macros::entity;
+#[doc = include_str!("error/fallible.md")]
+pub use tumen_macros::fallible;
 #[doc = include_str!("error/macro.md")]
 pub use tumen_macros::typed_error;
 #[doc = include_str!("worker/macro.md")]
@@ -194,6 +204,8 @@ mod manual {
     struct Readme;
     #[doc = include_str!("../docs/guide/tutorial.md")]
     struct Tutorial;
+    #[doc = include_str!("../docs/guide/existing-program.md")]
+    struct ExistingProgram;
     #[doc = include_str!("../docs/guide/entities.md")]
     struct Entities;
     #[doc = include_str!("../docs/guide/messages.md")]

@@ -58,6 +58,13 @@ pub enum LogError {
     Filter(String),
 }
 
+impl From<LogError> for crate::Error {
+    /// Converts as `?` in a method converts any other error.
+    fn from(why: LogError) -> Self {
+        Self::failed(why)
+    }
+}
+
 /// Sends the log lines of this process to stderr. `filter` has the syntax of `RUST_LOG`: a level, or directives such as
 /// `info,tumen_actors::transport=debug`. With the feature `otlp` it also exports spans, if `OTEL_EXPORTER_OTLP_ENDPOINT` is set.
 ///

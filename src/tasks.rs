@@ -20,6 +20,9 @@ macro_rules! task_methods {
         ///   default, in which it can still call the actor. After that it is aborted.
         /// - It is not stored: the next instance starts its own tasks. An entity stays active while it has a task.
         ///
+        /// In a method, `?` passes on any error in `cx.spawn(name, async move { .. })`. A task that is a function of its own
+        /// needs [`#[tumen::fallible]`](crate::fallible) for that.
+        ///
         /// # Errors
         /// The name is empty or longer than 255 bytes, or the actor has 1,024 tasks. The task was not started.
         pub fn spawn(&mut self, name: &str, task: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::marker::PhantomData;
+use std::task::Poll;
 
 use futures_util::TryFutureExt;
 use serde::de::DeserializeOwned;
@@ -71,6 +72,23 @@ impl<T, E> QuestionMark<T, E> for Result<T, E> {
     #[inline]
     fn into_result(self) -> Self {
         self
+    }
+}
+
+// Rust's own `?` accepts these two as well.
+#[diagnostic::do_not_recommend]
+impl<T, E> QuestionMark<Poll<T>, E> for Poll<Result<T, E>> {
+    fn into_result(self) -> Result<Poll<T>, E> {
+        let value = self?;
+        Ok(value)
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<T, E> QuestionMark<Poll<Option<T>>, E> for Poll<Option<Result<T, E>>> {
+    fn into_result(self) -> Result<Poll<Option<T>>, E> {
+        let value = self?;
+        Ok(value)
     }
 }
 

@@ -67,6 +67,14 @@ impl Node {
     /// ([`Admin::reload_secrets`](crate::Admin::reload_secrets)); SIGHUP never ends
     /// the process.
     ///
+    /// # Who owns the signals
+    /// A node handles no signal unless you call this method. From then on SIGINT, SIGTERM and SIGHUP no longer end the process
+    /// by themselves, **even after the method has returned or was cancelled**, because tokio never removes a signal handler. So
+    /// make it the last step of `main`.
+    ///
+    /// A program with a shutdown of its own waits for its signals and for [`Node::ended`], and then calls [`Node::stop`], as
+    /// the example `embedded` does.
+    ///
     /// # Errors
     /// The operating system does not permit waiting for signals, or the node ended by itself. See [`Node::ended`].
     pub async fn run_until_signal(&self) -> Result<()> {
