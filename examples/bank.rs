@@ -41,6 +41,7 @@ impl Account {
         if self.is_open {
             return Err(Error::rejected("the account is open already"));
         }
+
         self.balance = balance.into();
         self.is_open = true;
         Ok(())
@@ -50,6 +51,7 @@ impl Account {
     #[http]
     fn transfer(&mut self, cx: &mut EntityContext<Self>, to: String, amount: u64) -> Result<u64> {
         self.balance = self.balance.checked_sub(amount).ok_or_else(|| Error::rejected("too little money"))?;
+
         // The message is stored with the new balance, or not at all.
         cx.send_to::<Account>(to).deposit(amount)?;
         Ok(self.balance)
@@ -63,6 +65,7 @@ impl Account {
         if self.is_blocked {
             return Err(Error::failed("the account is blocked"));
         }
+
         self.balance += amount;
         Ok(())
     }
@@ -92,14 +95,16 @@ async fn total(node: Node) -> Result<Json<Value>> {
     let backlog = node.admin().message_backlog().await?;
     let accounts = node.entities::<Account>().export("");
     let total = accounts.try_fold(0, |sum, (_, account)| ready(Ok(sum + account.balance))).await?;
+
     Ok(Json(json!({ "total": total, "deposits_under_way": backlog.waiting + backlog.dead })))
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
+    tumen::logs::init(LogFormat::Text, "info")?;
     #[cfg(feature = "metrics")]
     tumen::telemetry::install_metrics()?;
+
     let routes = Router::new().route("/total", get(total));
     let node = Node::builder("bank", "node-1").mode(Mode::Sync).env().register::<Account>();
     node.routes_for(Role::Read, routes).start().await?.run_until_signal().await

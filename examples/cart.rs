@@ -26,9 +26,12 @@ impl Cart {
         #[default(900)] hold_seconds: u32,
     ) -> Result<()> {
         // After a failover this handler may run again. That repeats the call, but not the message.
-        let user = cx.key().to_owned();
         let left = cx.entity::<Stock>(&item).available().await?;
-        left.checked_sub(count).ok_or_else(|| Error::rejected(format!("only {left} of {item} are left")))?;
+        if left < count {
+            return Err(Error::rejected(format!("only {left} of {item} are left")));
+        }
+
+        let user = cx.key().to_owned();
         cx.send_to::<Stock>(item).take(user, count, hold_seconds)
     }
 
@@ -39,7 +42,11 @@ impl Cart {
 
     fn on_reminder(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
         cx.delete();
-        self.items.iter().try_for_each(|(item, count)| cx.send_to::<Stock>(item).supply(*count))
+
+        for (item, count) in &self.items {
+            cx.send_to::<Stock>(item).supply(*count)?;
+        }
+        Ok(())
     }
 }
 
@@ -65,13 +72,15 @@ impl Stock {
         let item = cx.key().to_owned();
         let count = count.min(self.left); // Another cart may have been faster.
         self.left -= count;
+
         cx.send_to::<Cart>(user).put(item, count, hold)
     }
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    tumen::logs::init(tumen::config::LogFormat::Text, "info").map_err(Error::rejected)?;
+    tumen::logs::init(tumen::config::LogFormat::Text, "info")?;
+
     let node = Node::builder("shop", "node-1").mode(Mode::Sync).env().register::<Cart>().register::<Stock>();
     node.start().await?.run_until_signal().await
 }

@@ -46,6 +46,7 @@ impl Room {
             let limits = format!("a name may have {NAME_LEN_MAX} characters, and a line {TEXT_LEN_MAX}");
             return Err(Error::rejected(limits));
         }
+
         cx.emit(&Line { name, text })
     }
 }
@@ -72,6 +73,7 @@ async fn enter(
 ) -> Result<Response> {
     let room = node.entity::<Room>(room);
     let after = after.parse().map_err(Error::rejected)?;
+
     Ok(upgrade.max_message_size(FRAME_LEN_MAX).on_upgrade(async move |socket| {
         talk(socket, room, after).await;
     }))
@@ -91,6 +93,7 @@ async fn talk(mut socket: WebSocket, room: EntityRef<Room>, after: EventId) -> O
                 _ => continue,
             },
         };
+
         socket.send(Frame::text(reply.to_string())).await.ok()?;
     }
 }
@@ -106,12 +109,14 @@ async fn answer(room: &EntityRef<Room>, Said { key, name, text }: Said) -> Optio
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
+    tumen::logs::init(LogFormat::Text, "info")?;
+
     let script = ([("content-type", "text/javascript; charset=utf-8")], include_str!("chat/page.js"));
     let routes = Router::new()
         .route("/", get(Html(include_str!("chat/page.html"))))
         .route("/page.js", get(script))
         .route("/rooms/{room}", get(enter));
+
     let node = Node::builder("chat", "node-1").mode(Mode::Sync).env().register::<Room>().routes(routes);
     node.start().await?.run_until_signal().await
 }

@@ -49,7 +49,9 @@ impl Order {
         if self.status != Status::New {
             return Ok(());
         }
+
         *self = Self { item, cents, status: Status::Open };
+
         let order = cx.key().to_owned();
         cx.send_to::<OpenOrders>("all").add(order.clone(), cents)?;
         cx.send_to::<Stock>(&self.item).reserve(order)
@@ -174,8 +176,10 @@ impl Provider {
             tracing::info!(action, %id, %body, "request to the provider");
             return Ok(());
         };
+
         let request = ureq::post(format!("{url}/{action}")).header("Idempotency-Key", id.to_string());
         let request = request.config().timeout_global(Some(Duration::from_secs(7))).build();
+
         // This client blocks its thread.
         match tokio::task::spawn_blocking(move || request.send_json(body)).await.map_err(Error::failed)? {
             Ok(_) => Ok(()),
@@ -187,7 +191,8 @@ impl Provider {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
+    tumen::logs::init(LogFormat::Text, "info")?;
+
     let provider = Provider { url: std::env::var("PROVIDER_URL").ok() };
     let node = Node::builder("checkout", "node-1").mode(Mode::Sync).env().provide(provider);
     node.register::<Order>()

@@ -48,7 +48,9 @@ impl Shard {
 
     fn apply(&mut self, batch: Batch) {
         self.offset = batch.end;
-        batch.lines.into_iter().for_each(|line| *self.counts.entry(line).or_default() += 1);
+        for line in batch.lines {
+            *self.counts.entry(line).or_default() += 1;
+        }
     }
 
     fn count(&mut self, cx: &mut Context<Self>, batch: Batch) -> Result<()> {
@@ -61,11 +63,13 @@ impl Shard {
 }
 
 /// After any error the worker restarts, and its next loop begins at the stored offset.
+#[tumen::fallible]
 async fn follow(file: PathBuf, mut offset: u64, reader: String, shard: Myself<Shard>) -> Result<()> {
     while !shard.is_stopping() {
         // Short reads of a local file. A slow source needs an asynchronous client.
-        let batch = read(&file, offset).map_err(Error::rejected)?;
-        demonstrate(&file, &reader).map_err(Error::rejected)?;
+        let batch = read(&file, offset)?;
+        demonstrate(&file, &reader)?;
+
         offset = batch.end;
         if batch.lines.is_empty() {
             tokio::time::sleep(POLL_EVERY).await;
@@ -81,8 +85,10 @@ fn read(file: &Path, offset: u64) -> io::Result<Batch> {
     if !file.try_exists()? {
         return Ok(batch);
     }
+
     let mut file = BufReader::new(File::open(file)?);
     file.seek(SeekFrom::Start(offset))?;
+
     let mut line = Vec::new();
     // A line without its end is still being written.
     while batch.lines.len() < BATCH_LEN && file.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
@@ -95,17 +101,22 @@ fn read(file: &Path, offset: u64) -> io::Result<Batch> {
 
 fn demonstrate(file: &Path, reader: &str) -> io::Result<()> {
     assert!(fs::remove_file(file.with_extension("panic")).is_err(), "as requested");
-    let reads = File::options().append(true).open(file.with_extension("reads"));
-    reads.map_or(Ok(()), |mut reads| reads.write_all(format!("{reader}\n").as_bytes()))
+
+    if let Ok(mut reads) = File::options().append(true).open(file.with_extension("reads")) {
+        reads.write_all(format!("{reader}\n").as_bytes())?;
+    }
+    Ok(())
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
+    tumen::logs::init(LogFormat::Text, "info")?;
+
     let folder = PathBuf::from(std::env::var_os("SHARDS").unwrap_or_else(|| "shards".into()));
     let counts = async |node: Node, extract::Path(number)| {
         node.worker_of::<Shard>(PartitionId::user(number)).counts().await.map(Json)
     };
+
     let node = Node::builder("consumer", "node-1").env().provide(folder).register::<Shard>();
     node.routes(Router::new().route("/shards/{number}", get(counts))).start().await?.run_until_signal().await
 }

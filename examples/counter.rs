@@ -28,6 +28,7 @@ async fn main() -> Result<()> {
     let mut args = std::env::args().skip(1);
     let name = args.next().unwrap_or_else(|| "node-1".into());
     let listen = args.next().unwrap_or_else(|| "127.0.0.1:7101".into());
+
     let node =
         Node::builder("counters", name).listen(listen).join(args).register::<Counter>().start().await?;
     node.ready().await?;
@@ -43,6 +44,7 @@ async fn main() -> Result<()> {
             }
         }
     };
+
     tokio::select! {
         stopped = node.run_until_signal() => stopped,
         () = counting => Ok(()),

@@ -49,6 +49,7 @@ async fn main() -> Result<()> {
     let mut args = std::env::args().skip(1);
     let name = args.next().unwrap_or_else(|| "node-1".into());
     let listen = args.next().unwrap_or_else(|| "127.0.0.1:7101".into());
+
     let node = Node::builder("kv-store", name)
         .listen(listen)
         .join(args)
@@ -60,10 +61,12 @@ async fn main() -> Result<()> {
         .env() // TUMEN_MODE=strong TUMEN_DATA_DIR=/tmp/node-1, and every other setting
         .start()
         .await?;
+
     tokio::select! {
         stopped = node.run_until_signal() => return stopped,
         told = serve(&node) => told?,
     }
+
     node.stop().await; // the input has ended: hand over the partitions in an orderly way
     Ok(())
 }
@@ -72,6 +75,7 @@ async fn main() -> Result<()> {
 async fn serve(node: &Node) -> Result<()> {
     node.ready().await?;
     println!("{} is ready", node.name());
+
     let mut lines = typed();
     while let Some(line) = lines.recv().await {
         match answer(node, &line).await {
@@ -107,8 +111,11 @@ async fn answer(node: &Node, line: &str) -> Result<String> {
 fn typed() -> mpsc::Receiver<String> {
     let (to, lines) = mpsc::channel(1);
     std::thread::spawn(move || {
-        let lines = std::io::stdin().lines().map_while(|line| line.ok());
-        lines.map(|line| to.blocking_send(line)).all(|sent| sent.is_ok())
+        for line in std::io::stdin().lines().map_while(|line| line.ok()) {
+            if to.blocking_send(line).is_err() {
+                break;
+            }
+        }
     });
     lines
 }

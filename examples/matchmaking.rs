@@ -51,7 +51,11 @@ impl Pool {
     #[http]
     fn join(&mut self, cx: &mut Context<Self>, name: String) -> Result<()> {
         let player = Searching { rating: cx.key()?.parse::<u32>()?, width: WIDENING };
-        if self.0.contains_key(&name) { Ok(()) } else { cx.commit(self, (name, player)) }
+        if self.0.contains_key(&name) {
+            return Ok(());
+        }
+
+        cx.commit(self, (name, player))
     }
 
     #[http]
@@ -63,7 +67,8 @@ impl Pool {
         for name in Vec::from_iter(self.0.keys().cloned()) {
             let (Searching { rating, width } | Offered { rating, width }) = self.0[&name] else { continue };
             let is_free = matches!(self.0[&name], Searching { .. });
-            let mut opponent = nearest(self, &name, rating, width).filter(|_| is_free);
+            let mut opponent = if is_free { nearest(self, &name, rating, width) } else { None };
+
             let lowest = rating.saturating_sub(width.min(BAND));
             if opponent.is_none() && lowest / BAND < cx.partition().index {
                 cx.commit(self, (name.clone(), Offered { rating, width }))?;
@@ -71,6 +76,7 @@ impl Pool {
                 let neighbour = cx.node_handle().worker::<Self>(lowest.to_string());
                 opponent = neighbour.offer(name.clone(), rating, width).await?;
             }
+
             let wider = Searching { rating, width: width.saturating_add(WIDENING) };
             cx.commit(self, (name, opponent.map_or(wider, Matched)))?;
         }
@@ -89,6 +95,7 @@ impl Pool {
             let answer = nearest(self, &name, rating, width).map_or(Refused { width }, Matched);
             cx.commit(self, (name.clone(), answer))?;
         }
+
         Ok(self.opponent(name))
     }
 }
@@ -99,12 +106,15 @@ fn nearest(pool: &Pool, name: &str, rating: u32, width: u32) -> Option<String> {
         Searching { rating: its, .. } if other != name => Some((its.abs_diff(rating), other)),
         _ => None,
     });
-    distances.min().filter(|(distance, _)| *distance <= width.min(BAND)).map(|(_, other)| other.clone())
+
+    let (distance, other) = distances.min()?;
+    if distance <= width.min(BAND) { Some(other.clone()) } else { None }
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    tumen::logs::init(tumen::config::LogFormat::Text, "info").map_err(Error::rejected)?;
+    tumen::logs::init(tumen::config::LogFormat::Text, "info")?;
+
     let node = Node::builder("matches", "node-1").partitions(3000 / BAND).set("partitioner", "range:0..2999");
     node.mode(Mode::Sync).env().register::<Pool>().start().await?.run_until_signal().await
 }

@@ -25,6 +25,7 @@ async fn main() -> Result<()> {
         .with_writer(std::io::stderr)
         .with_env_filter("warn,openraft=off,ractor_cluster=error")
         .init();
+
     let node = Node::builder("partitions-demo", "node-1")
         .partitions(16)
         .replication(3)
@@ -34,6 +35,7 @@ async fn main() -> Result<()> {
         .env() // NODE_ID, HTTP_ADDR and KNOWN_NODES override the values above
         .start()
         .await?;
+
     tokio::select! {
         stopped = node.run_until_signal() => stopped,
         shown = show(&node) => shown,
@@ -43,6 +45,7 @@ async fn main() -> Result<()> {
 async fn show(node: &Node) -> Result<()> {
     create(node).await?;
     node.ready().await?;
+
     for key in ["user:1001", "user:1002", "order:5001", "product:abc123"] {
         let Partition { name, primary_node, replica_nodes, .. } = node.partition_for_key(key)?;
         println!(
@@ -51,6 +54,7 @@ async fn show(node: &Node) -> Result<()> {
             list(&replica_nodes)
         );
     }
+
     let held = node.admin().partitions_for_node(node.name().as_str())?;
     let primaries = held.iter().filter(|partition| partition.primary_node.as_ref() == Some(node.name()));
     println!("{} is primary of {} and replica of the rest of {}", node.name(), primaries.count(), held.len());

@@ -135,12 +135,14 @@ impl Forward<History> for Room {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
+    tumen::logs::init(LogFormat::Text, "info")?;
+
     let mut node = Node::builder("chat", "node-1")
         .env()
         .child::<Ractor<Room>>(|c| c.receives_http::<Say>("say").receives_http::<History>("history"));
     for room in ["red", "green", "blue"] {
         node = node.singleton::<Ractor<Room>>(room, ());
     }
+
     node.start().await?.run_until_signal().await
 }

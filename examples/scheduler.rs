@@ -24,6 +24,7 @@ impl Scheduler {
 
     fn work(&mut self, cx: &mut ChildContext<Self>) {
         let Some(run) = cx.scheduled_run() else { return };
+
         // The work belongs here. After a crash it is repeated with the same id, so use that as an idempotency key.
         tracing::info!(job = run.schedule(), id = run.id(), "job runs");
         self.last_run = Some(run.id().to_owned());
@@ -38,7 +39,8 @@ impl Scheduler {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
+    tumen::logs::init(LogFormat::Text, "info")?;
+
     let node = Node::builder("jobs", "node-1").mode(Mode::Sync).env().register::<Scheduler>();
     node.singleton::<Scheduler>("scheduler", ()).start().await?.run_until_signal().await
 }

@@ -45,9 +45,11 @@ struct Insert {
 }
 
 impl Database {
-    fn with_contents(bytes: &[u8]) -> Result<Self, Box<dyn std::error::Error>> {
+    #[tumen::fallible]
+    fn with_contents(bytes: &[u8]) -> Result<Self> {
         let file = tempfile::Builder::new().prefix("orders-").suffix(".sqlite").tempfile_in(&*FOLDER)?;
         std::fs::write(&file, bytes)?;
+
         let connection = Connection::open(&file)?;
         connection.execute_batch(SETUP)?;
         Ok(Self { connection: Mutex::new(connection), file })
@@ -75,7 +77,9 @@ impl Orders {
     fn apply(&mut self, Insert { customer, cents }: Insert) {
         let inserted =
             self.database.connection().execute("INSERT INTO orders VALUES (?1, ?2)", (customer, cents));
-        inserted.unwrap_or_else(|why| exit(&why));
+        if let Err(why) = inserted {
+            exit(&why);
+        }
     }
 
     fn snapshot(&self) -> Result<Bytes> {
@@ -101,10 +105,12 @@ impl Orders {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
+    tumen::logs::init(LogFormat::Text, "info")?;
+
     // A process that was killed has left its working copies.
     drop(std::fs::remove_dir_all(&*FOLDER));
     std::fs::create_dir_all(&*FOLDER).unwrap_or_else(|why| exit(&why));
+
     let node = Node::builder("orders", "node-1").mode(Mode::Sync).partitions(12).env().register::<Orders>();
     node.start().await?.run_until_signal().await
 }

@@ -18,7 +18,8 @@ struct Tickets(u64);
 #[tumen::child("tickets")]
 impl Tickets {
     fn start(cx: &ChildContext<Self>) -> Result<Self> {
-        Ok(Self(cx.handed().map_or(Ok(0), |number| serde_json::from_slice(number))?))
+        let Some(number) = cx.handed() else { return Ok(Self(0)) };
+        Ok(Self(serde_json::from_slice(number)?))
     }
 
     fn on_handover(&self) -> Option<String> {
@@ -39,6 +40,7 @@ async fn main() -> Result<()> {
     let builder = builder.listen(args.next().unwrap_or("127.0.0.1:7101".into())).join(args).env();
     let node = builder.register::<Tickets>().singleton::<Tickets>("tickets", ()).start().await?;
     node.ready().await?;
+
     let tickets = node.child::<Tickets>("tickets"); // finds the machine on any node, even while it moves
     tokio::spawn(async move {
         loop {
@@ -46,5 +48,6 @@ async fn main() -> Result<()> {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }
     });
+
     node.run_until_signal().await
 }

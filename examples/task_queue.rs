@@ -55,6 +55,7 @@ impl Queue {
         if self.ready.len() + self.leased.len() + self.dead.len() >= TASKS_MAX {
             return Err(Error::rejected("the queue is full"));
         }
+
         self.last_id += 1;
         self.ready.push_back(Task { id: self.last_id, payload, attempt: 0 });
         Ok(self.last_id)
@@ -65,6 +66,7 @@ impl Queue {
     fn lease(&mut self, cx: &mut EntityContext<Self>, millis: u64) -> Result<Option<Task>> {
         let Some(mut task) = self.ready.pop_front() else { return Ok(None) };
         task.attempt += 1;
+
         let lease = lease_name(task.id, task.attempt);
         cx.remind(&lease, Duration::from_millis(millis))?;
         self.leased.insert(lease, task.clone());
@@ -81,9 +83,15 @@ impl Queue {
         then: Option<Successor>,
     ) -> Result<()> {
         let lease = lease_name(id, attempt);
-        self.leased.remove(&lease).ok_or_else(|| Error::rejected("this lease has ended"))?;
+        if self.leased.remove(&lease).is_none() {
+            return Err(Error::rejected("this lease has ended"));
+        }
         cx.cancel_reminder(&lease);
-        then.map_or(Ok(()), |Successor { queue, payload }| cx.send_to::<Queue>(queue).enqueue(payload))
+
+        if let Some(Successor { queue, payload }) = then {
+            cx.send_to::<Queue>(queue).enqueue(payload)?;
+        }
+        Ok(())
     }
 
     /// A successor whose queue is full becomes a dead letter of this one.
@@ -100,9 +108,12 @@ impl Queue {
     }
 
     fn on_reminder(&mut self, lease: &str) {
-        match self.leased.remove(lease) {
-            Some(task) if task.attempt < ATTEMPTS_MAX => self.ready.push_back(task),
-            task => self.dead.extend(task),
+        let Some(task) = self.leased.remove(lease) else { return };
+
+        if task.attempt < ATTEMPTS_MAX {
+            self.ready.push_back(task);
+        } else {
+            self.dead.push(task);
         }
     }
 }
@@ -113,7 +124,8 @@ fn lease_name(id: u64, attempt: u32) -> String {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    tumen::logs::init(LogFormat::Text, "info").map_err(Error::rejected)?;
+    tumen::logs::init(LogFormat::Text, "info")?;
+
     let node = Node::builder("tasks", "node-1").mode(Mode::Sync).env().register::<Queue>();
     node.start().await?.run_until_signal().await
 }

@@ -36,6 +36,7 @@ impl Cart {
         if self.items.len() >= ITEMS_MAX {
             return Err(CartError::Full { limit: ITEMS_MAX });
         }
+
         cx.emit(&item)?;
         self.items.push(item);
         Ok(self.items.len())
@@ -84,6 +85,7 @@ fn shop<S>(node: tumen::Builder<S>) -> tumen::Builder<S> {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    tumen::logs::init(tumen::config::LogFormat::Text, "info").map_err(Error::rejected)?;
+    tumen::logs::init(tumen::config::LogFormat::Text, "info")?;
+
     shop(Node::builder("shop", "node-1").env()).start().await?.run_until_signal().await
 }
