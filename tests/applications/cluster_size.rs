@@ -20,6 +20,7 @@ impl Entity for Idle {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn an_idle_member_of_a_larger_cluster_sends_no_more() {
     let small = measure(6).await;
     let large = measure(12).await;

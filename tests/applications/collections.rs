@@ -259,6 +259,7 @@ async fn assert_contents(cluster: &TestCluster, models: &[Model]) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn random_operations_agree_with_a_model_through_faults_moves_and_restarts_of_all_nodes() {
     let cluster = TestCluster::new(3).seed(1).disks().start(|node| shelves(node).mode(Mode::Strong)).await;
     let is_done = Cell::new(false);

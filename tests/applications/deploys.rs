@@ -137,6 +137,7 @@ impl Handle<Visit> for First {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn an_application_with_replicated_workers_gets_its_first_entity() {
     let before = |node: Builder| node.partitions(1).replicated::<First>(|w| w.handles::<Visit>());
     let cluster = TestCluster::new(3).seed(5).start(before).await;

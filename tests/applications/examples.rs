@@ -87,6 +87,7 @@ async fn shop_during(cluster: &TestCluster, work: impl Future<Output = ()>) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn carts_leak_no_stock_through_faults() {
     for seed in 0..tumen_harness::quick_or_long(1, 50) {
         let cluster = TestCluster::new(3).seed(seed).start(shop).await;

@@ -51,6 +51,7 @@ struct Storm<const LIMITED: bool> {
 }
 
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn health_explains_failing_calls_and_everything_runs_once_afterwards() {
     let variable = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
     let first = variable("TUMEN_FAILURE_FIRST_SEED", 0);

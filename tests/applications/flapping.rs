@@ -26,6 +26,7 @@ async fn flap(cluster: &TestCluster, number: usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn only_the_first_flaps_move_partitions_and_the_node_takes_over_if_it_is_needed() {
     let cluster = TestCluster::new(3).start(setup).await;
     let [leader, flapping, other] = leader_first(&cluster, 3)[..] else { unreachable!() };
@@ -61,6 +62,7 @@ async fn only_the_first_flaps_move_partitions_and_the_node_takes_over_if_it_is_n
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_pause_ends_by_itself_or_on_request_and_outlasts_its_leader() {
     let cluster = TestCluster::new(5).start(|node| setup(node).partitions(10)).await;
     let [leader, crashing, ..] = leader_first(&cluster, 5)[..] else { unreachable!() };

@@ -202,6 +202,7 @@ async fn full_memory_of_a_majority_refuses_growth_until_data_is_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn full_nodes_restart_with_all_data_in_both_formats() {
     for builder in [TestCluster::new(3), TestCluster::new(3).old_format()] {
         let cluster = builder.seed(3).disks().start(application).await;
@@ -247,6 +248,7 @@ async fn exceed_limit(cluster: &TestCluster) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_full_minority_refuses_nothing_and_counts_again_after_deletions() {
     for (builder, setting) in
         [(TestCluster::new(3).disks(), "disk_limit"), (TestCluster::new(3), "memory_limit")]
@@ -305,6 +307,7 @@ async fn a_full_node_never_lowers_the_write_quorum_and_catches_up_with_a_larger_
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn deletions_free_the_files_of_a_node_that_starts_above_its_limit() {
     for nodes in [1, 3] {
         let cluster = TestCluster::new(nodes).seed(7).disks().start(application).await;
@@ -325,6 +328,7 @@ async fn deletions_free_the_files_of_a_node_that_starts_above_its_limit() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn many_small_tables_stay_within_the_memory_budget() {
     let small = |node: Builder| {
         node.partitions(64).kv().set("memory_limit", format!("{LIMIT}B")).set("memory_budget", "4MB")

@@ -95,7 +95,8 @@ async fn run_clients(
 /// `TUMEN_HISTORY_RUNS` sets the number of seeds.
 #[tokio::test]
 async fn entities_are_linearizable_and_each_write_and_each_reminder_counts_once() {
-    for seed in 0..std::env::var("TUMEN_HISTORY_RUNS").map_or(2, |runs| runs.parse().unwrap()) {
+    let usual = tumen_harness::shallow_or_deep(1, 2);
+    for seed in 0..std::env::var("TUMEN_HISTORY_RUNS").map_or(usual, |runs| runs.parse().unwrap()) {
         let setup =
             |node: tumen::Builder| node.entity::<Register>(|e| e.handles::<Write>().queries::<Read>());
         let cluster = TestCluster::new(3).seed(seed).start(setup).await;

@@ -204,6 +204,7 @@ async fn a_cluster_that_was_founded_without_replicated_state_gets_entities_or_wo
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_release_without_any_kind_keeps_states_and_changes_through_transfers_and_failovers() {
     let all = &[Kind::Bonus, Kind::Credits, Kind::Wallet];
     let mut deploys = Deploys::start(4, 1, &[Kind::Credits]).await;
@@ -222,6 +223,7 @@ async fn a_release_without_any_kind_keeps_states_and_changes_through_transfers_a
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn writes_of_a_single_new_node_outlive_it_on_nodes_that_lack_their_kind() {
     let mut deploys = Deploys::start(5, 3, &[Kind::Credits]).await;
     deploys.release(&[Kind::Bonus, Kind::Credits]);

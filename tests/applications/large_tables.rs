@@ -328,6 +328,7 @@ fn seeds() -> Range<u64> {
 }
 
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn nothing_acknowledged_is_lost_by_faults_in_migrations_checkpoints_merges_and_copies() {
     for seed in seeds() {
         // A runtime for each seed, so that the nodes of the former one end.
@@ -337,6 +338,7 @@ fn nothing_acknowledged_is_lost_by_faults_in_migrations_checkpoints_merges_and_c
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_copy_continues_after_its_connection_broke() {
     let setup = |node| application(node).partitions(1).mode(Mode::Sync);
     let cluster = TestCluster::new(3).seed(1).disks().start(setup).await;

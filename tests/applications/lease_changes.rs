@@ -252,6 +252,7 @@ async fn change_under_faults(seed: u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn histories_stay_linearizable_while_the_lease_changes_under_faults() {
     change_under_faults(0).await;
 }

@@ -135,6 +135,7 @@ async fn senders_wait_for_room_and_a_full_mailbox_loses_no_accepted_cast() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_backlog_outlasts_an_expired_call_a_move_and_failed_starts() {
     let (cluster, host) = start(3).await;
     let sender = cluster.node((host + 1) % 3);

@@ -34,6 +34,7 @@ mod examples;
 mod failure_storm;
 mod fair_shares;
 mod flapping;
+mod foreign_errors;
 mod format_switch;
 mod full_nodes;
 mod full_restart;

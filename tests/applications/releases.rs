@@ -22,6 +22,7 @@ const KEYS: usize = 6;
 const DEPLOYS: usize = 6;
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_random_series_of_releases_keeps_all_data() {
     for seed in 0..std::env::var("TUMEN_RELEASE_RUNS").map_or(2, |runs| runs.parse().unwrap()) {
         let cluster = TestCluster::new(3).seed(seed).start(|node| node.partitions(3)).await;

@@ -216,6 +216,7 @@ async fn a_node_that_missed_writes_catches_up() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_node_that_returns_with_its_disk_counts_and_catches_up() {
     let cluster = start(TestCluster::new(3).disks(), 8).await;
     cluster.stop(2).await;
@@ -229,6 +230,7 @@ async fn a_node_that_returns_with_its_disk_counts_and_catches_up() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_node_catches_up_from_a_state_snapshot() {
     let cluster = start(TestCluster::new(3), 1).await;
     fill(&cluster.node(0), 4).await;
@@ -240,6 +242,7 @@ async fn a_node_catches_up_from_a_state_snapshot() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_new_primary_that_lags_fetches_the_state_once() {
     let cluster = start(TestCluster::new(3), 1).await;
     let primary = cluster.primary_of("any");
@@ -267,6 +270,7 @@ async fn a_new_primary_that_lags_fetches_the_state_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn nodes_stay_ready_while_they_take_over_the_replicas_of_another() {
     let cluster = start(TestCluster::new(4), 8).await;
     // Each node sends and receives, so calls pass twice as many queues.

@@ -86,6 +86,7 @@ async fn take(stream: &mut (impl Stream<Item = Result<Watched<u64>>> + Unpin)) -
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_thousand_watchers_see_every_event_once_through_faults() {
     for (seed, mode) in [(1, Mode::Sync), (2, Mode::Async)] {
         let cluster =

@@ -33,6 +33,7 @@ mod example_applications;
 mod example_bank;
 mod example_checkout;
 mod example_consumer;
+mod example_embedded;
 mod example_kv_store;
 mod example_singleton;
 mod failing_disk;

@@ -89,6 +89,7 @@ fn holds(node: &Runtime, prefix: &str, count: usize, on: &[NodeName]) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn each_half_of_a_split_resolves_a_thousand_names_and_they_are_unique_after_the_merge() {
     let world = SimulatedNetwork::new(11, NetworkConditions::default());
     let nodes = cluster(&world, 4).await;
@@ -278,6 +279,7 @@ async fn a_users_resolver_sees_both_holders_and_one_that_panics_frees_the_name()
 /// Splits the cluster in all ways and at any moment. In the end there is one cluster, each child runs once, and each
 /// actor holds its name or has received the event that it lost it.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn after_repeated_splits_each_name_has_one_holder_that_all_nodes_see() {
     let runs = tumen_harness::quick_or_long(2, 40);
     let only: Option<u64> = std::env::var("TUMEN_SEED").ok().and_then(|seed| seed.parse().ok());

@@ -384,6 +384,7 @@ async fn a_node_whose_new_cluster_disappears_founds_another_and_keeps_its_names(
 /// that both nodes see. Each actor whose claim succeeded still holds the name, or has received the event that it lost
 /// it.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn whenever_they_meet_each_name_has_one_holder_in_the_end() {
     let runs = tumen_harness::quick_or_long(8, 60);
     for seed in 0..runs {

@@ -218,6 +218,7 @@ async fn a_split_of_three_and_two_never_shows_two_holders() {
 /// Five nodes send a hundred start requests at the same time, and one node dies meanwhile. All requests return the same
 /// instance or a later one. In the end one instance runs, and no other entry is left.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_crash_at_any_moment_of_a_start_leaves_one_instance_and_no_orphan() {
     for seed in 0..troubles(6, 24) {
         let world = SimulatedNetwork::new(500 + seed, NetworkConditions::default());

@@ -159,6 +159,7 @@ fn large() -> Set {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn a_state_of_many_megabytes_arrives_complete() {
     let world = SimulatedNetwork::new(53, NetworkConditions::default());
     let ours = cluster(&world, 3, Mode::Sync).await;

@@ -43,6 +43,7 @@ async fn host(cluster: &TestCluster, replies: bool) -> (ActorRef<PressMsg>, Host
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/system-tests runs it"]
 async fn the_limit_holds_beyond_the_call_deadline_with_and_without_replies() {
     let (cluster, _) = start(11).await;
     for (sender, replies) in [(0, false), (1, true)] {

@@ -211,7 +211,8 @@ async fn the_total_is_exact_after_faults_in_every_mode() {
         let (from, to) = text.split_once("..").unwrap();
         from.parse().unwrap()..to.parse().unwrap()
     });
-    for seed in chosen.unwrap_or(0..if std::env::var_os("TUMEN_LONG").is_some() { 200 } else { 4 }) {
+    let usual = tumen_harness::shallow_or_deep(1, 4);
+    for seed in chosen.unwrap_or(0..tumen_harness::quick_or_long(usual, 200)) {
         let mode = [Mode::Sync, Mode::Async, Mode::Strong, Mode::Sync][seed as usize % 4];
         let options = if seed % 4 >= 2 { TestCluster::new(3).disks() } else { TestCluster::new(3) };
         let cluster = options.seed(seed).start(move |node| accounts(node).mode(mode).partitions(4)).await;

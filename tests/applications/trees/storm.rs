@@ -102,6 +102,7 @@ async fn run(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn no_orphan_and_no_double_instance_remains() {
     let variable = |name, default| std::env::var(name).map_or(default, |it| it.parse::<u64>().unwrap());
     let first = variable("TUMEN_TREE_FIRST_SEED", 0);
