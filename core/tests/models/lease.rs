@@ -126,6 +126,7 @@ fn every_release_is_answered_with_a_newer_epoch() {
 }
 
 #[test]
+#[ignore = "slow: .ci/system-tests runs it"]
 fn random_walks_keep_all_rules() {
     let walks = 500 * (1 + u64::from(wider()));
     let storm = storm::run(&storm::world(Mutant::None), 0..walks, 300);
