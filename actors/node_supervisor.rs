@@ -242,6 +242,7 @@ struct NodeSupervisorState {
     ended: watch::Sender<Option<SupervisorExit>>,
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for NodeSupervisorActor {
     type Msg = NodeSupervisorMsg;
     type State = NodeSupervisorState;
@@ -435,7 +436,7 @@ impl NodeSupervisorState {
 
     fn children(&self) -> Vec<(String, Option<ActorId>)> {
         let child = |(at, child): (usize, &ChildSpec)| {
-            let cell = self.running.get(&ChildId(at)).filter(|_| self.logic.is_running(ChildId(at)));
+            let cell = if self.logic.is_running(ChildId(at)) { self.running.get(&ChildId(at)) } else { None };
             (child.name.clone(), cell.map(ActorCell::get_id))
         };
         self.spec.children.iter().enumerate().map(child).collect()

@@ -648,6 +648,7 @@ fn setting_reply(before: Option<&Snapshot>, now: &Snapshot) -> ClusterReply {
     ClusterReply::SettingApplied { version: now.version, changed }
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for AssignmentCoordinator {
     type Msg = AssignmentCoordinatorMsg;
     type State = AssignmentCoordinatorState;

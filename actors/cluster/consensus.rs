@@ -134,6 +134,7 @@ impl std::fmt::Debug for RunningRaft {
     }
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for Consensus {
     type Msg = ConsensusMsg;
     type State = ConsensusState;

@@ -67,10 +67,10 @@ pub type CheckResult = (Moment, Arc<Assessment>);
 /// The last assessment, shared by all readers. Cheap to clone.
 #[derive(Clone)]
 pub struct Health {
-    shared: Arc<Shared>,
+    shared: Arc<HealthParts>,
 }
 
-struct Shared {
+struct HealthParts {
     me: NodeBoot,
     clock: Clock,
     config: Config,
@@ -100,7 +100,7 @@ impl Health {
         let certificate = Mutex::default();
         let disks = Mutex::default();
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(HealthParts {
                 me,
                 clock,
                 config,
@@ -308,6 +308,7 @@ pub struct HealthMonitorState {
     listening: AbortHandle,
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for HealthMonitor {
     type Msg = HealthMonitorMsg;
     type State = HealthMonitorState;

@@ -226,6 +226,7 @@ pub fn read_frame(from: &NodeBoot, body: &Bytes) -> Option<LeaseFrame> {
     }
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for LeaseKeeper {
     type Msg = LeaseKeeperMsg;
     type State = LeaseKeeperState;

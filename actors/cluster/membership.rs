@@ -244,6 +244,7 @@ pub struct MembershipState {
     discovered: Vec<String>,
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for Membership {
     type Msg = MembershipMsg;
     type State = MembershipState;

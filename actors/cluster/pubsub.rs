@@ -265,6 +265,7 @@ pub struct PubSubState {
     watching: AbortHandle,
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for PubSub {
     type Msg = PubSubMsg;
     type State = PubSubState;

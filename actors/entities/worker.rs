@@ -36,6 +36,7 @@ pub(crate) struct EntityWorkerState {
     records: Option<Records>,
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for EntityWorker {
     type Msg = PartitionWorkerMsg;
     type State = EntityWorkerState;

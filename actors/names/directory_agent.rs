@@ -249,6 +249,7 @@ pub(super) fn member_facts(snapshot: &Snapshot) -> Vec<MemberFacts> {
     facts.collect()
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for DirectoryAgent {
     type Msg = DirectoryAgentMsg;
     type State = DirectoryAgentState;
@@ -346,6 +347,7 @@ mod tests {
     /// Stands in for the agent, and passes its messages on.
     struct Probe(mpsc::UnboundedSender<DirectoryAgentMsg>);
 
+    #[cfg_attr(feature = "async-trait", ractor::async_trait)]
     impl Actor for Probe {
         type Msg = DirectoryAgentMsg;
         type State = ();

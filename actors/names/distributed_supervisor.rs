@@ -55,10 +55,10 @@ pub(crate) type AppliedCallback = Arc<dyn Fn(&Arc<Snapshot>) + Send + Sync>;
 /// The actor that supervises this node's children. Its clones share the record of running children.
 #[derive(Clone)]
 pub struct DistributedSupervisor {
-    shared: Arc<Shared>,
+    shared: Arc<SupervisorParts>,
 }
 
-struct Shared {
+struct SupervisorParts {
     running_children: Mutex<RunningChildren>,
     kinds: ChildKinds,
     actors: LocalActors,
@@ -126,7 +126,7 @@ impl DistributedSupervisor {
     ) -> Self {
         let running_children = Mutex::default();
         let link = Arc::clone(&context.link);
-        let shared = Shared {
+        let shared = SupervisorParts {
             running_children,
             kinds,
             actors,
@@ -574,6 +574,7 @@ async fn report_not_started<T>(
     drop(supervisor.cast(DistributedSupervisorMsg::StartFailed(instance, why)));
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for DistributedSupervisor {
     type Msg = DistributedSupervisorMsg;
     type State = DistributedSupervisorState;

@@ -42,10 +42,10 @@ const UNDO_WITHIN: Duration = Duration::from_secs(2);
 /// Hosts actors on this node, and claims names for them. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Registry {
-    shared: Arc<Shared>,
+    shared: Arc<RegistryParts>,
 }
 
-struct Shared {
+struct RegistryParts {
     me: NodeBoot,
     actors: LocalActors,
     directories: DirectoryClient,
@@ -69,7 +69,7 @@ impl Registry {
         let port = ActorPort::default();
         let monitored = DashMap::new();
         let runtime = tokio::runtime::Handle::current();
-        let shared = Shared { me, actors, directories, port, lease_guard, clock, monitored, runtime };
+        let shared = RegistryParts { me, actors, directories, port, lease_guard, clock, monitored, runtime };
         Self { shared: Arc::new(shared) }
     }
 
@@ -322,7 +322,7 @@ impl RegistryActor {
     }
 
     fn record_failure(&self, id: ActorId, why: &str) {
-        let Shared { monitored, actors, lease_guard, .. } = &*self.registry.shared;
+        let RegistryParts { monitored, actors, lease_guard, .. } = &*self.registry.shared;
         let number = monitored.get(&id).and_then(|entry| entry.1.first().copied());
         if let Some(actor) = number.and_then(|number| actors.watched_name(number)) {
             lease_guard.overseer().record_failure(&actor, why);
@@ -352,6 +352,7 @@ impl RegistryActor {
     }
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for RegistryActor {
     type Msg = RegistryMsg;
     type State = RegistryState;

@@ -60,6 +60,7 @@ enum Order {
 
 impl ractor::Message for Order {}
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for ScriptedActor {
     type Msg = Order;
     type State = bool;

@@ -22,6 +22,7 @@ pub(super) struct HeldWorker {
     pub(super) has_sessions: bool,
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for HeldWorker {
     type Msg = PartitionWorkerMsg;
     type State = Option<Arc<WorkerSlot>>;

@@ -197,7 +197,10 @@ pub struct PartitionManagerState {
 
 impl PartitionManagerState {
     fn notify_if_idle(&mut self) {
-        if let Some(done) = self.idle_waiter.take_if(|_| self.reconciler.is_idle()) {
+        if self.idle_waiter.is_some()
+            && self.reconciler.is_idle()
+            && let Some(done) = self.idle_waiter.take()
+        {
             // The receiver may have stopped waiting.
             let _ = done.send(());
         }
@@ -211,7 +214,11 @@ impl PartitionManagerState {
         if is_complete != std::mem::replace(&mut running.is_counted, is_complete) {
             if is_complete { self.complete += 1 } else { self.complete -= 1 }
         }
-        running.named_at.take_if(|_| is_complete).map(|named_at| named_at.elapsed())
+
+        if !is_complete {
+            return None;
+        }
+        running.named_at.take().map(|named_at| named_at.elapsed())
     }
 
     fn remove(&mut self, partition: PartitionId) -> Option<RunningPartition> {
@@ -262,7 +269,7 @@ impl PartitionManager {
         let mut workers = BTreeMap::new();
         let mut replicated = 0;
         let held = |kind: &WorkerKind| {
-            state.held_kinds.get(&kind.name).filter(|_| partition.group == GroupId::Users)
+            if partition.group == GroupId::Users { state.held_kinds.get(&kind.name) } else { None }
         };
         let has_sessions = kinds.iter().any(|kind| kind.is_replicated() && held(kind).is_none());
         for kind in kinds.iter() {
@@ -525,7 +532,10 @@ impl PartitionManager {
         for (partition, running) in &mut state.running {
             let is_kept =
                 partition.group == GroupId::Users && state.reconciler.serves(*partition, running.epoch);
-            let Some(slot) = running.slot.as_ref().filter(|_| is_kept) else { continue };
+            if !is_kept {
+                continue;
+            }
+            let Some(slot) = &running.slot else { continue };
             if have_changed {
                 outdated.push(*partition);
             } else if !running.has_log && self.replication.has_log(snapshot, *partition) {
@@ -591,6 +601,7 @@ async fn report_start_failure(manager: ActorRef<PartitionManagerMsg>, actor: Act
     drop(manager.cast(PartitionManagerMsg::WorkerNotStarted { actor, why }));
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for PartitionManager {
     type Msg = PartitionManagerMsg;
     type State = PartitionManagerState;

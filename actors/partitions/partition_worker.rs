@@ -170,7 +170,10 @@ impl PartitionWorker {
     }
 
     fn next_timer(&self, state: &PartitionWorkerState) -> Option<Instant> {
-        let due = state.worker.next_timer().filter(|_| !self.stop_signal.is_stopping())?;
+        let due = state.worker.next_timer()?;
+        if self.stop_signal.is_stopping() {
+            return None;
+        }
         Some(due.max(state.timers_from))
     }
 }
@@ -178,12 +181,16 @@ impl PartitionWorker {
 /// Logs what a hook or a timer has committed. After an error the worker's state is ahead of the log.
 fn log_changes(worker: &mut dyn RunningWorker, log: Option<&WorkerLog>) -> Result<(), String> {
     let changes = worker.change_buffer().map(ChangeBuffer::take).unwrap_or_default();
-    match log.filter(|_| !changes.is_empty()) {
+    if changes.is_empty() {
+        return Ok(());
+    }
+    match log {
         Some(log) => log.append_changes(changes).map(drop).map_err(|why| why.to_string()),
         None => Ok(()),
     }
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for PartitionWorker {
     type Msg = PartitionWorkerMsg;
     type State = PartitionWorkerState;

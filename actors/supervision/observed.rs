@@ -88,7 +88,7 @@ impl RuntimeActor {
         let record = self.0.lock();
         let mailbox =
             record.instance.and_then(|id| MAILBOXES.get(&id).map(|it| Arc::strong_count(it.value()) - 1));
-        let busy_since = record.busy_since.filter(|_| mailbox.is_some());
+        let busy_since = if mailbox.is_some() { record.busy_since } else { None };
         TreeEntry {
             mailbox: mailbox.map(|len| len as u64),
             handling: busy_since.map(|_| format!("message {}", record.message)),
@@ -139,6 +139,7 @@ pub(crate) struct Observed<A> {
     id: OnceLock<ActorId>,
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl<A: Actor<Msg: fmt::Debug>> Actor for Observed<A> {
     type Msg = A::Msg;
     type State = A::State;

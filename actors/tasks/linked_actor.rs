@@ -26,7 +26,7 @@ type Exit = Result<(), Interrupted>;
 pub struct LinkedActor<M> {
     /// The actor.
     pub actor: ActorRef<M>,
-    shared: Arc<Shared>,
+    shared: Arc<LinkState>,
 }
 
 /// The owner's hold on a linked actor.
@@ -39,10 +39,10 @@ pub(super) struct ActorKeeper {
 
 pub(super) struct KillOnDrop {
     cell: ActorCell,
-    shared: Arc<Shared>,
+    shared: Arc<LinkState>,
 }
 
-struct Shared {
+struct LinkState {
     name: Arc<str>,
     owner: Watched,
     /// Set by the start, which is the first to know the cell.
@@ -53,7 +53,7 @@ struct Shared {
 
 struct Wrapper<A> {
     actor: A,
-    shared: Arc<Shared>,
+    shared: Arc<LinkState>,
     /// The failure of an actor below it, if that was the last event. ractor's default is to stop in good order then.
     failure_below: Mutex<Option<String>>,
     lease_watch: OnceLock<AbortOnDropHandle<()>>,
@@ -67,7 +67,7 @@ impl<M: ractor::Message> LinkedActor<M> {
         arguments: A::Arguments,
     ) -> Result<Self, String> {
         let shared =
-            Arc::new(Shared { name: name.into(), owner, watched: OnceLock::new(), exit: OnceLock::new() });
+            Arc::new(LinkState { name: name.into(), owner, watched: OnceLock::new(), exit: OnceLock::new() });
         let wrapper = Wrapper {
             actor,
             shared: Arc::clone(&shared),
@@ -130,7 +130,7 @@ impl Drop for KillOnDrop {
     }
 }
 
-impl Shared {
+impl LinkState {
     fn watched(&self, cell: &ActorCell) -> &Watched {
         self.watched.get_or_init(|| {
             self.owner.watch_part(
@@ -193,6 +193,7 @@ impl<A> Wrapper<A> {
     }
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl<A: Actor> Actor for Wrapper<A> {
     type Msg = A::Msg;
     type State = A::State;

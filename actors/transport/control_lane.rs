@@ -97,6 +97,7 @@ struct GatewayState {
     known: BTreeMap<NodeName, Arc<Link>>,
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for Gateway {
     type Msg = GatewayMsg;
     type State = GatewayState;
@@ -506,6 +507,7 @@ impl ControlServer {
     }
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for ControlServer {
     type Msg = NodeServerMessage;
     type State = <NodeServer as Actor>::State;

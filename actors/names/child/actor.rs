@@ -84,6 +84,7 @@ impl ChildHost for NotStarted {
     }
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for ChildActor {
     type Msg = ChildMsg;
     type State = ChildState;
@@ -128,7 +129,10 @@ impl Actor for ChildActor {
             state.returns_messages |= !Box::pin(self.wait_until_allowed()).await;
         }
         let may_start = || !self.lease_guard.restore_pause().blocks_calls() && !self.control.is_stopping();
-        if let Some(deferred) = state.deferred.take_if(|_| may_start()) {
+        if state.deferred.is_some()
+            && may_start()
+            && let Some(deferred) = state.deferred.take()
+        {
             match Box::pin(self.start(&state.label, deferred.start_info)).await {
                 Ok(started) => {
                     state.host = started;

@@ -38,6 +38,7 @@ impl RouterActor {
     }
 }
 
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for RouterActor {
     type Msg = RouterMsg;
     type State = ();
