@@ -38,6 +38,7 @@ pub use self::group_watch::GroupWatch;
 pub use self::groups::GroupInfo;
 use crate::clock::Clock;
 use crate::cluster::membership;
+use crate::opaque::Opaque;
 use crate::subscription::{self, SubscriberQueue, Unsubscribe};
 use crate::task;
 use crate::transport::{Event, IncomingRequest, LaneError, Service, Transport};
@@ -56,7 +57,7 @@ pub type Subscription = subscription::Subscription<Arc<Message>>;
 /// This node's part in the users' topics and groups. Cheap to clone.
 #[derive(Clone)]
 pub struct Exchange {
-    shared: Arc<ExchangeParts>,
+    shared: Arc<Opaque<ExchangeParts>>,
 }
 
 struct ExchangeParts {
@@ -180,7 +181,7 @@ impl Exchange {
         members.sessions().subscribe("exchange", Arc::new(listener));
     }
 
-    fn upgrade(shared: &Weak<ExchangeParts>) -> Option<Self> {
+    fn upgrade(shared: &Weak<Opaque<ExchangeParts>>) -> Option<Self> {
         shared.upgrade().map(|shared| Self { shared })
     }
 

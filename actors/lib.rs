@@ -46,6 +46,7 @@ pub mod trace;
 pub mod transport;
 pub mod upkeep;
 
+pub use tumen_base::opaque;
 pub use tumen_base::task;
 pub use tumen_base::{clock, codec, histogram, platform, private_files, watch};
 pub use tumen_storage::{store, table};

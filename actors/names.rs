@@ -91,6 +91,7 @@ use crate::calls::delivery::Delivery;
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::cluster::snapshots::Snapshots;
+use crate::opaque::Opaque;
 use crate::partitions::router::CallOptions;
 use crate::partitions::{Router, WorkerTable};
 use crate::transport::{Deadline, Service, Transport};
@@ -98,7 +99,7 @@ use crate::transport::{Deadline, Service, Transport};
 /// The cluster's names, as one node serves them. Cheap to clone.
 #[derive(Clone)]
 pub struct Names {
-    parts: Arc<Parts>,
+    parts: Arc<Opaque<Parts>>,
 }
 
 /// The parts that serve names. [`Names`] passes each request to one of them.
@@ -278,7 +279,7 @@ impl Names {
 
     /// Creates the registry's actor. Its port is [`Self::registry_port`].
     pub(crate) fn registry_actor(&self) -> RegistryActor {
-        let Parts { registry, directories, peers, .. } = &*self.parts;
+        let Parts { registry, directories, peers, .. }: &Parts = &self.parts;
         let follower = LogFollower {
             me: directories.me.clone(),
             table: directories.table.clone(),
@@ -404,7 +405,7 @@ impl Names {
 
     /// Present figures of this node.
     pub fn figures(&self) -> Figures {
-        let Parts { table, actors, supervisor, supervision_link, .. } = &*self.parts;
+        let Parts { table, actors, supervisor, supervision_link, .. }: &Parts = &self.parts;
         let (children, singletons) = supervisor.running_counts();
         Figures {
             known: table.len(),

@@ -105,6 +105,7 @@ use crate::exchange::Exchange;
 use crate::histogram::HistogramCounts;
 use crate::names::Names;
 use crate::node_supervisor::SupervisorExit;
+use crate::opaque::Opaque;
 use crate::partitions::partition_manager::Progress;
 use crate::partitions::{ReplicaReads, Router, WorkerTable};
 use crate::replication::Replication;
@@ -118,7 +119,7 @@ pub const NODE_DOWN_FOR: Duration = Duration::from_secs(2);
 /// One running node. Cheap to clone; the node runs until [`Runtime::stop`], not until the last clone is dropped.
 #[derive(Clone)]
 pub struct Runtime {
-    parts: Arc<NodeParts>,
+    parts: Arc<Opaque<NodeParts>>,
 }
 
 impl fmt::Debug for Runtime {

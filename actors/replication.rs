@@ -96,6 +96,7 @@ use crate::calls::invariant_monitor::InvariantMonitor;
 use crate::capacity::Usage;
 use crate::clock::Clock;
 use crate::cluster::lease_guard::LeaseGuard;
+use crate::opaque::Opaque;
 use crate::transport::{Service, Transport};
 use crate::{task, upkeep};
 
@@ -125,7 +126,7 @@ pub struct ReplicaStatus {
 /// The replicas on this node. Cheap to clone.
 #[derive(Clone)]
 pub struct Replication {
-    parts: Arc<Parts>,
+    parts: Arc<Opaque<Parts>>,
 }
 
 /// Each part knows only parts that [`Replication::new`] creates before it.
@@ -199,7 +200,8 @@ impl Replication {
         let completeness = Completeness::new(&local, &replicas);
         let stalled_disks = Arc::new(StalledDisks::new(&local, &replicas, &driver));
         let floors = Arc::new(Floors::new(&local, &replicas));
-        let log_services = Arc::new(LogServices::new(&local, &replicas, &capacity, &storage, &driver));
+        let log_services: Arc<Opaque<LogServices>> =
+            Arc::new(LogServices::new(&local, &replicas, &capacity, &storage, &driver));
         let leadership =
             Leadership::new(&local, &replicas, &storage, &driver, &stalled_disks, &floors, &log_services);
         let uncounted = UncountedReplicas::new(&local, &replicas, &storage, &driver, &repairs);

@@ -8,6 +8,7 @@ pub mod cache_hint;
 pub mod clock;
 pub mod codec;
 pub mod histogram;
+pub mod opaque;
 pub mod platform;
 pub mod private_files;
 pub mod task;

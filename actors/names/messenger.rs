@@ -43,6 +43,7 @@ use super::table::{NameTable, SendTarget};
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
+use crate::opaque::Opaque;
 use crate::partitions::router::{CallOptions, call_error_of};
 use crate::task;
 use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, ServeError, Service, Transport};
@@ -60,7 +61,7 @@ const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(5);
 /// Sends messages to actors, and receives other nodes' messages to actors of this node. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Messenger {
-    shared: Arc<MessengerParts>,
+    shared: Arc<Opaque<MessengerParts>>,
 }
 
 struct MessengerParts {
@@ -127,7 +128,7 @@ impl Messenger {
 
     /// Waits until this node's casts have reached their mailboxes, at most for [`FLUSH_WITHIN`].
     pub(super) async fn flush_casts(&self) {
-        let MessengerParts { queue_usage, links, .. } = &*self.shared;
+        let MessengerParts { queue_usage, links, .. }: &MessengerParts = &self.shared;
         let begun = Instant::now();
         while (queue_usage.has_casts() || links.has_undelivered()) && begun.elapsed() < FLUSH_WITHIN {
             tokio::time::sleep(FLUSH_CHECK_EVERY).await;

@@ -16,6 +16,7 @@ use tumen_core::supervision::TroubleReport;
 
 use super::parts::NodeParts;
 use crate::codec;
+use crate::opaque::Opaque;
 use crate::supervision::Watchdog;
 use crate::upkeep;
 
@@ -23,7 +24,7 @@ use crate::upkeep;
 const REFRESH_EVERY: Duration = Duration::from_secs(3);
 
 /// Runs until the node stops. It belongs on the control threads, because handlers can block all others.
-pub(super) async fn follow(parts: Arc<NodeParts>) {
+pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>) {
     let topic = Topic::new("actors").expect("a short name");
     let mut watchdog = Watchdog::new(parts.runtime.lease_guard.overseer().clone());
     let mut published = Arc::<TroubleReport>::default();

@@ -50,6 +50,7 @@ use crate::cluster::{LeaseGuard, ServingLog};
 use crate::exchange::Exchange;
 use crate::names::child::ChildKinds;
 use crate::names::{AppliedCallback, Dependencies, NameTable, Names, child_service, directory_worker};
+use crate::opaque::Opaque;
 use crate::partitions::{ReplicaReads, Router, WorkerTable};
 use crate::replication::LoadedReplicas;
 use crate::replication::Replication;
@@ -63,7 +64,7 @@ use crate::watch;
 const TRUNCATE_AFTER_ENTRIES: u64 = 1024;
 
 /// Starts a node's parts. After an error, the parts that were started are stopped again.
-pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodeParts>, StartError> {
+pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque<NodeParts>>, StartError> {
     let settings = callers::restrict(settings)?;
     let clock = settings.clock;
 
@@ -272,7 +273,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<NodePa
         crate::entities::kinds_in(&kinds.users),
     ));
 
-    let parts = Arc::new(NodeParts {
+    let parts: Arc<Opaque<NodeParts>> = Arc::new(NodeParts {
         admission: Admission::new(
             clock,
             Arc::clone(&identity),
@@ -427,7 +428,7 @@ fn services(kinds: &Kinds, children: &ChildKinds, node_flags: Vec<String>) -> Ve
 }
 
 /// Starts the tasks that follow events beside the actors.
-fn spawn_background_tasks(parts: &Arc<NodeParts>, reports: &Arc<PartitionReports>) {
+fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<PartitionReports>) {
     let lifecycle = &parts.lifecycle;
     let runtime = &parts.runtime;
     let snapshots = &parts.view.snapshots;

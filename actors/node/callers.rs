@@ -9,6 +9,7 @@ use super::lifecycle::StartError;
 use super::parts::NodeParts;
 use super::settings::Settings;
 use crate::names::child::ChildKinds;
+use crate::opaque::Opaque;
 use crate::store::FILE_NAME;
 
 /// Removes from a caller's settings what it doesn't use, so that it can share program and configuration with the others.
@@ -36,7 +37,7 @@ pub(super) fn restrict(settings: Settings) -> Result<Settings, StartError> {
 
 /// Returns whether this node may listen to the leader of a cluster. A caller whose own cluster is gone leaves it for that
 /// one, as after a restart of all nodes without disks: it has nothing to lose.
-pub(super) fn accept_leader(parts: &Arc<NodeParts>, leader: &NodeBoot, cluster: ClusterId) -> bool {
+pub(super) fn accept_leader(parts: &Arc<Opaque<NodeParts>>, leader: &NodeBoot, cluster: ClusterId) -> bool {
     let lease_guard = &parts.runtime.lease_guard;
     if !parts.identity.info.is_caller() || parts.identity.each_side_serves() || lease_guard.is_leaving() {
         return true;

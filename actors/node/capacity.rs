@@ -15,6 +15,7 @@ use tumen_core::ids::NodeName;
 use super::parts::NodeParts;
 use crate::capacity::{Meter, Usage};
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
+use crate::opaque::Opaque;
 use crate::{codec, task, upkeep};
 
 /// Interval between two measurements while each resource has more slack than `AMPLE`, in bytes.
@@ -40,7 +41,7 @@ struct Applied {
 }
 
 /// Measures until the node stops.
-pub(super) async fn measure(parts: Arc<NodeParts>, mut meter: Meter) {
+pub(super) async fn measure(parts: Arc<Opaque<NodeParts>>, mut meter: Meter) {
     let mut published = Vec::<Report>::new();
     let mut published_tables = TableLens::new();
     let mut tables_due = upkeep::now();
@@ -81,7 +82,7 @@ pub(super) async fn measure(parts: Arc<NodeParts>, mut meter: Meter) {
 }
 
 /// Follows the reports until the node stops. It is apart from [`measure`], which a stalled disk blocks.
-pub(super) async fn follow(parts: Arc<NodeParts>) {
+pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>) {
     let mut applied = None::<Applied>;
     loop {
         upkeep::sleep(CHECK_EVERY).await;

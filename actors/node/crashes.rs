@@ -20,6 +20,7 @@ use super::Runtime;
 use super::parts::NodeParts;
 use super::settings::Settings;
 use crate::crashes::{AttemptsFile, Crashes, Process};
+use crate::opaque::Opaque;
 use crate::supervision::{Overseer, Reported};
 use crate::transport::Event;
 use crate::upkeep;
@@ -55,7 +56,7 @@ pub(super) fn file_of(settings: &Settings) -> Option<PathBuf> {
 }
 
 /// Reads what the last run has left, and starts the tasks. None of the application's code has run yet.
-pub(super) fn start(parts: &Arc<NodeParts>, file: Option<PathBuf>, has_disk: bool) {
+pub(super) fn start(parts: &Arc<Opaque<NodeParts>>, file: Option<PathBuf>, has_disk: bool) {
     if let Some(path) = file {
         open(parts, &path, has_disk);
     }
@@ -121,7 +122,12 @@ fn may_have_crashed(parts: &NodeParts, peer: &NodeBoot) -> bool {
     !has_left && !has_departed
 }
 
-async fn follow(parts: Arc<NodeParts>, alerted: Arc<Notify>, lost_votes: LostVotes, _clean_end: CleanEnd) {
+async fn follow(
+    parts: Arc<Opaque<NodeParts>>,
+    alerted: Arc<Notify>,
+    lost_votes: LostVotes,
+    _clean_end: CleanEnd,
+) {
     let crashes = crashes_of(&parts);
     let store = &parts.configuration.store;
     let mut versions = store.subscribe_version();

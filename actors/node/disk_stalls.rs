@@ -18,6 +18,7 @@ use tumen_core::ids::NodeName;
 use super::parts::NodeParts;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::codec;
+use crate::opaque::Opaque;
 use crate::upkeep;
 
 /// Deadline for a successor to lead.
@@ -28,7 +29,7 @@ const TRANSFER_AGAIN_AFTER: Duration = Duration::from_secs(10);
 const REPORT_LEN_MAX: usize = 64;
 
 /// Runs until the node stops. It belongs on the control threads, because a stalled disk can block the others.
-pub(super) async fn follow(parts: Arc<NodeParts>) {
+pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>) {
     let mut watch = DiskWatch::default();
     let mut disks = StalledDisks::default();
     let mut own = None;
@@ -122,7 +123,7 @@ fn collect_reports(parts: &NodeParts, own: Option<Stall>) -> BTreeMap<NodeName, 
 }
 
 /// Transfers the leadership to one of these voters, if this node leads.
-async fn transfer_leadership(parts: Arc<NodeParts>, successors: Vec<NodeName>) {
+async fn transfer_leadership(parts: Arc<Opaque<NodeParts>>, successors: Vec<NodeName>) {
     let consensus = parts.raft.consensus();
     let is_leader = consensus.leadership().borrow().is_leader;
     if !is_leader || parts.view.leader().is_some_and(|leader| leader != parts.id.node) {

@@ -19,6 +19,7 @@ use crate::calls::ClusterKinds;
 use crate::cluster::assignment_coordinator::{CoordinatorEnvironment, ProposalOutcome};
 use crate::cluster::consensus::CommitError;
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
+use crate::opaque::Opaque;
 use crate::partitions::partition_manager::{ManagerListener, PartitionManagerMsg};
 use crate::replication::{EpochReleaser, InSyncUpdateSender};
 
@@ -28,12 +29,12 @@ const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The surroundings of the coordinator and of the partition manager.
 pub(super) struct NodeEnvironment {
-    parts: Weak<NodeParts>,
+    parts: Weak<Opaque<NodeParts>>,
     kinds: ClusterKinds,
 }
 
 impl NodeEnvironment {
-    pub(super) fn new(parts: &Arc<NodeParts>) -> Self {
+    pub(super) fn new(parts: &Arc<Opaque<NodeParts>>) -> Self {
         Self { parts: Arc::downgrade(parts), kinds: parts.runtime.replication.cluster_kinds().clone() }
     }
 }
@@ -58,7 +59,8 @@ impl CoordinatorEnvironment for NodeEnvironment {
 
     fn flush_proposals(&self) -> Option<BoxFuture<'static, ()>> {
         // The first entry of a later term does the same.
-        let leads = |parts: &Arc<NodeParts>| parts.raft.consensus().leadership().borrow().first_entry_applied;
+        let leads =
+            |parts: &Arc<Opaque<NodeParts>>| parts.raft.consensus().leadership().borrow().first_entry_applied;
         let proposing = Arc::clone(&self.parts.upgrade().filter(leads)?.raft.proposing);
         let parts = Weak::clone(&self.parts);
         Some(Box::pin(async move {
@@ -150,7 +152,7 @@ impl ManagerListener for NodeEnvironment {
 
 /// Returns a function that sends in-sync updates to the leader. Without an answer the outcome is unknown, and the primaries repeat the
 /// request.
-pub(super) fn in_sync_update_sender(parts: &Arc<NodeParts>) -> InSyncUpdateSender {
+pub(super) fn in_sync_update_sender(parts: &Arc<Opaque<NodeParts>>) -> InSyncUpdateSender {
     let parts = Arc::downgrade(parts);
     Arc::new(move |updates, within| {
         let parts = parts.upgrade();
@@ -179,7 +181,7 @@ pub(super) fn in_sync_update_sender(parts: &Arc<NodeParts>) -> InSyncUpdateSende
 }
 
 /// Returns a function that releases an epoch through the partition manager, as if the leader had requested it.
-pub(super) fn epoch_releaser(parts: &Arc<NodeParts>) -> EpochReleaser {
+pub(super) fn epoch_releaser(parts: &Arc<Opaque<NodeParts>>) -> EpochReleaser {
     let manager = parts.runtime.ports.manager.clone();
     Arc::new(move |partition, epoch| {
         // If no manager runs now, the caller repeats the release later.

@@ -36,6 +36,7 @@ use crate::clock;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::consensus;
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
+use crate::opaque::Opaque;
 use crate::partitions::partition_manager::PartitionManagerMsg;
 use crate::partitions::router::RouterMsg;
 use crate::replication::LoadedReplicas;
@@ -70,7 +71,7 @@ pub(super) fn stored_cluster(store: &Store, replicas: &LoadedReplicas) -> Option
 }
 
 /// Founds a cluster once no living node can know this one. Ends without founding if the node finds a cluster before.
-pub(super) async fn found_cluster(parts: Arc<NodeParts>) {
+pub(super) async fn found_cluster(parts: Arc<Opaque<NodeParts>>) {
     let Some(founder) = &parts.admission.founder else { return };
 
     let mut ticks = tokio::time::interval(CHECK_EVERY);
@@ -110,7 +111,7 @@ pub(super) async fn found_cluster(parts: Arc<NodeParts>) {
 }
 
 /// Handles a new session. If the two nodes belong to different clusters, one of these may have to be dropped.
-pub(super) fn handle_greeting(parts: &Arc<NodeParts>, peer: &Greeting) {
+pub(super) fn handle_greeting(parts: &Arc<Opaque<NodeParts>>, peer: &Greeting) {
     let (Some(ours), Some(theirs)) = (parts.identity.cluster_summary(), &peer.member_of) else { return };
     match ours.meet(theirs) {
         MeetingOutcome::Compatible => {}
@@ -166,7 +167,7 @@ fn begin_leaving(parts: &NodeParts) -> bool {
 
 /// Checks that a node has dropped its cluster for this one. Both nodes may have had outdated information when they met, so
 /// that neither dropped its cluster. In that case they reconnect and exchange greetings again.
-async fn check_admitted(parts: Arc<NodeParts>, node: NodeBoot) {
+async fn check_admitted(parts: Arc<Opaque<NodeParts>>, node: NodeBoot) {
     tokio::time::sleep(ADMITTED_WITHIN).await;
     let snapshot = parts.view.snapshots.newest();
     let is_member =
@@ -178,7 +179,7 @@ async fn check_admitted(parts: Arc<NodeParts>, node: NodeBoot) {
 }
 
 /// Drops the cluster that this node founded, or the side that it was in, and requests admission to the other one.
-pub(super) async fn leave_cluster(parts: &Arc<NodeParts>, cluster: ClusterId) {
+pub(super) async fn leave_cluster(parts: &Arc<Opaque<NodeParts>>, cluster: ClusterId) {
     {
         // From here on no component receives a snapshot of this cluster.
         let _guard = parts.runtime.lock_delivery();
@@ -234,7 +235,7 @@ pub(super) async fn leave_cluster(parts: &Arc<NodeParts>, cluster: ClusterId) {
 }
 
 /// Sends these states to be merged, once this node is a member of the other side.
-async fn transfer_states(parts: Arc<NodeParts>, states: Vec<(PartitionId, Kind, Bytes)>) {
+async fn transfer_states(parts: Arc<Opaque<NodeParts>>, states: Vec<(PartitionId, Kind, Bytes)>) {
     let mut snapshots = parts.view.snapshots.subscribe();
     let is_member = |snapshot: &Option<Arc<Snapshot>>| {
         snapshot.as_ref().is_some_and(|snapshot| snapshot.names(&parts.id))
@@ -253,7 +254,7 @@ async fn transfer_states(parts: Arc<NodeParts>, states: Vec<(PartitionId, Kind, 
 }
 
 /// Founds another cluster, if the one that this node met disappears before it admits this node.
-async fn refound_cluster(parts: Arc<NodeParts>) {
+async fn refound_cluster(parts: Arc<Opaque<NodeParts>>) {
     let mut ticks = tokio::time::interval(CHECK_EVERY);
     let mut alone_since = Instant::now();
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -269,7 +270,7 @@ async fn refound_cluster(parts: Arc<NodeParts>) {
 
 /// Dials these addresses until a snapshot with other members lists this node. From then on the snapshot has the addresses. A
 /// node that founds a cluster without them dials them for as long as it runs, so that the two clusters meet.
-pub(super) async fn dial_members(parts: Arc<NodeParts>, members: Vec<String>) {
+pub(super) async fn dial_members(parts: Arc<Opaque<NodeParts>>, members: Vec<String>) {
     if members.is_empty() {
         return;
     }

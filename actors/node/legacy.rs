@@ -13,6 +13,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Version};
 
 use super::parts::NodeParts;
+use crate::opaque::Opaque;
 use crate::upkeep;
 
 const LOG_TARGET: &str = "tumen_actors::node::format_switch";
@@ -98,7 +99,7 @@ pub(super) fn disconnect_if_older(parts: &NodeParts, peer: &Greeting) {
 }
 
 /// Repeats the switch whenever this node has joined a side that was cut off during it.
-pub(super) async fn repeat_on_other_sides(parts: Arc<NodeParts>) {
+pub(super) async fn repeat_on_other_sides(parts: Arc<Opaque<NodeParts>>) {
     loop {
         upkeep::sleep(CHECK_EVERY).await;
         let has_missed = |snapshot: &Snapshot| {

@@ -11,6 +11,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 
 use super::parts::NodeParts;
+use crate::opaque::Opaque;
 use crate::transport::Service;
 
 /// Time that a lost member has for its replies. One that still runs rejects its calls, so their callers learn that nothing
@@ -28,7 +29,7 @@ const TAKEN_OVER: [Service; 6] = [
 ];
 
 /// Abandons the requests to each member that could serve in `previous` and is lost in `snapshot`.
-pub(super) fn handle_snapshot(parts: &Arc<NodeParts>, previous: &Snapshot, snapshot: &Snapshot) {
+pub(super) fn handle_snapshot(parts: &Arc<Opaque<NodeParts>>, previous: &Snapshot, snapshot: &Snapshot) {
     for member in previous.members.iter().filter(|member| member.status.may_serve()) {
         if *member.id() != parts.id && is_lost(member, snapshot) {
             parts.lifecycle.spawn(abandon_requests(Arc::clone(parts), member.id().clone()));
@@ -48,7 +49,7 @@ fn status_of(node: &NodeBoot, snapshot: &Snapshot) -> Option<Status> {
     snapshot.member(node.node.as_str()).filter(|member| member.id() == node).map(|member| member.status)
 }
 
-async fn abandon_requests(parts: Arc<NodeParts>, node: NodeBoot) {
+async fn abandon_requests(parts: Arc<Opaque<NodeParts>>, node: NodeBoot) {
     tokio::time::sleep(LAST_REPLIES_WITHIN).await;
     let status = parts.view.snapshots.newest().and_then(|snapshot| status_of(&node, &snapshot));
     // The member may be back, and have new calls.

@@ -17,6 +17,7 @@ use tumen_core::ids::Version;
 use super::link_reports::LinkReports;
 use super::parts::NodeParts;
 use crate::cluster::consensus;
+use crate::opaque::Opaque;
 use crate::upkeep;
 
 /// Interval between checks of the lease and the sessions. A node's information about an outage is at most this old.
@@ -30,7 +31,7 @@ const CHECK_INVARIANTS_EVERY: Duration = Duration::from_secs(5);
 const AT_REST_AFTER: Duration = Duration::from_secs(30);
 
 /// Checks this node's contact until it stops. A stopping node ends its own lease and sessions, which is no outage.
-pub(super) async fn follow_connectivity(parts: Arc<NodeParts>) {
+pub(super) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>) {
     let mut lease_watch = LeaseWatch::default();
     let mut link_reports = LinkReports::new();
     let mut reported_at = Moment::ZERO;
@@ -75,7 +76,7 @@ fn receives_snapshots(parts: &NodeParts, snapshot: &Snapshot) -> bool {
 }
 
 /// Checks those invariants that are not checked at each event, until the node stops.
-pub(super) async fn check_invariants(parts: Arc<NodeParts>, rebalance: RebalancePolicy) {
+pub(super) async fn check_invariants(parts: Arc<Opaque<NodeParts>>, rebalance: RebalancePolicy) {
     let mut ticks = upkeep::Ticks::every(CHECK_INVARIANTS_EVERY);
     let mut known = Version::ZERO;
     let mut since = Moment::ZERO;

@@ -23,6 +23,7 @@ use tumen_core::supervision::{ActorName, Role, Trouble};
 use super::parts::NodeParts;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::names::has_children_for_others;
+use crate::opaque::Opaque;
 use crate::supervision::Reported;
 use crate::{codec, transport, upkeep};
 
@@ -30,7 +31,7 @@ use crate::{codec, transport, upkeep};
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// Runs the checks until the node stops.
-pub(super) async fn follow(parts: Arc<NodeParts>) {
+pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>) {
     let mut starts = StartReports::default();
     let mut lacks = LackReports::default();
     let mut checked = None;

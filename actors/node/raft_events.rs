@@ -32,6 +32,7 @@ use crate::cluster::consensus::{self, Leadership};
 use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::cluster::pubsub::Hub;
 use crate::codec;
+use crate::opaque::Opaque;
 use crate::store::Store;
 use crate::transport::{self, Channel, Transport};
 use crate::upkeep;
@@ -50,7 +51,7 @@ const STORE_IDS_VALID_FOR: Duration = Duration::from_secs(5);
 const STORE_ID_WITHIN: Duration = Duration::from_millis(500);
 
 /// Starts the tasks that follow the events of the current Raft node. They end with it.
-pub(super) fn spawn_raft_tasks(parts: &Arc<NodeParts>) {
+pub(super) fn spawn_raft_tasks(parts: &Arc<Opaque<NodeParts>>) {
     let raft_node = parts.raft.load();
     let consensus = &raft_node.handle;
     let coordinator = parts.runtime.ports.coordinator.clone();
@@ -71,7 +72,7 @@ pub(super) fn spawn_raft_tasks(parts: &Arc<NodeParts>) {
 /// Stops this node's Raft node, and starts another one over the store that `open` returns, with its tasks. See
 /// [`CurrentRaftNode::replace`](super::raft_node::CurrentRaftNode::replace).
 pub(super) async fn replace_raft_node(
-    parts: &Arc<NodeParts>,
+    parts: &Arc<Opaque<NodeParts>>,
     open: impl FnOnce(&Store) -> Result<Store, StartError> + Send,
 ) -> Result<(), StartError> {
     parts.raft.replace(open).await?;
@@ -91,7 +92,7 @@ async fn watch_for_failure(lifecycle: Arc<Lifecycle>, raft_node: Arc<RaftNode>) 
 }
 
 /// Passes Raft's events to the components that need them.
-async fn follow_consensus(parts: Arc<NodeParts>, consensus: consensus::Handle) {
+async fn follow_consensus(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle) {
     let mut leadership = consensus.leadership();
     let mut snapshots = consensus.snapshots();
     let mut state = consensus.state();
@@ -201,7 +202,7 @@ async fn follow_acks(coordinator: ActorPort<AssignmentCoordinatorMsg>, consensus
 }
 
 /// While this node leads: ensures that the right nodes vote, in the right number, and announces the voters.
-async fn keep_voters(parts: Arc<NodeParts>, consensus: consensus::Handle) {
+async fn keep_voters(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle) {
     let mut leadership = consensus.leadership();
     let mut snapshots = parts.view.snapshots.subscribe();
     let mut store_ids = StoreIds::default();
@@ -267,7 +268,7 @@ async fn keep_voters(parts: Arc<NodeParts>, consensus: consensus::Handle) {
 /// The node has lost its voting right if its own log and the leader say so, and if it has received no leader's message for a
 /// while. A learner that is about to vote receives messages all the time. An error costs little: the node's votes stay in
 /// its store, and a leader's next message starts openraft again.
-async fn retire_when_not_voter(parts: Arc<NodeParts>, consensus: consensus::Handle) {
+async fn retire_when_not_voter(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle) {
     let mut ticks = upkeep::Ticks::every(CHECK_VOTING_RIGHT_EVERY);
     let mut checks = 0;
     let mut last_message = consensus.last_leader_message();

@@ -27,6 +27,7 @@ use super::parts::NodeParts;
 use super::{founding, raft_events};
 use crate::clock;
 use crate::cluster::consensus::{self, StoredRaftState};
+use crate::opaque::Opaque;
 use crate::private_files;
 use crate::store::{self, Store};
 
@@ -222,7 +223,7 @@ async fn survey_remains(
 /// Begins the cluster's next generation with this node alone. The operator confirms with `stopped` that all unreachable
 /// members are stopped. With `gives_up` the recovery proceeds even if another reachable node has newer data.
 pub(super) async fn recover(
-    parts: &Arc<NodeParts>,
+    parts: &Arc<Opaque<NodeParts>>,
     stopped: &BTreeSet<NodeName>,
     gives_up: bool,
 ) -> Result<Recovered, NotRecovered> {
@@ -332,7 +333,7 @@ fn set_aside_dir(parts: &NodeParts, lineage: Lineage) -> Option<PathBuf> {
 
 /// Returns true if a snapshot belongs to a later generation, which this node has not joined. The node must not apply it
 /// to its present data, and begins to join that generation.
-pub(super) fn is_succeeded_by(parts: &Arc<NodeParts>, snapshot: &Snapshot) -> bool {
+pub(super) fn is_succeeded_by(parts: &Arc<Opaque<NodeParts>>, snapshot: &Snapshot) -> bool {
     let theirs = Lineage::from(snapshot);
     if parts.identity.each_side_serves() || !lineage(parts).is_some_and(|ours| ours.is_succeeded_by(&theirs))
     {
@@ -357,7 +358,7 @@ fn back_up_votes(former: &Store, aside: Option<&Path>) -> Result<(), StartError>
 
 /// Handles a new session. Returns true if the peer belongs to a later generation of this node's cluster. This node then
 /// leaves its own generation, and joins the later one.
-pub(super) fn handle_greeting(parts: &Arc<NodeParts>, peer: &Greeting) -> bool {
+pub(super) fn handle_greeting(parts: &Arc<Opaque<NodeParts>>, peer: &Greeting) -> bool {
     let Some(summary) = &peer.member_of else { return false };
     let theirs = Lineage::from(summary);
     let succeeded = lineage(parts).is_some_and(|ours| ours.is_succeeded_by(&theirs));
@@ -368,7 +369,7 @@ pub(super) fn handle_greeting(parts: &Arc<NodeParts>, peer: &Greeting) -> bool {
 }
 
 /// Stops serving, sets this node's data aside, and joins the later generation.
-fn begin_joining(parts: &Arc<NodeParts>, theirs: Lineage, version: Version) {
+fn begin_joining(parts: &Arc<Opaque<NodeParts>>, theirs: Lineage, version: Version) {
     let Some(ours) = lineage(parts) else { return };
     if parts.lifecycle.is_stopping() || !parts.runtime.lease_guard.force_leaving() {
         return;
@@ -406,7 +407,7 @@ fn begin_joining(parts: &Arc<NodeParts>, theirs: Lineage, version: Version) {
 
 /// Leaves this node's cluster on an operator's order: the node sets its data aside, and joins the other cluster that it
 /// met. Returns false, and changes nothing, if it met none or is leaving its cluster already.
-pub(super) fn join_rival(parts: &Arc<NodeParts>) -> bool {
+pub(super) fn join_rival(parts: &Arc<Opaque<NodeParts>>) -> bool {
     let Some(rival) = parts.admission.rival() else { return false };
     if !parts.runtime.lease_guard.force_leaving() {
         return false;

@@ -10,6 +10,7 @@ use tumen_core::ids::ConfigVersion;
 
 use super::parts::NodeParts;
 use super::{ConfigFailure, Runtime};
+use crate::opaque::Opaque;
 
 impl Runtime {
     /// Replaces the record with the id `former`, or its absence, by `next`. Returns the version of the change.
@@ -30,7 +31,7 @@ impl Runtime {
 }
 
 /// Wakes the workers and the health monitor when a restore begins, advances or ends.
-pub(super) async fn follow(parts: Arc<NodeParts>) {
+pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>) {
     let mut restores = parts.runtime.lease_guard.restore_pause().subscribe();
     if restores.borrow().is_some() {
         restores.mark_changed();

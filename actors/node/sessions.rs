@@ -15,6 +15,7 @@ use super::{
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::lease_keeper::{self, LeaseKeeperMsg};
 use crate::codec;
+use crate::opaque::Opaque;
 use crate::partitions::partition_manager::PartitionManagerMsg;
 use crate::transport::{self, Channel};
 
@@ -27,7 +28,7 @@ const PROBE_AGAIN_AFTER: Duration = Duration::from_millis(2);
 const PROBE_AGAIN_MAX: Duration = Duration::from_millis(300);
 
 /// Registers all handlers, before any message can arrive.
-pub(super) fn register_handlers(parts: &Arc<NodeParts>) {
+pub(super) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
     let transport = &parts.transport;
     let weak_parts = Arc::downgrade(parts);
     let listener = Arc::new(move |event| {
@@ -47,7 +48,8 @@ pub(super) fn register_handlers(parts: &Arc<NodeParts>) {
                 // A node may request a lease only for itself.
                 Some(LeaseFrame::Request(request)) if request.from == session.peer => {
                     // A node of another side must leave that side before it requests a lease here.
-                    let is_foreign = |parts: Arc<NodeParts>| parts.identity.is_of_other_side(&session.peer);
+                    let is_foreign =
+                        |parts: Arc<Opaque<NodeParts>>| parts.identity.is_of_other_side(&session.peer);
                     if !weak_parts.upgrade().is_some_and(is_foreign) {
                         ports.coordinator.cast(AssignmentCoordinatorMsg::LeaseRequest(request));
                     }
@@ -129,7 +131,7 @@ pub(super) fn register_handlers(parts: &Arc<NodeParts>) {
     parts.runtime.exchange.connect(&parts.members);
 }
 
-fn handle_session(parts: &Arc<NodeParts>, event: transport::Event) {
+fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
     use transport::Event as Session;
 
     match event {
@@ -193,7 +195,7 @@ fn handle_session(parts: &Arc<NodeParts>, event: transport::Event) {
 /// Handles a refused connection. If no seed will ever admit this node, the node ends with the reason; otherwise it would
 /// look like a node that waits for others. A node that has belonged to a cluster continues, because it may still find
 /// members.
-fn handle_refused(parts: &Arc<NodeParts>, address: &str, refusal: &PeerRefusal) {
+fn handle_refused(parts: &Arc<Opaque<NodeParts>>, address: &str, refusal: &PeerRefusal) {
     let hopeless = parts.admission.handle_refused(address, refusal);
     if let Some(why) = hopeless
         && !parts.raft.belongs_to_cluster()
@@ -205,7 +207,7 @@ fn handle_refused(parts: &Arc<NodeParts>, address: &str, refusal: &PeerRefusal) 
 
 /// Handles the end of the leader's session. If the leader's process is certainly gone, this voter need not wait for the
 /// election timeout.
-fn probe_leader_crash(parts: &Arc<NodeParts>, node: NodeBoot) {
+fn probe_leader_crash(parts: &Arc<Opaque<NodeParts>>, node: NodeBoot) {
     let Some(snapshot) = parts.view.snapshots.newest() else { return };
     let Some(member) = snapshot.member(node.node.as_str()).filter(|member| *member.id() == node) else {
         return;
@@ -218,7 +220,7 @@ fn probe_leader_crash(parts: &Arc<NodeParts>, node: NodeBoot) {
 }
 
 /// Starts an election as soon as a dial proves that the leader's process has ended.
-async fn replace_crashed_leader(parts: Arc<NodeParts>, node: NodeBoot, address: String) {
+async fn replace_crashed_leader(parts: Arc<Opaque<NodeParts>>, node: NodeBoot, address: String) {
     // A dying process closes its listener last, shortly after its sessions, so the first dial may come too early.
     let mut wait = PROBE_AGAIN_AFTER;
     while parts.transport.probe(&address, PROBE_WITHIN).await != transport::Probe::Refused {

@@ -30,6 +30,7 @@ use super::parts::NodeParts;
 use super::raft_events;
 use super::sides::FormerSide;
 use crate::clock;
+use crate::opaque::Opaque;
 use crate::upkeep;
 
 /// Number of checks after which this node sends its side to every peer again.
@@ -42,7 +43,11 @@ const ACCEPT_LOSS_AFTER: Duration = Duration::from_secs(2);
 const ACCEPT_WITHIN: Duration = Duration::from_secs(10);
 
 /// Handles a new session with a peer.
-pub(super) fn handle_peer_up(parts: &Arc<NodeParts>, info: &NodeInfo, member_of: Option<ClusterSummary>) {
+pub(super) fn handle_peer_up(
+    parts: &Arc<Opaque<NodeParts>>,
+    info: &NodeInfo,
+    member_of: Option<ClusterSummary>,
+) {
     parts.sides.add_peer(info);
     handle_peer_side(parts, &info.id, member_of, true);
     parts.sides.announce_to(&info.id);
@@ -51,7 +56,7 @@ pub(super) fn handle_peer_up(parts: &Arc<NodeParts>, info: &NodeInfo, member_of:
 /// Handles a peer's message about the side that it belongs to. `None`: it belongs to none. `lists_me` is
 /// true if that side has this node as a member that may serve.
 pub(super) fn handle_peer_side(
-    parts: &Arc<NodeParts>,
+    parts: &Arc<Opaque<NodeParts>>,
     peer: &NodeBoot,
     side: Option<ClusterSummary>,
     lists_me: bool,
@@ -103,7 +108,7 @@ pub(super) fn is_evicted(parts: &NodeParts, before: Option<&Snapshot>, snapshot:
 
 /// Handles the removal of this node from its side, which considered it gone. The node leaves and joins again, with its
 /// present names and states.
-pub(super) fn handle_evicted(parts: &Arc<NodeParts>, snapshot: &Arc<Snapshot>) {
+pub(super) fn handle_evicted(parts: &Arc<Opaque<NodeParts>>, snapshot: &Arc<Snapshot>) {
     let Some(ours) = parts.identity.cluster_summary() else { return };
     tracing::warn!(
         node = %parts.id, cluster = %snapshot.cluster, version = %snapshot.version,
@@ -139,7 +144,7 @@ fn begin_moving(parts: &NodeParts, to: ClusterSummary) -> Option<ClusterId> {
 }
 
 /// Founds a cluster for this node's side: the next generation of the cluster that it is cut off from.
-async fn found_side(parts: &Arc<NodeParts>) {
+async fn found_side(parts: &Arc<Opaque<NodeParts>>) {
     let Some(ours) = parts.identity.cluster_summary() else { return };
     let id = ClusterId(clock::random_u64());
     let founded_at = parts.clock.unix();
@@ -179,7 +184,7 @@ async fn found_side(parts: &Arc<NodeParts>) {
 }
 
 /// Checks this node's side periodically, for as long as the node runs.
-pub(super) async fn follow(parts: Arc<NodeParts>) {
+pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>) {
     let mut side_monitor = SideMonitor::default();
     let mut pending_losses = PendingLosses::default();
     let mut announced = None;
@@ -237,7 +242,7 @@ struct PendingLosses {
 }
 
 impl PendingLosses {
-    fn check(&mut self, parts: &Arc<NodeParts>) {
+    fn check(&mut self, parts: &Arc<Opaque<NodeParts>>) {
         let now = parts.clock.now();
         let lost = parts.view.lost_partitions.current();
         self.since.retain(|(partition, epoch), _| lost.get(partition) == Some(epoch));

@@ -22,6 +22,7 @@ use crate::cluster::health_monitor::Health;
 use crate::cluster::pubsub::TopicEvent;
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
+use crate::opaque::Opaque;
 use crate::partitions::partition_manager::PartitionManagerMsg;
 use crate::partitions::router::RouterMsg;
 use crate::replication::Replication;
@@ -34,14 +35,14 @@ const PULL_WITHIN: Duration = Duration::from_secs(2);
 const ANNOUNCEMENTS_MAX: usize = 64;
 
 /// Handles a snapshot from another node.
-fn receive_snapshot(parts: &Arc<NodeParts>, snapshot: Arc<Snapshot>) {
+fn receive_snapshot(parts: &Arc<Opaque<NodeParts>>, snapshot: Arc<Snapshot>) {
     match snapshot.validate() {
         Ok(()) => accept_snapshot(parts, snapshot),
         Err(error) => tracing::warn!(version = %snapshot.version, %error, "invalid snapshot dropped"),
     }
 }
 
-fn accept_snapshot(parts: &Arc<NodeParts>, snapshot: Arc<Snapshot>) {
+fn accept_snapshot(parts: &Arc<Opaque<NodeParts>>, snapshot: Arc<Snapshot>) {
     if parts.identity.is_other_side(snapshot.cluster) || recovering::is_succeeded_by(parts, &snapshot) {
         return;
     }
@@ -52,13 +53,13 @@ fn accept_snapshot(parts: &Arc<NodeParts>, snapshot: Arc<Snapshot>) {
 
 /// Pulls the newest snapshot from the leader or another node. Does nothing if a pull for this version or a newer one is
 /// under way.
-pub(super) fn catch_up(parts: &Arc<NodeParts>, version: Version) {
+pub(super) fn catch_up(parts: &Arc<Opaque<NodeParts>>, version: Version) {
     if version > parts.view.applied_version(&parts.id) && parts.view.begin_pull(version) {
         parts.lifecycle.spawn(pull_snapshot(Arc::clone(parts), version));
     }
 }
 
-async fn pull_snapshot(parts: Arc<NodeParts>, version: Version) {
+async fn pull_snapshot(parts: Arc<Opaque<NodeParts>>, version: Version) {
     let leader = parts.view.leader();
     let others = parts.transport.sessions().into_iter().map(|session| session.peer.node);
     for node in leader.into_iter().chain(others).filter(|node| *node != parts.id.node) {
@@ -77,7 +78,7 @@ async fn pull_snapshot(parts: Arc<NodeParts>, version: Version) {
 }
 
 /// Handles the leaders' announcements.
-pub(super) async fn follow_announcements(parts: Arc<NodeParts>) {
+pub(super) async fn follow_announcements(parts: Arc<Opaque<NodeParts>>) {
     let mut announcements = parts.hub.subscribe(&assignments_topic(), ANNOUNCEMENTS_MAX);
     while let Some(event) = announcements.recv().await {
         // A missed snapshot is replaced by the next one, or pulled when a lease names its version.
@@ -93,7 +94,7 @@ pub(super) async fn follow_announcements(parts: Arc<NodeParts>) {
 }
 
 /// Passes each new snapshot to the components that apply it. The router and the partition manager receive the same one.
-pub(super) async fn follow_snapshots(parts: Arc<NodeParts>, mut snapshots: Receiver<Arc<Snapshot>>) {
+pub(super) async fn follow_snapshots(parts: Arc<Opaque<NodeParts>>, mut snapshots: Receiver<Arc<Snapshot>>) {
     let mut previous: Option<Arc<Snapshot>> = None;
     loop {
         let snapshot = match snapshots.recv().await {

@@ -24,6 +24,7 @@ use crate::cluster::membership::Membership;
 use crate::cluster::pubsub::PubSub;
 use crate::entities::EntityWorker;
 use crate::node_supervisor::{ChildSpec, NodeSupervisor, StartError, SupervisorSpec};
+use crate::opaque::Opaque;
 use crate::partitions::partition_manager::{PartitionManager, PartitionManagerMsg};
 use crate::partitions::router::{RouterActor, RouterMsg};
 use crate::supervision::RuntimeActor;
@@ -61,7 +62,7 @@ impl PlaceInTree {
 
 /// Starts the actors. At every start and restart, an actor registers with its port and receives the current state.
 pub(super) async fn start(
-    parts: &Arc<NodeParts>,
+    parts: &Arc<Opaque<NodeParts>>,
     actors: ActorSettings,
 ) -> Result<NodeSupervisor, StartError> {
     let actors = Arc::new(actors);
@@ -102,7 +103,11 @@ pub(super) async fn start(
     .await
 }
 
-async fn start_lease_keeper(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: PlaceInTree) -> StartResult {
+async fn start_lease_keeper(
+    parts: Arc<Opaque<NodeParts>>,
+    _: Arc<ActorSettings>,
+    place: PlaceInTree,
+) -> StartResult {
     let coordinator = parts.runtime.ports.coordinator.clone();
     let me = parts.id.clone();
     let to_self = Arc::new(move |frame| {
@@ -144,7 +149,7 @@ async fn start_lease_keeper(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place:
 }
 
 async fn start_membership(
-    parts: Arc<NodeParts>,
+    parts: Arc<Opaque<NodeParts>>,
     actors: Arc<ActorSettings>,
     place: PlaceInTree,
 ) -> StartResult {
@@ -155,14 +160,18 @@ async fn start_membership(
     Ok(membership.get_cell())
 }
 
-async fn start_pubsub(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: PlaceInTree) -> StartResult {
+async fn start_pubsub(
+    parts: Arc<Opaque<NodeParts>>,
+    _: Arc<ActorSettings>,
+    place: PlaceInTree,
+) -> StartResult {
     let pubsub = PubSub::new(parts.hub.clone(), parts.members.clone());
     let pubsub = place.spawn(pubsub).await?;
     Ok(pubsub.get_cell())
 }
 
 async fn start_coordinator(
-    parts: Arc<NodeParts>,
+    parts: Arc<Opaque<NodeParts>>,
     actors: Arc<ActorSettings>,
     place: PlaceInTree,
 ) -> StartResult {
@@ -195,7 +204,11 @@ async fn start_coordinator(
     Ok(coordinator.get_cell())
 }
 
-async fn start_manager(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, place: PlaceInTree) -> StartResult {
+async fn start_manager(
+    parts: Arc<Opaque<NodeParts>>,
+    actors: Arc<ActorSettings>,
+    place: PlaceInTree,
+) -> StartResult {
     let runtime = &parts.runtime;
     let lease_guard = runtime.lease_guard.clone();
     let replication = runtime.replication.clone();
@@ -229,7 +242,11 @@ async fn start_manager(parts: Arc<NodeParts>, actors: Arc<ActorSettings>, place:
     Ok(manager.get_cell())
 }
 
-async fn start_router(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: PlaceInTree) -> StartResult {
+async fn start_router(
+    parts: Arc<Opaque<NodeParts>>,
+    _: Arc<ActorSettings>,
+    place: PlaceInTree,
+) -> StartResult {
     let router = RouterActor::new(parts.runtime.router.clone());
     let router = place.spawn(router).await?;
     parts.runtime.ports.router.attach(router.clone());
@@ -239,7 +256,11 @@ async fn start_router(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Place
     Ok(router.get_cell())
 }
 
-async fn start_registry(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: PlaceInTree) -> StartResult {
+async fn start_registry(
+    parts: Arc<Opaque<NodeParts>>,
+    _: Arc<ActorSettings>,
+    place: PlaceInTree,
+) -> StartResult {
     let registry = parts.runtime.names.registry_actor();
     let registry = place.spawn(registry).await?;
     parts.runtime.names.registry_port().attach(registry.clone());
@@ -250,7 +271,7 @@ async fn start_registry(parts: Arc<NodeParts>, _: Arc<ActorSettings>, place: Pla
 }
 
 async fn start_distributed_supervisor(
-    parts: Arc<NodeParts>,
+    parts: Arc<Opaque<NodeParts>>,
     _: Arc<ActorSettings>,
     place: PlaceInTree,
 ) -> StartResult {
@@ -264,7 +285,7 @@ async fn start_distributed_supervisor(
 }
 
 async fn start_health_monitor(
-    parts: Arc<NodeParts>,
+    parts: Arc<Opaque<NodeParts>>,
     actors: Arc<ActorSettings>,
     place: PlaceInTree,
 ) -> StartResult {

@@ -8,6 +8,7 @@ use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
 use tumen_core::ids::PartitionId;
 
 use super::parts::NodeParts;
+use crate::opaque::Opaque;
 use crate::replication::Replication;
 use crate::upkeep;
 
@@ -20,7 +21,7 @@ const REPORT_WITHIN: Duration = Duration::from_secs(2);
 const REQUESTS_MAX: usize = 32;
 
 /// Deletes each unneeded replica once its primary confirms that other replicas have its data.
-pub(super) async fn delete_replaced(parts: Arc<NodeParts>) {
+pub(super) async fn delete_replaced(parts: Arc<Opaque<NodeParts>>) {
     loop {
         upkeep::sleep(CHECK_EVERY).await;
         let unneeded = stream::iter(parts.runtime.replication.uncounted().unneeded_replicas());

@@ -58,6 +58,7 @@ use super::worker_table::WorkerTable;
 use crate::calls::call_durations::CallDurations;
 use crate::calls::worker::{Kinds, KindsByGroup};
 use crate::cluster::lease_guard::LeaseGuard;
+use crate::opaque::Opaque;
 use crate::transport::{Service, Transport};
 use crate::{codec, watch};
 
@@ -78,7 +79,7 @@ pub struct RunningWorkers {
 /// Sends messages to the workers of all partitions. Cheap to clone.
 #[derive(Clone)]
 pub struct Router {
-    shared: Arc<RouterParts>,
+    shared: Arc<Opaque<RouterParts>>,
 }
 
 struct RouterParts {

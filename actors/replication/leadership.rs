@@ -36,6 +36,7 @@ use super::replica_table::ReplicaTable;
 use super::replica_table::reports::alive_nodes;
 use super::stalled_disks::{Placement, StalledDisks};
 use super::store::storage::ReplicaStorage;
+use crate::opaque::Opaque;
 
 /// Maximum time for which a released partition waits until other replicas have its log. After it the epoch is released
 /// anyway.
@@ -49,7 +50,7 @@ pub(crate) struct Leadership {
     driver: Arc<Driver>,
     stalled_disks: Arc<StalledDisks>,
     floors: Arc<Floors>,
-    log_services: Arc<LogServices>,
+    log_services: Arc<Opaque<LogServices>>,
 }
 
 impl Leadership {
@@ -60,7 +61,7 @@ impl Leadership {
         driver: &Arc<Driver>,
         stalled_disks: &Arc<StalledDisks>,
         floors: &Arc<Floors>,
-        log_services: &Arc<LogServices>,
+        log_services: &Arc<Opaque<LogServices>>,
     ) -> Self {
         Self {
             local: Arc::clone(local),

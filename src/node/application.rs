@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::SetOnce;
 use tumen_actors::entities::EntityKind;
+use tumen_actors::opaque::Opaque;
 
 use super::handle::{Inner, Node};
 use super::resources::Providers;
@@ -32,7 +33,7 @@ pub(crate) struct Application {
 
 /// The node of a registration. Actors wait for it, because the runtime starts before the node's handle exists.
 #[derive(Clone, Default)]
-pub(crate) struct NodeCell(Arc<SetOnce<Weak<Inner>>>);
+pub(crate) struct NodeCell(Arc<SetOnce<Weak<Opaque<Inner>>>>);
 
 /// The node in an actor's context. Only unit tests run an actor without one.
 #[derive(Default)]

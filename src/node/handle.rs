@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tumen_actors::names::Names;
 use tumen_actors::node::{NotReady, Runtime};
+use tumen_actors::opaque::Opaque;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::{NodeBoot, NodeName};
 
@@ -51,7 +52,7 @@ const HTTP_STOP_MIN: Duration = Duration::from_millis(500);
 /// A process has at most one node on the real network.
 #[derive(Clone)]
 pub struct Node {
-    pub(super) inner: Arc<Inner>,
+    pub(super) inner: Arc<Opaque<Inner>>,
 }
 
 pub(super) struct Inner {

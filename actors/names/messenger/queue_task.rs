@@ -25,7 +25,7 @@ const YIELDS_AFTER: u32 = 64;
 
 /// Task of one queue. It runs until no message waits.
 pub(super) async fn run_queue(messenger: Messenger, name: Name, queue: Arc<NameQueue>) {
-    let MessengerParts { table, clock, wakeups, .. } = &*messenger.shared;
+    let MessengerParts { table, clock, wakeups, .. }: &MessengerParts = &messenger.shared;
     let mut wakeups = wakeups.subscribe();
     let mut pause = RETRY_PAUSES.first;
     let mut retry_at = Instant::now() + pause;

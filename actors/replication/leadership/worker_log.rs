@@ -20,6 +20,7 @@ use tumen_core::time::Moment;
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::state_machine::{ChangeBuffer, DurableLog, StateMachine};
 use crate::codec;
+use crate::opaque::Opaque;
 use crate::replication::capacity_guard::CapacityGuard;
 use crate::replication::driver::Driver;
 use crate::replication::local_node::LocalNode;
@@ -31,7 +32,7 @@ use crate::replication::store::storage::ReplicaStorage;
 /// Access of a worker to its partition's log, under one fence.
 #[derive(Clone)]
 pub struct WorkerLog {
-    services: Arc<LogServices>,
+    services: Arc<Opaque<LogServices>>,
     replica: Arc<LocalReplica>,
     fence: Fence,
     /// Index of the worker's kind in this program.
@@ -88,7 +89,7 @@ pub struct RunningRequest<'a> {
 
 impl WorkerLog {
     pub(super) fn new(
-        services: Arc<LogServices>,
+        services: Arc<Opaque<LogServices>>,
         replica: Arc<LocalReplica>,
         fence: Fence,
         kind: KindIndex,
