@@ -28,6 +28,7 @@ use std::sync::atomic::AtomicU64;
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
+use tumen_base::task;
 use tumen_core::ids::{Boot, PartitionId};
 use tumen_core::partitions::replication::WriteNumber;
 use tumen_core::storage::Writes;
@@ -141,7 +142,7 @@ impl<R: Journaled> Journal<R> {
             job(self)
         } else {
             let journal = Arc::clone(self);
-            let running = tokio::task::spawn_blocking(move || {
+            let running = task::spawn_blocking_io(move || {
                 let _running = journal.activity.begin();
                 job(&journal)
             });

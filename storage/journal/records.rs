@@ -259,7 +259,7 @@ impl StoredContents {
             self.record_starts.pop_front();
             cut = true;
         }
-        if let Some(first) = self.record_starts.front().filter(|_| cut) {
+        if cut && let Some(first) = self.record_starts.front() {
             batch = batch.remove(Space::ReplicaLogs, log_key(partition, 0)..log_key(partition, *first));
         }
         let state = self.state_at(write.snapshot_position);
@@ -350,7 +350,10 @@ pub fn decode_write(mut bytes: Bytes) -> Option<(PartitionId, DiskWrite<Bytes>, 
     while bytes.has_remaining() {
         entries.push(take_entry(&mut bytes)?);
     }
-    (record.end == truncate_after + entries.len() as u64).then_some(())?;
+    if record.end != truncate_after + entries.len() as u64 {
+        return None;
+    }
+
     let write = DiskWrite {
         number: WriteNumber::default(),
         id: record.id,

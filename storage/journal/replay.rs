@@ -348,7 +348,9 @@ fn read_head(mut bytes: &[u8], salt: u64, number: u64) -> Option<(PartitionId, u
     let head = next()?;
     let contents = next()?;
     let key = bytes.get(..KEY_LEN)?;
-    (len >= KEY_LEN && head == segments::head_checksum(salt, number, len, key)).then_some(())?;
+    if len < KEY_LEN || head != segments::head_checksum(salt, number, len, key) {
+        return None;
+    }
     Some((records::partition_of(key)?, len, contents))
 }
 

@@ -24,6 +24,7 @@ use redb::{
 use tokio::sync::{mpsc, oneshot};
 use tumen_base::histogram::{BUCKET_BOUNDS_US, Histogram};
 use tumen_base::private_files;
+use tumen_base::task;
 use tumen_core::ids::Boot;
 
 use super::activity::Activity;
@@ -196,7 +197,7 @@ impl Disk {
         let thread = self.thread.lock().take();
         if let Some(thread) = thread {
             // The thread has answered, and returns immediately.
-            let _ = tokio::task::spawn_blocking(move || thread.join()).await;
+            let _ = task::spawn_blocking_io(move || thread.join()).await;
         }
         result
     }

@@ -107,7 +107,10 @@ impl Memory {
         let state = self.open()?;
         let mut found = Vec::new();
         let mut size = 0;
-        let Some(records) = state.spaces.get(&space).filter(|_| keys.start < keys.end) else {
+        if keys.start >= keys.end {
+            return Ok(found);
+        }
+        let Some(records) = state.spaces.get(&space) else {
             return Ok(found);
         };
         for (key, value) in records.range(keys) {

@@ -117,7 +117,10 @@ impl Cell {
 
     /// The collection whose older items it hides.
     pub(super) fn cleared(&self) -> Option<CollectionId> {
-        collection_of(&self.key).filter(|_| self.key.get(COLLECTION_LEN..) == Some(&[0]))
+        if self.key.get(COLLECTION_LEN..) != Some(&[0]) {
+            return None;
+        }
+        collection_of(&self.key)
     }
 
     /// The write that has the same effect. `None`: the cell is derived, damaged, or has a later format.

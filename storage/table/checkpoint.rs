@@ -274,8 +274,10 @@ impl<'a> Checkpoint<'a> {
 
     /// The search begins at the former first reminder, so it passes each deletion once.
     fn find_first_due(&mut self) -> Result<()> {
-        let time_of =
-            |key: &[u8]| cell::time_and_id(key).filter(|_| key[0] == cell::DUE).map(|(time, _)| time);
+        let time_of = |key: &[u8]| {
+            let (time, _) = cell::time_and_id(key)?;
+            if key[0] == cell::DUE { Some(time) } else { None }
+        };
         let added =
             self.derived.iter().filter(|(_, value)| value.is_some()).find_map(|(key, _)| time_of(key));
         let mut kept = None;
@@ -290,7 +292,9 @@ impl<'a> Checkpoint<'a> {
             };
         }
         self.totals.first_due = added.into_iter().chain(kept).min();
-        self.totals.scheduled_max.take_if(|_| self.totals.first_due.is_none());
+        if self.totals.first_due.is_none() {
+            self.totals.scheduled_max = None;
+        }
         Ok(())
     }
 }

@@ -186,7 +186,7 @@ impl Readable {
             |error: &TableError| error.is_damage() || error.is_fault() && self.has_read_errors();
         let value = match stored::newest(&self.runs, &cell.key) {
             Err(error) if is_expected(&error) && self.missing.contains(&cell.key) => {
-                cell.value.filter(|_| self.older_rows == OlderRows::Include)
+                if self.older_rows == OlderRows::Include { cell.value } else { None }
             }
             value => value?,
         };

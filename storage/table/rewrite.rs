@@ -67,11 +67,11 @@ impl Rewrite {
         let is_unchanged =
             contents.rows.stored.as_ref().is_some_and(|it| it.checkpoints == present.checkpoints);
         // A running checkpoint has computed its totals from the old files.
-        let Some(written) =
-            self.written.stored.as_ref().filter(|_| is_unchanged && contents.rows.frozen.is_none())
-        else {
+        if !is_unchanged || contents.rows.frozen.is_some() {
             return Ok(Some(self));
-        };
+        }
+        let Some(written) = &self.written.stored else { return Ok(Some(self)) };
+
         let mut next = Stored::clone(written);
         // A higher count makes lookups and scans discard what they have read from the old files.
         next.checkpoints = present.checkpoints + 1;

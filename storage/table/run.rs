@@ -156,7 +156,9 @@ impl Merged {
     fn take_next(&mut self) -> Result<Option<(Cell, usize)>> {
         for (next, rest) in self.sources.iter_mut().filter(|(next, _)| next.is_none()) {
             *next = rest.as_mut().and_then(Iterator::next).transpose()?;
-            rest.take_if(|_| next.is_none());
+            if next.is_none() {
+                *rest = None;
+            }
         }
         let mut best: Option<(usize, Cell)> = None;
         for at in 0..self.sources.len() {

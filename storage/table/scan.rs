@@ -93,13 +93,18 @@ impl<K: Keyspace> Scan<K> {
         let table = self.table.clone();
         let reader = loop {
             let reader = table.read();
-            let stored = reader
-                .stored()
-                .filter(|_| self.space.collection().is_none_or(|id| reader.has_items_in_files(id)));
+            let mut stored = reader.stored();
+            if stored.is_some() && self.space.collection().is_some_and(|id| !reader.has_items_in_files(id)) {
+                stored = None;
+            }
             self.in_files
                 .take_if(|known| stored.is_none_or(|stored| stored.checkpoints != known.checkpoints));
             let is_read = self.in_files.as_ref().is_some_and(|it| !it.read.is_empty() || it.unread.is_none());
-            let Some(stored) = stored.filter(|_| !is_read).cloned() else { break reader };
+            if is_read {
+                break reader;
+            }
+
+            let Some(stored) = stored.cloned() else { break reader };
             // Writes must not wait for the disk. The next round discards these rows if a checkpoint ends meanwhile.
             drop(reader);
             self.read_files(&stored, bounds)?;
@@ -117,9 +122,8 @@ impl<K: Keyspace> Scan<K> {
         let rows: Vec<_> = rows.take(self.step).cloned().collect();
         drop(reader);
 
-        if let Some(last) =
-            rows.last().filter(|_| rows.len() == self.step).or(last_read).map(|row| Key::from(row.key()))
-        {
+        let last = if rows.len() == self.step { rows.last() } else { None };
+        if let Some(last) = last.or(last_read).map(|row| Key::from(row.key())) {
             let is_left = |row: &mut K::Row| cell::is_reached(row.key(), Excluded(&last), self.is_descending);
             while self.in_files.as_mut().and_then(|it| it.read.pop_front_if(|row| !is_left(row))).is_some() {}
             self.bounds = Some(if self.is_descending {
@@ -164,9 +168,10 @@ impl<K: Keyspace> Scan<K> {
         let prefix = self.space.prefix();
         let collection = self.space.collection();
         let runs = collection.map_or(Ok(&*stored.runs), |id| stored.runs_of(id))?;
-        let stretch = collection
-            .filter(|_| stored.readable.is_none())
-            .map(|id| Stretch::new(id, bounds, is_descending));
+        let stretch = match collection {
+            Some(id) if stored.readable.is_none() => Some(Stretch::new(id, bounds, is_descending)),
+            _ => None,
+        };
         let dead_ranges = self.table.lock().rows.dead_ranges.clone();
         let unread: Cells = match dead_ranges.zip(stretch.as_ref()) {
             None => stored.range_with_deletions(runs, &prefix, bounds, is_descending),

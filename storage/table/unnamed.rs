@@ -52,7 +52,11 @@ impl UnnamedFiles {
         own.iter().find(|file| file.key.is_some())?;
         // Unlike times, versions survive merges and copies.
         let has_versions = own.iter().all(|file| file.version.is_some());
-        own.sort_by_key(|file| Reverse((file.version.filter(|_| has_versions), file.modified)));
+        if has_versions {
+            own.sort_by_key(|file| Reverse((file.version, file.modified)));
+        } else {
+            own.sort_by_key(|file| Reverse(file.modified));
+        }
         let runs = own.iter().map(|file| Arc::clone(&file.run)).collect();
         Some(Rows::of(Arc::new(Stored { runs, ..Stored::empty(&self.files) })))
     }

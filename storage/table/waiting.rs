@@ -38,7 +38,8 @@ pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
 pub fn from_caches<T>(work: impl FnOnce() -> T) -> Option<T> {
     let outer = HAS_MISSED.replace(Some(false));
     let _restore = Restore(|| HAS_MISSED.set(outer.map(|missed| missed || HAS_MISSED.get() == Some(true))));
-    Some(work()).filter(|_| HAS_MISSED.get() == Some(false))
+    let result = work();
+    if HAS_MISSED.get() == Some(false) { Some(result) } else { None }
 }
 
 /// Returns whether this thread is within [`from_caches`].
@@ -56,7 +57,11 @@ pub(super) fn missed() -> TableError {
 impl Table {
     /// Runs a job on a reader thread if the table has files, and otherwise immediately.
     pub async fn run<T: Send + 'static>(&self, job: impl FnOnce(&Self) -> T + Send + 'static) -> T {
-        let files = self.read().stored().filter(|_| !MAY_BLOCK.get()).map(|stored| Arc::clone(&stored.files));
+        if MAY_BLOCK.get() {
+            return job(self);
+        }
+
+        let files = self.read().stored().map(|stored| Arc::clone(&stored.files));
         let Some(files) = files else { return job(self) };
         let table = self.clone();
         files.read(move || job(&table)).await

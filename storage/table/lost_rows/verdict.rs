@@ -73,8 +73,9 @@ impl Sources<'_> {
         let own = versions.iter().filter(|version| (self.has)(version.origin.source));
         let (given_up, kept): (Vec<&Version>, Vec<&Version>) = own.partition(|it| it.origin.branch.is_some());
         // The two kinds of loss are undone one after the other: first the rows, then the entries.
-        let mut best =
-            kept.first().filter(|_| present.value.is_none() && self.was_given_up(&present.key, versions));
+        let is_row_lost =
+            !kept.is_empty() && present.value.is_none() && self.was_given_up(&present.key, versions);
+        let mut best = if is_row_lost { kept.first() } else { None };
         if let Some(lost) = given_up.first() {
             let current = best.map_or_else(|| present.clone(), |version| version.to_cell(present));
             let fork = lost.origin.branch.map_or(0, |branch| branch.after);

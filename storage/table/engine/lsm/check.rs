@@ -52,7 +52,7 @@ pub(super) fn check(engine: &LsmEngine, id: u64, len: u64) -> Result<Option<Rema
     }
     let opened = fault.note(open(&path))?;
     // A file that somebody has removed keeps its bytes while it is open.
-    let removed = shared.descriptors.access_for_table(&(0, id).into()).filter(|_| opened.is_none());
+    let removed = if opened.is_none() { shared.descriptors.access_for_table(&(0, id).into()) } else { None };
     let Some(file) = opened.as_ref().or(removed.as_ref()) else { return Ok(fault.0.map(Remains::none)) };
     let pieces = Blocks { path: &path, file }.check(table.as_ref(), &mut fault)?;
     let read_block = move |offset| {
