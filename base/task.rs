@@ -1,14 +1,38 @@
-//! Start of tasks.
+//! Starts tasks and joins futures.
+//!
+//! The code of tokio and futures is large, and is compiled again for each type of future, closure and result. These
+//! functions erase those types, for the price of an allocation or two.
 
+use std::any::Any;
 use std::future::Future;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
+
+type AnyOutput = Box<dyn Any + Send>;
+type AnyJob = Box<dyn FnOnce() -> AnyOutput + Send>;
+
+/// A blocking job, whose result can be awaited. The job continues if this is dropped.
+#[derive(Debug)]
+pub struct BlockingJob<T> {
+    task: JoinHandle<AnyOutput>,
+    output: PhantomData<fn() -> T>,
+}
+
+impl<T: 'static> Future for BlockingJob<T> {
+    type Output = Result<T, JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.task.poll_unpin(cx).map_ok(|output| *output.downcast().expect("the job returns this type"))
+    }
+}
 
 /// Starts a task as [`tokio::spawn`] does.
-///
-/// The future is boxed, so that tokio's code for tasks is compiled once for each output type and not for each future.
 pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     tokio::spawn(future.boxed())
 }
@@ -23,8 +47,42 @@ pub fn spawn_on<T: Send + 'static>(
 
 /// Runs a long computation as [`tokio::task::spawn_blocking`] does. A simulation runs it on its own thread, because the end of
 /// another thread would come at a different point in each run.
-pub fn spawn_blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub fn spawn_blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> BlockingJob<T> {
+    BlockingJob { task: spawn_any_job(Box::new(|| Box::new(job()))), output: PhantomData }
+}
+
+fn spawn_any_job(job: AnyJob) -> JoinHandle<AnyOutput> {
     if crate::clock::is_seeded() { spawn(async move { job() }) } else { tokio::task::spawn_blocking(job) }
+}
+
+/// As [`spawn_blocking`], but on another thread in a simulation too: for a job that waits for real files, sockets or threads.
+pub fn spawn_blocking_io<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> BlockingJob<T> {
+    let job: AnyJob = Box::new(|| Box::new(job()));
+    BlockingJob { task: tokio::task::spawn_blocking(job), output: PhantomData }
+}
+
+/// Runs the futures side by side, and returns their results in their order.
+pub fn join_all<'a, T: Send + 'a>(
+    futures: impl IntoIterator<Item = impl Future<Output = T> + Send + 'a>,
+) -> BoxFuture<'a, Vec<T>> {
+    let mut boxed = Vec::new();
+    for future in futures {
+        boxed.push(future.boxed());
+    }
+    Box::pin(join_boxed(boxed))
+}
+
+async fn join_boxed<T: Send>(futures: Vec<BoxFuture<'_, T>>) -> Vec<T> {
+    let mut outputs = Vec::new();
+    outputs.resize_with(futures.len(), || None);
+
+    let mut storing = Vec::new();
+    for (future, output) in futures.into_iter().zip(&mut outputs) {
+        storing.push(async move { *output = Some(future.await) }.boxed());
+    }
+    futures_util::future::join_all(storing).await;
+
+    outputs.into_iter().map(|output| output.expect("each future has ended")).collect()
 }
 
 /// Runs `future` in the present task, but the tasks, timers and sockets that it creates belong to `runtime`.
@@ -35,4 +93,22 @@ pub async fn in_runtime<T>(runtime: Handle, future: impl Future<Output = T>) -> 
         future.as_mut().poll(cx)
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_blocking_job_returns_its_result_or_its_panic() {
+        assert_eq!(spawn_blocking(|| "seven").await.unwrap(), "seven");
+        assert!(spawn_blocking_io::<()>(|| panic!("on purpose")).await.unwrap_err().is_panic());
+    }
+
+    #[tokio::test]
+    async fn joined_futures_run_side_by_side_and_keep_their_order() {
+        let barrier = &tokio::sync::Barrier::new(100);
+        let numbers = (0..100).map(|number| barrier.wait().map(move |_| number));
+        assert_eq!(join_all(numbers).await, Vec::from_iter(0..100));
+    }
 }

@@ -32,6 +32,7 @@ mod events;
 mod exchange;
 mod founding;
 mod guard;
+mod handlers;
 mod head_timer;
 mod health;
 mod kv;

@@ -9,7 +9,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tumen_core::names::{ActorAddress, Name};
 use tumen_core::partitions::request::{MessageId, Reply};
 
@@ -105,6 +104,6 @@ impl Exchange {
                 (member, reply)
             }
         });
-        join_all(calls).await
+        task::join_all(calls).await
     }
 }

@@ -553,7 +553,7 @@ fn stop_unreported(state: &mut DistributedSupervisorState, done: oneshot::Sender
         running.stop(false);
     }
     task::spawn(async move {
-        futures_util::future::join_all(children.iter().map(|child| child.wait(None))).await;
+        task::join_all(children.iter().map(|child| child.wait(None))).await;
         drop(done);
     });
 }

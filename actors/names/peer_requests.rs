@@ -114,7 +114,7 @@ impl PeerRequests {
                 tokio::time::sleep(RETRY_AFTER).await;
             }
         });
-        let all = futures_util::future::join_all(confirmations);
+        let all = task::join_all(confirmations);
         tokio::time::timeout_at(deadline, all).await.map(drop).map_err(|_| NameFailure::NotVisible)
     }
 

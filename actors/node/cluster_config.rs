@@ -16,7 +16,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use futures_util::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -476,7 +475,7 @@ impl ClusterConfig {
     pub(super) async fn pull_from_peers(&self, cluster: ClusterId) {
         let peers: Vec<NodeName> =
             self.transport.sessions().into_iter().map(|session| session.peer.node).collect();
-        join_all(peers.iter().map(|peer| self.pull_from(peer, cluster, PULL_FROM_PEERS_WITHIN))).await;
+        task::join_all(peers.iter().map(|peer| self.pull_from(peer, cluster, PULL_FROM_PEERS_WITHIN))).await;
     }
 
     fn lock_announced_version(&self) -> MutexGuard<'_, Option<ConfigVersion>> {

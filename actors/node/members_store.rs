@@ -19,6 +19,7 @@ use tumen_core::ids::{ClusterName, NodeBoot, NodeName};
 
 use crate::cluster::membership::Members;
 use crate::cluster::snapshots::Snapshots;
+use crate::task;
 use crate::{private_files, store};
 
 /// The most bytes of the file that are read.
@@ -133,7 +134,7 @@ pub(super) async fn follow(
                 let file = file.clone();
                 let members = now.clone();
                 let done =
-                    tokio::task::spawn_blocking(move || file.write(members).map_err(|why| (why, file.path)))
+                    task::spawn_blocking_io(move || file.write(members).map_err(|why| (why, file.path)))
                         .await;
                 if let Ok(Err((error, path))) = done {
                     tracing::warn!(

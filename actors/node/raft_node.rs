@@ -215,7 +215,7 @@ impl CurrentRaftNode {
     pub(super) async fn copy_votes(&self, dir: &Path) -> Result<(), StoreError> {
         let store = self.store();
         let dir = dir.to_owned();
-        tokio::task::spawn_blocking(move || store.copy_to(&dir)).await.unwrap_or(Err(StoreError::Closed))
+        task::spawn_blocking_io(move || store.copy_to(&dir)).await.unwrap_or(Err(StoreError::Closed))
     }
 
     /// Returns the control state that this node's store contains.

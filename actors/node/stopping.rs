@@ -11,7 +11,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use tumen_core::cluster::coordinator::Departure;
 use tumen_core::cluster::member::Status;
@@ -25,6 +24,7 @@ use super::parts::NodeParts;
 use super::raft_events::StoreIds;
 use crate::names::Names;
 use crate::partitions::stop_hooks;
+use crate::task;
 use crate::transport::Transport;
 
 /// Time for the last lease request to reach the leader, before the sessions end.
@@ -134,7 +134,7 @@ async fn wait_for_stopping_peers(parts: &NodeParts) {
     loop {
         let probes =
             partitions.iter().map(|partition| parts.runtime.router.running_workers(*partition, PROBE_WITHIN));
-        let mut answers = join_all(probes).await.into_iter();
+        let mut answers = task::join_all(probes).await.into_iter();
         partitions.retain(|_| answers.next().is_some_and(|answer| answer.is_ok()));
 
         // A node that inherits a partition after its hooks serves it until it ends. Such nodes would wait for themselves, or

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_core::cluster::member::Member;
 use tumen_core::cluster::release::Release;
@@ -16,6 +16,7 @@ use tumen_core::partitions::replication::{LossNotAccepted, SealProgress, State};
 
 use super::Runtime;
 use super::leader_requests::{LocalAnswers, send_request};
+use crate::task;
 
 /// Maximum waits for the lists and for the seals. Together they are shorter than the leader's wait for the primary.
 const LIST_WITHIN: Duration = Duration::from_secs(1);
@@ -65,7 +66,7 @@ impl LocalAnswers {
         }
         self.replication
             .leadership()
-            .handle_holders(partition, join_all(requests).await.into_iter().flatten().collect());
+            .handle_holders(partition, task::join_all(requests).await.into_iter().flatten().collect());
 
         let deadline = Instant::now() + SEAL_WITHIN;
         loop {

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -729,7 +728,7 @@ impl Actor for PartitionManager {
         let slots: Vec<Arc<WorkerSlot>> =
             state.running.values().filter_map(|running| running.slot.clone()).collect();
         self.worker_table.close_all();
-        join_all(slots.iter().map(|slot| stop_hooks::stop_actors(slot))).await;
+        task::join_all(slots.iter().map(|slot| stop_hooks::stop_actors(slot))).await;
         Ok(())
     }
 }

@@ -12,7 +12,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tumen_core::ids::GroupId;
@@ -23,6 +22,7 @@ use super::worker_table::{Mailbox, WorkerSlot, WorkerTable};
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::calls::state_machine::DurableLog;
 use crate::cluster::lease_guard::LeaseGuard;
+use crate::task;
 
 /// Maximum wait until other replicas have the changes of the hooks. Their nodes may be stopping too.
 const REPLICATE_WITHIN: Duration = Duration::from_millis(250);
@@ -35,8 +35,8 @@ const LEASE_RETURNS_WITHIN: Duration = Duration::from_secs(1);
 pub(super) async fn hand_over(slot: &WorkerSlot) {
     slot.begin_stopping();
     slot.tasks().finish().await;
-    join_all(reachable(slot).filter(|worker| worker.watched().is_busy()).map(finish)).await;
-    join_all(reachable(slot).map(finish)).await;
+    task::join_all(reachable(slot).filter(|worker| worker.watched().is_busy()).map(finish)).await;
+    task::join_all(reachable(slot).map(finish)).await;
     run_hooks(slot).await;
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn stop_actors(slot: &WorkerSlot) -> bool {
         worker.actor().stop_and_wait(None, Some(hooks + MARGIN)).await.is_ok()
             || worker.actor().kill_and_wait(Some(MARGIN)).await.is_ok()
     });
-    join_all(stops).await.into_iter().all(|has_ended| has_ended)
+    task::join_all(stops).await.into_iter().all(|has_ended| has_ended)
 }
 
 /// Stops the workers and entities of the partitions that no other node takes over. Returns at the deadline at the latest.
@@ -83,8 +83,8 @@ async fn stop_open_slots(table: &WorkerTable, lease_guard: &LeaseGuard, deadline
         if slots.is_empty() {
             return table.handovers().wait().await;
         }
-        join_all(slots.iter().map(|slot| slot.tasks().finish())).await;
-        join_all(slots.iter().map(|slot| join_all(reachable(slot).map(finish)))).await;
+        task::join_all(slots.iter().map(|slot| slot.tasks().finish())).await;
+        task::join_all(slots.iter().map(|slot| task::join_all(reachable(slot).map(finish)))).await;
         tokio::select! {
             biased;
             () = deactivate_entities(&slots) => {}
@@ -92,7 +92,7 @@ async fn stop_open_slots(table: &WorkerTable, lease_guard: &LeaseGuard, deadline
             () = wait_without_lease(lease_guard, Duration::ZERO) => {}
             () = sleep(deadline.saturating_duration_since(Instant::now()) / 2) => {}
         }
-        join_all(slots.iter().map(|slot| run_last_hooks(slot))).await;
+        task::join_all(slots.iter().map(|slot| run_last_hooks(slot))).await;
     }
 }
 
@@ -124,7 +124,7 @@ async fn deactivate_entities(slots: &[Arc<WorkerSlot>]) {
     for slot in slots {
         hooks.extend(reachable(slot).map(|worker| notify(worker, PartitionWorkerMsg::NodeStopping)));
     }
-    join_all(hooks).await;
+    task::join_all(hooks).await;
 }
 
 async fn finish(worker: &Mailbox) {
@@ -135,7 +135,7 @@ async fn finish(worker: &Mailbox) {
 async fn run_hooks(slot: &WorkerSlot) {
     slot.stop_admitting();
     // A last handler, the handover and the stop have the limit each.
-    join_all(
+    task::join_all(
         reachable(slot).map(|worker| take_step(worker, PartitionWorkerMsg::HandOver, 3 * stop_limit(worker))),
     )
     .await;

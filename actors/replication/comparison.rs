@@ -28,6 +28,7 @@ use super::replica::LocalReplica;
 use super::replica_table::ReplicaTable;
 use super::store::storage::ReplicaStorage;
 use crate::table::Table;
+use crate::task;
 
 /// Maximum wait for the replicas of a partition whose nodes are reachable.
 const UP_TO_DATE_WITHIN: Duration = Duration::from_secs(30);
@@ -127,7 +128,7 @@ impl Comparisons {
 
         let mut all = Report::default();
         let mut silent = Vec::new();
-        for (node, report) in futures_util::future::join_all(reports).await {
+        for (node, report) in task::join_all(reports).await {
             match report {
                 Some(report) => all.merge(report),
                 None => silent.push(node.clone()),
@@ -182,7 +183,7 @@ impl Comparisons {
                 Ok(_) | Err(_) => None,
             }
         });
-        let positions = futures_util::future::join_all(holds).await;
+        let positions = task::join_all(holds).await;
         let own = self.hold_local_state(partition);
         // A partition without any usable replica must appear in the report too.
         let at = pick_position(positions.into_iter().flatten().chain(own)).unwrap_or(LogPosition::ZERO);
@@ -205,8 +206,7 @@ impl Comparisons {
                 Ok(_) | Err(_) => None,
             }
         });
-        let (own, others) =
-            tokio::join!(self.hash_local_state(partition, at), futures_util::future::join_all(hash_requests));
+        let (own, others) = tokio::join!(self.hash_local_state(partition, at), task::join_all(hash_requests));
 
         let passed = others.iter().flatten().chain([&own]).any(|found| matches!(found, Found::Passed(_)));
         let hash = match own {

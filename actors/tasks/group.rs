@@ -3,10 +3,10 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use super::{StateAndSignals, Tasks};
+use crate::task;
 
 #[derive(Debug, Default)]
 pub(crate) struct TaskGroup(Mutex<Vec<Entry>>);
@@ -32,7 +32,7 @@ impl TaskGroup {
     /// See [`Tasks::finish`]. An owner without tasks notices nothing.
     pub(crate) async fn finish(&self) {
         let entries = self.0.lock().clone();
-        join_all(entries.into_iter().map(Entry::finish)).await;
+        task::join_all(entries.into_iter().map(Entry::finish)).await;
     }
 
     /// See [`Tasks::close`].

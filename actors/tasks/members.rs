@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, Abortable, BoxFuture, join_all};
+use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use tumen_core::supervision::Activity;
 
 use super::linked_actor::{ActorKeeper, KillOnDrop};
@@ -71,7 +71,7 @@ impl Tasks {
             Handle::Task(_) => None,
         };
         let stops: Vec<_> = self.0.state.lock().members.values().filter_map(stop).collect();
-        join_all(stops).await;
+        task::join_all(stops).await;
         self.wait_for_aborted().await;
     }
 

@@ -21,6 +21,7 @@ use futures_util::stream;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tumen_actors::calls::call_durations::BUCKET_BOUNDS_US;
+use tumen_actors::task;
 use tumen_core::PartitionId;
 use tumen_core::cluster::local_view::LocalView;
 use tumen_core::cluster::snapshot::Snapshot;
@@ -159,7 +160,7 @@ impl Viewer {
             return Arc::clone(loads);
         }
         // The task releases the lock even if this page's stream is no longer polled.
-        let round = tokio::spawn(async move {
+        let round = task::spawn(async move {
             let begun = Instant::now();
             let loads = json!(node.inquiries().loads.all().await).to_string().into();
             Arc::clone(&cache.insert((begun, loads)).1)

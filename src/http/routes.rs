@@ -7,7 +7,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::Response;
-use axum::routing::{any, delete, get, post, put};
+use axum::routing::any;
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use tumen_core::GroupId;
@@ -28,6 +28,7 @@ use super::events;
 use super::exchange;
 use super::founding;
 use super::guard::{Guard, cors, guard};
+use super::handlers::{delete, get, post, put};
 use super::health;
 use super::kv;
 use super::letters;
@@ -68,7 +69,7 @@ pub(super) fn routes(app: AppState, access_guard: Guard) -> Router {
 /// Creates the router with tumen's routes. The [shortcut](super::shortcut) must follow each change of their layers.
 pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
     let node = &app.node;
-    let kv = || get(kv::get).put(kv::put).delete(kv::delete);
+    let kv = || get(kv::get).merge(put(kv::put)).merge(delete(kv::delete));
     let mut routes = Router::new();
     // An application without such messages may have this path for a route of its own.
     if node.json().routes.iter().any(|route| route.receiver == Receiver::Child) {
@@ -85,10 +86,13 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster", get(cluster))
         .route("/cluster/actors", get(actors::list))
         .route("/cluster/actors/restart", post(actors::restart))
-        .route("/cluster/recovery", get(recovery::survey).post(recovery::recover))
+        .route("/cluster/recovery", get(recovery::survey).merge(post(recovery::recover)))
         .route("/cluster/seeds", get(seeds::list))
         .route("/cluster/set-aside", get(set_aside::list))
-        .route("/cluster/set-aside/{node}/{name}", get(set_aside::streams::files).delete(set_aside::remove))
+        .route(
+            "/cluster/set-aside/{node}/{name}",
+            get(set_aside::streams::files).merge(delete(set_aside::remove)),
+        )
         .route("/cluster/set-aside/{node}/{name}/restored", post(set_aside::mark_restored))
         .route("/cluster/storage", get(storage::list))
         .route("/cluster/tree", get(actors::tree))
@@ -111,10 +115,10 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/config/", get(cluster_config::list))
         .route(
             "/config/{*key}",
-            get(cluster_config::get).put(cluster_config::put).delete(cluster_config::delete),
+            get(cluster_config::get).merge(put(cluster_config::put)).merge(delete(cluster_config::delete)),
         )
         .route("/plan", get(plan))
-        .route("/partitions", get(partitions).post(create))
+        .route("/partitions", get(partitions).merge(post(create)))
         .route("/partitions/stats", get(stats))
         .route("/partitions/key", get(partition_for_key))
         .route("/partitions/rebalance", post(rebalance))
@@ -122,34 +126,39 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/partitions/{id}/push", post(transfers::push))
         .route("/moves", get(transfers::list))
         .route("/partitions/{id}", get(partition))
-        .route("/partitions/{id}/accept-loss", get(losses::preview).post(losses::accept))
+        .route("/partitions/{id}/accept-loss", get(losses::preview).merge(post(losses::accept)))
         .route("/partitions/losses", get(losses::list))
         .route("/partitions/acknowledge", post(losses::acknowledge))
         .route("/nodes/{name}/partitions", get(partitions_for_node))
-        .route("/nodes/{name}/drain", get(draining::progress).post(draining::drain).delete(draining::undrain))
+        .route(
+            "/nodes/{name}/drain",
+            get(draining::progress).merge(post(draining::drain)).merge(delete(draining::undrain)),
+        )
         .route("/nodes/{name}/weight", put(draining::set_weight))
         .route("/ledger", get(ledger))
         .route(
             "/log-level",
-            get(process::log_level).put(process::set_log_level).delete(process::reset_log_level),
+            get(process::log_level)
+                .merge(put(process::set_log_level))
+                .merge(delete(process::reset_log_level)),
         )
         .route("/reload", post(process::reload))
         .route("/invariants", get(invariants))
         .route("/metrics", get(metrics::metrics))
-        .route("/state", get(state::state).post(state::import))
+        .route("/state", get(state::state).merge(post(state::import)))
         .route("/state/kv/{partition}", get(state::page))
         .route("/backup", get(backup::contents))
-        .route("/backup/kinds/{kind}", get(backup::stored_example).post(backup::restore_kind))
+        .route("/backup/kinds/{kind}", get(backup::stored_example).merge(post(backup::restore_kind)))
         .route("/backup/kinds/{kind}/{partition}", get(backup::read_kind))
         .route("/backup/kinds/{kind}/{partition}/clear", post(backup::clear_kind))
         .route("/backup/states/{kind}", post(backup::restore_state))
         .route("/backup/rows", get(set_aside::streams::snapshot))
         .route("/backup/rows/{partition}", get(set_aside::streams::rows))
         .route("/backup/cuts", post(backup::take_cut))
-        .route("/backup/cuts/{id}", put(backup::keep_cut).delete(backup::end_cut))
+        .route("/backup/cuts/{id}", put(backup::keep_cut).merge(delete(backup::end_cut)))
         .route("/backup/messages", delete(backup::drop_messages))
-        .route("/backup/{subject}", get(backup::read_subject).post(backup::restore_subject))
-        .route("/restore", get(restore::show).post(restore::begin).delete(restore::end))
+        .route("/backup/{subject}", get(backup::read_subject).merge(post(backup::restore_subject)))
+        .route("/restore", get(restore::show).merge(post(restore::begin)).merge(delete(restore::end)))
         .route("/restore/children", post(restore::begin_children))
         .route("/events", get(events::events))
         .route("/console/stream", get(console::stream))
@@ -160,22 +169,25 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/registry", get(registry::list))
         .route("/registry/{name}", get(registry::show))
         .route("/meta", get(meta::list))
-        .route("/meta/{key}", get(meta::show).put(meta::put).delete(meta::delete))
-        .route("/children", get(children::list).post(children::start))
-        .route("/children/{name}", get(children::show).delete(children::terminate))
+        .route("/meta/{key}", get(meta::show).merge(put(meta::put)).merge(delete(meta::delete)))
+        .route("/children", get(children::list).merge(post(children::start)))
+        .route("/children/{name}", get(children::show).merge(delete(children::terminate)))
         .route("/children/{name}/move", post(children::relocate))
         .route("/children/{name}/echo", post(children::echo))
-        .route("/singletons", get(children::list_singletons).post(children::start_singleton))
-        .route("/singletons/{name}", get(children::show).delete(children::terminate))
+        .route("/singletons", get(children::list_singletons).merge(post(children::start_singleton)))
+        .route("/singletons/{name}", get(children::show).merge(delete(children::terminate)))
         .route("/singletons/{name}/move", post(children::relocate))
         .route("/singletons/{name}/echo", post(children::echo))
         .route("/entities", get(entities::kinds))
         .route("/entities/{kind}", get(entities::keys))
         .route("/entities/{kind}/{key}", get(entities::show))
-        .route("/entities/{kind}/{key}/{message}", get(entity_events::watch).post(messages::call))
+        .route("/entities/{kind}/{key}/{message}", get(entity_events::watch).merge(post(messages::call)))
         .route("/workers/{kind}/{key}/{message}", post(messages::call))
         .route("/state/entities/{kind}", get(entities::export))
-        .route("/state/entities/{kind}/{key}", get(stored_entities::show).delete(stored_entities::delete))
+        .route(
+            "/state/entities/{kind}/{key}",
+            get(stored_entities::show).merge(delete(stored_entities::delete)),
+        )
         .route("/openapi.json", get(openapi::show))
         .route("/kv", kv())
         .route("/kv/", kv())

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
+use tumen_actors::task;
 use tumen_core::Kind;
 use tumen_core::cluster::release::Release;
 use tumen_core::encoding::Encoding;
@@ -139,7 +140,7 @@ impl<C> ChildContext<C> {
         {
             let driver =
                 Driver::new(self.node.get().clone(), &self.info, Arc::clone(&active.board), waker.clone());
-            active.driver = Some(AbortOnDropHandle::new(tokio::spawn(driver.run())));
+            active.driver = Some(AbortOnDropHandle::new(task::spawn(driver.run())));
         }
     }
 }

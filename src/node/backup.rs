@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tumen_actors::calls::Kinds;
 use tumen_actors::codec;
+use tumen_actors::task;
 use tumen_core::cluster::release::Release;
 use tumen_core::cluster::restore::{Clear, UNREGISTERED};
 use tumen_core::encoding::Encoding;
@@ -80,7 +80,7 @@ impl Backups {
         let ask = |partition| {
             router.call_partition(partition, UNREGISTERED, Bytes::new(), self.partitions.call_options())
         };
-        for reply in join_all(by_node.into_values().map(ask)).await.into_iter().flatten() {
+        for reply in task::join_all(by_node.into_values().map(ask)).await.into_iter().flatten() {
             kinds.extend(codec::decode::<Vec<Kind>>(&reply, codec::FRAME_LEN_MAX).unwrap_or_default());
         }
         kinds.retain(|kind| !self.replicated_kinds().contains_key(kind));
@@ -115,7 +115,7 @@ impl Backups {
     pub(crate) async fn any_part(&self, kind: &Kind, partitions: &[PartitionId]) -> Result<Option<Part>> {
         for chunk in partitions.chunks(CONCURRENCY) {
             let first = chunk.iter().map(|partition| self.read_parts(kind, *partition, Bytes::new(), 0));
-            for page in join_all(first).await {
+            for page in task::join_all(first).await {
                 if let Some(part) = page?.parts.into_iter().next() {
                     return Ok(Some(part));
                 }
@@ -174,6 +174,6 @@ impl Backups {
             Ok::<_, Error>(())
         };
         // All calls finish before an error is returned, so none of them is abandoned halfway.
-        join_all(calls.into_iter().map(write)).await.into_iter().collect()
+        task::join_all(calls.into_iter().map(write)).await.into_iter().collect()
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tumen_actors::task;
 use tumen_actors::transport::tls::{Credentials, Expiry, Tls, TlsFiles};
 use tumen_core::NodeName;
 use tumen_core::cluster::health::Reason;
@@ -68,7 +69,7 @@ async fn reload_changes(node: &Node, tls: &Tls, files: TlsFiles) {
     let tls = tls.clone();
     let mut reloader = Reloader { node, tls, files, seen: None, loaded: None, logged: None };
     loop {
-        let looking = tokio::task::spawn_blocking(move || {
+        let looking = task::spawn_blocking_io(move || {
             reloader.look();
             reloader
         });

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_actors::names::DepartingChildren;
 use tumen_actors::node::ConfigFailure;
+use tumen_actors::task;
 use tumen_core::cluster::configuration::{Configuration, Refused};
 use tumen_core::cluster::coordinator::{AskError, Departure};
 use tumen_core::cluster::drains::{self, NodeOrder, NodeOrderError, Progress, Stage};
@@ -95,7 +96,7 @@ impl Admin<'_> {
             let node = node.clone();
             // A leader with an older version answers only after the drain is complete. It rejects an invalid request
             // immediately.
-            let request = tokio::spawn(async move { orders.request_departure(node, leave).await });
+            let request = task::spawn(async move { orders.request_departure(node, leave).await });
             return match tokio::time::timeout(Duration::from_secs(1), request).await {
                 Ok(Ok(done)) => done.map(drop),
                 Ok(Err(_)) => Err(Error::Stopped),

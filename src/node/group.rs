@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::stream;
 use serde::{Deserialize, Serialize};
 use tumen_actors::exchange::GroupInfo;
+use tumen_actors::task;
 use tumen_actors::transport::Deadline;
 use tumen_core::names::Name;
 
@@ -219,7 +220,7 @@ impl<M: Message> Group<M> {
             let body = &body;
             casts.push(wait_for_room(within, move || member.cast_encoded(&self.node, id, body.clone())));
         }
-        let results = futures_util::future::join_all(casts).await;
+        let results = task::join_all(casts).await;
         let sent = results.iter().filter(|result| result.is_ok()).count();
         Ok(CastReport { sent, not_sent: results.len() - sent })
     }

@@ -12,6 +12,7 @@ use tumen_actors::names::Names;
 use tumen_actors::node::{NotReady, Runtime};
 use tumen_actors::opaque::Opaque;
 use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::task;
 use tumen_core::{NodeBoot, NodeName};
 
 use super::admin::Admin;
@@ -335,7 +336,7 @@ impl Admin<'_> {
     /// [`Error::Secrets`]: a file is invalid. The node keeps all of its present secrets.
     pub async fn reload_secrets(self) -> Result<SecretsReloaded> {
         let node = self.node.clone();
-        let reading = tokio::task::spawn_blocking(move || node.config().read_secrets(Reading::Reload));
+        let reading = task::spawn_blocking_io(move || node.config().read_secrets(Reading::Reload));
         let read = reading.await.map_err(|why| Error::Secrets(why.to_string()))?;
         let (secrets, warnings) = read.map_err(|why| {
             Error::Secrets(why.problems().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))

@@ -15,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tumen_actors::clock::Clock;
+use tumen_actors::task;
 use tumen_core::ClusterName;
 use tumen_core::cluster::transport::reachability::{DialAttempts, UnreachableAddress};
 use ureq::Agent;
@@ -121,7 +122,7 @@ impl HttpDiscovery {
     async fn search(&self) -> Vec<String> {
         let idle = self.interfaces.iter().filter(|interface| interface.begin(&self.requests.clock));
         let mut running: FuturesUnordered<_> = idle
-            .map(|interface| tokio::spawn(Arc::clone(interface).send_request(Arc::clone(&self.requests))))
+            .map(|interface| task::spawn(Arc::clone(interface).send_request(Arc::clone(&self.requests))))
             .collect();
         let mut deadline = Instant::now() + SEARCH_WITHIN;
         while let Ok(Some(succeeded)) = timeout_at(deadline, running.next()).await {
@@ -153,8 +154,7 @@ impl HttpInterface {
         let slot = Arc::clone(&context.slots).acquire_owned().await;
         let interface = Arc::clone(&self);
         let requests = Arc::clone(&context);
-        let result =
-            tokio::task::spawn_blocking(move || requests.request_addresses(&interface.address)).await;
+        let result = task::spawn_blocking_io(move || requests.request_addresses(&interface.address)).await;
         drop(slot);
         let result = result.unwrap_or_else(|_| Err("the request failed".to_owned()));
         let mut state = self.lock();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 use tumen_actors::node::Runtime;
+use tumen_actors::task;
 use tumen_actors::transport::{IncomingRequest, Service};
 
 use super::load::Loads;
@@ -42,19 +43,19 @@ impl Inquiries {
         match &*body {
             ASK_NOTHING => reply.send(&[]),
             ASK_VIEW => {
-                tokio::spawn(async move { reply.send(json!(self.views.own()).to_string().as_bytes()) });
+                task::spawn(async move { reply.send(json!(self.views.own()).to_string().as_bytes()) });
             }
             asked if asked.starts_with(ASK_SET_ASIDE) => {
                 let asked = asked.to_vec();
-                tokio::spawn(async move { reply.send(&self.set_aside.answer(&asked).await) });
+                task::spawn(async move { reply.send(&self.set_aside.answer(&asked).await) });
             }
             asked if asked.starts_with(ASK_TREE) => {
                 let asked = asked.to_vec();
-                tokio::spawn(async move { reply.send(&self.trees.answer(&asked).await) });
+                task::spawn(async move { reply.send(&self.trees.answer(&asked).await) });
             }
             asked if asked.starts_with(ASK_RESTART) => {
                 let asked = asked.to_vec();
-                tokio::spawn(async move {
+                task::spawn(async move {
                     reply.send(json!(self.restarts.answer(&asked)).to_string().as_bytes());
                 });
             }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tumen_actors::calls::call_durations::Outcome;
 use tumen_actors::histogram::BUCKETS;
 use tumen_actors::platform;
+use tumen_actors::task;
 
 use super::cluster_client::ClusterClient;
 use super::entity_records::EntityClient;
@@ -39,7 +39,7 @@ impl Loads {
             }
             Some((name.to_string(), self.cluster.ask_json(&name, b"", LOAD_WITHIN).await?))
         });
-        join_all(requests).await.into_iter().flatten().collect()
+        task::join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Totals since the start, from which the page computes rates. Fields may be added, but not removed.

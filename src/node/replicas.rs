@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 
 use tokio::task::JoinHandle;
 use tumen_actors::node::Runtime;
+use tumen_actors::task;
 use tumen_core::partitions::replica_check::Report;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::transfers::messages::Shown;
@@ -67,7 +68,7 @@ impl Admin<'_> {
     /// [`Error::Stopped`].
     pub fn full_sync(self) -> SyncTask {
         let replication = self.node.runtime().replication().clone();
-        SyncTask(tokio::spawn(async move { replication.full_sync(None).await }))
+        SyncTask(task::spawn(async move { replication.full_sync(None).await }))
     }
 
     /// Does the same on all members, each for the partitions that it leads, and waits for the result.

@@ -5,10 +5,10 @@ mod restoring;
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tumen_actors::store::set_aside;
+use tumen_actors::task;
 use tumen_core::NodeName;
 
 use super::cluster_client::ClusterClient;
@@ -38,7 +38,7 @@ impl SetAsideData {
         nodes.sort();
         let lists: Vec<_> =
             nodes.iter().map(|node| self.ask::<Vec<SetAside>>(node, ASK_SET_ASIDE, LIST_WITHIN)).collect();
-        let lists = join_all(lists).await;
+        let lists = task::join_all(lists).await;
         let mut all = SetAsideList::default();
         for (node, list) in nodes.iter().zip(lists) {
             match list {
@@ -76,7 +76,7 @@ impl SetAsideData {
                 let work = move || {
                     removed.map_or_else(|| json!(list(&dir, &node)), |name| json!(remove(&dir, &name)))
                 };
-                tokio::task::spawn_blocking(work).await.unwrap_or_default()
+                task::spawn_blocking_io(work).await.unwrap_or_default()
             }
             None if removed.is_some() => json!(SetAsideRemoval::Unknown),
             None => json!([]),

@@ -12,6 +12,7 @@ use tumen_actors::entities::{self, EntityKinds, Hosting};
 use tumen_actors::names::child::ChildKinds;
 use tumen_actors::node::Runtime;
 use tumen_actors::platform;
+use tumen_actors::task;
 use tumen_core::PlacementName;
 use tumen_core::assignment::Strategy;
 use tumen_core::cluster::loopback::is_served_by;
@@ -210,16 +211,16 @@ async fn start_node(
     delivery::start(&node, listeners, &stopping);
     for singleton in singletons {
         let keeping = singletons::keep_running(node.clone(), singleton);
-        tokio::spawn(stopping.clone().run_until_cancelled_owned(keeping));
+        task::spawn(stopping.clone().run_until_cancelled_owned(keeping));
     }
     let settings = cluster_settings::watch_settings(node.clone(), node.subscribe());
-    tokio::spawn(stopping.clone().run_until_cancelled_owned(settings));
-    tokio::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
-    tokio::spawn(stopping.clone().run_until_cancelled_owned(follow_failures(node.clone())));
+    task::spawn(stopping.clone().run_until_cancelled_owned(settings));
+    task::spawn(stopping.clone().run_until_cancelled_owned(certificates::watch(node.clone())));
+    task::spawn(stopping.clone().run_until_cancelled_owned(follow_failures(node.clone())));
     if http.is_some() {
-        tokio::spawn(stopping.clone().run_until_cancelled_owned(round_trips.measure()));
+        task::spawn(stopping.clone().run_until_cancelled_owned(round_trips.measure()));
     }
-    tokio::spawn(stopping.run_until_cancelled_owned(warn_about_node_count(node.clone(), node.subscribe())));
+    task::spawn(stopping.run_until_cancelled_owned(warn_about_node_count(node.clone(), node.subscribe())));
     if let Some(listener) = http {
         let server = http::serve(&node, listener).map_err(system_error("cannot serve the HTTP port"))?;
         // The server is set only here, so this cannot fail.

@@ -10,6 +10,7 @@ use futures_util::stream::{self, Stream, StreamExt};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tumen_actors::node::Event;
+use tumen_actors::task;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::{ClusterId, Version};
 
@@ -64,7 +65,7 @@ impl<T: Send + 'static> Subscription<T> {
         actor: &ractor::ActorRef<M>,
         into: impl Fn(T) -> M + Send + 'static,
     ) {
-        tokio::spawn(self.send_all(actor.clone(), into));
+        task::spawn(self.send_all(actor.clone(), into));
     }
 
     async fn send_all<M: ractor::Message>(mut self, actor: ractor::ActorRef<M>, into: impl Fn(T) -> M) {
@@ -135,7 +136,7 @@ impl Node {
     ) {
         let node = self.clone();
         let sent = self.subscribe::<T>().send_all(actor.clone(), into);
-        tokio::spawn(async move {
+        task::spawn(async move {
             tokio::select! {
                 biased;
                 () = sent => {}

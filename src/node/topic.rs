@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tumen_actors::codec;
 use tumen_actors::exchange::{Exchange, PublishAcks, SubscriptionEvent};
 use tumen_actors::node::Runtime;
+use tumen_actors::task;
 use tumen_core::NodeBoot;
 use tumen_core::cluster::topics::{self, MESSAGE_LEN_MAX, Overflow, PublishError, TOPIC_LEN_MAX};
 use tumen_core::encoding::Encoding;
@@ -274,7 +275,7 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         let mut subscription = self.subscribe();
         let actor = actor.clone();
         let permits = Arc::new(Semaphore::new(at_once_max.clamp(1, Semaphore::MAX_PERMITS)));
-        tokio::spawn(async move {
+        task::spawn(async move {
             let cell = actor.get_cell();
             let forward = async {
                 while let Ok(permit) = Arc::clone(&permits).acquire_owned().await

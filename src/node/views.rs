@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::cluster_client::ClusterClient;
 use super::readiness::Readiness;
 use crate::http::reason_shape;
 use crate::http::shapes::NodeView;
+
+use tumen_actors::task;
 
 /// Maximum wait for another node's view.
 const VIEW_WITHIN: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ impl Views {
             // The reply of a node of 0.1.1 is its load, which does not parse as a view.
             self.cluster.ask_json::<NodeView>(&session.peer.node, ASK_VIEW, VIEW_WITHIN).await
         });
-        let others = join_all(requests).await;
+        let others = task::join_all(requests).await;
         std::iter::once(self.own()).chain(others.into_iter().flatten()).collect()
     }
 

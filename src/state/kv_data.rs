@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use tumen_actors::task;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::{Epoch, Kind, PartitionId};
 
@@ -125,7 +125,7 @@ impl KvData {
         for chunk in entries.chunks(CONCURRENCY) {
             let reads =
                 chunk.iter().map(|entry| self.call(entry.key.0.clone(), Get { key: entry.key.0.clone() }));
-            for (entry, found) in chunk.iter().zip(join_all(reads).await) {
+            for (entry, found) in chunk.iter().zip(task::join_all(reads).await) {
                 if found?.is_some() {
                     count += 1;
                     example = example.or(Some(entry));
@@ -150,7 +150,8 @@ impl KvData {
         let mut done = Imported::default();
         for chunk in entries.chunks(CONCURRENCY) {
             let mut failed = None;
-            for written in join_all(chunk.iter().map(|entry| self.import_entry(entry, overwrite))).await {
+            for written in task::join_all(chunk.iter().map(|entry| self.import_entry(entry, overwrite))).await
+            {
                 match written {
                     Ok(new) => {
                         done.written += 1;

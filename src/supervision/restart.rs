@@ -3,8 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use tumen_actors::task;
 use tumen_core::cluster::release::Release;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{ActorName, Role};
@@ -118,7 +118,7 @@ impl Restarts {
             self.cluster.live_node_infos().into_iter().partition(|node| node.release() >= Release::V0_1_4);
         let request = [ASK_RESTART, serde_json::json!(actor).to_string().as_bytes()].concat();
         let answers: Vec<_> = nodes.iter().map(|node| self.ask(node.name(), &request)).collect();
-        let answers = join_all(answers).await;
+        let answers = task::join_all(answers).await;
         let accepted = nodes.iter().zip(&answers).filter(|(_, answer)| **answer == Some(true));
         let accepted: Vec<_> = accepted.map(|(node, _)| node.name().clone()).collect();
         if !accepted.is_empty() {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::error::RecvError;
 use tumen_actors::names::child::actor_name;
@@ -72,7 +71,7 @@ impl Admin<'_> {
             }
         }
         let trees: Vec<_> = names.iter().map(|name| node.inquiries().trees.ask(name, &query)).collect();
-        let trees = join_all(trees).await;
+        let trees = task::join_all(trees).await;
         let nodes = names.into_iter().zip(trees).map(|(node, tree)| match tree {
             Ok(root) => NodeTree { node, root: Some(root), error: None },
             Err(why) => NodeTree { node, root: None, error: Some(why) },

@@ -13,6 +13,7 @@ use tracing::{Span, Subscriber};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::Layer;
 use tracing_subscriber::registry::LookupSpan;
+use tumen_actors::task;
 use tumen_actors::trace;
 use tumen_actors::transport::tls::read_certificates;
 use tumen_core::trace_context::TraceContext;
@@ -75,7 +76,7 @@ pub fn otlp_layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> Result<Option<imp
 pub(crate) async fn flush() {
     if let Some(provider) = PROVIDER.get() {
         // The collector's client has logged any failure.
-        drop(tokio::task::spawn_blocking(|| provider.force_flush()).await);
+        drop(task::spawn_blocking_io(|| provider.force_flush()).await);
     }
 }
 

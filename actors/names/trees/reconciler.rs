@@ -9,13 +9,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 use tumen_core::ids::PartitionId;
 use tumen_core::names::tree::{Action, Order, Plan};
 
 use super::{Trees, enrolment};
+use crate::task;
 use crate::upkeep;
 
 /// Time in which changes are collected for one plan.
@@ -102,7 +102,7 @@ impl Trees {
         let answers = directories.into_iter().map(|directory| async move {
             self.directories.catch_up(directory, deadline).await.ok().map(|()| directory)
         });
-        join_all(answers).await.into_iter().flatten().collect()
+        task::join_all(answers).await.into_iter().flatten().collect()
     }
 
     /// A restored owner that has started no child yet has no record. It needs one to keep its restored children.

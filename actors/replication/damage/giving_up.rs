@@ -10,7 +10,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tumen_core::cluster::release::Release;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{NodeName, PartitionId};
@@ -88,7 +87,7 @@ impl Repairs {
         });
         let asking: Vec<_> =
             members.iter().map(|it| self.ask_for_lost_rows(it.name(), partition, false)).collect();
-        let answers = join_all(asking).await;
+        let answers = task::join_all(asking).await;
         let mut damaged = Vec::new();
         for (member, answer) in members.into_iter().zip(answers) {
             let answer = answer.map_err(|why| RowsNotGivenUp::Refused(why.to_string()))?;

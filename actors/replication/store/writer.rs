@@ -16,6 +16,7 @@ use crate::replication::local_node::LocalNode;
 use crate::replication::perform::Perform;
 use crate::replication::replica_table::ReplicaTable;
 use crate::store::{DataDir, StoreError};
+use crate::task;
 
 /// Maximum number of batches that are on their way into `copies.redb`. While one is being written, the next one fills.
 const BATCHES_MAX: usize = 2;
@@ -114,7 +115,7 @@ impl DiskWriter {
         // The store comes last, so that it has each state that the copied records name.
         let store = disk.store.clone();
         let to = dir.to_owned();
-        tokio::task::spawn_blocking(move || store.copy_to(&to)).await.unwrap_or(Err(StoreError::Closed))?;
+        task::spawn_blocking_io(move || store.copy_to(&to)).await.unwrap_or(Err(StoreError::Closed))?;
 
         // Taken after the store's copy and before the lock ends, this has the files of every copied state (T2).
         let tables = disk.named_files.all();
@@ -123,7 +124,7 @@ impl DiskWriter {
         drop((permits, trimming));
 
         let copying =
-            tokio::task::spawn_blocking(move || tables.iter().try_for_each(|stored| stored.copy_to(&to)));
+            task::spawn_blocking_io(move || tables.iter().try_for_each(|stored| stored.copy_to(&to)));
         copying.await.map_err(|_| StoreError::Closed)?.map_err(|error| StoreError::Failed {
             path: dir.to_owned(),
             reason: format!("the files of the tables cannot be copied there: {error}"),

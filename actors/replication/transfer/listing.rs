@@ -14,6 +14,7 @@ use super::schedule::{Transfers, millis};
 use crate::replication::local_node::LocalNode;
 use crate::replication::peers::Peers;
 use crate::replication::replica_table::ReplicaTable;
+use crate::task;
 
 /// Maximum wait for another node's list of transfers.
 const TRANSFERS_WITHIN: Duration = Duration::from_secs(2);
@@ -74,7 +75,7 @@ impl TransferList {
                 Ok(_) | Err(_) => (node, None),
             }
         });
-        let lists = futures_util::future::join_all(requests).await;
+        let lists = task::join_all(requests).await;
 
         let silent: Vec<NodeName> = lists
             .iter()
@@ -107,7 +108,7 @@ impl TransferList {
                 Ok(_) | Err(_) => Vec::new(),
             }
         });
-        CatchUp::sum(futures_util::future::join_all(requests).await.into_iter().flatten())
+        CatchUp::sum(task::join_all(requests).await.into_iter().flatten())
     }
 
     /// Progress of the copies that this node sends, by receiver.

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 use tumen_actors::calls::StateMachine;
 use tumen_actors::replication::offline::load_worker;
+use tumen_actors::task;
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::WORKER_KIND;
@@ -40,7 +41,7 @@ impl Target<'_> {
     /// Writes a salvaged state. Only the application's code can divide it into parts.
     pub(super) async fn write_state(&self, stored: Bytes) -> Result<u64> {
         let mut state = self.new_state()?;
-        let loading = tokio::task::spawn_blocking(move || load_worker(stored, &mut *state).map(|()| state));
+        let loading = task::spawn_blocking_io(move || load_worker(stored, &mut *state).map(|()| state));
         let loaded = loading.await.unwrap_or_else(|panicked| Err(panicked.to_string()));
         let state = loaded.map_err(|why| self.unreadable(&why))?;
         let mut written = 0;

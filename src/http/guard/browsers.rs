@@ -18,6 +18,7 @@ use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use tokio_util::task::AbortOnDropHandle;
 use tower_http::cors::{AllowHeaders, AllowOrigin, Cors};
+use tumen_actors::task;
 
 use super::{Guard, forbidden, is_of_other_origin};
 use crate::http::access::{Access, Target};
@@ -140,7 +141,7 @@ fn is_of_other_page(headers: &HeaderMap) -> bool {
 /// Ends a stream once the hook no longer allows it. The client then connects again, with its present cookies.
 fn while_allowed(response: Response, access: Access) -> Response {
     // In a task, because the stream of a client that doesn't read is not polled.
-    let refused = AbortOnDropHandle::new(tokio::spawn(async move {
+    let refused = AbortOnDropHandle::new(task::spawn(async move {
         loop {
             tokio::time::sleep(DECIDE_AGAIN_EVERY).await;
             if !matches!(access.clone().decide().await, Ok(true)) {

@@ -3,6 +3,7 @@
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 use tumen_actors::replication::TransferEvent;
+use tumen_actors::task;
 use tumen_core::PartitionId;
 use tumen_core::partitions::transfers::Handover;
 
@@ -21,7 +22,7 @@ impl EventLog {
         let mut health_checks = node.runtime().health().subscribe();
         let mut connectivity = node.runtime().connectivity();
         let mut config_changes = node.cluster_config().watch("");
-        tokio::spawn(stopping.run_until_cancelled_owned(async move {
+        task::spawn(stopping.run_until_cancelled_owned(async move {
             if let Some(snapshot) = node.snapshot() {
                 writer.handle_snapshot(snapshot);
             }

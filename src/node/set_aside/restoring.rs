@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tumen_actors::codec::{self, FRAME_LEN_MAX};
 use tumen_actors::replication::offline::RestoreMark;
 use tumen_actors::store::set_aside;
+use tumen_actors::task;
 use tumen_core::NodeName;
 
 use super::SetAsideData;
@@ -71,7 +72,7 @@ impl SetAsideData {
             };
             codec::encode(&answer).to_vec()
         };
-        tokio::task::spawn_blocking(work).await.unwrap_or_default()
+        task::spawn_blocking_io(work).await.unwrap_or_default()
     }
 }
 
