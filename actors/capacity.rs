@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use tumen_core::cluster::capacity::Budget;
 use tumen_core::ids::PartitionId;
+use tumen_core::sorting::SharedSort;
 use tumen_core::storage::MemoryBudget;
 
 pub(crate) use self::meter::Meter;
@@ -90,7 +91,7 @@ impl Stored {
     pub fn largest(&self, count: usize) -> Vec<(PartitionId, u64)> {
         let mut all: Vec<_> = self.partitions.iter().map(|(partition, len)| (*partition, *len)).collect();
         all.retain(|(partition, len)| partition.group == tumen_core::GroupId::Users && *len > 0);
-        all.sort_by_key(|(_, len)| std::cmp::Reverse(*len));
+        all.shared_sort_by_key(|(_, len)| std::cmp::Reverse(*len));
         all.truncate(count);
         all
     }

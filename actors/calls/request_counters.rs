@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tumen_core::ids::{Epoch, PartitionId};
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::request_stats::{Account, Counts, Ending, RequestStats};
+use tumen_core::sorting::SharedSort;
 
 /// Request counts of all partitions that this node has served since it started. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -50,7 +51,7 @@ impl RequestCounters {
     pub fn counts(&self) -> Vec<(PartitionId, Counts)> {
         let mut counts: Vec<_> =
             self.by_partition.iter().map(|counters| (*counters.key(), counters.counts())).collect();
-        counts.sort_unstable_by_key(|(partition, _)| *partition);
+        counts.shared_sort_by_key(|(partition, _)| *partition);
         counts
     }
 }

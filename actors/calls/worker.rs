@@ -15,6 +15,7 @@ use tumen_core::ids::{GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::control::SessionControl;
+use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::Supervision;
 
 pub use self::guarded_machine::GuardedMachine;
@@ -224,7 +225,7 @@ pub struct Kinds {
 impl Kinds {
     /// Checks these kinds against each other and sorts them by name. The entities' kind comes last.
     pub fn new(mut kinds: Vec<WorkerKind>) -> Result<Self, KindsError> {
-        kinds.sort_by(|a, b| (a.runs_entities(), &a.name).cmp(&(b.runs_entities(), &b.name)));
+        kinds.shared_sort_by(|a, b| (a.runs_entities(), &a.name).cmp(&(b.runs_entities(), &b.name)));
         if let Some(pair) = kinds.windows(2).find(|pair| pair[0].name == pair[1].name) {
             return Err(KindsError::Twice(pair[0].name.clone()));
         }

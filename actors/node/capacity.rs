@@ -11,6 +11,7 @@ use tumen_core::cluster::capacity::{
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
 use tumen_core::ids::NodeName;
+use tumen_core::sorting::{CollectOrdered, SharedSort};
 
 use super::parts::NodeParts;
 use crate::capacity::{Meter, Usage};
@@ -131,7 +132,7 @@ fn publish_tables(parts: &NodeParts, usage: &Usage, published: &mut TableLens) {
     let largest = if is_full { usage.stored.largest(TABLES_MAX) } else { Vec::new() };
     let replication = &parts.runtime.replication;
     let tables: TableLens =
-        largest.into_iter().map(|(it, _)| (it.index, replication.replicas().table_len(it))).collect();
+        largest.into_iter().map(|(it, _)| (it.index, replication.replicas().table_len(it))).collect_map();
     if tables == *published {
         return;
     }
@@ -145,7 +146,7 @@ fn collect_tables(parts: &NodeParts, snapshot: &Snapshot) -> BTreeMap<NodeName, 
     let messages = parts.hub.current(&tables_topic()).into_iter().filter(|it| snapshot.names(&it.publisher));
     messages
         .filter_map(|it| Some((it.publisher.node.clone(), codec::decode(&it.body, TABLES_LEN_MAX).ok()?)))
-        .collect()
+        .collect_map()
 }
 
 fn log_changes(former: &[Budget], present: &[Budget]) {
@@ -193,7 +194,7 @@ fn collect_reports(parts: &NodeParts, snapshot: &Snapshot) -> Vec<(NodeName, Rep
             all.extend(reports.into_iter().map(|report| (node.clone(), report)));
         }
     }
-    all.sort_by(|(one, _), (other, _)| one.cmp(other));
+    all.shared_sort_by(|(one, _), (other, _)| one.cmp(other));
     all
 }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tumen_core::cluster::disk_stalls::{CHECK_EVERY, DiskWatch, Stall, StalledDisks};
 use tumen_core::cluster::topics::Topic;
 use tumen_core::ids::NodeName;
+use tumen_core::sorting::CollectOrdered;
 
 use super::parts::NodeParts;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
@@ -109,7 +110,7 @@ fn publish(parts: &NodeParts, stall: Option<Stall>) -> bool {
 
 /// Returns the reports of this node and of the present members.
 fn collect_reports(parts: &NodeParts, own: Option<Stall>) -> BTreeMap<NodeName, Stall> {
-    let mut reports: BTreeMap<_, _> = own.map(|stall| (parts.id.node.clone(), stall)).into_iter().collect();
+    let mut reports = own.map(|stall| (parts.id.node.clone(), stall)).into_iter().collect_map();
     let Some(snapshot) = parts.view.snapshots.newest() else { return reports };
     for message in parts.hub.current(&topic()) {
         if message.publisher != parts.id

@@ -7,6 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tumen_core::cluster::health::Reason;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
+use tumen_core::sorting::CollectOrdered;
 
 use crate::cluster::pubsub::Hub;
 use crate::entities::EntityKinds;
@@ -53,7 +54,7 @@ impl EntityReports {
         let counts =
             self.kinds.all.iter().map(|kind| (kind.name, kind.counters.unreadable.load(Ordering::Relaxed)));
         let own: Counts =
-            counts.filter(|(_, count)| *count > 0).map(|(kind, count)| (kind.into(), count)).collect();
+            counts.filter(|(_, count)| *count > 0).map(|(kind, count)| (kind.into(), count)).collect_map();
         let mut published = lock(&self.published);
         if *published == own {
             return;

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tumen_core::ids::NodeBoot;
+use tumen_core::sorting::SharedSort;
 
 use crate::node_supervisor::{NodeSupervisor, SupervisorExit};
 use crate::partitions::WorkerTable;
@@ -173,7 +174,7 @@ impl Lifecycle {
         while let Some(actor) = actors.pop() {
             actor.kill();
             let mut children = actor.get_children();
-            children.sort_unstable_by_key(ractor::ActorCell::get_id);
+            children.shared_sort_by_key(ractor::ActorCell::get_id);
             actors.extend(children);
         }
     }

@@ -15,6 +15,7 @@ use tumen_core::cluster::health::{CutLink, PausedFailback, Reason};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::Topic;
 use tumen_core::ids::NodeBoot;
+use tumen_core::sorting::CollectOrdered;
 
 use super::parts::NodeParts;
 use crate::cluster::pubsub::Hub;
@@ -67,7 +68,7 @@ impl LinkReports {
         // The last report of a node that is gone stays for a while.
         let is_present = |node: &str| snapshot.member(node).is_some_and(|member| member.status.may_serve());
         let is_current = |link: &&CutLink| link.nodes.iter().all(|node| is_present(node.as_str()));
-        let links: BTreeSet<CutLink> = links.iter().filter(is_current).cloned().collect();
+        let links: BTreeSet<CutLink> = links.iter().filter(is_current).cloned().collect_set();
         (!links.is_empty()).then(|| Reason::LinkCut { links: links.into_iter().collect() })
     }
 }

@@ -29,6 +29,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::topics::{Message, Topic};
 use tumen_core::ids::{Epoch, NodeBoot, PartitionId};
 use tumen_core::partitions::replication::State;
+use tumen_core::sorting::SharedSort;
 
 use super::cluster_view::{ClusterView, LostPartitions};
 use super::entity_reports::EntityReports;
@@ -166,7 +167,7 @@ impl PartitionReports {
         let mut partitions: Vec<(PartitionId, Told)> =
             own.iter().filter(differs).map(|(id, report)| (*id, *report)).collect();
         if partitions.len() > HEALTH_REPORTED_MAX {
-            partitions.sort_by_key(|(id, report)| (rank(report.state), *id));
+            partitions.shared_sort_by_key(|(id, report)| (rank(report.state), *id));
             partitions.truncate(HEALTH_REPORTED_MAX);
         }
         let report = HealthReport { partitions };

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::damage::Stage;
+use tumen_core::sorting::CollectOrdered;
 use tumen_core::table::KeyRange;
 use tumen_core::time::Moment;
 
@@ -160,7 +161,7 @@ impl Repairs {
             let error = table.fault().filter(|error| error.is_damage() || table.has_lasting_fault())?;
             Some((partition, error.to_string()))
         });
-        damaged.chain(self.replicas.unreadable()).collect()
+        damaged.chain(self.replicas.unreadable()).collect_map()
     }
 
     /// `None`: the node has no disk.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::cluster::capacity::{CHECK_EVERY, Level};
+use tumen_core::sorting::SharedSort;
 
 use super::capacity_guard::CapacityGuard;
 use super::driver::Driver;
@@ -78,7 +79,7 @@ impl Reclaimer {
         let mut replicas = self.replicas.all();
         replicas.retain(|replica| cuts_all || replica.has_shrunk());
         // Replicas that have shrunk make room for the others.
-        replicas.sort_by_cached_key(|replica| !replica.has_shrunk());
+        replicas.shared_sort_by_cached_key(|replica| !replica.has_shrunk());
 
         let disk = self.storage.disk();
         let mut replaced_len = 0;

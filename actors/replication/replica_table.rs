@@ -13,6 +13,7 @@ use tumen_core::ids::{ClusterId, Generation, GroupId, Kind, NodeName, PartitionI
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replica_set::ReplicaId;
 use tumen_core::partitions::replication::{AckPolicy, Config};
+use tumen_core::sorting::CollectOrdered;
 
 use super::leadership::kinds::{ReplicatedKind, ReplicatedKindsByGroup};
 use super::replica::{self, LocalReplica};
@@ -133,7 +134,7 @@ impl ReplicaTable {
 
     /// A snapshot sets the modes of the groups. New replicas start with them.
     pub(super) fn set_modes(&self, snapshot: &Snapshot) {
-        let modes = snapshot.groups.iter().map(|group| (group.id, group.spec.mode)).collect();
+        let modes = snapshot.groups.iter().map(|group| (group.id, group.spec.mode)).collect_map();
         *self.modes.write() = modes;
     }
 
@@ -183,6 +184,6 @@ impl ReplicaTable {
                 Some("its node cannot tell the kinds in the cluster's data apart, see `GET /ready` there")
             }
         };
-        kinds.iter().filter_map(|kind| Some((kind.name.clone(), obstacle(kind)?))).collect()
+        kinds.iter().filter_map(|kind| Some((kind.name.clone(), obstacle(kind)?))).collect_map()
     }
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use ractor::ActorCell;
 use tokio::time::Instant;
+use tumen_core::sorting::{CollectOrdered, SharedSort};
 use tumen_core::supervision::{ActorName, Finding, Role, Trouble, shortened};
 
 use super::history::History;
@@ -72,7 +73,7 @@ impl Overseer {
         };
 
         // Of an actor's troubles the first one counts.
-        let mut troubles: BTreeMap<_, _> = troubles.iter().rev().map(|it| (it.actor, it)).collect();
+        let mut troubles = troubles.iter().rev().map(|it| (it.actor, it)).collect_map();
         let mut kinds: BTreeMap<(Role, &str), Vec<Candidate<'_>>> = BTreeMap::new();
         for instance in instances.iter().map(Arc::as_ref) {
             let actor = &instance.actor;
@@ -93,7 +94,7 @@ impl Overseer {
         }
 
         let mut kinds: Vec<_> = kinds.into_values().collect();
-        kinds.sort_by_cached_key(|kind| {
+        kinds.shared_sort_by_cached_key(|kind| {
             (!kind.iter().any(|it| it.rank.is_troubled), kind[0].actor.is_built_in())
         });
 
@@ -142,7 +143,7 @@ impl Survey<'_> {
             actors.select_nth_unstable_by_key(self.limit, Candidate::order);
         }
         let listed = self.limit.min(actors.len());
-        actors[..listed].sort_by_key(Candidate::order);
+        actors[..listed].shared_sort_by_key(Candidate::order);
         self.list_below(&mut group, &actors, |it| self.actor(it));
         group
     }
@@ -202,7 +203,7 @@ impl Survey<'_> {
         let mut below = cell.get_children();
         entry.omitted = below.len() as u64;
         if depth < LINKED_DEPTH_MAX {
-            below.sort_by_key(|it| it.get_id().pid());
+            below.shared_sort_by_key(|it| it.get_id().pid());
             self.list_below(&mut entry, &below, |it| self.linked(it, depth + 1));
         }
         entry

@@ -12,6 +12,7 @@ use ractor::message::SerializedMessage;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
+use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::Activity;
 
 use crate::alarm::LEASE_CHECK_EVERY;
@@ -282,7 +283,7 @@ async fn wait_until_handled(cell: ActorCell) {
 /// ractor kills the actors below one only when that one is polled again.
 fn kill_tree(cell: &ActorCell) {
     let mut below = cell.get_children();
-    below.sort_by_key(ActorCell::get_id);
+    below.shared_sort_by_key(ActorCell::get_id);
     cell.kill();
     below.iter().for_each(kill_tree);
 }

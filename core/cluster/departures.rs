@@ -19,6 +19,7 @@ use super::member::Member;
 use super::reserved_keys;
 use super::snapshot::{Assignment, Snapshot};
 use crate::ids::{Boot, NodeBoot, NodeName};
+use crate::sorting::CollectOrdered;
 
 /// The committed departures by node, each with the boot id and the kind of departure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +27,7 @@ pub struct Departures(BTreeMap<NodeName, (Boot, Departure)>);
 
 impl FromIterator<(NodeName, (Boot, Departure))> for Departures {
     fn from_iter<I: IntoIterator<Item = (NodeName, (Boot, Departure))>>(departures: I) -> Self {
-        Self(departures.into_iter().collect())
+        Self(departures.into_iter().collect_map())
     }
 }
 

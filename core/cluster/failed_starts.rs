@@ -15,6 +15,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Kind, NodeBoot};
+use crate::sorting::{CollectOrdered, SharedSort};
 use crate::time::Moment;
 
 /// Time in which the other nodes report a failure that is everywhere. No partition moves before.
@@ -122,15 +123,15 @@ impl FailedStarts {
     pub fn report(&self) -> Report {
         let mut workers: Vec<_> =
             self.failures.iter().map(|(worker, failure)| (worker.clone(), failure.stage)).collect();
-        workers.sort_by_key(|(_, stage)| *stage);
+        workers.shared_sort_by_key(|(_, stage)| *stage);
         workers.truncate(REPORTED_MAX);
-        Report { workers: workers.into_iter().collect(), trial: self.trial.map(|trial| trial.partition) }
+        Report { workers: workers.into_iter().collect_map(), trial: self.trial.map(|trial| trial.partition) }
     }
 
     /// The kinds whose partitions have left this node.
     pub fn moved_kinds(&self) -> BTreeSet<&Kind> {
         let moved = self.failures.iter().filter(|(_, failure)| failure.stage == Stage::Moved);
-        moved.map(|(worker, _)| &worker.kind).collect()
+        moved.map(|(worker, _)| &worker.kind).collect_set()
     }
 
     fn record(&mut self, now: Moment, failing: &BTreeSet<WorkerId>, others: &Reports) {

@@ -23,6 +23,7 @@ use super::store_rollback::MARK_PREFIX;
 use crate::entities::WORKER_KIND;
 use crate::ids::{ClusterId, GroupId, Kind, NodeBoot, NodeName, PartitionId};
 use crate::partitions::entry::{KindId, KindIndex};
+use crate::sorting::CollectOrdered;
 
 /// Prefix of the service that announces a kind of child.
 pub const CHILD_PREFIX: &str = "child:";
@@ -217,7 +218,7 @@ struct PeerKinds {
 impl KnownKinds {
     /// Starts with the kinds of this program. `true`: the kind is replicated.
     pub fn new(own: impl IntoIterator<Item = (Kind, bool)>) -> Self {
-        Self { own: own.into_iter().collect(), ..Self::default() }
+        Self { own: own.into_iter().collect_map(), ..Self::default() }
     }
 
     /// This snapshot was stored beside the replicas on this node.
@@ -233,7 +234,7 @@ impl KnownKinds {
         let replicated = peer.replicated_kinds();
         let hosted = peer.info.hosted().filter_map(|name| Kind::new(name).ok());
         let program = hosted.map(|kind| (kind.clone(), replicated.kinds().contains(&kind)));
-        let program = (peer.info.weight > 0).then(|| program.collect());
+        let program = (peer.info.weight > 0).then(|| program.collect_map());
         let kinds = PeerKinds { program, replicated, adopted: peer.numbering() };
         self.peers.insert(peer.info.id.clone(), kinds);
     }

@@ -30,6 +30,7 @@ use crate::ids::{
 };
 use crate::partitions::identity::LogPosition;
 use crate::partitions::replica_set::{Record, ReplicaId};
+use crate::sorting::CollectOrdered;
 use crate::time::UnixMillis;
 
 /// Increase of versions, epochs and terms. Nodes of the old generation that still run would have to elect as many primaries
@@ -126,7 +127,7 @@ pub fn remaining_partitions(
     waits_for_replicas: impl Fn(PartitionId) -> bool,
 ) -> Vec<Remains> {
     let by_partition = |held: &[HeldReplica]| -> BTreeMap<PartitionId, HeldReplica> {
-        held.iter().map(|held| (held.partition, held.clone())).collect()
+        held.iter().map(|held| (held.partition, held.clone())).collect_map()
     };
     let mine = by_partition(me);
     let others = others.iter().map(|(node, held)| (node, by_partition(held))).collect::<Vec<_>>();
@@ -220,7 +221,7 @@ impl ControlState {
     ) -> Self {
         let generation = sides::next_generation(former_snapshot.generation, ClusterId(random));
         let replicas: BTreeMap<PartitionId, &ReplicaId> =
-            held.iter().map(|held| (held.partition, &held.replica)).collect();
+            held.iter().map(|held| (held.partition, &held.replica)).collect_map();
         let assignment = |partition: PartitionId, former: &Assignment| {
             let replica = replicas.get(&partition).map(|replica| (*replica).clone());
             Assignment {
@@ -278,7 +279,7 @@ impl ControlState {
 
 /// Records where the survivor's logs end. Later entries in the data that other nodes set aside are then known as lost.
 fn losses_after_recovery(former: &Snapshot, held: &[HeldReplica]) -> AcceptedLosses {
-    let ends: BTreeMap<_, _> = held.iter().map(|held| (held.partition, held.last)).collect();
+    let ends = held.iter().map(|held| (held.partition, held.last)).collect_map();
     let mut losses = AcceptedLosses::recorded_in(former);
     for (index, assignment) in (0..).zip(&former.users().assignments).take(LOSSES_MAX) {
         let partition = PartitionId::user(index);

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use super::greeting::Greeting;
 use crate::ids::{Boot, Kind, Life};
+use crate::sorting::SharedSort;
 use crate::storage::StoreMark;
 
 /// Maximum number of stores that a node remembers. It keeps those whose nodes started last.
@@ -59,7 +60,7 @@ impl Greeting {
     #[must_use]
     pub fn with_store_marks(mut self, memory: &KnownStores) -> Self {
         let mut marks: Vec<StoreMark> = memory.marks().collect();
-        marks.sort_unstable_by_key(|mark| std::cmp::Reverse((mark.boot, mark.store_id)));
+        marks.shared_sort_by_key(|mark| std::cmp::Reverse((mark.boot, mark.store_id)));
         let entries = marks.into_iter().take(GREETING_MARKS_MAX).filter_map(|mark| {
             let StoreMark { store_id, boot, writes } = mark;
             Kind::new(&format!("{MARK_PREFIX}:{:x}:{:x}:{writes:x}", store_id.0, boot.0)).ok()

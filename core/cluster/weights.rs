@@ -13,6 +13,7 @@ use super::drains::{NodeOrder, NodeOrderError, removal};
 use super::member::{NodeInfo, WEIGHT_MAX};
 use super::reserved_keys;
 use crate::ids::NodeName;
+use crate::sorting::CollectOrdered;
 
 /// The committed weights by node. Each entry holds the weight that the node was started with, and the weight that replaces
 /// it.
@@ -29,7 +30,7 @@ impl Weights {
             let (started_with, weight) = text.split_once(':')?;
             Some((node, (started_with.parse().ok()?, weight.parse().ok()?)))
         };
-        Self(configuration.under(&prefix).filter_map(read).collect())
+        Self(configuration.under(&prefix).filter_map(read).collect_map())
     }
 
     /// Returns the weight that counts for a node, given the node's own description.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::finding::Finding;
 use super::work::{OwnedWork, Work};
 use crate::UnixMillis;
+use crate::sorting::SharedSort;
 use crate::supervision::{Activity, Role};
 
 /// Number of findings that block a suspect although other work ran beside it each time.
@@ -57,7 +58,7 @@ impl Verdicts {
     /// Judges these findings.
     pub fn new<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Self {
         let mut findings: Vec<&Finding> = findings.into_iter().collect();
-        findings.sort_by_cached_key(|finding| (finding.at, finding.to_string()));
+        findings.shared_sort_by_cached_key(|finding| (finding.at, finding.to_string()));
         findings.dedup();
         let mut all = Vec::new();
         while let Some(first) = findings.first().copied() {

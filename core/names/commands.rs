@@ -42,6 +42,7 @@ use crate::names::placement::PlacementStrategy;
 use crate::names::placement_registry::{PlacementError, PlacementRegistry};
 use crate::names::running_children::{BatchPosition, ChildCommand, CommandBatch};
 use crate::names::tree::Record;
+use crate::sorting::CollectOrdered;
 use crate::supervision::Supervision;
 use crate::time::Moment;
 
@@ -583,7 +584,7 @@ impl StartCommands {
         let audit = |node: &NodeBoot| {
             (node.clone(), Audit { due: now, requested_through: None, audited_through: None })
         };
-        self.audits = directory.nodes().map(audit).collect();
+        self.audits = directory.nodes().map(audit).collect_map();
     }
 
     fn schedule_audit(&mut self, now: Moment, node: &NodeBoot) {

@@ -23,6 +23,7 @@ use crate::cluster::snapshot::{Assignment, Snapshot};
 use crate::ids::{Epoch, Generation, GroupId, NodeBoot, NodeName, PartitionId, Revision, Version};
 use crate::partitions::fence::Fence;
 use crate::partitions::request_stats::Counts;
+use crate::sorting::CollectOrdered;
 use crate::time::Moment;
 
 /// Number of violations that are kept as text. All violations are counted.
@@ -398,7 +399,7 @@ impl InvariantChecker {
         let tallies = Invariant::ALL.map(|one| (one.name().to_owned(), self.tallies[one as usize]));
         Report {
             violations: self.violations(),
-            invariants: tallies.into_iter().collect(),
+            invariants: tallies.into_iter().collect_map(),
             seen: self.violations.clone(),
         }
     }

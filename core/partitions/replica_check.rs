@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::LogPosition;
 use crate::ids::{NodeName, PartitionId};
+use crate::sorting::SharedSort;
 
 /// State of a replica relative to the requested position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,7 +124,7 @@ impl Report {
     /// Adds another node's report.
     pub fn merge(&mut self, other: Self) {
         self.partitions.extend(other.partitions);
-        self.partitions.sort_by_key(|report| report.partition);
+        self.partitions.shared_sort_by_key(|report| report.partition);
     }
 }
 

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::ids::{Epoch, PartitionId};
 use crate::partitions::request::{CallError, Reply};
+use crate::sorting::{CollectOrdered, SharedSort};
 
 /// Reasons of rejections, by the names of their errors for programs.
 const REASONS: [&str; 8] =
@@ -234,7 +235,7 @@ impl From<Counts> for SerializedCounts {
         Self {
             sent: counts.sent,
             answered: counts.answered,
-            rejected: Reason::all().map(of).filter(|(_, count)| *count > 0).collect(),
+            rejected: Reason::all().map(of).filter(|(_, count)| *count > 0).collect_map(),
             expired: counts.expired,
             unknown: counts.unknown,
             open: counts.open(),
@@ -355,7 +356,7 @@ impl Account {
     fn merge(&mut self, other: &Self) {
         self.counts.merge(&other.counts);
         self.handovers.extend(other.handovers.iter().copied());
-        self.handovers.make_contiguous().sort_by_key(|handover| handover.from);
+        self.handovers.make_contiguous().shared_sort_by_key(|handover| handover.from);
         let surplus = self.handovers.len().saturating_sub(HANDOVERS_KEPT);
         self.handovers.drain(..surplus);
         self.handovers_total += other.handovers_total;
@@ -431,7 +432,7 @@ impl Serialize for RequestStats {
             closed: self.is_closed(),
             balanced: self.is_balanced(),
             total: self.total(),
-            partitions: self.accounts.iter().map(|(id, account)| (id.to_string(), account)).collect(),
+            partitions: self.accounts.iter().map(|(id, account)| (id.to_string(), account)).collect_map(),
         };
         image.serialize(serializer)
     }

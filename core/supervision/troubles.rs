@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::ActorName;
 use crate::cluster::health::Reason;
 use crate::ids::NodeName;
+use crate::sorting::SharedSort;
 
 /// Number of actors that one report names. Further ones are only counted.
 const NAMED_MAX: usize = 128;
@@ -160,9 +161,9 @@ impl TroubleReport {
         }
         let named_each = (NAMED_MAX / by_kind.len().max(1)).max(1);
         let summarise = |mut found: Vec<Finding<'a>>| {
-            found.sort_by_key(|it| (&it.actor.name, Reverse(it.age)));
+            found.shared_sort_by_key(|it| (&it.actor.name, Reverse(it.age)));
             found.dedup_by_key(|it| it.actor);
-            found.sort_by_key(|it| Reverse(it.age));
+            found.shared_sort_by_key(|it| Reverse(it.age));
             let mut cases = found.iter().take(named_each).map(|it| Case {
                 actor: it.actor.clone(),
                 detail: shortened(it.detail),

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, DeValue};
+use tumen_core::sorting::SharedSort;
 
 use super::setting::Setting;
 use super::{Partial, Problem, SETTINGS, Values, Warning};
@@ -111,7 +112,7 @@ impl Layer {
         let location = |line: usize| format!("{} line {line}", path.display());
         // An error in one line does not hide errors in other lines.
         let (table, mut faults) = DeTable::parse_recoverable(text);
-        faults.sort_by_key(|fault| fault.span().map(|span| span.start));
+        faults.shared_sort_by_key(|fault| fault.span().map(|span| span.start));
         let mut faulty = BTreeSet::new();
         for fault in faults {
             let at = fault.span().map(line);
@@ -122,7 +123,7 @@ impl Layer {
             }
         }
         let mut entries: Vec<_> = table.get_ref().iter().collect();
-        entries.sort_by_key(|(key, _)| key.span().start);
+        entries.shared_sort_by_key(|(key, _)| key.span().start);
         for (key, value) in entries {
             let line = line(key.span());
             let at = location(line);

@@ -8,6 +8,7 @@ use tumen_core::NodeName;
 use tumen_core::assignment::strategies;
 use tumen_core::cluster::lease;
 use tumen_core::cluster::snapshot::Mode;
+use tumen_core::sorting::SharedSort;
 
 use super::layer::find_setting;
 use super::secret_file;
@@ -24,7 +25,7 @@ const LISTEN_ABOVE_HTTP: u16 = 10_000;
 const LISTEN_DEFAULT: (&str, u16) = ("127.0.0.1", 7100);
 
 pub(super) fn resolve(mut layers: Vec<Layer>) -> Result<Config, ConfigErrors> {
-    layers.sort_by(|a, b| a.source.cmp(&b.source));
+    layers.shared_sort_by(|a, b| a.source.cmp(&b.source));
     let own_strategies: Vec<String> = layers.iter().flat_map(|layer| layer.strategies.clone()).collect();
     let mut validator = Validator::default();
     let mut values = validator.merge_layers(layers);

@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use serde::de::IgnoredAny;
 use tumen_core::cluster::topics::MESSAGE_LEN_MAX;
+use tumen_core::sorting::CollectOrdered;
 
 use super::app::AppState;
 use super::error_response::ErrorResponse;
@@ -22,7 +23,7 @@ pub(super) async fn topics(State(app): State<AppState>, headers: HeaderMap) -> R
         name: topic.topic.as_str().to_owned(),
         local: topic.local,
         remote: topic.remote.iter().map(|(_, count)| u64::from(*count)).sum(),
-        nodes: topic.remote.iter().map(|(node, count)| (node.to_string(), *count)).collect(),
+        nodes: topic.remote.iter().map(|(node, count)| (node.to_string(), *count)).collect_map(),
         retained_by: topic.retained_by.iter().map(ToString::to_string).collect(),
     });
     let topics: Vec<_> = topics.collect();

@@ -8,6 +8,7 @@ use tumen_core::GroupId;
 use tumen_core::cluster::health::{About, Assessment, NodeHealth, PartitionHealth, Reason, Status};
 use tumen_core::cluster::local_view::LocalView;
 use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::sorting::CollectOrdered;
 
 use super::app::AppState;
 use super::error_response::ErrorResponse;
@@ -116,7 +117,7 @@ pub(crate) fn reason_shape(snapshot: Option<&Snapshot>, reason: &Reason) -> shap
         message: reason.to_string(),
         node: reason.node().map(ToString::to_string),
         partition: reason.partition().map(|partition| partition_name(snapshot, partition)),
-        numbers: reason.numbers().into_iter().map(|(name, number)| (name.to_owned(), number)).collect(),
+        numbers: reason.numbers().into_iter().map(|(name, number)| (name.to_owned(), number)).collect_map(),
     }
 }
 

@@ -26,6 +26,7 @@ use tumen_core::cluster::health::Status;
 use tumen_core::cluster::local_view::LocalView;
 use tumen_core::cluster::member::{self, Member};
 use tumen_core::partitions::request_stats::Reason;
+use tumen_core::sorting::CollectOrdered;
 
 use self::page::{Kind, Page, Seconds};
 use super::app::AppState;
@@ -394,7 +395,7 @@ type Select = fn(&ReplicationStats) -> u64;
 fn put_replication(page: &mut Page, node: &Node) {
     let replication = node.runtime().replication();
     let figures: BTreeMap<String, ReplicationStats> =
-        MODES.iter().map(ToString::to_string).zip(replication.stats()).collect();
+        MODES.iter().map(ToString::to_string).zip(replication.stats()).collect_map();
     let status = replication.status();
     let help = "Log entries of primaries on this node: stored by a write quorum of replicas (prepared), announced to another replica as such (pre_committed), and applied on this node (committed).";
     page.family("tumen_replication_entries_total", Kind::Counter, help);

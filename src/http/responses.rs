@@ -15,6 +15,7 @@ use tumen_core::cluster::requests::AcceptLossOutcome;
 use tumen_core::cluster::snapshot::{Assignment, Mode};
 use tumen_core::partitioner::Partitioner;
 use tumen_core::partitions::replication::{CopyReport, CopyState, LogPosition, ReplicaId, Report, State};
+use tumen_core::sorting::{CollectOrdered, SharedSort};
 use tumen_core::wire::stable_hash;
 use tumen_core::{Epoch, NodeName, PartitionId, Term};
 
@@ -174,12 +175,12 @@ impl From<PartitionStats> for shapes::PartitionStats {
                 .partitions_per_node
                 .into_iter()
                 .map(|(n, count)| (n.to_string(), count))
-                .collect(),
+                .collect_map(),
             replicas_per_node: stats
                 .replicas_per_node
                 .into_iter()
                 .map(|(n, count)| (n.to_string(), count))
-                .collect(),
+                .collect_map(),
         }
     }
 }
@@ -208,7 +209,7 @@ pub(super) fn cluster(input: &ClusterInput<'_>) -> shapes::Cluster {
     }))
     .chain(joining.map(|info| node(info, "joining")))
     .collect();
-    nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    nodes.shared_sort_by(|a, b| a.name.cmp(&b.name));
     shapes::Cluster {
         name: input.name.to_owned(),
         id: snapshot.map(|snapshot| snapshot.cluster.to_string()),

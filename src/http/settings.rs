@@ -14,6 +14,7 @@ use tumen_core::NodeName;
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::floor;
 use tumen_core::cluster::settings::{ClusterSetting, InvalidSetting};
+use tumen_core::sorting::CollectOrdered;
 
 use super::app::{AppState, JSON_LEN_MAX, no_snapshot};
 use super::error_response::ErrorResponse;
@@ -43,7 +44,7 @@ pub(super) fn effective_config(node: &Node) -> impl Serialize {
         }
     }
     let differences = node.admin().setting_differences().into_iter();
-    let started_with = differences.map(|one| (one.setting, one.started_with)).collect();
+    let started_with = differences.map(|one| (one.setting, one.started_with)).collect_map();
     ConfigResponse { config: node.cluster_settings().effective_config(), started_with }
 }
 

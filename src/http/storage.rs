@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
+use tumen_core::sorting::CollectOrdered;
 
 use super::app::AppState;
 use super::shapes::ClusterStorage;
@@ -11,5 +12,5 @@ pub(super) async fn list(State(app): State<AppState>) -> Json<ClusterStorage> {
     let nodes = loads.filter_map(|(name, mut load)| {
         Some((name, serde_json::from_value(load.get_mut("storage")?.take()).ok()?))
     });
-    Json(ClusterStorage { nodes: nodes.collect() })
+    Json(ClusterStorage { nodes: nodes.collect_map() })
 }

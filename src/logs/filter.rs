@@ -4,6 +4,7 @@ use std::fmt;
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
+use tumen_core::sorting::SharedSort;
 
 /// Former and present paths of modules. A directive for a former path, or for a prefix of it, applies to the present one too.
 const MOVED: &[(&str, &str)] = &[
@@ -74,7 +75,7 @@ impl Directives {
         let mut all = self.clone();
         // The most specific directive comes last, and so replaces the others.
         let mut sorted: Vec<&Directive> = self.0.iter().collect();
-        sorted.sort_by_key(|directive| directive.target.len());
+        sorted.shared_sort_by_key(|directive| directive.target.len());
         for Directive { target, text } in sorted {
             for (former, present) in MOVED {
                 let Some(rest) =

@@ -16,6 +16,7 @@ use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
+use tumen_core::sorting::SharedSort;
 
 use super::{LEVELS, stderr};
 
@@ -128,14 +129,14 @@ impl TrackedFailures {
             }
             !ended
         });
-        due.sort_by_key(|failure| failure.since);
+        due.shared_sort_by_key(|failure| failure.since);
         due
     }
 
     /// Logs all counts.
     pub(super) fn finish(&self) {
         let mut counted: Vec<RepeatedFailure> = self.lock().drain().map(|(_, failure)| failure).collect();
-        counted.sort_by_key(|failure| failure.since);
+        counted.shared_sort_by_key(|failure| failure.since);
         counted.iter().filter(|failure| failure.count > 0).for_each(RepeatedFailure::log);
     }
 

@@ -10,6 +10,7 @@ use tumen_core::cluster::release::Release;
 use tumen_core::cluster::restore::{Clear, UNREGISTERED};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::RESTORE;
+use tumen_core::sorting::CollectOrdered;
 use tumen_core::{Kind, PartitionId, entities};
 
 use super::entity_copies::{EntityCopies, read_part};
@@ -37,7 +38,7 @@ pub(super) fn replicated_kinds(kinds: &Kinds) -> BTreeMap<Kind, bool> {
             let has_parts = worker_kind.messages.iter().any(|(handled, _)| *handled == id);
             (worker_kind.name.clone(), has_parts || worker_kind.runs_entities())
         })
-        .collect()
+        .collect_map()
 }
 
 /// The part of a node that reads and writes the parts of a backup.

@@ -10,6 +10,7 @@ use tumen_actors::clock::random_u64;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::entities::mail::requests::{BACKLOG, Backlog, CUT, CutPage, CutStep, DROP_ALL, Held};
+use tumen_core::sorting::CollectOrdered;
 use tumen_core::{Kind, PartitionId};
 
 use super::entity_copies::entity_parts;
@@ -74,7 +75,7 @@ impl Cuts {
             };
             CutStep::Copy {
                 token: held[at].token,
-                accepted: partitions.iter().zip(&held).filter_map(mark).collect(),
+                accepted: partitions.iter().zip(&held).filter_map(mark).collect_map(),
             }
         };
         self.step_in(cut, partitions, copy).await?;

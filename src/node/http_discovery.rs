@@ -18,6 +18,7 @@ use tumen_actors::clock::Clock;
 use tumen_actors::task;
 use tumen_core::ClusterName;
 use tumen_core::cluster::transport::reachability::{DialAttempts, UnreachableAddress};
+use tumen_core::sorting::SharedSort;
 use ureq::Agent;
 use ureq::http::{Response, StatusCode};
 
@@ -113,7 +114,7 @@ impl HttpDiscovery {
             })
         });
         let mut all: Vec<UnreachableAddress> = failing.collect();
-        all.sort_by(|one, other| one.address.cmp(&other.address));
+        all.shared_sort_by(|one, other| one.address.cmp(&other.address));
         all
     }
 

@@ -9,6 +9,7 @@ use tumen_actors::calls::call_durations::Outcome;
 use tumen_actors::histogram::BUCKETS;
 use tumen_actors::platform;
 use tumen_actors::task;
+use tumen_core::sorting::SharedSort;
 
 use super::cluster_client::ClusterClient;
 use super::entity_records::EntityClient;
@@ -84,7 +85,7 @@ impl Loads {
                 kind.counters.busy_keys.rates(now).into_iter().map(|(key, rate)| (rate, kind.name, key)),
             );
         }
-        busy.sort_by(|one, other| other.0.total_cmp(&one.0));
+        busy.shared_sort_by(|one, other| other.0.total_cmp(&one.0));
         busy.truncate(BUSY_KEYS_MAX);
         busy.iter().map(|(rate, kind, key)| json!({ "kind": kind, "key": key, "per_second": rate })).collect()
     }

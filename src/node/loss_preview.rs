@@ -7,6 +7,7 @@ use tumen_core::PartitionId;
 use tumen_core::cluster::coordinator::AskError;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::partitions::replication::{Report, SealProgress, State};
+use tumen_core::sorting::CollectOrdered;
 
 use super::admin::Admin;
 use super::lost_partitions::{check_versions, rows_or_refusal};
@@ -75,7 +76,7 @@ impl Admin<'_> {
 
 fn add_replicas(preview: &mut LossPreview, snapshot: &Snapshot, report: &Report, remains: &SealProgress) {
     preview.state = if report.state == State::Lost { LossState::Lost } else { LossState::Stalled };
-    for (id, last) in BTreeSet::from_iter(&remains.survivors) {
+    for (id, last) in remains.survivors.iter().collect_set() {
         let list =
             if *last == remains.newest_entry() { &mut preview.continues_from } else { &mut preview.behind };
         let counted = report.record.contains(id);

@@ -9,6 +9,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::entities::mail::requests::{COUNT_RECEIVED, COUNT_SENT};
 use tumen_core::entities::mail::{Gap, Number, Received, Sent};
 use tumen_core::partitions::routing::RouteError;
+use tumen_core::sorting::CollectOrdered;
 
 use super::admin::Admin;
 use crate::error::{Error, Result};
@@ -93,7 +94,7 @@ impl Admin<'_> {
 }
 
 fn without_body<'a>(partitions: impl IntoIterator<Item = &'a u32>) -> BTreeMap<u32, Bytes> {
-    partitions.into_iter().map(|index| (*index, Bytes::new())).collect()
+    partitions.into_iter().map(|index| (*index, Bytes::new())).collect_map()
 }
 
 /// The body of [`COUNT_SENT`] for each partition that has answered.

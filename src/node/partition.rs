@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use tumen_core::cluster::local_view::LocalView;
 use tumen_core::partitions::routing::RouteError;
+use tumen_core::sorting::CollectOrdered;
 use tumen_core::{Epoch, GroupId, NodeName, PartitionId};
 
 use crate::error::{Error, Result};
@@ -139,8 +140,8 @@ impl PartitionStats {
         let names = || snapshot.members.iter().map(|member| member.name().clone());
         Self {
             total_partitions: snapshot.users().spec.partitions,
-            partitions_per_node: names().zip(counts.iter().map(|count| count.0)).collect(),
-            replicas_per_node: names().zip(counts.iter().map(|count| count.1)).collect(),
+            partitions_per_node: names().zip(counts.iter().map(|count| count.0)).collect_map(),
+            replicas_per_node: names().zip(counts.iter().map(|count| count.1)).collect_map(),
         }
     }
 }

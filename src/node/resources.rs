@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tumen_core::NodeName;
+use tumen_core::sorting::CollectOrdered;
 
 use super::handle::Node;
 use crate::error::{Error, Result};
@@ -31,7 +32,7 @@ impl Providers {
     }
 
     pub(super) fn create(self, node: &NodeName) -> Resources {
-        Resources(self.0.into_iter().map(|(id, create)| (id, create(node))).collect())
+        Resources(self.0.into_iter().map(|(id, create)| (id, create(node))).collect_map())
     }
 }
 

@@ -17,6 +17,7 @@ use tumen_core::PlacementName;
 use tumen_core::assignment::Strategy;
 use tumen_core::cluster::loopback::is_served_by;
 use tumen_core::names::placement_registry::PlacementRegistry;
+use tumen_core::sorting::CollectOrdered;
 
 use super::application::Application;
 use super::backup::{self, Backups};
@@ -109,8 +110,9 @@ async fn start_node(
     }
     let child_types = children.kinds.into_iter().collect::<Result<Vec<_>, _>>()?;
     let singletons = children.singletons.into_iter().collect::<Result<Vec<_>>>()?;
-    let read_args: BTreeMap<_, _> = child_types.iter().map(|one| (one.kind.clone(), one.read_args)).collect();
-    let policies = child_types.iter().map(|one| (one.kind.clone(), one.supervision)).collect();
+    let read_args: BTreeMap<_, _> =
+        child_types.iter().map(|one| (one.kind.clone(), one.read_args)).collect_map();
+    let policies = child_types.iter().map(|one| (one.kind.clone(), one.supervision)).collect_map();
     let child_kinds = ChildKinds::new(child_types.into_iter().map(|one| (one.kind, one.start)).collect())
         .map_err(ChildError::from)?
         .with_policies(policies);

@@ -2,6 +2,7 @@
 
 use tumen_actors::node::Runtime;
 use tumen_core::cluster::capacity::{Budget, Level};
+use tumen_core::sorting::CollectOrdered;
 
 use crate::http::shapes::{NodeStorage, ResourceRoom};
 
@@ -32,14 +33,14 @@ impl NodeStorage {
             cache_misses: usage.stored.files.misses,
             memory_bytes: usage.stored.in_memory,
             memory_budget_bytes: runtime.replication().memory_budget().0,
-            kinds: usage.stored.kinds.iter().map(|(kind, len)| (kind.to_string(), *len)).collect(),
+            kinds: usage.stored.kinds.iter().map(|(kind, len)| (kind.to_string(), *len)).collect_map(),
             largest_partitions: usage
                 .stored
                 .largest(PARTITIONS_SHOWN)
                 .into_iter()
                 .filter_map(named)
-                .collect(),
-            resources: usage.budgets.iter().map(room).collect(),
+                .collect_map(),
+            resources: usage.budgets.iter().map(room).collect_map(),
         }
     }
 }

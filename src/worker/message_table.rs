@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::MessageId;
+use tumen_core::sorting::SharedSort;
 
 use super::message::Message;
 
@@ -68,7 +69,7 @@ impl<F> MessageTable<F> {
 
     /// Returns the sorted entries, or an error if an id occurs twice.
     pub(crate) fn sorted(mut self) -> Result<SortedMessages<F>, SameName> {
-        self.entries.sort_by_key(|entry| entry.id);
+        self.entries.shared_sort_by_key(|entry| entry.id);
         match self.entries.windows(2).find(|pair| pair[0].id == pair[1].id) {
             Some([one, other]) => {
                 Err(SameName { name: one.name, first: one.type_name, second: other.type_name })

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tumen_base::codec;
 use tumen_core::ids::{Boot, PartitionId};
 use tumen_core::partitions::replication::DiskWrite;
+use tumen_core::sorting::CollectOrdered;
 use tumen_core::wire::{StableHasher, stable_hash};
 
 use super::records::{self, RECORD_HEADER_LEN, RecordBuffer, StateRecord};
@@ -135,7 +136,7 @@ fn parse_file_name(name: &str) -> Option<(Boot, u64)> {
 /// Names of all files, by run and number.
 pub fn files(dir: &DataDir) -> BTreeMap<(Boot, u64), String> {
     let names = dir.names().into_iter().flatten();
-    names.filter_map(|name| Some((parse_file_name(&name)?, name))).collect()
+    names.filter_map(|name| Some((parse_file_name(&name)?, name))).collect_map()
 }
 
 /// Removes the files of all runs except this one.

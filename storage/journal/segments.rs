@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use tumen_base::{clock, codec};
 use tumen_core::ids::Boot;
 use tumen_core::partitions::replication::WriteNumber;
+use tumen_core::sorting::CollectOrdered;
 use tumen_core::wire::stable_hash;
 
 use super::records::{KEY_LEN, RecordBuffer};
@@ -227,7 +228,7 @@ impl<R: Journaled> Journal<R> {
             .iter()
             .map(|(number, len)| (*number, *len))
             .chain([(writer.number, writer.len)])
-            .collect()
+            .collect_map()
     }
 
     /// Removes the segments before this one.

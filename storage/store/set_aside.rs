@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use tumen_base::private_files;
+use tumen_core::sorting::SharedSort;
 
 /// Name of the directory in a data directory.
 pub const DIR_NAME: &str = "set-aside";
@@ -89,7 +90,7 @@ pub fn paths_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
         entries => entries?,
     };
     let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    paths.sort();
+    paths.shared_sort_by(Ord::cmp);
     Ok(paths)
 }
 

@@ -8,6 +8,7 @@ use std::ops::Bound::Included;
 use std::sync::Arc;
 
 use tumen_core::partitions::damage::RowsPage;
+use tumen_core::sorting::CollectOrdered;
 use tumen_core::table::ranges::successor;
 use tumen_core::table::{KeyRange, KeyRanges};
 
@@ -110,8 +111,7 @@ impl Readable {
 
     pub(super) fn with(stored: &Stored, older_rows: OlderRows) -> Result<Arc<Self>> {
         stored.check_files(File::is_suspected)?;
-        let remains: BTreeMap<_, _> =
-            stored.all_files().filter_map(|file| Some((file.id, file.remains()?))).collect();
+        let remains = stored.all_files().filter_map(|file| Some((file.id, file.remains()?))).collect_map();
         let mut doubtful = KeyRanges::default();
         let mut missing = KeyRanges::default();
         for (older_runs, run) in stored.runs.iter().rev().enumerate() {

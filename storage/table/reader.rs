@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::MutexGuard;
 use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
+use tumen_core::sorting::CollectOrdered;
 use tumen_core::table::{CollectionId, Part, Row, merge};
 
 use super::buffer::Buffer;
@@ -173,7 +174,7 @@ impl<'a> Reader<'a> {
         }
         let buffer = &self.rows().buffer;
         let mut counts: BTreeMap<String, u64> =
-            buffer.counts.iter().map(|(kind, count)| (kind.to_string(), *count)).collect();
+            buffer.counts.iter().map(|(kind, count)| (kind.to_string(), *count)).collect_map();
         for record in self.logged().into_iter().flat_map(|logged| &logged.entities) {
             super::recount(&mut counts, record, buffer.entities.get(record.key()).is_some());
         }

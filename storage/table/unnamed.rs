@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use tumen_core::entities::split_id;
+use tumen_core::sorting::SharedSort;
 use tumen_core::table::KeyRanges;
 use tumen_core::table::merging::RunSize;
 
@@ -53,9 +54,9 @@ impl UnnamedFiles {
         // Unlike times, versions survive merges and copies.
         let has_versions = own.iter().all(|file| file.version.is_some());
         if has_versions {
-            own.sort_by_key(|file| Reverse((file.version, file.modified)));
+            own.shared_sort_by_key(|file| Reverse((file.version, file.modified)));
         } else {
-            own.sort_by_key(|file| Reverse(file.modified));
+            own.shared_sort_by_key(|file| Reverse(file.modified));
         }
         let runs = own.iter().map(|file| Arc::clone(&file.run)).collect();
         Some(Rows::of(Arc::new(Stored { runs, ..Stored::empty(&self.files) })))

@@ -12,6 +12,7 @@ use tumen_core::cluster::control::{Command, Founding, Outcome};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::cluster::voters::Voters;
 use tumen_core::ids::{ClusterId, Life, NodeName, Term};
+use tumen_core::sorting::CollectOrdered;
 use tumen_core::time::Moment;
 
 use super::rpc::{MESSAGE_LEN_MAX, RaftPort, Reply, Request, RequestError};
@@ -138,7 +139,7 @@ impl Handle {
         self.prepare(others, deadline).await?;
 
         let voter_nodes: BTreeMap<u64, VoterNode> =
-            voters.into_iter().map(|(store_id, node)| (store_id.0, VoterNode::of(node))).collect();
+            voters.into_iter().map(|(store_id, node)| (store_id.0, VoterNode::of(node))).collect_map();
         let timed_out = |_| CommitError::Timeout { maybe_applied: true };
         match self.within(deadline, raft.initialize(voter_nodes)).await.map_err(timed_out)? {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}

@@ -14,6 +14,7 @@ use tumen_core::cluster::election::Electorate;
 use tumen_core::cluster::lease::Contacts;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Life, NodeName, Term};
+use tumen_core::sorting::CollectOrdered;
 use tumen_core::time::Moment;
 
 use super::raft_network::VoterConnections;
@@ -277,8 +278,9 @@ impl ConsensusParts {
             shown.voters_committed =
                 !shown.joint && *metrics.membership_config.log_id() <= metrics.last_applied;
             let replication = metrics.replication.iter().flatten();
-            shown.replication =
-                replication.map(|(store_id, last)| (Life(*store_id), last.map(|last| last.index))).collect();
+            shown.replication = replication
+                .map(|(store_id, last)| (Life(*store_id), last.map(|last| last.index)))
+                .collect_map();
         });
 
         self.published.leadership.send_if_modified(|shown| {
@@ -305,7 +307,7 @@ impl ConsensusParts {
 /// Returns the voters that decide an election, by openraft's membership.
 pub(super) fn electorate(metrics: &RaftMetrics) -> Electorate {
     let sets = metrics.membership_config.membership().get_joint_config();
-    let store_ids = |set: &BTreeSet<u64>| set.iter().copied().map(Life).collect();
+    let store_ids = |set: &BTreeSet<u64>| set.iter().copied().map(Life).collect_set();
     Electorate { sets: sets.iter().map(store_ids).collect() }
 }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use tumen_core::cluster::control::{Command, Outcome};
 use tumen_core::cluster::voters::Voters;
 use tumen_core::ids::{Life, NodeName};
+use tumen_core::sorting::CollectOrdered;
 
 openraft::declare_raft_types!(
     /// A voter's id is its store id, so that lost bytes never vote again.
@@ -59,7 +60,7 @@ pub(crate) fn voters_of(membership: &Membership) -> Voters {
         let node = membership.get_node(store_id)?.node.clone()?;
         Some((Life(*store_id), node))
     };
-    target.into_iter().flatten().filter_map(voter).collect()
+    target.into_iter().flatten().filter_map(voter).collect_map()
 }
 
 /// Returns the command of a log entry, if it has one.

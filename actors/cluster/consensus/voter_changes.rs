@@ -12,6 +12,7 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use tumen_core::cluster::voters::Voters;
 use tumen_core::ids::{Life, NodeName};
+use tumen_core::sorting::CollectOrdered;
 use tumen_core::time::Moment;
 
 use super::handle::{Handle, voter_change_error};
@@ -38,7 +39,7 @@ impl Handle {
             return Ok(());
         }
         let new = next.iter().filter(|(store_id, _)| present.get_node(&store_id.0).is_none());
-        let new: Voters = new.map(|(store_id, node)| (*store_id, node.clone())).collect();
+        let new: Voters = new.map(|(store_id, node)| (*store_id, node.clone())).collect_map();
         self.prepare(&new, deadline).await?;
         self.add_learners(&raft, next, &new, deadline).await?;
         // On a separate task without the caller's deadline, because a joint change that has begun should be completed.

@@ -15,6 +15,7 @@ use tumen_core::entities::mail::{Marks, Moves, Number, Sent, Tray};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::sorting::CollectOrdered;
 
 use super::mail::{MOVED_AT_ONCE, Mail};
 use super::partition::Partition;
@@ -154,7 +155,7 @@ impl Couriers {
             (*target, Sent { confirmed: self.count_of(*target, mail.marks()), covered })
         };
         let targets = marks.keys().chain(mail.marks().confirmed.keys()).chain(self.counts.keys());
-        encode_reply(&targets.map(sent).collect::<BTreeMap<_, _>>())
+        encode_reply(&targets.map(sent).collect_map())
     }
 
     /// Number of all letters that a partition has confirmed.

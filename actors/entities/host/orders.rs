@@ -5,6 +5,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use tumen_core::entities::mail::requests::{List, Listed, NO_SUCH_LETTER, Order};
 use tumen_core::entities::mail::{Letter, Moves, Number, Tray};
 use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::sorting::SharedSort;
 
 use super::activations::Activations;
 use super::mail::{Mail, MailEntry, letters};
@@ -35,7 +36,7 @@ pub(super) fn handle_list(partition: &Partition, mail: &Mail, reads: &Reads, del
     }
     let mut failing: Vec<_> =
         mail.inboxes.failing().filter(|((number, _), _)| Some(*number) > after).collect();
-    failing.sort_unstable_by_key(|((number, _), _)| *number);
+    failing.shared_sort_by_key(|((number, _), _)| *number);
     let listed = failing.into_iter().filter_map(|((number, bytes), failure)| {
         let letter = Letter { cause: &failure.why, ..Letter::decode(bytes)? }.encode();
         Some(Listed { number: *number, letter })

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tumen_core::cluster::floor::Floor;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::GroupId;
+use tumen_core::sorting::CollectOrdered;
 
 use crate::replication::local_node::LocalNode;
 use crate::replication::replica::LocalReplica;
@@ -35,7 +36,7 @@ impl FloorState {
     /// Computes the floors for a snapshot.
     fn update(&mut self, snapshot: &Snapshot, replicas: &ReplicaTable) {
         let groups = snapshot.groups.iter().map(|group| (group.id, self.orders.in_group(snapshot, group.id)));
-        let by_group: BTreeMap<GroupId, u32> = groups.collect();
+        let by_group: BTreeMap<GroupId, u32> = groups.collect_map();
         if self.by_group != by_group {
             self.by_group = by_group;
             replicas.all().iter().for_each(|replica| self.apply_to(replica));

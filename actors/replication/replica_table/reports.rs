@@ -13,6 +13,7 @@ use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::replica_set::Record;
 use tumen_core::partitions::replication::{LossNotAccepted, Phase, Primary, Report, SealProgress, State};
+use tumen_core::sorting::CollectOrdered;
 
 use super::ReplicaTable;
 use crate::replication::replica::LocalReplica;
@@ -40,7 +41,7 @@ impl ReplicaTable {
             let problem = if replica.partition.group == GroupId::Users { problem.clone() } else { None };
             Some((replica.partition, problem.or_else(|| replica.unreadable())?))
         };
-        self.all().into_iter().filter_map(unreadable).collect()
+        self.all().into_iter().filter_map(unreadable).collect_map()
     }
 
     /// Partitions that this node leads and that have no room for another idempotency key, sorted.
@@ -65,7 +66,7 @@ impl ReplicaTable {
             let is_unserved = told.state != State::Lost && unreadable.contains_key(&replica.partition);
             Some((replica.partition, if is_unserved { told.unserved() } else { told }))
         };
-        self.all().into_iter().filter_map(report).collect()
+        self.all().into_iter().filter_map(report).collect_map()
     }
 
     /// Report about a partition, if this node is its primary.
@@ -94,7 +95,7 @@ impl ReplicaTable {
         self.all()
             .iter()
             .filter_map(|it| Some((it.partition, it.read_primary(|logic| logic.record().clone())?)))
-            .collect()
+            .collect_map()
     }
 
     /// Size of the rows of this node's replica, in bytes.

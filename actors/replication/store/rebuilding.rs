@@ -16,6 +16,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, NodeName};
+use tumen_core::sorting::SharedSort;
 
 use super::journal::segments::{MANIFEST_KEY, Manifest};
 use super::records::{self, CLUSTER_KEY, CLUSTER_SINCE_KEY, DISTRUSTED_KEY, SNAPSHOT_KEY};
@@ -53,7 +54,7 @@ pub(super) fn rebuild(damaged: &Path, to: &Path, node: &NodeName, clock: Clock) 
     let mut batch = manifest.put(Batch::new());
 
     let mut snapshots = decoded::<Snapshot>(&pages, SNAPSHOT_KEY)?;
-    snapshots.sort_by_key(|snapshot| (snapshot.generation, snapshot.order()));
+    snapshots.shared_sort_by_key(|snapshot| (snapshot.generation, snapshot.order()));
     let mut clusters = decoded::<ClusterId>(&pages, CLUSTER_KEY)?;
     clusters.extend(snapshots.iter().map(|snapshot| snapshot.cluster));
     clusters.dedup();

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::ids::PartitionId;
+use tumen_core::sorting::SharedSort;
 use tumen_core::storage::Pressure;
 
 use super::Disk;
@@ -108,7 +109,7 @@ impl<'a> TableUpkeep<'a> {
                 budget.unsaved() - small.map(|table| table.buffered).sum::<u64>().min(budget.unsaved() / 2);
 
             all.retain(|(_, usage, _)| !usage.is_writing);
-            all.sort_by_key(|(freeable, ..)| std::cmp::Reverse(*freeable));
+            all.shared_sort_by_key(|(freeable, ..)| std::cmp::Reverse(*freeable));
             let mut waiting: u64 = all.iter().map(|(freeable, ..)| freeable).sum();
             let saved_within = SAVED_WITHIN.max(SAVED_EACH * all.len() as u32);
             let mut still_unsaved = BTreeMap::new();
@@ -187,7 +188,7 @@ impl<'a> TableUpkeep<'a> {
             (sizes.runs? > 0).then_some((sizes, replica.partition, table))
         };
         let mut tables: Vec<_> = self.replicas.all().into_iter().filter_map(with_files).collect();
-        tables.sort_by_key(|(sizes, ..)| std::cmp::Reverse(sizes.runs));
+        tables.shared_sort_by_key(|(sizes, ..)| std::cmp::Reverse(sizes.runs));
 
         let is_short = self.capacity.is_disk_short();
         let now = upkeep::now();

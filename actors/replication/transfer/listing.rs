@@ -9,6 +9,7 @@ use tumen_core::ids::NodeName;
 use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, Shown};
 use tumen_core::partitions::transfers::progress::{CatchUp, Outgoing};
+use tumen_core::sorting::SharedSort;
 
 use super::schedule::{Transfers, millis};
 use crate::replication::local_node::LocalNode;
@@ -92,7 +93,7 @@ impl TransferList {
             });
             all.extend(transfers);
         }
-        all.sort();
+        all.shared_sort_by(Ord::cmp);
         (all, silent)
     }
 

@@ -22,6 +22,7 @@ use tumen_core::partitions::transfers::progress::Meters;
 use tumen_core::partitions::transfers::{
     Allowance, Handover, Limits, TokenBucket, TransferProgress, TransferQueue,
 };
+use tumen_core::sorting::CollectOrdered;
 use tumen_core::time::Moment;
 
 use super::compress::{CompressionCounters, CompressionStats, Layout};
@@ -333,10 +334,10 @@ impl Transfers {
     pub(super) fn list(&self, now: Moment) -> Vec<Shown> {
         let mut transfers = Vec::new();
         let sending = self.sending.lock();
-        let running: BTreeMap<_, _> = (sending.scheduler.progress())
+        let running = (sending.scheduler.progress())
             .filter(|progress| progress.started_at.is_some())
             .map(|progress| (progress.handover.clone(), progress))
-            .collect();
+            .collect_map();
         for (handover, transfer) in &sending.requested {
             let progress = running.get(handover);
             transfers.push(Shown {

@@ -3,6 +3,7 @@
 use super::{Configuration, Entry, Json, Key};
 use crate::cluster::reserved_keys::is_reserved;
 use crate::ids::ConfigVersion;
+use crate::sorting::SharedSort;
 
 /// Event for a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,7 +96,7 @@ impl Watcher {
             .of_users(&self.prefix)
             .filter(|(_, entry)| entry.version > from && entry.version <= to)
             .collect();
-        entries.sort_by_key(|(_, entry)| entry.version);
+        entries.shared_sort_by_key(|(_, entry)| entry.version);
         let events = entries.into_iter().map(|(key, entry)| WatchEvent::Changed {
             version: entry.version,
             key: key.clone(),

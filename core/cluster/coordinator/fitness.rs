@@ -6,6 +6,7 @@ use crate::cluster::failed_starts::{Report, Reports, Stage, WorkerId};
 use crate::cluster::member::Member;
 use crate::cluster::programs::{PartitionKind, Programs};
 use crate::ids::{Kind, NodeName};
+use crate::sorting::CollectOrdered;
 
 /// Number of nodes on which a worker has to fail before its partition counts as the cause, and stays where it is.
 const NODES_TRIED_MAX: usize = 3;
@@ -100,7 +101,7 @@ pub(super) fn contenders<'a>(
     };
 
     let leading = members.iter().filter(|member| member.status.may_lead() && member.info.weight > 0);
-    Some(leading.map(|member| (member.name(), contender(member))).collect())
+    Some(leading.map(|member| (member.name(), contender(member))).collect_map())
 }
 
 fn failing_kinds<'a>(

@@ -17,6 +17,7 @@ use crate::cluster::release::Release;
 use crate::cluster::snapshot::Snapshot;
 use crate::ids::{NodeBoot, PartitionId};
 use crate::partitions::replica_set::ReplicaId;
+use crate::sorting::CollectOrdered;
 
 /// The partitions whose replica lags, for each boot that has reported them.
 pub type LaggingReplicas = BTreeMap<NodeBoot, BTreeSet<PartitionId>>;
@@ -63,7 +64,7 @@ impl Lagging {
                 };
                 (member.name(), (member.id(), lagging))
             })
-            .collect();
+            .collect_map();
 
         for group in &mut promotable.to_mut().groups {
             for (index, assignment) in (0..).zip(&mut group.assignments) {

@@ -14,6 +14,7 @@ use crate::cluster::release::Release::V0_1_4;
 use crate::cluster::snapshot::Snapshot;
 use crate::cluster::weights::{self, Weights};
 use crate::ids::{NodeBoot, NodeName};
+use crate::sorting::SharedSort;
 use crate::time::Moment;
 
 /// The member list with gone members marked.
@@ -112,7 +113,7 @@ pub(super) fn next_members(
     });
 
     let mut members: Vec<Member> = kept.chain(admitted).collect();
-    members.sort_by(|a, b| a.name().cmp(b.name()));
+    members.shared_sort_by(|a, b| a.name().cmp(b.name()));
     members
 }
 

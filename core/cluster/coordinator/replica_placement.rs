@@ -14,6 +14,7 @@ use crate::cluster::draft::{Draft, Row};
 use crate::cluster::member::{Member, Status};
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{GroupId, NodeName};
+use crate::sorting::{CollectOrdered, SharedSort};
 
 /// Returns the members as candidates for a strategy. Members that hand their replicas over, or that are left out,
 /// have weight 0.
@@ -58,7 +59,7 @@ fn left_out<'a>(
     {
         needed = previous.rows().map(<[u32]>::len).min().unwrap_or(0).min(spec.replication as usize);
         let holds = |at: u32| previous.rows().any(|row| row.contains(&at));
-        idle.sort_by_cached_key(|member| {
+        idle.shared_sort_by_cached_key(|member| {
             (!previous.index_of(member.name()).is_some_and(holds), !member.status.may_lead())
         });
     }
@@ -111,7 +112,7 @@ pub(super) fn replace_replicas(
         let receivers: Vec<&Member> =
             members.iter().filter(can_receive).filter(|member| !left_out.contains(&member.name())).collect();
         let mut load: BTreeMap<&NodeName, u64> =
-            receivers.iter().map(|receiver| (receiver.name(), 0)).collect();
+            receivers.iter().map(|receiver| (receiver.name(), 0)).collect_map();
         for name in rows.iter().flatten() {
             if let Some(load) = load.get_mut(name) {
                 *load += 1;

@@ -14,6 +14,7 @@ use crate::cluster::programs::Programs;
 use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Revision};
 use crate::partitions::replica_set::ReplicaId;
+use crate::sorting::SharedSort;
 
 /// Change of one partition between two snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,7 +123,7 @@ impl Strategies {
         let mut members: Vec<Member> = snapshot.members.clone();
         members.retain(|member| !remove.contains(member.name()));
         members.extend((1..).filter_map(|n| imagined_member(n, snapshot, me)).take(add));
-        members.sort_by(|a, b| a.name().cmp(b.name()));
+        members.shared_sort_by(|a, b| a.name().cmp(b.name()));
 
         let users = snapshot.users();
         let previous = layout_of(snapshot, users);

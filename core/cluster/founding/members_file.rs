@@ -10,6 +10,7 @@ use crate::cluster::loopback::Loopback;
 use crate::cluster::mark::Mark;
 use crate::cluster::member::Member;
 use crate::ids::NodeName;
+use crate::sorting::SharedSort;
 
 /// Maximum number of members that are read back. No cluster has as many.
 const MEMBERS_MAX: usize = 4096;
@@ -75,7 +76,7 @@ impl MembersFile {
                 _ => {}
             }
         }
-        file.members.sort();
+        file.members.shared_sort_by(Ord::cmp);
         file
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Assessment, NodeHealth, Reason, Status};
 use crate::ids::NodeName;
+use crate::sorting::CollectOrdered;
 
 /// A health status that became better or worse. A change of numbers alone is no change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,11 +80,7 @@ impl fmt::Display for Change {
 pub(super) fn between(before: Option<&Assessment>, after: &Assessment) -> Vec<Change> {
     let mut changes: Vec<Change> = before.map(|before| node_changes(before, after)).unwrap_or_default();
     let of = |assessment: &Assessment| {
-        assessment
-            .reasons
-            .iter()
-            .map(|reason| (reason.code(), reason.node().cloned()))
-            .collect::<BTreeSet<_>>()
+        assessment.reasons.iter().map(|reason| (reason.code(), reason.node().cloned())).collect_set()
     };
     let none = Assessment::default();
     let was = of(before.unwrap_or(&none));

@@ -12,6 +12,7 @@ use crate::cluster::member::Status as Membership;
 use crate::cluster::snapshot::{Assignment, GroupPlan, Mode, Snapshot};
 use crate::ids::{Epoch, GroupId, PartitionId};
 use crate::partitions::replication::{CopyReport, CopyState, Report, State};
+use crate::sorting::CollectOrdered;
 
 /// A primary's report about its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,7 +158,7 @@ pub(super) fn partition_health(seen: &Seen<'_>) -> Vec<PartitionHealth> {
     let Some(view) = seen.view() else { return Vec::new() };
     let snapshot = view.snapshot();
     let wanted: BTreeMap<_, u32> =
-        snapshot.groups.iter().map(|group| (group.id, wanted_replicas(snapshot, group))).collect();
+        snapshot.groups.iter().map(|group| (group.id, wanted_replicas(snapshot, group))).collect_map();
     let health = |(id, assignment): (PartitionId, &Assignment)| {
         let total = wanted.get(&id.group).copied().unwrap_or_default();
         let told = seen.told.get(&id).filter(|told| told.epoch == assignment.epoch);

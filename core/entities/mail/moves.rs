@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 
 use super::{Gap, Number, Tally};
 use crate::UnixMillis;
+use crate::sorting::CollectOrdered;
 use crate::table::collections::ItemChanges;
 use crate::table::{CollectionId, Payload, Row};
 
@@ -157,8 +158,8 @@ impl Marks {
     pub fn for_restore(&self, restored: u128) -> Self {
         Self {
             accepted: self.accepted.clone(),
-            tallies: self.accepted.keys().map(|source| (*source, Tally::default())).collect(),
-            confirmed: self.confirmed.keys().map(|target| (*target, 0)).collect(),
+            tallies: self.accepted.keys().map(|source| (*source, Tally::default())).collect_map(),
+            confirmed: self.confirmed.keys().map(|target| (*target, 0)).collect_map(),
             restored,
             has_sent: false,
         }

@@ -10,6 +10,7 @@ use tumen_actors::replication::offline::{StoredNode, StoredPartition};
 use tumen_actors::table::{OlderRows, Table};
 use tumen_core::cluster::snapshot::Snapshot;
 use tumen_core::entities::WORKER_KIND;
+use tumen_core::sorting::SharedSort;
 use tumen_core::{Kind, PartitionId};
 
 use super::records::{ChildRecord, Page, ValueRecord, text};
@@ -97,7 +98,7 @@ pub fn read(dir: &Path, older_rows: OlderRows, sink: Sink<'_>) -> io::Result<Rep
         salvage.write_partition(partition)?;
     }
     // A long list of absent replicas must not hide the gaps in the others.
-    salvage.report.missing.sort_by_key(|data| !present.contains(&data.partition));
+    salvage.report.missing.shared_sort_by_key(|data| !present.contains(&data.partition));
     Ok(salvage.report)
 }
 

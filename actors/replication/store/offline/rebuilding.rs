@@ -9,6 +9,7 @@ use tumen_core::cluster::kinds::Numbering;
 use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::partitions::replication::Body;
 use tumen_core::partitions::routing::RoutingTable;
+use tumen_core::sorting::SharedSort;
 
 use super::super::records;
 use super::logs::Log;
@@ -97,7 +98,7 @@ impl Sources<'_> {
     ) -> Option<DetachedState> {
         let mut states = records::states(self.store, partition).ok()?;
         states.retain(|state| !log.is_whole || Some(state.number) <= log.state);
-        states.sort_by_key(|state| Reverse(state.number));
+        states.shared_sort_by_key(|state| Reverse(state.number));
         states.into_iter().find_map(|state| {
             let mut bytes = records::read_state(self.store, partition, state).ok()?;
             let rows = Stored::open(&self.files, &mut bytes).ok()?.map(Rows::of).unwrap_or_default();
