@@ -305,7 +305,7 @@ impl Guard<'_> {
             timer.as_mut().reset(at);
         }
         // A handler that uses up the task's budget at each poll would otherwise hide the timer.
-        ready!(tokio::task::unconstrained(timer).poll_unpin(cx));
+        ready!(tokio::task::coop::unconstrained(timer).poll_unpin(cx));
         Poll::Ready(match self.limit {
             Some(limit) if turn.limit_at == Some(at) => Interrupted::TimedOut(limit),
             _ => Interrupted::Killed,

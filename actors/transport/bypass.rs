@@ -56,7 +56,7 @@ pub(super) async fn receive(network: Arc<Network>, link: Arc<Link>, socket: Sock
         while let Ok(batch) = read_batch(&mut socket).await {
             is_used = true;
             network.control().deliver(batch);
-            tokio::task::consume_budget().await;
+            tokio::task::coop::consume_budget().await;
         }
         if is_used {
             link.close(DownReason::Closed);

@@ -74,7 +74,7 @@ impl EntityHost {
             self.deactivate(place);
             self.run_batch();
             // Hooks that never wait would otherwise keep this thread until all entities have ended.
-            tokio::task::consume_budget().await;
+            tokio::task::coop::consume_budget().await;
         }
         self.partition.log.flush();
         while let Some((place, result)) = poll_fn(|cx| self.batch.poll_running(&mut self.lanes, cx)).await {

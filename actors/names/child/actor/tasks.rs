@@ -60,7 +60,7 @@ impl ChildActor {
                 return Ok(Some(exit));
             }
             // A handler that sends to itself would otherwise keep the thread.
-            tokio::task::consume_budget().await;
+            tokio::task::coop::consume_budget().await;
         }
     }
 
